@@ -130,7 +130,13 @@ pub fn running(
     let status = String::from_utf8_lossy(&status);
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     for thread in threads {
-        vdso::leave(pid, thread.tid, &lines)?;
+        if vdso::leave(pid, thread.tid, &lines)?.is_inside {
+            let reason = format!(
+                "thread {} does not return from reading a clock",
+                thread.at_home
+            );
+            return Err(ImageError::Stays { pid, reason });
+        }
     }
     register_room::enlarge(pid, threads.iter().map(|thread| thread.tid), &lines)?;
     let loan = Loan::of(pid, &lines)?;

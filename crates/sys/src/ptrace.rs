@@ -171,24 +171,49 @@ pub fn step(pid: i32) -> io::Result<()> {
     request(libc::PTRACE_SINGLESTEP, pid, 0, 0).map(drop)
 }
 
-/// Lets a stopped tracee stop with SIGTRAP before it executes the instruction at `address`, by a
-/// breakpoint of the processor.
-pub fn stop_at(pid: i32, address: u64) -> io::Result<()> {
-    /// Enables the first breakpoint, for the execution of an instruction.
-    const FIRST: u64 = 1;
-    set_debug_register(pid, 0, address)?;
-    set_debug_register(pid, 7, FIRST)
+/// Breakpoints of the processor, by their use; the values are the numbers of debug registers.
+#[derive(Debug, Clone, Copy)]
+pub enum Breakpoint {
+    /// At the entry point of a program.
+    Entry = 0,
+    /// Where a function returns to.
+    Return = 1,
 }
 
-/// Removes the breakpoint of [`stop_at`].
-pub fn stop_nowhere(pid: i32) -> io::Result<()> {
-    set_debug_register(pid, 7, 0)?;
-    set_debug_register(pid, 0, 0)
+/// Lets a stopped tracee stop with SIGTRAP before it executes the instruction at `address`.
+pub fn stop_at(pid: i32, breakpoint: Breakpoint, address: u64) -> io::Result<()> {
+    request(
+        libc::PTRACE_POKEUSER,
+        pid,
+        debug_register(breakpoint as u64),
+        address,
+    )?;
+    switch_breakpoint(pid, breakpoint, true)
 }
 
-fn set_debug_register(pid: i32, number: u64, value: u64) -> io::Result<()> {
-    let at = std::mem::offset_of!(libc::user, u_debugreg) as u64 + number * 8;
-    request(libc::PTRACE_POKEUSER, pid, at, value).map(drop)
+/// Removes a breakpoint of [`stop_at`].
+pub fn stop_nowhere(pid: i32, breakpoint: Breakpoint) -> io::Result<()> {
+    switch_breakpoint(pid, breakpoint, false)?;
+    request(
+        libc::PTRACE_POKEUSER,
+        pid,
+        debug_register(breakpoint as u64),
+        0,
+    )
+    .map(drop)
+}
+
+/// Sets the bit in DR7 that enables a breakpoint for the execution of an instruction.
+fn switch_breakpoint(pid: i32, breakpoint: Breakpoint, is_on: bool) -> io::Result<()> {
+    let (control, bit) = (debug_register(7), 1 << (2 * breakpoint as u64));
+    let others = request(libc::PTRACE_PEEKUSER, pid, control, 0)? as u64 & !bit;
+    let all = if is_on { others | bit } else { others };
+    request(libc::PTRACE_POKEUSER, pid, control, all).map(drop)
+}
+
+/// Offset of a debug register in the user area.
+fn debug_register(number: u64) -> u64 {
+    std::mem::offset_of!(libc::user, u_debugreg) as u64 + number * 8
 }
 
 /// Whether a tracee that has stopped with SIGTRAP did so at the breakpoint of [`stop_at`].

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use image::proc_files::entry_point;
-use sys::ptrace;
+use sys::ptrace::{self, Breakpoint};
 
 use super::{Result, Tracer};
 use crate::hosts::Host;
@@ -34,7 +34,8 @@ impl Tracer {
     /// Process `pid` has executed a program that goes to `host` when it has begun. It is stopped at
     /// its execve.
     pub(super) fn begins(&mut self, pid: i32, host: Arc<Host>) {
-        let stops = entry_point(pid).is_some_and(|at| ptrace::stop_at(pid, at).is_ok());
+        let stops =
+            entry_point(pid).is_some_and(|at| ptrace::stop_at(pid, Breakpoint::Entry, at).is_ok());
         let due = (!stops).then(|| Instant::now() + UNSEEN);
         self.beginnings.insert(pid, Beginning { host, due });
     }
@@ -44,7 +45,7 @@ impl Tracer {
         if !self.beginnings.contains_key(&tid) || !ptrace::is_stopped_there(tid)? {
             return Ok(false);
         }
-        ptrace::stop_nowhere(tid)?;
+        ptrace::stop_nowhere(tid, Breakpoint::Entry)?;
         self.go_to_host(tid);
         ptrace::resume(tid, 0)?;
         Ok(true)

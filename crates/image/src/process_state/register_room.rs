@@ -57,7 +57,7 @@ pub(crate) fn enlarge(
     }
     for tid in threads {
         let doing = "let a thread save its registers";
-        step_out(pid, tid, doing, |rip| saving.code.contains(&rip))?;
+        step_out(pid, tid, doing, |rip| saving.code.contains(&rip), |_| None)?;
     }
     ptrace::poke(pid, saving.bytes_at, &ENOUGH.to_le_bytes())
         .map_err(ImageError::step("make room for registers", pid))

@@ -1,13 +1,33 @@
 //! Code that a thread has to have left before its process moves.
 
-use sys::ptrace::{self, Change};
+use std::collections::HashSet;
+
+use sys::ptrace::{self, Breakpoint, Change, Registers};
 
 use crate::ImageError;
 use crate::process_state::resend_signals::resend;
 
-/// Lets stopped thread `tid` of process `pid` execute single instructions, no signal handlers, as long as
-/// `is_inside` its instruction pointer. `doing` names that in errors. Returns whether the thread was told to
-/// stop meanwhile, which then has to be repeated.
+/// No function takes so many steps, but the kernel or another thread may make it repeat a loop.
+const STEPS_MAX: u32 = 10_000;
+/// Signals of bad pointers. The kernel removes their handlers if they occur while they are blocked.
+const FAULTS: [i32; 2] = [libc::SIGSEGV, libc::SIGBUS];
+/// All signals but those, and the one that ends a step.
+const BLOCKED: u64 = !(1 << (libc::SIGTRAP - 1) | 1 << (FAULTS[0] - 1) | 1 << (FAULTS[1] - 1));
+
+/// Result of [`step_out`].
+#[derive(Default)]
+pub(crate) struct Stepped {
+    /// The thread was told to stop meanwhile, which has to be repeated.
+    pub(crate) is_told: bool,
+    /// The thread has not left the code.
+    pub(crate) is_inside: bool,
+}
+
+/// Lets stopped thread `tid` of process `pid` execute instructions, no signal handlers, as long as
+/// `is_inside` its instruction pointer. `doing` names that in errors.
+///
+/// The thread takes single steps. A loop may never end at that speed: the vDSO reads a clock again
+/// if a tick has passed meanwhile. So a thread in a loop runs to its `way_out`, where that is known.
 ///
 /// # Errors
 /// The thread has ended.
@@ -16,41 +36,59 @@ pub(crate) fn step_out(
     tid: i32,
     doing: &'static str,
     is_inside: impl Fn(u64) -> bool,
-) -> Result<bool, ImageError> {
-    /// No function takes so many steps, but another thread may make it repeat a loop.
-    const STEPS_MAX: u32 = 10_000;
-    const ALL_SIGNALS_BUT_TRAP: u64 = !(1 << (libc::SIGTRAP - 1));
+    way_out: impl Fn(&Registers) -> Option<u64>,
+) -> Result<Stepped, ImageError> {
     let step = |source| ImageError::step(doing, tid)(source);
+    let mut stepped = Stepped::default();
     if !is_inside(ptrace::registers(tid).map_err(step)?.rip) {
-        return Ok(false);
+        return Ok(stepped);
     }
+    stepped.is_inside = true;
     let mask = ptrace::signal_mask(tid).map_err(step)?;
-    ptrace::set_signal_mask(tid, ALL_SIGNALS_BUT_TRAP).map_err(step)?;
-    let (mut taken, mut is_told) = (Vec::new(), false);
+    ptrace::set_signal_mask(tid, BLOCKED).map_err(step)?;
+    let (mut taken, mut passed, mut runs) = (Vec::new(), HashSet::new(), false);
     for _ in 0..STEPS_MAX {
-        ptrace::step(tid).map_err(step)?;
-        let has_stepped = match ptrace::wait(tid, false).map_err(step)? {
+        match runs {
+            true => ptrace::resume(tid, 0).map_err(step)?,
+            false => ptrace::step(tid).map_err(step)?,
+        }
+        match ptrace::wait(tid, false).map_err(step)? {
             Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
                 return Err(ImageError::Ended { pid, change });
             }
-            Some((_, Change::Signal(libc::SIGTRAP))) => true,
-            Some((_, Change::Signal(signal))) => {
-                taken.push(signal);
-                false
+            // Only this stop ends the loop: after another one it would still come.
+            Some((_, Change::Signal(libc::SIGTRAP))) => {
+                let regs = ptrace::registers(tid).map_err(step)?;
+                if !is_inside(regs.rip) {
+                    stepped.is_inside = false;
+                    break;
+                }
+                if !runs && !passed.insert(regs.rip) {
+                    let stops = |at| ptrace::stop_at(tid, Breakpoint::Return, at).is_ok();
+                    runs = way_out(&regs).is_some_and(stops);
+                }
             }
+            // The fault occurs again when the thread resumes.
+            Some((_, Change::Signal(signal))) if is_fault(tid, signal) => break,
+            Some((_, Change::Signal(signal))) => taken.push(signal),
             Some((_, Change::Event { event, .. })) => {
-                is_told |= event == ptrace::EVENT_STOP;
-                false
+                stepped.is_told |= event == ptrace::EVENT_STOP
             }
-            None => false,
-        };
-        // Not before the stop of the step itself, which would come later.
-        if has_stepped && !is_inside(ptrace::registers(tid).map_err(step)?.rip) {
-            break;
+            None => {}
         }
+    }
+    if runs {
+        ptrace::stop_nowhere(tid, Breakpoint::Return).map_err(step)?;
     }
     ptrace::set_signal_mask(tid, mask).map_err(step)?;
     // SIGSTOP cannot be blocked.
     resend(pid, &taken).map_err(ImageError::step("send a signal again", tid))?;
-    Ok(is_told)
+    Ok(stepped)
+}
+
+/// Whether thread `tid` has itself caused `signal`, which it is about to receive: `si_code` is positive.
+fn is_fault(tid: i32, signal: i32) -> bool {
+    let code =
+        |info: ptrace::SignalInfo| i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
+    FAULTS.contains(&signal) && ptrace::signal_info(tid).is_ok_and(|info| code(info) > 0)
 }

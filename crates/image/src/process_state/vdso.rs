@@ -14,19 +14,22 @@
 //!
 //! Only home and the hosts see this: images describe mappings as they are at home.
 
+mod unwind;
+
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Change, Registers};
 use sys::{memfd, vm};
 
 use crate::ImageError;
 use crate::capture::maps::{self, Line};
+use crate::interrupted_calls::memory_of;
 use crate::proc_files::auxiliary_value;
 use crate::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
-use crate::process_state::step_out::step_out;
+use crate::process_state::step_out::{Stepped, step_out};
 use crate::schema::{Backing, Image, Lock, Mapping, PAGE_BYTES};
 
 /// Names in maps at home, and names of the files that replace them on a host.
@@ -289,16 +292,32 @@ fn functions(elf: &[u8]) -> Vec<Function> {
 }
 
 /// Lets stopped thread `tid` of process `pid`, whose mappings are `lines`, return from the vDSO:
-/// where the process resumes the vDSO may be another one. Returns whether the thread was told to stop
-/// meanwhile.
+/// where the process resumes the vDSO may be another one.
 ///
 /// # Errors
 /// The thread has ended.
-pub(crate) fn leave(pid: i32, tid: i32, lines: &[Line]) -> Result<bool, ImageError> {
-    step_out(pid, tid, "let a thread leave the vDSO", |rip| {
+pub(crate) fn leave(pid: i32, tid: i32, lines: &[Line]) -> Result<Stepped, ImageError> {
+    let is_inside = |rip| {
         let is_vdso = |line: &&Line| line.name == VDSO || line.name == COPY;
         let mut parts = lines.iter().filter(is_vdso);
         parts.any(|line| line.start <= rip && rip < line.end)
+    };
+    let doing = "let a thread leave the vDSO";
+    step_out(pid, tid, doing, is_inside, |regs| way_out(tid, lines, regs))
+}
+
+/// Returns where thread `tid` will return to from the vDSO of this kernel.
+fn way_out(tid: i32, lines: &[Line], regs: &Registers) -> Option<u64> {
+    let mapped = lines.iter().find(|line| line.name == VDSO)?;
+    let (own, read) = (Vdso::own().ok()?.code, memory_of(tid));
+    // A guest that has written into its vDSO might never return, while the tracer waits for it.
+    let mut code = vec![0; own.len()];
+    if !read(mapped.start, &mut code) || code != own {
+        return None;
+    }
+    unwind::way_out(&code, mapped.start, regs, |at| {
+        let mut word = [0; 8];
+        read(at, &mut word).then(|| u64::from_ne_bytes(word))
     })
 }
 
@@ -370,7 +389,7 @@ pub fn leave_before_signal(
     }
     let info = ptrace::signal_info(tid)?;
     match leave(pid, tid, &maps::read(tid)?) {
-        Ok(is_told) => {
+        Ok(Stepped { is_told, .. }) => {
             ptrace::set_signal_info(tid, &info)?;
             if is_told {
                 ptrace::interrupt(tid)?;
