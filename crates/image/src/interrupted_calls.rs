@@ -427,13 +427,14 @@ pub(crate) fn return_from_call(regs: &mut Registers, result: u64) {
 /// Lets a call be repeated from its arguments. Repeated by `restart_syscall(2)`, it would not show
 /// its number after another interruption.
 pub(crate) fn from_its_arguments(regs: &mut Registers) {
-    if regs.rax as i64 == ERESTART_RESTARTBLOCK {
+    // Outside a call the program may compute with this number.
+    if regs.orig_rax as i64 >= 0 && regs.rax as i64 == ERESTART_RESTARTBLOCK {
         regs.rax = ERESTARTNOHAND as u64;
     }
 }
 
-/// Lets a thread that has stopped in an endless wait repeat it from its arguments, so that its
-/// registers still name the call after a second stop.
+/// Lets a thread that has stopped in a wait without end, or until a point in time, repeat it from
+/// its arguments, so that its registers still name the call after a second stop.
 pub fn keep_endless(tid: i32) -> io::Result<()> {
     let mut regs = ptrace::registers(tid)?;
     let nr = regs.orig_rax as u32;

@@ -1,7 +1,7 @@
 //! Signals that stop a process: at home it receives them, those of a deputy are passed on to its
 //! body.
 
-use image::interrupted_calls::resume;
+use image::interrupted_calls::{self, resume};
 use image::process_state::{fatal_signals, vdso};
 use protocol::messages::control::ToHost;
 use sys::errno::ERESTARTSYS;
@@ -94,6 +94,8 @@ impl Tracer {
                 postcopy.postponed.push((tid, Change::Signal(signal)));
                 return Ok(());
             }
+            // An ignored signal must not keep the process at home until its wait is over.
+            interrupted_calls::keep_endless(tid)?;
             let place = || vdso::place_at_home(pid);
             if let Some(end) = vdso::leave_before_signal(pid, tid, signal, place)? {
                 self.handle(tid, end);

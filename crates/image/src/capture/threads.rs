@@ -1,12 +1,12 @@
 //! Captures the state of stopped threads, and of their process, by calls that they make.
 
-use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND};
 use sys::ptrace::{self, Registers};
 use sys::vm;
 
 use crate::ImageError;
 use crate::inject::{Injector, Loan};
 use crate::interrupted_calls;
+use crate::interrupted_calls::from_its_arguments;
 use crate::proc_files::status_field;
 use crate::process_state::registers::to_words;
 use crate::process_state::{cpu_time, extended_registers, rlimits};
@@ -101,9 +101,7 @@ fn capture_thread(thread: &StoppedThread, injector: &mut Injector) -> std::io::R
     let [stack, flags, bytes] = injector.words(libc::SYS_sigaltstack, &[0], 1)?;
     let mut regs = *injector.registers();
     // The restart block stays in this kernel, so the call is made again from its arguments.
-    if regs.rax as i64 == ERESTART_RESTARTBLOCK {
-        regs.rax = ERESTARTNOHAND as u64;
-    }
+    from_its_arguments(&mut regs);
     let rseq = ptrace::rseq(tid).unwrap_or_default();
     if rseq.address != 0 {
         leave_critical_section(tid, rseq.address, &mut regs)?;

@@ -143,6 +143,7 @@ impl Shortenings {
     /// Resumes stopped thread `tid`, which is about to make the rest of this call, if there is one.
     pub fn resume(&mut self, tid: i32, unfinished: Option<Unfinished>) -> io::Result<()> {
         let Some(unfinished) = unfinished else {
+            keep_endless(tid)?;
             return ptrace::resume(tid, 0);
         };
         let mut regs = ptrace::registers(tid)?;
