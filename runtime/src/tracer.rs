@@ -22,6 +22,7 @@ mod send_home;
 mod signal_delivery;
 mod stop_threads;
 mod stopped_call;
+mod suspension;
 mod write_watch;
 
 use std::collections::{HashMap, HashSet};
@@ -29,12 +30,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::resume::Shortenings;
 use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
 use protocol::messages::control::{Apart, ToHost};
-use sys::errno::ERESTARTNOHAND;
 use sys::limits::{self, UNLIMITED};
 use sys::ptrace::{self, Change, EVENT_STOP};
 use sys::thread::lock;
@@ -42,7 +41,7 @@ use syscalls::row::Route;
 use syscalls::{filter, row};
 
 use crate::clone::Birth;
-use crate::guest::{Borrowed, Process, Sent, Thread};
+use crate::guest::{Process, Sent, Thread};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
 use departure::Leaving;
@@ -90,6 +89,8 @@ pub(crate) struct Tracer {
     recall_later: HashMap<i32, Apart>,
     /// Processes (pid at home) whose memory is pre-copied home.
     preceding: HashMap<i32, precopy_out::Preceding>,
+    /// Threads that may wait for a signal under a temporary mask.
+    suspended: HashMap<i32, suspension::Suspended>,
     /// Threads that repeat an interrupted call.
     shortenings: Shortenings,
 }
@@ -121,6 +122,7 @@ impl Tracer {
             leaving: HashMap::new(),
             recall_later: HashMap::new(),
             preceding: HashMap::new(),
+            suspended: HashMap::new(),
             shortenings: Shortenings::new(is_executed_here),
         })
     }
@@ -152,6 +154,7 @@ impl Tracer {
             self.supervisor.inbox.wait(patience_ms);
             self.give_up_leaving();
             self.end_orphans();
+            self.wake_suspended();
         }
     }
 
@@ -293,24 +296,7 @@ impl Tracer {
         if is_to_watch && !self.watch_writes(outer, &thread.process) {
             return Ok(());
         }
-        let suspend = lock(&thread.state).suspend.take();
-        if let Some(temporary) = suspend {
-            let mut regs = ptrace::registers(outer)?;
-            if regs.rax as i64 == ERESTARTNOHAND {
-                lock(&thread.state).suspended = Some(Borrowed {
-                    nr: regs.orig_rax,
-                    rdi: regs.rdi,
-                    rsi: regs.rsi,
-                });
-                regs.rip -= 2;
-                regs.rax = libc::SYS_rt_sigsuspend as u64;
-                regs.orig_rax = u64::MAX;
-                regs.rdi = temporary.at;
-                regs.rsi = 8;
-                ptrace::set_registers(outer, &regs)?;
-                wait = Some(Unfinished::suspension(temporary.mask));
-            }
-        }
+        wait = self.mind_suspension(outer, &thread, wait)?;
         if had_business {
             // Request the next interruption before the thread runs, as after any other stop.
             self.remind(outer);

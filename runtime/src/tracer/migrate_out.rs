@@ -27,6 +27,7 @@ use super::departure::Leaving;
 use super::inbox::Decision;
 use super::orphans::ORPHANS_LOOK;
 use super::stopped_call::{refuse, repeat};
+use super::suspension::SUSPENDED_LOOK;
 use super::{Result, Tracer, is_executed_here};
 use crate::guest::{Process, Thread};
 use crate::migration::page_stage::Stage;
@@ -225,6 +226,7 @@ impl Tracer {
             false => STILL_TIMEOUT / 4,
         });
         let next = next.chain((!self.early.is_empty()).then_some(ORPHANS_LOOK));
+        let next = next.chain((!self.suspended.is_empty()).then_some(SUSPENDED_LOOK));
         next.min().map_or(-1, |next| next.as_millis() as i32)
     }
 

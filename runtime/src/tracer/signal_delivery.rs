@@ -158,23 +158,6 @@ impl Tracer {
         ptrace::set_registers(outer, &regs)
     }
 
-    /// A signal has ended the wait under a temporary mask: restores the guest's own call.
-    pub(super) fn end_suspension(&self, outer: i32, thread: &Thread) -> Result<()> {
-        let Some(own) = lock(&thread.state).suspended.take() else {
-            return Ok(());
-        };
-        let mut regs = ptrace::registers(outer)?;
-        if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
-            // The thread's own mask lets the signal through, too, so that it never began to wait.
-            regs.rip += 2;
-            regs.rax = ERESTARTNOHAND as u64;
-        }
-        regs.orig_rax = own.nr;
-        regs.rdi = own.rdi;
-        regs.rsi = own.rsi;
-        ptrace::set_registers(outer, &regs)
-    }
-
     /// A thread has returned from sigtimedwait: writes the details of a signal from home to `at`.
     /// If another thread was faster, the call is repeated. Returns whether the thread resumes: if
     /// not, it was notified of a signal that is pending at home.

@@ -9,17 +9,19 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::departure::Leaving;
+use super::suspension::Suspended;
 use super::{Result, Tracer};
 use crate::guest::Thread;
 use crate::signals;
 use crate::signals::Sets;
 
 impl Tracer {
-    /// Requests a stop of a thread whose process migrates or is frozen: the first, or another one
-    /// after whatever it has just stopped for. Not between the deputy's fork and the body's, which
-    /// an interruption would make fail for ever.
+    /// Requests a stop of a thread that is suspended in vain, or whose process migrates or is frozen:
+    /// the first, or another one after whatever it has just stopped for. Not between the deputy's fork
+    /// and the body's, which an interruption would make fail for ever.
     pub(super) fn remind(&self, outer: i32) {
-        if self.leaving.is_empty() && self.frozen.is_empty() {
+        let wakes = self.suspended.get(&outer) == Some(&Suspended::InVain);
+        if self.leaving.is_empty() && self.frozen.is_empty() && !wakes {
             return;
         }
         let Some(thread) = self.supervisor.threads.get(outer) else {
@@ -30,7 +32,7 @@ impl Tracer {
         let leaves = leaving.is_some_and(|l| l.recalled && !l.held.contains_key(&outer));
         let freezes = |held: &Vec<i32>| !held.contains(&outer);
         let freezes = self.frozen.get(&pid).is_some_and(freezes);
-        if (leaves || freezes) && !self.births.contains_key(&outer) {
+        if (leaves || freezes || wakes) && !self.births.contains_key(&outer) {
             // ESRCH: it has ended.
             let _ = ptrace::interrupt(outer);
         }

@@ -1,0 +1,125 @@
+//! Threads that make rt_sigsuspend in place of ppoll and its like, so that the kernel here delivers a
+//! signal under the mask of that call (`handlers/poll.rs`).
+//!
+//! Another thread may take the signal first. Then the thread returns to its own call.
+
+use std::time::{Duration, Instant};
+
+use image::interrupted_calls::Unfinished;
+use sys::errno::ERESTARTNOHAND;
+use sys::ptrace;
+use sys::thread::lock;
+
+use super::{Result, Tracer};
+use crate::guest::{Borrowed, TemporaryMask, Thread};
+use crate::signals;
+
+/// Time after which a thread that has not received its signal is checked.
+pub(super) const SUSPENDED_LOOK: Duration = Duration::from_millis(10);
+
+/// State of a suspended thread.
+#[derive(PartialEq, Eq)]
+pub(super) enum Suspended {
+    /// It was expected to receive its signal at this time.
+    Since(Instant),
+    /// It has been found asleep, and is to stop.
+    InVain,
+}
+
+impl Tracer {
+    /// Begins the suspension of a stopped thread if a worker has asked for that, or ends one whose
+    /// signal is gone. Takes and returns the call that the thread is to continue.
+    pub(super) fn mind_suspension(
+        &mut self,
+        outer: i32,
+        thread: &Thread,
+        wait: Option<Unfinished>,
+    ) -> Result<Option<Unfinished>> {
+        let asked = lock(&thread.state).suspend.take();
+        if let Some(temporary) = asked {
+            return Ok(self.suspend(outer, thread, temporary)?.or(wait));
+        }
+        let is_suspended = lock(&thread.state).suspended.is_some();
+        let Some(mask) = wait.filter(|_| is_suspended).and_then(|wait| wait.mask) else {
+            return Ok(wait);
+        };
+        if signals::is_due(thread, Some(TemporaryMask { mask, at: 0 })) {
+            self.suspended
+                .insert(outer, Suspended::Since(Instant::now()));
+            return Ok(wait);
+        }
+        self.suspended.remove(&outer);
+        self.end_suspension(outer, thread)?;
+        // The kernel repeats the thread's own call, which waits for the rest of its time.
+        let mut state = lock(&thread.state);
+        state.arrived = state.interrupted.take();
+        Ok(None)
+    }
+
+    /// Replaces the interrupted call of a stopped thread by rt_sigsuspend, which is returned.
+    fn suspend(
+        &mut self,
+        outer: i32,
+        thread: &Thread,
+        temporary: TemporaryMask,
+    ) -> Result<Option<Unfinished>> {
+        let mut regs = ptrace::registers(outer)?;
+        if regs.rax as i64 != ERESTARTNOHAND {
+            return Ok(None);
+        }
+        lock(&thread.state).suspended = Some(Borrowed {
+            nr: regs.orig_rax,
+            rdi: regs.rdi,
+            rsi: regs.rsi,
+        });
+        regs.rip -= 2;
+        regs.rax = libc::SYS_rt_sigsuspend as u64;
+        regs.orig_rax = u64::MAX;
+        regs.rdi = temporary.at;
+        regs.rsi = 8;
+        ptrace::set_registers(outer, &regs)?;
+        self.suspended
+            .insert(outer, Suspended::Since(Instant::now()));
+        Ok(Some(Unfinished::suspension(temporary.mask)))
+    }
+
+    /// Stops the threads that sleep in their suspension, which a pending signal would have ended.
+    pub(super) fn wake_suspended(&mut self) {
+        let threads = &self.supervisor.threads;
+        self.suspended.retain(|outer, suspended| {
+            let thread = threads.get(*outer);
+            let lasts = thread.is_some_and(|thread| lock(&thread.state).suspended.is_some());
+            let is_late =
+                matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
+            if lasts && is_late && sleeps(*outer) {
+                *suspended = Suspended::InVain;
+                // ESRCH: it has ended.
+                let _ = ptrace::interrupt(*outer);
+            }
+            lasts
+        });
+    }
+
+    /// Ends the wait under a temporary mask: restores the guest's own call.
+    pub(super) fn end_suspension(&self, outer: i32, thread: &Thread) -> Result<()> {
+        let Some(own) = lock(&thread.state).suspended.take() else {
+            return Ok(());
+        };
+        let mut regs = ptrace::registers(outer)?;
+        if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
+            // The thread's own mask lets the signal through, too, so that it never began to wait.
+            regs.rip += 2;
+            regs.rax = ERESTARTNOHAND as u64;
+        }
+        regs.orig_rax = own.nr;
+        regs.rdi = own.rdi;
+        regs.rsi = own.rsi;
+        ptrace::set_registers(outer, &regs)
+    }
+}
+
+fn sleeps(outer: i32) -> bool {
+    let stat = sys::proc_text::read(format!("/proc/{outer}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, state)| state.starts_with('S'))
+}
