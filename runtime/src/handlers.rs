@@ -1,6 +1,7 @@
 //! Calls with a handler of their own: one file per family.
 
 mod cpu_time;
+mod deadline;
 mod exec;
 mod ioctl;
 mod kill;
@@ -61,6 +62,10 @@ pub(crate) fn handle(
         libc::SYS_ppoll | libc::SYS_pselect6 | libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 => {
             poll::wait(worker, thread, row, args)
         }
+        libc::SYS_timer_settime
+        | libc::SYS_timerfd_settime
+        | libc::SYS_mq_timedsend
+        | libc::SYS_mq_timedreceive => deadline::wait(worker, thread, row, args),
         libc::SYS_getrusage => cpu_time::usage(worker, thread, row, args),
         libc::SYS_times => cpu_time::times(worker, thread, row, args),
         libc::SYS_setitimer | libc::SYS_getitimer if args[0] != 0 => Verdict::Native,

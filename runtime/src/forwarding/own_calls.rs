@@ -40,6 +40,12 @@ pub(crate) static CLONE: Row = row(
         Arg::Int,
     ],
 );
+/// clock_gettime, to read a clock of home.
+pub(crate) static CLOCK: Row = row(
+    libc::SYS_clock_gettime,
+    "clock_gettime",
+    &[Arg::Int, Arg::Out(Size::Bytes(16))],
+);
 /// lseek, to learn whether a descriptor has a position.
 pub(crate) static SEEK: Row = row(libc::SYS_lseek, "lseek", &[Arg::Fd, Arg::Int, Arg::Int]);
 /// rt_tgsigqueueinfo: sends a signal with its details to the deputy's thread.

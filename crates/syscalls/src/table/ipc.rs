@@ -53,13 +53,13 @@ pub(super) const ROWS: &[Row] = &[
     ),
     home(240, "mq_open", &[Str, Int32, Int32, In(bytes(64))], ""),
     home(241, "mq_unlink", &[Str], ""),
-    home(
+    special(
         242,
         "mq_timedsend",
         &[Fd, In(counted_by(2)), Int, Int32, In(bytes(16))],
         "",
     ),
-    home(
+    special(
         243,
         "mq_timedreceive",
         &[

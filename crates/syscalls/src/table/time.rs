@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, In(bytes(64)), Out(bytes(4))],
         ON_HOME,
     ),
-    home(
+    special(
         223,
         "timer_settime",
         &[Int32, Int32, In(bytes(32)), Out(bytes(32))],
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Row] = &[
         "",
     ),
     home(283, "timerfd_create", &[Int32, Int32], ""),
-    home(
+    special(
         286,
         "timerfd_settime",
         &[Fd, Int32, In(bytes(32)), Out(bytes(32))],
