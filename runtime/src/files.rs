@@ -1,6 +1,7 @@
 //! Reads that are answered from what home has sent.
 
 pub(crate) mod absent;
+pub(crate) mod large;
 pub(crate) mod readahead;
 pub(crate) mod shared_objects;
 pub(crate) mod small_files;

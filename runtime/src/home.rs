@@ -33,7 +33,7 @@ pub(crate) struct Home {
 
 /// Ways to the home proxy: its own port, which needs no daemon, and the port of home's node daemon,
 /// which is open where a firewall lets only that pass.
-struct Ways {
+pub(crate) struct Ways {
     direct: SocketAddr,
     /// With the hello for the daemon.
     by_daemon: Option<(SocketAddr, [u8; HELLO_BYTES])>,
@@ -43,7 +43,7 @@ struct Ways {
 }
 
 impl Ways {
-    fn of(setup: &RuntimeSetup) -> anyhow::Result<Ways> {
+    pub(crate) fn of(setup: &RuntimeSetup) -> anyhow::Result<Ways> {
         let by_daemon = match &setup.by_daemon {
             None => None,
             Some(ByDaemon { port, id }) => {
@@ -69,6 +69,24 @@ impl Ways {
         }
         let ways = Arc::clone(self);
         lane.last_by(Arc::new(move || ways.open()))
+    }
+
+    /// Opens a lane, and retries for [`CONNECT_PATIENCE`] unless home `is_lost`: home limits the
+    /// connections that one host may have under way, and may be out of reach for a moment.
+    pub(crate) fn lane_patiently(
+        self: &Arc<Self>,
+        is_lost: impl Fn() -> bool,
+    ) -> Result<Lane, LaneError> {
+        let since = Instant::now();
+        loop {
+            match self.lane() {
+                Err(error) if since.elapsed() < CONNECT_PATIENCE && !is_lost() => {
+                    tracing::debug!("open a lane: {error}");
+                    std::thread::sleep(CONNECT_INTERVAL);
+                }
+                connected => return connected,
+            }
+        }
     }
 
     /// Opens a lane by the way that was open last, else by the other one.
@@ -139,21 +157,9 @@ impl Home {
         self.is_lost.store(true, Ordering::SeqCst);
     }
 
-    /// Opens a lane that is bound to no thread. Retries for [`CONNECT_PATIENCE`]: home limits the
-    /// connections that one host may have under way, and may be out of reach for a moment.
+    /// Opens a lane that is bound to no thread.
     pub(crate) fn lane(&self) -> Result<Lane, LaneError> {
-        let since = Instant::now();
-        loop {
-            match self.ways.lane() {
-                Err(error)
-                    if since.elapsed() < CONNECT_PATIENCE
-                        && !self.is_lost.load(Ordering::SeqCst) =>
-                {
-                    tracing::debug!("open a lane: {error}");
-                    std::thread::sleep(CONNECT_INTERVAL);
-                }
-                connected => return connected,
-            }
-        }
+        self.ways
+            .lane_patiently(|| self.is_lost.load(Ordering::SeqCst))
     }
 }

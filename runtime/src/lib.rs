@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `forwarding/` | a guest's system call, from the notification to the answer |
 //! | `handlers/` | calls with a handler of their own |
-//! | `files/` | reads that are answered from what home has sent in advance |
+//! | `files/` | reads that are answered from what home has sent in advance; mapped files |
 //! | `migration/` | pages on the wire, both directions |
 //! | `tracer/` | the one thread that traces all bodies |
 //! | `signals/` | signals from home into bodies |
@@ -55,6 +55,12 @@ const NOBODY: Ids = Ids {
 /// # Errors
 /// Before the first guest: what this node lacks, in words for the user.
 pub fn run() -> anyhow::Result<()> {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|role| role == files::large::server::ROLE)
+    {
+        return files::large::server::run();
+    }
     let mut line = String::new();
     std::io::stdin()
         .lock()
@@ -77,7 +83,7 @@ pub fn run() -> anyhow::Result<()> {
         let hint = sys::features::namespace_hint();
         format!("start the namespaces for guests{hint}")
     })?;
-    let (supervisor, receiver) = supervisor::Supervisor::connect(&setup, bell)?;
+    let (supervisor, receiver) = supervisor::Supervisor::connect(&setup, outside, bell)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     procfs::start(&supervisor)?;

@@ -8,16 +8,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use image::process_state::clocks::Clocks;
-use image::process_state::mapped_files::LocalFiles;
+use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 use image::process_state::vdso::HomeVdso;
 use protocol::messages::control::{HIGH_DESCRIPTORS, ToHome};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{LaneError, Receiver};
+use sys::process::Ids;
 use sys::processor;
 use sys::ready::Bell;
 use sys::thread::lock;
 
 use crate::background::Helpers;
+use crate::files::large::LargeFiles;
 use crate::files::readahead::streams::Streams;
 use crate::files::shared_objects::SharedObjects;
 use crate::forwarding::client::Link;
@@ -67,6 +69,7 @@ pub(crate) struct Supervisor {
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
     pub(crate) files: LocalFiles,
+    large_files: LargeFiles,
     /// Files that are read ahead.
     pub(crate) streams: Arc<Streams>,
     /// Files that guests share.
@@ -89,9 +92,10 @@ fn own_processor() -> Vec<String> {
 }
 
 impl Supervisor {
-    /// Connects to home and reports that this node is ready.
+    /// Connects to home and reports that this node is ready. `bodies`: the ids that bodies have here.
     pub(crate) fn connect(
         setup: &RuntimeSetup,
+        bodies: Ids,
         bell: Bell,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
         let userfaults = sys::userfault::device()
@@ -135,6 +139,7 @@ impl Supervisor {
             },
             userfaults,
             files,
+            large_files: LargeFiles::new(setup, bodies),
             streams: Streams::new(setup.read_ahead),
             guesses: Mutex::default(),
             spare: Mutex::default(),
@@ -148,7 +153,7 @@ impl Supervisor {
         let files = image
             .files
             .iter()
-            .map(|wanted| link.file(&self.files, wanted))
+            .map(|wanted| self.file(&mut link, wanted))
             .collect::<Result<_, _>>()?;
         let mut links = vec![link];
         for thread in &image.threads[1..] {
@@ -163,6 +168,33 @@ impl Supervisor {
             links,
             seen: Clocks::default(),
         })
+    }
+
+    /// Returns a local file with the content of `wanted`: one that exists on this node, else one that
+    /// is fetched from home.
+    ///
+    /// # Errors
+    /// [`LaneError::Io`] where this node cannot have the file; otherwise the lane has failed.
+    pub(crate) fn file(
+        &self,
+        link: &mut Link,
+        wanted: &FileIdentity,
+    ) -> Result<Arc<File>, LaneError> {
+        // Fault injected here: no file of this node has the content.
+        if protocol::fault_injection::point("local-file").is_ok()
+            && let Some(file) = self.files.find(wanted)
+        {
+            return Ok(file);
+        }
+        if !wanted.is_large() {
+            return link.copy_file(&self.files, wanted);
+        }
+        let opened = self.large_files.open(wanted).and_then(|file| {
+            self.files.stands_for(&file, wanted.clone())?;
+            Ok(Arc::new(file))
+        });
+        let doing = "map a file over 1 GiB";
+        opened.map_err(|source| LaneError::Io { doing, source })
     }
 
     /// Asks home for the time of its clocks, on a lane bound to thread `tid`. Returns the lane and

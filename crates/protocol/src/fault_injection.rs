@@ -55,6 +55,9 @@ pub const POINTS: &[&str] = &[
     // Use of a local file with the same content as one at home: the file is copied from home.
     "local-file",
     //
+    // FUSE at a host: a process that maps a large file comes home.
+    "fuse",
+    //
     // The host has the vDSO of home: a copy of home's stands in its place.
     "same-vdso",
 ];

@@ -1,6 +1,7 @@
 //! Payloads of frames between home and host, one file for each feature.
 
 pub mod control;
+pub mod file_parts;
 pub mod hello;
 pub mod map_query;
 pub mod pages;

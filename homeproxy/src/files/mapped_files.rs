@@ -193,9 +193,6 @@ impl Mapped {
         if shared && (!is_read_only || self.shared.has(&meta)) {
             return Ok(self.share(by, Wanted::File(file), is_read_only));
         }
-        if meta.len() > image::process_state::mapped_files::FILE_BYTES_MAX {
-            return home("a file over 1 GiB");
-        }
         // Open the file again: the guest's descriptor would stay open with its locks, and might be
         // one for writing, so that the file could not be executed.
         let link = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -344,6 +341,13 @@ impl Mapped {
     /// migrate home.
     pub(crate) fn give_up(&self, pid: i32) {
         self.shared.give_up(pid);
+        for kept in lock(&self.kept).values_mut() {
+            // The host has only parts of a large file, so the process still needs the file here.
+            if kept.breaking && kept.identity.is_large() && kept.by.contains(&pid) {
+                kept.give_back();
+                (kept.leased, kept.breaking) = (false, false);
+            }
+        }
         self.release(pid, |kept| kept.breaking);
     }
 
@@ -418,8 +422,18 @@ impl Mapped {
         Some(Arc::clone(&found.file))
     }
 
-    /// Returns the file that was mapped, if it has not changed.
+    /// Returns the large file with this digest, and the processes that may have it mapped.
+    pub(crate) fn large(&self, digest: &[u8; 32]) -> Option<(Arc<File>, BTreeSet<i32>)> {
+        let kept = lock(&self.kept);
+        let found = kept.get(&mapped_files::inode_of_large(digest))?;
+        Some((Arc::clone(&found.file), found.by.clone()))
+    }
+
+    /// Returns the file that was mapped; one that was copied only if it has not changed.
     pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        if wanted.is_large() {
+            return self.large(&wanted.digest).map(|(file, _)| file);
+        }
         let kept = lock(&self.kept);
         let is_meant = |kept: &&Kept| {
             kept.identity.digest == wanted.digest && kept.identity.mapped() == wanted.mapped()

@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use image::process_state::mapped_files::FileIdentity;
 use paging::PagesError;
 use protocol::messages::control::ToHost;
+use protocol::messages::file_parts::PART_BYTES_MAX;
 use protocol::{Kind, LaneError, Receiver, Sender};
 use sys::thread::lock;
 
+use crate::files::parts;
 use crate::hosts::host::Host;
-use crate::migration::image_sender::{self, FILE_PART_BYTES};
 
 /// Longest time that a host may be silent. After that the process migrates all the same.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -88,7 +89,7 @@ impl FilesAhead {
         // An empty frame ends the list.
         sender.begin();
         sender.send(Kind::FileDescribed, request)?;
-        let parts = |(file, _): &(FileIdentity, _)| file.bytes / FILE_PART_BYTES as u64 + 1;
+        let parts = |(file, _): &(FileIdentity, _)| file.bytes / u64::from(PART_BYTES_MAX) + 1;
         let parts_max = files.iter().map(parts).sum();
         for fetched in 0..=parts_max {
             let frame = match receiver.recv() {
@@ -102,14 +103,11 @@ impl FilesAhead {
                 }
                 frame => frame?,
             };
-            if frame.kind != Kind::FetchFile {
-                return Err(PagesError::Malformed("another request than for a file"));
-            }
             let find = |digest: &[u8; 32]| {
                 let found = files.iter().find(|(file, _)| file.digest == *digest);
                 found.map(|(_, file)| Arc::clone(file))
             };
-            image_sender::send_file_part(&frame, find, &mut sender)?;
+            parts::send(&frame, find, &mut sender)?;
             // Fails if the caller does not wait any more.
             let _ = news.send(());
         }

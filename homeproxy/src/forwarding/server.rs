@@ -38,6 +38,7 @@ use syscalls::wire::{EXEC_WIRE_BYTES_MAX, WireCall};
 use crate::deputy::{DeputyThread, EXECUTED, GONE, VFORKS_AT_HOME, has_returned};
 use crate::files::lease_breaks;
 use crate::files::mapped_files::Wish;
+use crate::files::parts;
 use crate::files::readahead::{self, Reading};
 use crate::files::shared_files::{Mapper, Wanted};
 use crate::forwarding::child_slots::free_slot;
@@ -577,7 +578,7 @@ impl Server<'_> {
     /// Sends a part of a file that was described before.
     fn file(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let find = |digest: &_| self.job.mapped.by_digest(thread.deputy.pid, digest);
-        Ok(image_sender::send_file_part(frame, find, &mut self.sender)?)
+        Ok(parts::send(frame, find, &mut self.sender)?)
     }
 }
 

@@ -12,6 +12,7 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use super::host::{Abilities, Host};
 use super::open_lanes::Open;
+use crate::files::parts;
 use crate::forwarding::server;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -123,6 +124,14 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 tracing::warn!("lane closed: {error}");
             }
             return;
+        }
+        Ok(frame) if frame.kind == Kind::FetchFile => {
+            let end = parts::serve((sender, receiver), |digest| {
+                let (file, mappers) = job.mapped.large(digest)?;
+                let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+                mappers.into_iter().any(is_guest).then_some(file)
+            });
+            return tracing::debug!("a lane for large files has ended: {end}");
         }
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);

@@ -1,12 +1,9 @@
-//! The image of a process on its way to a host, and files that the process has mapped.
+//! The image of a process on its way to a host.
 //!
 //! The image is fetched on its leader's lane, with the pages that must be there when the process
 //! resumes. Where the host can do without some for a while, [`super::page_lanes`] sends those.
 
 use std::borrow::Cow;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::postcopy::page_batch::CONTENT_BYTES_MAX;
@@ -78,32 +75,4 @@ fn send_parts(bytes: &[u8], frame: &Frame<'_>, sender: &mut Sender) -> Result<()
         sender.send_packed(Kind::ImagePart, frame.request)?;
     }
     Ok(())
-}
-
-/// Most bytes of a file in one answer.
-pub(crate) const FILE_PART_BYTES: usize = 512 * 1024;
-
-/// Answers `frame`, which asks for a part of a file that its host was told of: digest, offset in;
-/// bytes out.
-///
-/// # Errors
-/// The lane's, or `find` knows no file of this content.
-pub(crate) fn send_file_part(
-    frame: &Frame<'_>,
-    find: impl FnOnce(&[u8; 32]) -> Option<Arc<File>>,
-    sender: &mut Sender,
-) -> Result<(), PagesError> {
-    let Some((digest, rest)) = frame.payload.split_first_chunk::<32>() else {
-        return Err(PagesError::Malformed("no digest"));
-    };
-    let offset = rest.first_chunk::<8>();
-    let offset = offset.ok_or(PagesError::Malformed("no offset"))?;
-    let file = find(digest).ok_or(PagesError::Malformed("a file that was never described"))?;
-    let out = sender.begin();
-    let from = out.len();
-    out.resize(from + FILE_PART_BYTES, 0);
-    // A failed read is an empty part: the host sees that the file is short.
-    let n = file.read_at(&mut out[from..], u64::from_le_bytes(*offset));
-    out.truncate(from + n.unwrap_or(0));
-    Ok(sender.send_packed(Kind::FilePart, frame.request)?)
 }

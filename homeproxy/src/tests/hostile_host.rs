@@ -286,7 +286,8 @@ fn files_go_ahead_once_and_to_their_host_only() {
     assert!(lane.recv().expect("an end").payload.is_empty());
     assert!(open(&host, 5).recv().is_err());
     let mut fetch = |digest: &[u8; 32], offset: u64| {
-        let request = [&digest[..], &offset.to_le_bytes()].concat();
+        let bytes = protocol::messages::file_parts::PART_BYTES_MAX;
+        let request = [&digest[..], &offset.to_le_bytes(), &bytes.to_le_bytes()].concat();
         send_as(&mut lane, Kind::FetchFile, 2, &request).expect("a request");
         lane.recv().map(|frame| frame.payload.len() as u64)
     };

@@ -23,7 +23,7 @@ fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
     let mut link = Link::over(supervisor.home.lane()?, &supervisor.objects)?;
     for wanted in link.files_ahead(number)? {
-        link.file(&supervisor.files, &wanted)?;
+        supervisor.file(&mut link, &wanted)?;
     }
     Ok(())
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use image::Image;
 use image::postcopy::source::Source;
 use image::process_state::clocks::Clocks;
-use image::process_state::mapped_files::{FILE_BYTES_MAX, FileIdentity, LocalFiles, Mappable};
+use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
+use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
 use protocol::messages::small_files::{Front, Inside};
 use protocol::{DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender};
 use sys::patience::{Patience, UNDER_WAY};
@@ -461,22 +462,12 @@ impl Link {
         }
     }
 
-    /// Returns a local file with the content of `wanted`: one that exists on this node, else a copy
-    /// fetched from home.
-    pub(crate) fn file(
+    /// Fetches a copy of the file `wanted`, and adds it to `files`.
+    pub(crate) fn copy_file(
         &mut self,
         files: &LocalFiles,
         wanted: &FileIdentity,
     ) -> Result<Arc<File>, LaneError> {
-        // Fault injected here: no file of this node has the content.
-        if protocol::fault_injection::point("local-file").is_ok()
-            && let Some(file) = files.find(wanted)
-        {
-            return Ok(file);
-        }
-        if wanted.bytes > FILE_BYTES_MAX {
-            return Err(LaneError::Refused("a file larger than allowed"));
-        }
         let io = |source| LaneError::Io {
             doing: "copy a file from home",
             source,
@@ -486,9 +477,12 @@ impl Link {
         while offset < wanted.bytes {
             self.begin_request();
             let mut sender = lock(&self.sender);
-            let out = sender.begin();
-            out.extend_from_slice(&wanted.digest);
-            out.extend_from_slice(&offset.to_le_bytes());
+            let part = Part {
+                digest: wanted.digest,
+                offset,
+                bytes: PART_BYTES_MAX,
+            };
+            part.encode(sender.begin());
             sender.send(Kind::FetchFile, self.request)?;
             drop(sender);
             let frame = self.receive()?;

@@ -128,8 +128,13 @@ pub(super) fn ask(
 fn copy(worker: &Worker, thread: &Thread, wanted: &FileIdentity) -> Result<Arc<File>, Verdict> {
     let mut link = lock(&thread.link);
     let link = link.as_mut().ok_or(Verdict::Gone)?;
-    link.file(&worker.supervisor.files, wanted)
+    worker
+        .supervisor
+        .file(link, wanted)
         .map_err(|error| match error {
+            LaneError::Io { source, .. } if wanted.is_large() => {
+                worker.migrate_home(thread, &format!("mmap of a file over 1 GiB ({source})"))
+            }
             // The file has changed since it was described.
             LaneError::Io { .. } => worker.migrate_home(thread, "mmap of a file that changes"),
             error => worker.lost(thread, &error),

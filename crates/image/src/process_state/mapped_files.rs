@@ -1,8 +1,9 @@
-//! Identifies files by their content: the same bytes are the same file on every node.
+//! Identifies files by their content: the same bytes are the same file on every node. Large
+//! files, which would take too long to read, are identified by their inode and its times.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -14,7 +15,7 @@ use sys::thread::lock;
 
 pub use crate::schema::FileIdentity;
 
-/// Largest file that is identified by content; of larger ones the pages are sent.
+/// Largest file that is identified by content, and that a host copies whole.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
 
 impl FileIdentity {
@@ -34,6 +35,11 @@ impl FileIdentity {
         })
     }
 
+    /// Whether a host fetches only those parts of the file that its guests touch.
+    pub fn is_large(&self) -> bool {
+        self.bytes > FILE_BYTES_MAX
+    }
+
     /// Device and inode that maps shows at home.
     pub fn mapped(&self) -> MappedInode {
         MappedInode {
@@ -41,6 +47,12 @@ impl FileIdentity {
             inode: self.inode,
         }
     }
+}
+
+/// Returns device and inode, as stat(2) shows them at home, of the large file with this digest.
+pub fn inode_of_large(digest: &[u8; 32]) -> (u64, u64) {
+    let (words, _) = digest.as_chunks();
+    (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]))
 }
 
 /// Result of a guest's request to map a file.
@@ -79,6 +91,22 @@ impl Version {
             changed: (m.ctime(), m.ctime_nsec()),
         }
     }
+
+    /// Digest of a large file, which [`inode_of_large`] reads.
+    fn digest(&self) -> [u8; 32] {
+        let ((modified, modified_ns), (changed, changed_ns)) = (self.modified, self.changed);
+        let state = [
+            self.bytes as i64,
+            modified,
+            modified_ns,
+            changed,
+            changed_ns,
+        ];
+        let mut digest = *blake3::hash(state.map(i64::to_le_bytes).as_flattened()).as_bytes();
+        let inode = [self.device, self.inode].map(u64::to_le_bytes);
+        digest[..16].copy_from_slice(inode.as_flattened());
+        digest
+    }
 }
 
 /// Facts that hold as long as a file's [`Version`] is the same.
@@ -105,34 +133,37 @@ impl Digests {
     fn known(&self, file: &File) -> io::Result<Known> {
         let meta = file.metadata()?;
         let version = Version::of(&meta);
-        if !meta.is_file() || version.bytes > FILE_BYTES_MAX {
-            return Err(io::Error::other("not a regular file of at most 1 GiB"));
+        if !meta.is_file() {
+            return Err(io::Error::other("not a regular file"));
         }
         if let Some(known) = lock(&self.0).get(&version) {
             return Ok(*known);
         }
-        let mut hasher = blake3::Hasher::new();
-        let mut buffer = vec![0; 128 * 1024];
-        // Open the file again: reading must not move the position of `file`.
-        let mut reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        loop {
-            let n = reader.read(&mut buffer)?;
-            if n == 0 {
-                break;
-            }
-            hasher.update(&buffer[..n]);
-        }
+        let digest = match version.bytes > FILE_BYTES_MAX {
+            true => version.digest(),
+            false => digest_of_content(file)?,
+        };
         if Version::of(&file.metadata()?) != version {
             return Err(io::Error::other("the file changes while it is read"));
         }
         let known = Known {
-            digest: *hasher.finalize().as_bytes(),
+            digest,
             bytes: version.bytes,
             mapped: maps::mapped_inode(file.as_fd())?,
         };
         lock(&self.0).insert(version, known);
         Ok(known)
     }
+}
+
+/// Returns BLAKE3 of the bytes of `file`.
+fn digest_of_content(file: &File) -> io::Result<[u8; 32]> {
+    // Open the file again: reading must not move the position of `file`.
+    let reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    Ok(blake3::Hasher::new()
+        .update_reader(reader)?
+        .finalize()
+        .into())
 }
 
 /// Open files of this node that stand for files at home. Each file at home has its own, so that a
@@ -159,6 +190,9 @@ impl LocalFiles {
             && self.has(&file, wanted)
         {
             return self.insert(wanted, file).ok();
+        }
+        if wanted.is_large() {
+            return None;
         }
         let same = lock(&self.open)
             .iter()
@@ -196,7 +230,7 @@ impl LocalFiles {
         Ok(file)
     }
 
-    /// Records which file at home `file` stands for, which may be written.
+    /// Records which file at home `file` stands for, without a look at its content.
     ///
     /// # Errors
     /// The file's name cannot be read.

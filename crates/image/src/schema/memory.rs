@@ -195,7 +195,8 @@ impl PageRun {
 /// A file, on whatever node it is.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileIdentity {
-    /// BLAKE3 of its bytes.
+    /// BLAKE3 of its bytes. For a [large](Self::is_large) file: device and inode, then a hash of its
+    /// length and times.
     pub digest: [u8; 32],
     /// Length in bytes.
     pub bytes: u64,

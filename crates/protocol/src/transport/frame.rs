@@ -83,7 +83,8 @@ pub enum Kind {
     DescribeFile = 11,
     /// Answer to [`DescribeFile`](Self::DescribeFile).
     FileDescribed = 12,
-    /// Ask for content of a file.
+    /// Ask for a [part of a file](crate::messages::file_parts::Part). A lane that begins with this frame
+    /// is for parts of large files.
     FetchFile = 13,
     /// Content of a file, answer to [`FetchFile`](Self::FetchFile).
     FilePart = 14,

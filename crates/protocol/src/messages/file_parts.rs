@@ -1,0 +1,69 @@
+//! Parts of mapped files, which a host fetches: [`Kind::FetchFile`](crate::Kind::FetchFile).
+
+use crate::LaneError;
+
+/// Most bytes of a file in one answer.
+pub const PART_BYTES_MAX: u32 = 512 * 1024;
+
+/// A request for a part of a file. The answer is shorter where the file ends or cannot be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Part {
+    /// Digest with which home has described the file.
+    pub digest: [u8; 32],
+    /// First byte.
+    pub offset: u64,
+    /// Length, at most [`PART_BYTES_MAX`].
+    pub bytes: u32,
+}
+
+impl Part {
+    /// Appends the payload.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.digest);
+        out.extend_from_slice(&self.offset.to_le_bytes());
+        out.extend_from_slice(&self.bytes.to_le_bytes());
+    }
+
+    /// The reverse of [`encode`](Self::encode).
+    ///
+    /// # Errors
+    /// The payload is malformed, or asks for too much.
+    pub fn decode(payload: &[u8]) -> Result<Part, LaneError> {
+        let part = || {
+            let (digest, rest) = payload.split_first_chunk()?;
+            let (offset, bytes) = rest.split_first_chunk()?;
+            Some(Part {
+                digest: *digest,
+                offset: u64::from_le_bytes(*offset),
+                bytes: u32::from_le_bytes(bytes.try_into().ok()?),
+            })
+        };
+        part()
+            .filter(|part| part.bytes <= PART_BYTES_MAX)
+            .ok_or(LaneError::Refused("no part of a file"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_and_bounded_requests_are_read() {
+        for (bytes, is_read) in [
+            (0, true),
+            (PART_BYTES_MAX, true),
+            (PART_BYTES_MAX + 1, false),
+        ] {
+            let part = Part {
+                digest: [7; 32],
+                offset: 1 << 40,
+                bytes,
+            };
+            let mut payload = Vec::new();
+            part.encode(&mut payload);
+            assert_eq!(Part::decode(&payload).ok(), is_read.then_some(part));
+            assert!(Part::decode(&payload[1..]).is_err());
+        }
+    }
+}
