@@ -14,8 +14,18 @@ fn programs_move_between_machines_that_differ() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("machines");
     let programs = mosexec();
     let done = Command::new(scripts.join("run"))
-        .args(["moves", "clocks.py"].map(|name| scripts.join(name)))
-        .args(["threads_sync", "instructions"].map(guest_program))
+        .args(["moves", "jumps", "clocks.py"].map(|name| scripts.join(name)))
+        .args(
+            [
+                "threads_sync",
+                "instructions",
+                "clock_jumps",
+                "clocks_by_vdso",
+                "clocks_deadlines",
+                "mmap_large",
+            ]
+            .map(guest_program),
+        )
         .env("HOMENODE_BIN_DIR", programs.parent().expect("a directory"))
         .env("PATH", PATH)
         .output()
@@ -26,5 +36,6 @@ fn programs_move_between_machines_that_differ() {
         eprintln!("NOT RUN: {said}");
         return;
     }
+    println!("{said}");
     assert!(done.status.success(), "{said}");
 }
