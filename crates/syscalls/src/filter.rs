@@ -37,6 +37,7 @@ pub struct Rule {
 }
 
 const MMAP: u32 = 9;
+const RT_SIGACTION: u32 = 13;
 const MADVISE: u32 = 28;
 /// Set in the numbers of advice about guard pages, and in hardly any others.
 const ADVICE_ON_GUARDS: u64 = 0x40;
@@ -91,6 +92,8 @@ fn rule(nr: u32, route: Route) -> Option<Rule> {
     let when = match nr {
         // Files are mapped by the handler of mmap; the filter can only compare flags.
         MMAP => only_if(3, MAP_ANONYMOUS, MAP_ANONYMOUS),
+        // Only a new disposition concerns home. posix_spawn(3) reads all 64 of them.
+        RT_SIGACTION => only_if(1, u64::MAX, 0),
         // A program knows guard pages if home does: the handler of madvise sees to that.
         MADVISE => only_if(2, ADVICE_ON_GUARDS, 0),
         _ if CLOCK_CALLS.contains(&nr) => only_if(0, CLOCK_SIGN, 0),

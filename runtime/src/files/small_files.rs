@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use image::process_state::mapped_files::FileIdentity;
 use protocol::messages::small_files::{Inside, Owed};
 use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
@@ -33,7 +34,20 @@ pub(crate) struct Opened {
     plain: BTreeSet<i32>,
     /// Content of the last file.
     whole: Option<Whole>,
+    /// Home's answer to the last request, if that was for a private mapping.
+    mapped: Option<Mapped>,
     pub(crate) debt: Arc<Debt>,
+}
+
+/// A file that home lets the guest map privately. A library is mapped in four parts, one after the
+/// other.
+struct Mapped {
+    fd: i32,
+    identity: FileIdentity,
+    /// Whether home has checked that it may be executed.
+    is_executable: bool,
+    step: Step,
+    since: Instant,
 }
 
 /// Content of a file, of which the guest has read a part.
@@ -50,6 +64,7 @@ impl Opened {
         Opened {
             plain: BTreeSet::new(),
             whole: None,
+            mapped: None,
             debt: Arc::new(Debt {
                 sender: Arc::clone(sender),
                 owed: Ranked::new(&OWED, None),
@@ -60,7 +75,7 @@ impl Opened {
     /// Forgets all: the lane gets another thread.
     pub(crate) fn leave(&mut self) {
         self.plain.clear();
-        self.whole = None;
+        self.forget_content();
         self.debt.take();
     }
 
@@ -121,6 +136,7 @@ impl Opened {
     /// Closes `fd`, of which home is told later.
     pub(crate) fn close(&mut self, fd: i32) {
         self.whole.take_if(|whole| whole.fd == fd);
+        self.mapped = None;
         self.debt.owe(Owed {
             fd,
             consumed: 0,
@@ -131,6 +147,26 @@ impl Opened {
     /// Discards the content: it is valid only until the next request.
     pub(crate) fn forget_content(&mut self) {
         self.whole = None;
+        self.mapped = None;
+    }
+
+    /// Home has let a process that is at `step` map descriptor `fd` privately, with protection `prot`.
+    pub(crate) fn has_mapped(&mut self, fd: i32, prot: i32, step: Step, identity: &FileIdentity) {
+        self.mapped = Some(Mapped {
+            fd,
+            identity: identity.clone(),
+            is_executable: prot & libc::PROT_EXEC != 0,
+            step,
+            since: Instant::now(),
+        });
+    }
+
+    /// Returns the file for another such mapping; `None`: home must be asked.
+    pub(crate) fn maps_again(&self, fd: i32, prot: i32, step: Step) -> Option<FileIdentity> {
+        let last = self.mapped.as_ref()?;
+        let is_fresh = last.fd == fd && last.step == step && last.since.elapsed() < FRESH;
+        let is_allowed = last.is_executable || prot & libc::PROT_EXEC == 0;
+        (is_fresh && is_allowed).then(|| last.identity.clone())
     }
 
     /// The thread makes a call: a descriptor that is used for more than reading must be closed at

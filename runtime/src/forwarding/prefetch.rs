@@ -10,12 +10,12 @@
 
 mod predictor;
 
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
+use std::hash::BuildHasher;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use foldhash::quality::FixedState;
 use protocol::LaneError;
 use protocol::messages::prefetch::{self, GUESS_BYTES_MAX};
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS};
@@ -61,11 +61,9 @@ impl Guess {
     }
 }
 
-/// Hash of an encoded call.
+/// Hash of an encoded call. A collision costs a wrong prediction, never a wrong answer.
 fn key(encoded: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    encoded.hash(&mut hasher);
-    hasher.finish()
+    FixedState::default().hash_one(encoded)
 }
 
 /// Longest path of calls that is told apart from others: a program that repeats the same checks for
@@ -163,9 +161,7 @@ impl Last {
 
 /// Hash of two numbers, in this order.
 fn both(one: u64, other: u64) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (one, other).hash(&mut hasher);
-    hasher.finish()
+    FixedState::default().hash_one((one, other))
 }
 
 /// How far a process has got: calls that it has sent home, and signals that were sent into it.

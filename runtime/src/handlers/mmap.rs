@@ -104,8 +104,17 @@ fn describe(
     prot: i32,
     anyway: bool,
 ) -> Result<Result<Mappable, i32>, Verdict> {
+    let is_plain = !shared && !anyway && worker.supervisor.opens_alone(thread);
+    let step = thread.process.step();
     ask(worker, thread, |link| {
-        link.describe(fd, shared, prot, anyway)
+        if is_plain && let Some(identity) = link.opened.maps_again(fd, prot, step) {
+            return Ok(Ok(Mappable::Copied(identity)));
+        }
+        let described = link.describe(fd, shared, prot, anyway)?;
+        if is_plain && let Ok(Mappable::Copied(identity)) = &described {
+            link.opened.has_mapped(fd, prot, step, identity);
+        }
+        Ok(described)
     })
 }
 

@@ -1,9 +1,11 @@
 //! Which calls have followed which: the last few for each call.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use protocol::messages::prefetch::GUESSES_MAX;
+use smallvec::SmallVec;
 
 use super::{Guess, Last};
 
@@ -32,7 +34,7 @@ const CREDIT_AT_FIRST: i32 = 2048;
 
 /// Call sequences of a job's processes on this node.
 pub(crate) struct Table {
-    followers: HashMap<u64, VecDeque<Arc<Guess>>>,
+    followers: HashMap<u64, SmallVec<[Arc<Guess>; FOLLOWERS]>>,
     credit: i32,
     poor: u32,
 }
@@ -40,7 +42,7 @@ pub(crate) struct Table {
 impl Default for Table {
     fn default() -> Table {
         Table {
-            followers: HashMap::new(),
+            followers: HashMap::default(),
             credit: CREDIT_AT_FIRST,
             poor: 0,
         }
@@ -63,11 +65,11 @@ impl Table {
             }
             let known = self.followers.entry(key).or_default();
             let at = known.iter().position(|guess| *guess.bytes == *next);
-            let found = at.and_then(|at| known.remove(at)).or(guess.take());
+            let found = at.map(|at| known.remove(at)).or(guess.take());
             let found = found.unwrap_or_else(|| Arc::new(Guess::of(next)));
             guess = Some(Arc::clone(&found));
-            known.push_front(found);
-            known.truncate(FOLLOWERS);
+            known.truncate(FOLLOWERS - 1);
+            known.insert(0, found);
         }
     }
 
@@ -79,7 +81,7 @@ impl Table {
                 return Vec::new();
             }
         }
-        let (mut guesses, mut seen, mut bytes) = (Vec::new(), HashSet::new(), 0);
+        let (mut guesses, mut bytes) = (Vec::<Arc<Guess>>::new(), 0);
         let mut lasts = VecDeque::from([last]);
         let mut steps = 0;
         'all: while let Some(last) = lasts.pop_front() {
@@ -88,7 +90,7 @@ impl Table {
                 if steps > STEPS_MAX {
                     break 'all;
                 }
-                if !seen.insert(guess.key) {
+                if guesses.iter().any(|known| known.key == guess.key) {
                     // Predict each call once: its answer serves repeated calls, too.
                     lasts.push_back(last.then_guess(guess));
                     continue;
