@@ -7,6 +7,7 @@
 //! parts of its memory.
 
 pub mod fault_handler;
+pub mod huge_pages;
 pub mod missing;
 pub mod page_batch;
 pub mod source;

@@ -41,6 +41,11 @@ pub fn take(
         })?
     };
     let taken = take_all(filler, all);
+    // Join pages while faults are still served: the process runs.
+    let huge_pages = lock(filler).huge_pages.take();
+    if let (Ok(true), Some(huge_pages)) = (&taken, huge_pages) {
+        huge_pages.join();
+    }
     drop(stopper);
     let served = server
         .join()

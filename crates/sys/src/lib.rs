@@ -13,6 +13,7 @@ pub mod fdpass;
 pub mod features;
 pub mod futex;
 pub mod guard_pages;
+pub mod huge_pages;
 pub mod inherited;
 pub mod lease;
 pub mod limits;

@@ -5,6 +5,7 @@ use std::io;
 
 use sys::userfault::{Event, Userfault};
 
+use super::huge_pages::HugePages;
 use super::missing::{Gap, Missing};
 use super::page_batch;
 use crate::ImageError;
@@ -25,6 +26,8 @@ pub struct Filler {
     /// First the migrated process, then its children, which miss the same pages as their parent at
     /// the fork. Ended ones are `None`.
     memories: Vec<Option<Memory>>,
+    /// Memory to be joined when all pages are in place.
+    pub huge_pages: Option<HugePages>,
 }
 
 /// Memory of one process.
@@ -67,6 +70,7 @@ impl Filler {
                 pid: Some(pid),
                 sum: page_sums::missing(image, pid),
             })],
+            huge_pages: HugePages::of(image, pid),
         }
     }
 
