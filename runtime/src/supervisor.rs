@@ -66,6 +66,8 @@ pub(crate) struct Supervisor {
     /// Why programs that were started here cannot migrate home, if they cannot.
     pub(crate) keeps: Option<String>,
     pub(crate) guard_pages: GuardPages,
+    /// See [`sys::features::loses_answers`].
+    pub(crate) loses_answers: bool,
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
     pub(crate) files: LocalFiles,
@@ -137,6 +139,8 @@ impl Supervisor {
                 here: sys::guard_pages::are_supported()
                     && protocol::fault_injection::point("guard-pages").is_ok(),
             },
+            loses_answers: sys::features::loses_answers()
+                || protocol::fault_injection::point("answers").is_err(),
             userfaults,
             files,
             large_files: LargeFiles::new(setup, bodies),

@@ -157,3 +157,12 @@ fn programs_for_better_processors_go_to_them() {
     fs::write(running.work().join("fifo"), "over\n").expect("its reader waits");
     assert_eq!(running.finish().problems, Vec::<String>::new());
 }
+
+#[test]
+fn programs_get_their_signals_where_the_kernel_may_lose_answers() {
+    let old = |case: Case| case.env("HOMENODE_FAULT", "answers");
+    for program in ["signal_handler", "threads_cancel", "mmap_file"] {
+        check(Way::Elsewhere, &old(guest(program)));
+        check(Way::Shuffled, &old(guest(program)));
+    }
+}

@@ -31,6 +31,9 @@ pub const POINTS: &[&str] = &[
     // The kernel of a host lacks something: the node takes no guests.
     "kernel",
     //
+    // The kernel of a host may lose answers to notifications: callers are held first.
+    "answers",
+    //
     // The processors of a host can do more than home's: programs for it begin at home.
     "same-processor",
     //

@@ -183,11 +183,35 @@ pub fn receive_wakes_at_the_end() -> bool {
     *WAKES
 }
 
+/// Whether the answer to a notification is lost if a signal wakes the caller at the same moment, so
+/// that the call is made twice. By version, since no probe meets that moment for certain; a kernel
+/// that is not known to be mended counts as one that loses answers.
+pub fn loses_answers() -> bool {
+    let [release, version] =
+        ["kernel/osrelease", "kernel/version"].map(|name| setting(name).unwrap_or_default());
+    !keeps_answers(&release, &version)
+}
+
+fn keeps_answers(release: &str, version: &str) -> bool {
+    // Debian calls every 6.1 "6.1.0", and has the true number in the version.
+    let release = version
+        .split_once("Debian ")
+        .map_or(release, |(_, own)| own);
+    matches!(
+        numbers(release).into(),
+        (6, 1, 156..) | (6, 12, 53..) | (6, 18.., _) | (7.., _, _)
+    )
+}
+
 fn is_at_least(release: &str, wanted: (u32, u32)) -> bool {
+    numbers(release) >= [wanted.0, wanted.1, 0]
+}
+
+fn numbers(release: &str) -> [u32; 3] {
     let mut numbers = release
         .split(|c: char| !c.is_ascii_digit())
         .map(|part| part.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= wanted
+    std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
 
 fn setting(name: &str) -> Option<String> {
@@ -345,6 +369,18 @@ mod tests {
         assert!(!is_at_least("6.8.0-51-generic", (6, 11)));
         assert!(!is_at_least("5.19", (6, 11)));
         assert!(!is_at_least("", (6, 11)));
+    }
+
+    #[test]
+    fn only_kernels_that_are_known_to_be_mended_keep_answers() {
+        for release in ["6.1.156", "6.12.53+deb13-amd64", "6.18.0", "7.0"] {
+            assert!(keeps_answers(release, "#1 SMP"), "{release}");
+        }
+        for release in ["5.19.17", "6.1.155", "6.8.0-51-generic", "6.12.52", ""] {
+            assert!(!keeps_answers(release, "#1 SMP"), "{release}");
+        }
+        assert!(keeps_answers("6.1.0-41-amd64", "#1 SMP Debian 6.1.158-1"));
+        assert!(!keeps_answers("6.1.0-40-amd64", "#1 SMP Debian 6.1.153-1"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::thread::lock;
 use search::Found;
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Mutex;
 
 use crate::features;
@@ -483,6 +483,16 @@ impl Listener {
         self.send(id, 0, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
     }
 
+    /// Makes sure that the caller of `id` gets its answer, on a kernel that
+    /// [may lose it](features::loses_answers).
+    ///
+    /// The caller begins its wait open to signals, and shuts them out only when it is woken after its
+    /// call was received. A descriptor that cannot be installed wakes it, and has no other effect.
+    pub fn hold(&self, id: u64) {
+        // EBADF: no process may have that number. ENOENT: the caller was killed.
+        let _ = self.install(id, self.fd.as_fd(), i32::MAX);
+    }
+
     /// Puts a duplicate of `fd` at number `at` in the caller's table.
     pub fn install(&self, id: u64, fd: BorrowedFd<'_>, at: i32) -> io::Result<()> {
         let request = libc::seccomp_notif_addfd {
@@ -501,5 +511,64 @@ impl Listener {
             )
         };
         crate::check(i64::from(ret)).map(drop)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+mod tests {
+    use std::os::fd::FromRawFd;
+    use std::sync::mpsc;
+
+    use super::*;
+
+    /// Has getppid(2) of the calling thread notified.
+    fn listen() -> Listener {
+        let step = |code: u32, jf, k| libc::sock_filter {
+            code: code as u16,
+            jt: 0,
+            jf,
+            k,
+        };
+        let mut steps = [
+            step(libc::BPF_LD | libc::BPF_ABS, 0, 0),
+            step(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_getppid as u32),
+            step(libc::BPF_RET, 0, libc::SECCOMP_RET_USER_NOTIF),
+            step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let program = libc::sock_fprog {
+            len: 4,
+            filter: steps.as_mut_ptr(),
+        };
+        let flags =
+            libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
+        // SAFETY: no pointers are passed.
+        unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1u64, 0u64, 0u64, 0u64) };
+        // SAFETY: `program` and its steps are live locals.
+        let fd = unsafe { libc::syscall(libc::SYS_seccomp, 1, flags, &raw const program) };
+        // SAFETY: the kernel has just given us this descriptor.
+        Listener::new(unsafe { OwnedFd::from_raw_fd(crate::check(fd).unwrap() as i32) })
+    }
+
+    #[test]
+    fn a_caller_that_is_held_waits_with_signals_shut_out() {
+        let (tell, told) = mpsc::channel();
+        let caller = std::thread::spawn(move || {
+            tell.send(listen()).unwrap();
+            std::os::unix::process::parent_id()
+        });
+        let listener = told.recv().unwrap();
+        let call = listener.receive().unwrap();
+        listener.hold(call.id);
+        let state = loop {
+            let stat = crate::proc_text::read(format!("/proc/{}/stat", call.tid)).unwrap();
+            match stat.rsplit_once(") ").unwrap().1.as_bytes()[0] {
+                b'R' => std::thread::yield_now(),
+                asleep => break asleep,
+            }
+        };
+        assert_eq!(state, b'D');
+        listener.answer(call.id, 4711).unwrap();
+        assert_eq!(caller.join().unwrap(), 4711);
     }
 }

@@ -13,6 +13,7 @@ use sys::seccomp::{Listener, NOWHERE, Notification};
 use sys::thread::lock;
 use syscalls::descriptors;
 use syscalls::filter::LOCK_CALLS;
+use syscalls::read_only;
 use syscalls::row;
 use syscalls::row::Route;
 
@@ -58,7 +59,10 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     }
     let call = match Resumed::begin(worker, &thread, notified) {
         Ok(call) => call,
-        Err(done) => return drop(listener.answer(notified.id, done as i64)),
+        Err(done) => {
+            hold(worker, listener, notified);
+            return drop(listener.answer(notified.id, done as i64));
+        }
     };
     let notified = &call.notified;
     let is_timed = worker.supervisor.observed && notified.is_native();
@@ -77,6 +81,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         guard(worker, &thread);
     }
     let (nr, args) = (notified.nr as u32, &notified.args);
+    hold(worker, listener, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {
             let result = call.whole(result);
@@ -99,6 +104,15 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     if let Err(error) = sent {
         // ENOENT: killed meanwhile.
         tracing::trace!("answer to thread {}: {error}", thread.tid);
+    }
+}
+
+/// Makes sure that the answer to a call with an effect is not lost. Call this right before the answer:
+/// a thread that is held counts towards the node's load average.
+fn hold(worker: &Worker, listener: &Listener, notified: &Notification) {
+    if worker.supervisor.loses_answers && !read_only::only_looks(notified.nr as u32, &notified.args)
+    {
+        listener.hold(notified.id);
     }
 }
 
