@@ -145,6 +145,11 @@ pub fn running(
         capture_threads(&mut image, pid, threads, loan, &status)
     });
     looked?;
+    let holds_tiles = |thread: &&Thread| extended_registers::hold_tiles(&thread.xstate);
+    if let Some(thread) = image.threads.iter().find(holds_tiles) {
+        let reason = format!("thread {} has data in its AMX registers", thread.tid);
+        return Err(ImageError::Stays { pid, reason });
+    }
     let survey = survey.map_err(step("read the mappings"))?;
     add_mappings(&mut image, pid, survey, Some(loan), surroundings)?;
     if cfg!(debug_assertions) {

@@ -58,7 +58,7 @@ enum Memory<'a> {
 impl Tracer {
     /// Handles the image of a recalled process: it resumes at home or on its next host, together
     /// with the processes that share its memory.
-    pub(super) fn image_arrived(&mut self, returned: Returned) -> Result<()> {
+    pub(super) fn image_arrived(&mut self, mut returned: Returned) -> Result<()> {
         let pid = returned.pid;
         let current = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
         if !current.is_some_and(|thread| Arc::ptr_eq(&thread.deputy, &returned.deputy)) {
@@ -69,6 +69,7 @@ impl Tracer {
         if !self.processes.recall(pid).is_some_and(Recall::is_asked) {
             return self.refuse(returned, "it was not recalled".to_owned());
         }
+        self.processes.keep_amx(pid, &mut returned.image.settings);
         let all = self.gather(returned)?;
         if all.is_empty() {
             return Ok(());

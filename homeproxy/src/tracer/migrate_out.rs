@@ -379,6 +379,7 @@ impl Tracer {
         let untouched = |error| still_whole(pid, error);
         image.held = set::of_process(pid, true);
         let held = image.held;
+        self.processes.keep_amx(pid, &mut image.settings);
         self.needs.departs(pid, image.spent);
         self.job.accounts.departs(&mut image);
         let tids: Vec<i32> = image.threads.iter().map(|thread| thread.tid).collect();

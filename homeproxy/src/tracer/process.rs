@@ -24,6 +24,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::mem;
 use std::sync::Arc;
 
+use image::schema::MemorySettings;
 use sys::ptrace::SignalInfo;
 
 use super::bound::Bound;
@@ -140,6 +141,8 @@ pub(super) struct Process {
     pub(super) bound: Option<Bound>,
     /// Instructions of its program that processors have refused.
     pub(super) refused: RefusedInstructions,
+    /// [`MemorySettings::AMX`] if its program has had that permission on any node.
+    amx: u64,
     /// Whether its program can trace others; `None`: not checked yet.
     pub(super) can_trace: Option<bool>,
     /// Number of the host that it was on before it migrated last.
@@ -161,6 +164,7 @@ impl Process {
             left: None,
             movers: Vec::new(),
             kept_details: HashMap::new(),
+            amx: 0,
         }
     }
 
@@ -266,6 +270,16 @@ impl Processes {
             process.threads = BTreeSet::from([pid]);
             (process.bound, process.can_trace, process.left) = (None, None, None);
             process.refused = RefusedInstructions::default();
+            process.amx = 0;
+        }
+    }
+
+    /// Adds the permission for AMX to an image if its program has ever had it: a node without AMX
+    /// cannot keep it.
+    pub(super) fn keep_amx(&mut self, pid: i32, settings: &mut MemorySettings) {
+        if let Some(process) = self.by_pid.get_mut(&pid) {
+            process.amx |= settings.registered & MemorySettings::AMX;
+            settings.registered |= process.amx;
         }
     }
 
@@ -367,6 +381,24 @@ mod tests {
 
     fn recalled() -> Phase {
         Phase::Recalled(Recall::new(WHY.to_owned(), false, None))
+    }
+
+    #[test]
+    fn a_program_keeps_amx_across_nodes_without_it() {
+        let kept = |processes: &mut Processes, registered| {
+            let mut settings = MemorySettings {
+                registered,
+                ..MemorySettings::default()
+            };
+            processes.keep_amx(PID, &mut settings);
+            settings.registered
+        };
+        let (mut processes, amx) = (away(), MemorySettings::AMX);
+        assert_eq!(kept(&mut processes, 4), 4);
+        assert_eq!(kept(&mut processes, amx), amx);
+        assert_eq!(kept(&mut processes, 4), amx | 4);
+        processes.executed(PID);
+        assert_eq!(kept(&mut processes, 0), 0);
     }
 
     #[test]

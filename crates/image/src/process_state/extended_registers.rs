@@ -25,6 +25,13 @@ const LEGACY: u64 = 0b11;
 /// Access rights of a thread by memory protection keys. A process that has allocated keys cannot
 /// migrate to a processor without them; for others the component has no effect.
 const PKRU: u32 = 9;
+/// Tiles of AMX. The kernel loads them only into a thread that has used them before.
+pub(crate) const TILES: u32 = 18;
+
+/// Whether there is data in the [`TILES`] of these registers.
+pub(crate) fn hold_tiles(packed: &[u8]) -> bool {
+    word(packed, LEGACY_BYTES + MAGIC.len()).is_some_and(|in_use| in_use >> TILES & 1 == 1)
+}
 
 /// Reads the extended registers of stopped thread `tid`.
 ///
@@ -133,6 +140,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn data_in_tiles_is_seen() {
+        let tiles = [Component {
+            number: TILES,
+            offset: 2816,
+            bytes: 8192,
+        }];
+        let mut area = vec![0; 2816 + 8192];
+        area[HEADER..HEADER + 8].copy_from_slice(&(1u64 << TILES).to_le_bytes());
+        assert!(pack(&area, &tiles).is_some_and(|packed| !hold_tiles(&packed)));
+        area[3000] = 1;
+        assert!(pack(&area, &tiles).is_some_and(|packed| hold_tiles(&packed)));
+    }
 
     fn component(number: u32, offset: usize, bytes: usize) -> Component {
         Component {

@@ -1,11 +1,14 @@
-//! Settings by prctl(2) and membarrier(2) that act where the process runs: read when it migrates,
-//! and set again where it resumes.
+//! Settings by prctl(2), arch_prctl(2) and membarrier(2) that act where the process runs: read when
+//! it migrates, and set again where it resumes.
 
 use std::io;
+
+use sys::processor::xsave_components;
 
 use crate::ImageError;
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
+use crate::process_state::extended_registers::TILES;
 use crate::schema::{MemorySettings, ThreadSettings};
 
 const PR_GET_THP_DISABLE: u64 = 42;
@@ -20,20 +23,27 @@ const PR_SET_TSC: u64 = 26;
 const MEMBARRIER_GET: u64 = 1 << 9;
 /// All `MEMBARRIER_CMD_REGISTER_*`.
 const REGISTRATIONS: [u64; 4] = [1 << 2, 1 << 4, 1 << 6, 1 << 8];
+const ARCH_GET_XCOMP_PERM: u64 = 0x1022;
+const ARCH_REQ_XCOMP_PERM: u64 = 0x1023;
 const PR_TSC_ENABLE: u64 = 1;
 const PR_TSC_SIGSEGV: u64 = 2;
 
 impl MemorySettings {
     /// Reads the settings of the thread's process.
     pub(crate) fn ask(thread: &mut impl Answers) -> io::Result<MemorySettings> {
+        let amx = match xsave_components().iter().any(|part| part.number == TILES) {
+            true => ask_amx(thread)?,
+            false => 0,
+        };
         // EINVAL: the kernel does not know the setting.
         let mut get = |what| thread.call(libc::SYS_prctl, &[what, 0, 0, 0, 0]);
         Ok(MemorySettings {
             no_huge_pages: get(PR_GET_THP_DISABLE)?.max(0) as u64,
             is_merged: get(PR_GET_MEMORY_MERGE)? == 1,
             // EINVAL from Linux before 6.3: rather one registration too many than one lost.
-            barriers: u64::try_from(thread.call(libc::SYS_membarrier, &[MEMBARRIER_GET, 0, 0])?)
-                .unwrap_or(REGISTRATIONS.iter().sum()),
+            registered: amx
+                | u64::try_from(thread.call(libc::SYS_membarrier, &[MEMBARRIER_GET, 0, 0])?)
+                    .unwrap_or(REGISTRATIONS.iter().sum()),
         })
     }
 
@@ -60,17 +70,17 @@ impl MemorySettings {
         if self.is_merged {
             set(PR_SET_MEMORY_MERGE, 0, "enable merging of equal pages")?;
         }
-        self.register_barriers(maker)
+        self.register(maker)
     }
 
-    /// Registers for memory barriers. A deputy needs this separately: its image is captured from
-    /// the body.
+    /// Registers for memory barriers and AMX. A deputy needs this separately: its image is captured
+    /// from the body.
     ///
     /// # Errors
     /// The process has ended.
-    pub(crate) fn register_barriers(self, maker: &mut Maker<'_>) -> Result<(), ImageError> {
+    pub(crate) fn register(self, maker: &mut Maker<'_>) -> Result<(), ImageError> {
         for command in REGISTRATIONS {
-            if self.barriers & command != 0 {
+            if self.registered & command != 0 {
                 maker.add(
                     libc::SYS_membarrier,
                     &[command, 0, 0],
@@ -78,8 +88,19 @@ impl MemorySettings {
                 );
             }
         }
+        if self.registered & Self::AMX != 0 {
+            // EOPNOTSUPP: this processor has none. The process leaves at its next such instruction.
+            let args = [ARCH_REQ_XCOMP_PERM, TILES.into()];
+            maker.add(libc::SYS_arch_prctl, &args, "ask for AMX");
+        }
         maker.try_all().map(drop)
     }
+}
+
+/// Returns [`MemorySettings::AMX`] if the thread's process has that permission, else 0.
+fn ask_amx(thread: &mut impl Answers) -> io::Result<u64> {
+    let [permitted] = thread.words(libc::SYS_arch_prctl, &[ARCH_GET_XCOMP_PERM, 0], 1)?;
+    Ok((permitted >> TILES & 1) * MemorySettings::AMX)
 }
 
 impl ThreadSettings {

@@ -239,7 +239,7 @@ impl Returning<'_> {
             maker.add(libc::SYS_close, &[*fd], "close a descriptor");
         }
         let userfault = both(made, maker.run())?;
-        image.settings.register_barriers(&mut maker)?;
+        image.settings.register(&mut maker)?;
         self.make_state(image)?;
         self.lock_memory(image)?;
         page_sums::check(image, pid);

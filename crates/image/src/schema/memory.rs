@@ -240,8 +240,14 @@ pub struct MemorySettings {
     pub no_huge_pages: u64,
     /// Equal pages may be merged.
     pub is_merged: bool,
-    /// Memory barriers that the process has registered for: `MEMBARRIER_CMD_REGISTER_*`.
-    pub barriers: u64,
+    /// Features that the process has registered for: memory barriers, `MEMBARRIER_CMD_REGISTER_*`, and
+    /// [`Self::AMX`].
+    pub registered: u64,
+}
+
+impl MemorySettings {
+    /// The process may use the tiles of AMX: `ARCH_REQ_XCOMP_PERM` of arch_prctl(2).
+    pub const AMX: u64 = 1 << 32;
 }
 
 /// Flags of mappings in smaps, and the advice of madvise(2) that sets them.
