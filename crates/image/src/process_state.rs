@@ -13,6 +13,7 @@ pub mod own_filters;
 pub(crate) mod pending_signals;
 pub mod prctl;
 pub mod protection_keys;
+pub(crate) mod record_locks;
 pub(crate) mod register_room;
 pub(crate) mod registers;
 pub mod resend_signals;

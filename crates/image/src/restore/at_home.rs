@@ -21,6 +21,7 @@ use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::own_filters;
 use crate::process_state::pending_signals::{forgotten, queue, take_all};
+use crate::process_state::record_locks;
 use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outside};
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, PendingSignal, SignalAction};
@@ -212,6 +213,8 @@ impl Returning<'_> {
         let (pid, mut kept) = (self.pid(), self.kept());
         kept.extend(&came.areas);
         kept.sort_unstable();
+        let own = record_locks::own_descriptors(pid, files)
+            .map_err(ImageError::step("keep the locks on files", pid))?;
         let Some(leader) = self.threads.first_mut() else {
             return Err(ImageError::Refused("a process without threads".into()));
         };
@@ -225,7 +228,11 @@ impl Returning<'_> {
         let there = maker.fit(image, &came.areas, &came.pages)?;
         let (ours, numbers) = socket_pair(&mut maker)?;
         let device = userfaults.filter(|_| !image.later.is_empty());
-        let all: Vec<Arc<File>> = files.iter().chain(device).cloned().collect();
+        let lent = files
+            .iter()
+            .zip(&own)
+            .filter_map(|(file, own)| own.is_none().then_some(file));
+        let all: Vec<Arc<File>> = lent.chain(device).cloned().collect();
         let received = maker.receive_files(ours.as_fd(), numbers[1], &all);
         let descriptors = received.as_deref().unwrap_or_default().to_vec();
         let made = received.and_then(|descriptors| {
@@ -233,7 +240,12 @@ impl Returning<'_> {
                 number: *number,
                 tells_forks: true,
             });
-            maker.make_memory(image, pages, &descriptors, device, &there, Place::Home)
+            let mut lent = descriptors.into_iter();
+            let each: Vec<u64> = own
+                .iter()
+                .filter_map(|own| own.or_else(|| lent.next()))
+                .collect();
+            maker.make_memory(image, pages, &each, device, &there, Place::Home)
         });
         for fd in descriptors.iter().chain(&numbers) {
             maker.add(libc::SYS_close, &[*fd], "close a descriptor");
