@@ -163,6 +163,14 @@ pub(crate) struct Process {
     pub(crate) filters: Mutex<Vec<Filter>>,
     /// Place of the program's vDSO.
     pub(crate) vdso: Range<u64>,
+    /// Changes whenever the credentials of the process may have: see [`new_rights`].
+    pub(crate) rights: AtomicU64,
+}
+
+/// Returns a value for [`Process::rights`] that no process has had before.
+pub(crate) fn new_rights() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Threads that are in execve. Signals are deferred until it returns, as natively: a signal that is
@@ -217,6 +225,7 @@ impl Process {
             is_guarded: AtomicBool::new(false),
             filters: Mutex::default(),
             vdso: 0..0,
+            rights: new_rights().into(),
         }
     }
 
@@ -376,6 +385,9 @@ pub(crate) struct CallState {
     pub(crate) lent: Option<Arc<File>>,
     /// Registers of the thread while it waits so.
     pub(crate) suspended: Option<Borrowed>,
+    /// Threads (id at home) whose memory home has let this one access, with [`Process::rights`] of
+    /// both at that time.
+    pub(crate) may_access: HashMap<i32, [u64; 2]>,
     /// The wait that the thread arrived in: its first call continues it.
     pub(crate) arrived: Option<Unfinished>,
     /// The wait that was interrupted because the process migrates.

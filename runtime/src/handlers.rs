@@ -12,7 +12,7 @@ mod mmap;
 mod mmsg;
 mod move_pages;
 mod poll;
-mod process_vm;
+pub(crate) mod process_vm;
 mod rlimit;
 mod seccomp;
 mod segments;

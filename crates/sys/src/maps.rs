@@ -94,16 +94,27 @@ pub fn at(maps: BorrowedFd<'_>, address: u64) -> io::Result<Option<Area>> {
 pub fn shared_areas(maps: BorrowedFd<'_>) -> io::Result<Vec<SharedArea>> {
     let mut areas = Vec::new();
     let mut address = 0;
-    while let Some(found) = query(maps, address, SHARED | OR_NEXT | OF_FILE)? {
-        areas.push(SharedArea {
-            start: found.start,
-            end: found.end,
-            offset: found.offset,
-            inode: found.inode,
-        });
+    while let Some(found) = shared_area(maps, address, OR_NEXT)? {
         address = found.end;
+        areas.push(found);
     }
     Ok(areas)
+}
+
+/// Whether one of [`shared_areas`] is still as it was. That is much faster than to list them, which
+/// walks all mappings; `false` also where the kernel cannot tell.
+pub fn is_unchanged(maps: BorrowedFd<'_>, area: &SharedArea) -> bool {
+    shared_area(maps, area.start, 0).is_ok_and(|found| found.as_ref() == Some(area))
+}
+
+fn shared_area(maps: BorrowedFd<'_>, address: u64, flags: u64) -> io::Result<Option<SharedArea>> {
+    let found = query(maps, address, SHARED | OF_FILE | flags)?;
+    Ok(found.map(|found| SharedArea {
+        start: found.start,
+        end: found.end,
+        offset: found.offset,
+        inode: found.inode,
+    }))
 }
 
 /// Returns the numbers that maps shows for a mapping of `file`. Those of fstat(2) differ from them

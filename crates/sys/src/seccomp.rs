@@ -22,13 +22,13 @@ use seccompiler::{
     SeccompRule, TargetArch,
 };
 
-/// `(argument & mask) == value`.
+/// `(argument & mask) == value`, or without a mask `argument != value`.
 pub struct Condition {
     /// Argument index, 0 to 5.
     pub arg: u8,
     /// Bits compared.
-    pub mask: u64,
-    /// Required value of these bits.
+    pub mask: Option<u64>,
+    /// Value to compare with.
     pub value: u64,
 }
 
@@ -302,7 +302,7 @@ fn chain(allow: &[&(u32, Vec<Condition>)]) -> Result<BpfProgram, String> {
         let conditions = conditions
             .iter()
             .map(|c| {
-                let compare = SeccompCmpOp::MaskedEq(c.mask);
+                let compare = c.mask.map_or(SeccompCmpOp::Ne, SeccompCmpOp::MaskedEq);
                 SeccompCondition::new(c.arg, SeccompCmpArgLen::Qword, compare, c.value)
             })
             .collect::<Result<Vec<_>, _>>()

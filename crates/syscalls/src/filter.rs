@@ -14,14 +14,14 @@ pub enum Action {
     Trace,
 }
 
-/// A test on one argument: `(argument & mask) == value`.
+/// A test on one argument: `(argument & mask) == value`, or without a mask `argument != value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// Index of the argument.
     pub arg: u8,
     /// Bits that are compared.
-    pub mask: u64,
-    /// Required value of these bits.
+    pub mask: Option<u64>,
+    /// Value to compare with.
     pub value: u64,
 }
 
@@ -38,6 +38,8 @@ pub struct Rule {
 
 const MMAP: u32 = 9;
 const RT_SIGACTION: u32 = 13;
+const MREMAP: u32 = 25;
+const MREMAP_DONTUNMAP: u64 = 4;
 const MADVISE: u32 = 28;
 /// Set in the numbers of advice about guard pages, and in hardly any others.
 const ADVICE_ON_GUARDS: u64 = 0x40;
@@ -81,7 +83,20 @@ pub fn rules() -> Vec<Rule> {
 }
 
 fn rule(nr: u32, route: Route) -> Option<Rule> {
-    let only_if = |arg, mask, value| vec![Condition { arg, mask, value }];
+    let only_if = |arg, mask, value| {
+        vec![Condition {
+            arg,
+            mask: Some(mask),
+            value,
+        }]
+    };
+    let unless = |arg, value| {
+        vec![Condition {
+            arg,
+            mask: None,
+            value,
+        }]
+    };
     if CLONE_FAMILY.contains(&nr) || POLICY_CALLS.contains(&nr) {
         return Some(Rule {
             nr,
@@ -94,6 +109,8 @@ fn rule(nr: u32, route: Route) -> Option<Rule> {
         MMAP => only_if(3, MAP_ANONYMOUS, MAP_ANONYMOUS),
         // Only a new disposition concerns home. posix_spawn(3) reads all 64 of them.
         RT_SIGACTION => only_if(1, u64::MAX, 0),
+        // The runtime must know of a second mapping of shared memory, which these two forms make.
+        MREMAP => [unless(1, 0), only_if(3, MREMAP_DONTUNMAP, 0)].concat(),
         // A program knows guard pages if home does: the handler of madvise sees to that.
         MADVISE => only_if(2, ADVICE_ON_GUARDS, 0),
         _ if CLOCK_CALLS.contains(&nr) => only_if(0, CLOCK_SIGN, 0),

@@ -81,7 +81,7 @@ impl Reading {
     /// What is wrong with it.
     pub(crate) fn heed(&mut self, thread: &DeputyThread, said: &Ahead) -> Result<(), &'static str> {
         if said.consumed > 0 {
-            advance(thread, said.fd, said.consumed);
+            advance(thread, said.fd, Whence::SeekCur, said.consumed);
         }
         if said.start {
             if self.stream.is_some() {
@@ -244,12 +244,12 @@ fn open(deputy: &Deputy, fd: i32) -> Option<(File, u64)> {
 }
 
 /// Moves the position of descriptor `fd`, as the guest's reads would have.
-pub(crate) fn advance(thread: &DeputyThread, fd: i32, bytes: u64) {
+pub(crate) fn advance(thread: &DeputyThread, fd: i32, from: Whence, bytes: u64) {
     let own = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd);
-    let moved = own.and_then(|file| Ok(lseek(&file, bytes as i64, Whence::SeekCur)?));
+    let moved = own.and_then(|file| Ok(lseek(&file, bytes as i64, from)?));
     if moved.is_err() {
         // The process's leader has ended before its other threads.
-        let args = [fd as u64, bytes, libc::SEEK_CUR as u64];
+        let args = [fd as u64, bytes, from as u64];
         let moved = thread.own_slot().call(Call::new(libc::SYS_lseek, &args));
         if moved < 0 {
             // The process has just been killed.

@@ -6,7 +6,7 @@
 //! `/proc` accepts.
 
 use image::deputy::GEOMETRY;
-use protocol::messages::small_files::{CONTENT_BYTES_MAX, Inside};
+use protocol::messages::small_files::{CONTENT_BYTES_MAX, Inside, Look};
 use sys::window::{Call, Slot};
 
 use crate::files::file_systems::FILE_SYSTEMS;
@@ -23,8 +23,13 @@ const NO_OFFSET_HIGH: u64 = 0;
 
 /// Returns the calls that must follow one that opens a file, and [`procfs::probe`], in their batch;
 /// `base` is the address of the slot's data in the deputy.
-pub(crate) fn probes(slot: &mut Slot, base: u64) -> [Call; 2] {
-    let vector = [base + CONTENT_AT as u64, CONTENT_BYTES_MAX as u64].map(u64::to_le_bytes);
+pub(crate) fn probes(slot: &mut Slot, base: u64, look: Look) -> [Call; 2] {
+    let bytes = if look == Look::Content {
+        CONTENT_BYTES_MAX
+    } else {
+        0
+    };
+    let vector = [base + CONTENT_AT as u64, bytes as u64].map(u64::to_le_bytes);
     slot.data()[VECTOR_AT..STAT_AT].copy_from_slice(vector.as_flattened());
     let stat = Call::new(libc::SYS_fstat, &[0, base + STAT_AT as u64]);
     let at = base + VECTOR_AT as u64;

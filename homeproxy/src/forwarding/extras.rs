@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use protocol::Kind;
 use protocol::messages::prefetch;
-use protocol::messages::small_files::{Front, Inside};
+use protocol::messages::small_files::{Front, Inside, Look};
 use smallvec::smallvec;
 use sys::errno::ERESTARTNOINTR;
 use sys::window::{CLOSED_MAX, Call, Slot};
@@ -22,8 +22,8 @@ use crate::procfs;
 pub(crate) struct Extras<'a> {
     /// Descriptor that the guest has closed already, and the deputy has not.
     closes: Option<i32>,
-    /// Whether the host wants the content of the file that the call opens.
-    looks_inside: bool,
+    /// How much the host wants to know of the file that the call opens.
+    look: Look,
     guesses: Guesses<'a>,
     /// Position in the batch of the calls that look at the opened file.
     probes_at: Option<usize>,
@@ -44,7 +44,7 @@ impl<'a> Extras<'a> {
         };
         let extras = Extras {
             closes: front.closes,
-            looks_inside: front.looks_inside,
+            look: front.look,
             guesses,
             probes_at: None,
         };
@@ -72,9 +72,9 @@ impl<'a> Extras<'a> {
         let mut batch: Batch = smallvec![closes.map_or(made, |fd| made.after_closing(fd))];
         let opens = procfs::probe(call, base);
         batch.extend(opens);
-        self.probes_at = (opens.is_some() && self.looks_inside).then_some(batch.len());
+        self.probes_at = (opens.is_some() && self.look != Look::No).then_some(batch.len());
         if self.probes_at.is_some() {
-            batch.extend(small_files::probes(slot, base));
+            batch.extend(small_files::probes(slot, base, self.look));
         }
         let guesses_at = batch.len();
         self.guesses

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use image::deputy::GEOMETRY;
 use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::Mappable;
+use nix::unistd::Whence;
 use protocol::messages::readahead::Ahead;
 use protocol::messages::small_files::Owed;
 use protocol::{DESCRIBES_SEGMENT, Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
@@ -390,7 +391,9 @@ impl Server<'_> {
                 if owed.closes {
                     close(&mut thread.own_slot(), owed.fd);
                 } else {
-                    readahead::advance(&thread, owed.fd, owed.consumed.into());
+                    let from = owed.seeks.map_or(Whence::SeekCur, |_| Whence::SeekSet);
+                    let bytes = owed.seeks.unwrap_or(0) as u64 + u64::from(owed.consumed);
+                    readahead::advance(&thread, owed.fd, from, bytes);
                 }
                 Ok(())
             }

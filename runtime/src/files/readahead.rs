@@ -104,6 +104,10 @@ pub(crate) fn learn(
 }
 
 fn start(streams: &Arc<Streams>, link: &mut Link, thread: &Thread, fd: i32) {
+    // The stream begins at the position that home has, and moves it: no thread may rely on what it
+    // knows of that position any more.
+    link.opened.debt.pay();
+    thread.process.next_step();
     let by = ReadBy {
         pid: thread.process.pid,
         tid: thread.tid,

@@ -59,6 +59,10 @@ struct State {
     recent: VecDeque<Recent>,
     /// Threads (id at home) that are about to map an object, or arrive with it.
     mapping: BTreeSet<(i32, u64)>,
+    /// One of those has done so since the last comparison.
+    has_new_mapping: bool,
+    /// A guest duplicates mappings by mremap(2), whose end the runtime does not see.
+    has_duplicates: bool,
 }
 
 struct Object {
@@ -94,6 +98,8 @@ impl SharedObjects {
             told: 0,
             recent: VecDeque::new(),
             mapping: BTreeSet::new(),
+            has_new_mapping: false,
+            has_duplicates: false,
         };
         SharedObjects {
             is_used: false.into(),
@@ -156,8 +162,11 @@ impl SharedObjects {
     /// Sends home what was written in the objects that are meant.
     fn tell(&self, state: &mut State, home: &Home, is_meant: impl Fn(&Object) -> bool) -> u64 {
         let bodies = || self.threads.leaders();
+        let are_mapping = std::mem::take(&mut state.has_new_mapping)
+            || state.has_duplicates
+            || !state.mapping.is_empty();
         let (writers, objects) = (&mut state.writers, &mut state.objects);
-        let is_watch_wanted = writers.find(bodies, objects, &is_meant);
+        let is_watch_wanted = writers.find(bodies, are_mapping, objects, &is_meant);
         self.is_watch_wanted
             .store(is_watch_wanted, Ordering::SeqCst);
         state.tell_changes(home, is_meant)
@@ -220,12 +229,18 @@ impl SharedObjects {
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
+    /// A guest is about to duplicate a mapping.
+    pub(crate) fn expect_duplicates(&self) {
+        lock(&self.state).has_duplicates = true;
+    }
+
     /// Thread `tid` (at home) has mapped what it was about to map, or never will.
     pub(crate) fn has_mapped(&self, tid: i32) {
         if self.is_used() {
             let state = &mut *lock(&self.state);
             let done = state.mapping.extract_if(.., |(of, _)| *of == tid);
             for (_, number) in done {
+                state.has_new_mapping = true;
                 // It may have written there and unmapped it already.
                 if let Some(object) = state.objects.get_mut(&number) {
                     object.copy.suspect_all();

@@ -8,6 +8,9 @@
 //! with the next call on the lane, or within twice [`TELL_INTERVAL`]. So only the thread that
 //! opened a file may use the content, and only while it is alone: calls of other threads use other
 //! lanes.
+//!
+//! Two more answers are known for any thread as long: the position of the file that it has just opened,
+//! and that this is no terminal. Python asks for both with each module.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,8 +35,8 @@ pub(crate) const TELL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Opened {
     /// Descriptors that were opened for reading and used for nothing else.
     plain: BTreeSet<i32>,
-    /// Content of the last file.
-    whole: Option<Whole>,
+    /// The plain file that the last request has opened.
+    last: Option<Last>,
     /// Home's answer to the last request, if that was for a private mapping.
     mapped: Option<Mapped>,
     pub(crate) debt: Arc<Debt>,
@@ -50,10 +53,11 @@ struct Mapped {
     since: Instant,
 }
 
-/// Content of a file, of which the guest has read a part.
-struct Whole {
+/// A plain file that has just been opened.
+struct Last {
     fd: i32,
-    content: Vec<u8>,
+    /// All of it, if home has sent that.
+    content: Option<Vec<u8>>,
     position: usize,
     step: Step,
     since: Instant,
@@ -63,7 +67,7 @@ impl Opened {
     pub(crate) fn new(sender: &Arc<Ranked<Sender>>) -> Opened {
         Opened {
             plain: BTreeSet::new(),
-            whole: None,
+            last: None,
             mapped: None,
             debt: Arc::new(Debt {
                 sender: Arc::clone(sender),
@@ -86,15 +90,51 @@ impl Opened {
         if inside != Inside::Unknown && fd <= CLOSED_MAX {
             self.plain.insert(fd);
         }
-        if let Inside::Whole(content) = inside {
-            self.whole = Some(Whole {
-                fd,
-                content: content.to_vec(),
-                position: 0,
-                step,
-                since: Instant::now(),
-            });
+        self.is_new(fd, inside, step);
+        if let (Some(last), Inside::Whole(content)) = (&mut self.last, inside) {
+            last.content = Some(content.to_vec());
         }
+    }
+
+    /// As [`is`](Self::is), for a thread that is not alone: it reads and closes the file at home.
+    pub(crate) fn is_new(&mut self, fd: i32, inside: Inside<'_>, step: Step) {
+        self.last = (inside != Inside::Unknown).then(|| Last {
+            fd,
+            content: None,
+            position: 0,
+            step,
+            since: Instant::now(),
+        });
+    }
+
+    /// Returns the last file if it is `fd`, and still valid for a process that is at `step`.
+    fn fresh(&mut self, fd: i32, step: Step) -> Option<&mut Last> {
+        let is_good =
+            |last: &&mut Last| last.fd == fd && last.step == step && last.since.elapsed() < FRESH;
+        self.last.as_mut().filter(is_good)
+    }
+
+    /// Returns the position of `fd` if that is a plain file that has just been opened.
+    pub(crate) fn position(&mut self, fd: i32, step: Step) -> Option<i64> {
+        self.fresh(fd, step).map(|last| last.position as i64)
+    }
+
+    /// Sets the position of `fd`, of which home is told later; `None`: home must. Every file system allows
+    /// positions below 2 GiB.
+    pub(crate) fn seek(&mut self, fd: i32, to: u64) -> Option<i64> {
+        let to = i32::try_from(to)
+            .ok()
+            .filter(|_| self.plain.contains(&fd))?;
+        if let Some(last) = self.last.as_mut().filter(|last| last.fd == fd) {
+            last.position = to as usize;
+        }
+        self.debt.owe(Owed {
+            fd,
+            seeks: Some(to),
+            consumed: 0,
+            closes: false,
+        });
+        Some(to.into())
     }
 
     /// Reads from content that is here, for a process that is at `step`; `None`: home must.
@@ -105,14 +145,11 @@ impl Opened {
         args: &[u64; 6],
     ) -> Option<i64> {
         let (fd, at, wanted) = (args[0] as i32, args[1], args[2]);
-        let is_good = |whole: &&mut Whole| {
-            whole.fd == fd && whole.step == step && whole.since.elapsed() < FRESH
-        };
-        let whole = self.whole.as_mut().filter(is_good)?;
+        let whole = self.fresh(fd, step)?;
         if wanted == 0 || at.checked_add(wanted)? > USER_END {
             return None;
         }
-        let rest = &whole.content[whole.position..];
+        let rest = whole.content.as_ref()?.get(whole.position..)?;
         let rest = &rest[..rest.len().min(wanted as usize)];
         let wrote = memory.write_some(at, rest);
         if wrote == 0 && !rest.is_empty() {
@@ -121,6 +158,7 @@ impl Opened {
         whole.position += wrote;
         self.debt.owe(Owed {
             fd,
+            seeks: None,
             consumed: wrote as u32,
             closes: false,
         });
@@ -135,10 +173,11 @@ impl Opened {
 
     /// Closes `fd`, of which home is told later.
     pub(crate) fn close(&mut self, fd: i32) {
-        self.whole.take_if(|whole| whole.fd == fd);
+        self.last.take_if(|last| last.fd == fd);
         self.mapped = None;
         self.debt.owe(Owed {
             fd,
+            seeks: None,
             consumed: 0,
             closes: true,
         });
@@ -146,7 +185,7 @@ impl Opened {
 
     /// Discards the content: it is valid only until the next request.
     pub(crate) fn forget_content(&mut self) {
-        self.whole = None;
+        self.last = None;
         self.mapped = None;
     }
 
@@ -206,9 +245,21 @@ impl Debt {
         let mut debt = lock(&self.owed);
         let since = Instant::now();
         let (owed, since) = match debt.take() {
+            Some((before, since))
+                if before.fd == more.fd && !before.closes && more.seeks.is_some() =>
+            {
+                (more, since)
+            }
             Some((before, since)) if before.fd == more.fd && !before.closes => {
                 let consumed = before.consumed + more.consumed;
-                (Owed { consumed, ..more }, since)
+                (
+                    Owed {
+                        consumed,
+                        seeks: before.seeks,
+                        ..more
+                    },
+                    since,
+                )
             }
             Some((before, _)) => {
                 self.send(before);
@@ -286,6 +337,7 @@ mod tests {
         let (opened, mut home) = opened();
         let owed = |fd, consumed, closes| Owed {
             fd,
+            seeks: None,
             consumed,
             closes,
         };

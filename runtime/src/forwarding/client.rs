@@ -10,7 +10,7 @@ use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
-use protocol::messages::small_files::{Front, Inside};
+use protocol::messages::small_files::{Front, Inside, Look};
 use protocol::{DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender};
 use sys::patience::{Patience, UNDER_WAY};
 use sys::thread::{Ranked, lock};
@@ -205,17 +205,17 @@ impl Link {
         self.opened.forget_content();
     }
 
-    /// Sends an encoded call together with predicted ones. `opens`: the call opens a file for
-    /// reading, and home is to describe the file.
+    /// Sends an encoded call together with predicted ones. `look`: how much home is to tell of a
+    /// file that the call opens for reading.
     pub(crate) fn send_guessing(
         &mut self,
         call: &[u8],
         guesses: &[Arc<Guess>],
-        opens: bool,
+        look: Look,
     ) -> Result<(), LaneError> {
         let front = Front {
             closes: self.opened.debt.take_closed(),
-            looks_inside: opens,
+            look,
         };
         self.begin_request();
         let mut sender = lock(&self.sender);
@@ -233,7 +233,7 @@ impl Link {
     pub(crate) fn receive_answers(
         &mut self,
         guesses: &[Arc<Guess>],
-        opens: bool,
+        look: Look,
         step: Step,
     ) -> Result<Answer<'_>, LaneError> {
         let request = self.request;
@@ -249,8 +249,10 @@ impl Link {
         }
         let (data, rest) = protocol::messages::prefetch::piece(rest, CALL_BYTES_MAX)?;
         let (inside, rest) = Inside::decode(rest)?;
-        if opens && result >= 0 {
-            self.opened.is(result as i32, inside, step);
+        match (look, result) {
+            (Look::Content, 0..) => self.opened.is(result as i32, inside, step),
+            (Look::Kind, 0..) => self.opened.is_new(result as i32, inside, step),
+            _ => {}
         }
         self.foretold.keep(guesses, rest, step)?;
         Ok(Answer {

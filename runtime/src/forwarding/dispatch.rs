@@ -68,6 +68,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     let is_timed = worker.supervisor.observed && notified.is_native();
     worker.started = is_timed.then(Instant::now);
     let verdict = decide(worker, &thread, listener, notified);
+    handlers::process_vm::note_call(&thread.process, nr);
     if let Verdict::Answer(0..) = verdict
         && worker.supervisor.objects.wants_watch(thread.process.outer)
         && !thread.process.is_leaving()
@@ -170,6 +171,10 @@ fn decide(
         }
         Route::Here if i64::from(row.nr) == libc::SYS_madvise => {
             handlers::madvise::advise(worker, thread, row, &notified.args)
+        }
+        Route::Here if i64::from(row.nr) == libc::SYS_mremap => {
+            worker.supervisor.objects.expect_duplicates();
+            Verdict::Native
         }
         Route::Here => Verdict::Native,
         Route::Home => worker.forward(thread, row, &notified.args),

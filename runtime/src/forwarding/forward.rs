@@ -56,18 +56,36 @@ impl Worker {
         verdict
     }
 
-    /// Answers a read or close of a file whose content came with the answer to its open.
+    /// Answers a call about a file by what came with the answer to its open.
     fn answer_small_file(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Option<i64> {
-        let nr = i64::from(row.nr);
-        if !matches!(nr, libc::SYS_read | libc::SYS_close) {
+        const TCGETS: u32 = 0x5401;
+        let (nr, fd) = (i64::from(row.nr), args[0] as i32);
+        let is_known = match nr {
+            libc::SYS_ioctl => args[1] as u32 == TCGETS,
+            _ => matches!(nr, libc::SYS_read | libc::SYS_lseek | libc::SYS_close),
+        };
+        if !is_known {
             return None;
         }
+        let (step, ahead) = (thread.process.step(), &thread.process.ahead);
         let mut link = lock(&thread.link);
         let opened = &mut link.as_mut()?.opened;
         let result = match nr {
-            libc::SYS_read => opened.read(thread.process.step(), &thread.memory(), args)?,
+            libc::SYS_read => opened.read(step, &thread.memory(), args)?,
+            libc::SYS_ioctl => return opened.position(fd, step).map(|_| -i64::from(libc::ENOTTY)),
+            libc::SYS_lseek => {
+                let is_own = || {
+                    self.supervisor.opens_alone(thread)
+                        && !ahead.has_streams()
+                        && ahead.is_private(fd)
+                };
+                match (args[1], args[2] as i32) {
+                    (0, libc::SEEK_CUR) => return opened.position(fd, step),
+                    (to, libc::SEEK_SET) if is_own() => opened.seek(fd, to)?,
+                    _ => return None,
+                }
+            }
             _ => {
-                let fd = args[0] as i32;
                 if !self.supervisor.opens_alone(thread) || !opened.takes(fd) {
                     return None;
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use protocol::messages::control::ToHome;
+use protocol::messages::small_files::Look;
 use protocol::{Kind, LaneError};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::thread::lock;
@@ -115,8 +116,12 @@ impl Worker {
         }
         let table = &self.supervisor.guesses;
         let guesses = self.next_call.followers(&mut link.last, table);
-        let looks_inside = self.next_call.opens() && self.supervisor.opens_alone(thread);
-        let is_alone = guesses.is_empty() && !looks_inside;
+        let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
+            false => Look::No,
+            true if self.supervisor.opens_alone(thread) => Look::Content,
+            true => Look::Kind,
+        };
+        let is_alone = guesses.is_empty() && look == Look::No;
         let step = thread.process.next_step();
         loop {
             if interruptible {
@@ -130,7 +135,7 @@ impl Worker {
             }
             let sent = match is_alone {
                 true => link.send_call(kind, &self.call),
-                false => link.send_guessing(self.next_call.sent(), &guesses, looks_inside),
+                false => link.send_guessing(self.next_call.sent(), &guesses, look),
             };
             if let Err(error) = sent {
                 return self.lost(thread, &error);
@@ -140,7 +145,7 @@ impl Worker {
             }
             let answer = match is_alone {
                 true => link.receive_answer(),
-                false => link.receive_answers(&guesses, looks_inside, step),
+                false => link.receive_answers(&guesses, look, step),
             };
             thread.end();
             let answer = match answer {

@@ -2,13 +2,15 @@
 //! home has checked the permission. With any other process, at home.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use crate::forwarding::own_calls::PROBE_MEMORY;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::guest::{Process, Thread, new_rights};
 
 /// Longest array of ranges.
 const RANGES_MAX: u64 = 1024;
@@ -50,11 +52,18 @@ pub(crate) fn copy(
         Ok(others) => others,
         Err(errno) => return Verdict::Answer(errno),
     };
-    // EFAULT: the home kernel has granted access, for it accesses the memory only after that.
-    let probe = [pid, NOWHERE, 1, NOWHERE, 1, 0];
-    match worker.internal_call(thread, &PROBE_MEMORY, &probe, &Nowhere) {
-        Verdict::Answer(EFAULT) => {}
-        answer => return answer,
+    // MPI makes such a call for each message.
+    let rights = [thread, &other].map(|of| of.process.rights.load(Ordering::SeqCst));
+    if lock(&thread.state).may_access.get(&other.tid) != Some(&rights) {
+        // EFAULT: the home kernel has granted access, for it accesses the memory only after that.
+        let probe = [pid, NOWHERE, 1, NOWHERE, 1, 0];
+        match worker.internal_call(thread, &PROBE_MEMORY, &probe, &Nowhere) {
+            Verdict::Answer(EFAULT) => {}
+            answer => return answer,
+        }
+        let known = &mut lock(&thread.state).may_access;
+        known.retain(|_, [own, _]| *own == rights[0]);
+        known.insert(other.tid, rights);
     }
     let theirs = other.memory();
     let moved = if i64::from(row.nr) == libc::SYS_process_vm_readv {
@@ -63,6 +72,17 @@ pub(crate) fn copy(
         move_bytes(own, &memory, others, &theirs)
     };
     Verdict::Answer(if moved == 0 { EFAULT } else { moved as i64 })
+}
+
+/// Notes that `process` has made call `nr`. Any other call than these two may have changed who may
+/// access whose memory.
+pub(crate) fn note_call(process: &Process, nr: u32) {
+    if !matches!(
+        nr.into(),
+        libc::SYS_process_vm_readv | libc::SYS_process_vm_writev
+    ) {
+        process.rights.store(new_rights(), Ordering::SeqCst);
+    }
 }
 
 /// Copies until one side has no more bytes, or cannot be accessed. Returns the number of bytes.

@@ -149,7 +149,10 @@ mod tests {
     /// What the rules say about a native call.
     fn wanted(rules: &Rules, nr: u32, args: &[u64; 6]) -> u32 {
         let first = args[0] as u32;
-        let holds = |c: &Condition| args[usize::from(c.arg)] & c.mask == c.value;
+        let holds = |c: &Condition| match c.mask {
+            Some(mask) => args[usize::from(c.arg)] & mask == c.value,
+            None => args[usize::from(c.arg)] != c.value,
+        };
         let allows = |(of, when): &(u32, Vec<Condition>)| *of == nr && when.iter().all(holds);
         if rules.trace.contains(&nr) || rules.trace_with.contains(&(nr, first)) {
             libc::SECCOMP_RET_TRACE

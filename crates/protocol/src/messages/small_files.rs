@@ -5,7 +5,7 @@
 //! the guest reads it without asking, and closes it without waiting: home is notified of both with
 //! the next call ([`Front`]), or a moment later ([`Owed`]).
 
-use zerocopy::little_endian::{I32, U32, U64};
+use zerocopy::little_endian::{I32, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::error::LaneError;
@@ -15,15 +15,28 @@ use crate::messages::prefetch::piece;
 pub const CONTENT_BYTES_MAX: usize = 32 << 10;
 
 const CLOSES: u32 = 1;
-const LOOKS_INSIDE: u32 = 2;
+const LOOKS_AT_KIND: u32 = 2;
+const LOOKS_INSIDE: u32 = 4;
+
+/// How much home is to tell of the file that a call opens.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Look {
+    /// Nothing.
+    #[default]
+    No,
+    /// Whether it is plain.
+    Kind,
+    /// That, and its content if it is short.
+    Content,
+}
 
 /// Front of a payload of kind [`Calls`](crate::Kind::Calls).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Front {
     /// Descriptor that is to be closed before the call, 0 or more.
     pub closes: Option<i32>,
-    /// The call opens a file: home is to tell of it.
-    pub looks_inside: bool,
+    /// For a call that opens a file.
+    pub look: Look,
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -37,7 +50,11 @@ impl Front {
     /// Appends it to `out`.
     pub fn encode(self, out: &mut Vec<u8>) {
         let closes = if self.closes.is_some() { CLOSES } else { 0 };
-        let looks = if self.looks_inside { LOOKS_INSIDE } else { 0 };
+        let looks = match self.look {
+            Look::No => 0,
+            Look::Kind => LOOKS_AT_KIND,
+            Look::Content => LOOKS_INSIDE,
+        };
         let bytes = FrontBytes {
             fd: self.closes.unwrap_or(0).into(),
             flags: (closes | looks).into(),
@@ -53,12 +70,15 @@ impl Front {
         let (bytes, rest) = FrontBytes::ref_from_prefix(payload)
             .map_err(|_| LaneError::Refused("calls without a front"))?;
         let (fd, flags) = (bytes.fd.get(), bytes.flags.get());
-        if flags & !(CLOSES | LOOKS_INSIDE) != 0 || fd < 0 {
-            return Err(LaneError::Refused("a malformed front of calls"));
-        }
+        let look = match (flags & !CLOSES, fd) {
+            (0, 0..) => Look::No,
+            (LOOKS_AT_KIND, 0..) => Look::Kind,
+            (LOOKS_INSIDE, 0..) => Look::Content,
+            _ => return Err(LaneError::Refused("a malformed front of calls")),
+        };
         let front = Front {
             closes: (flags & CLOSES != 0).then_some(fd),
-            looks_inside: flags & LOOKS_INSIDE != 0,
+            look,
         };
         Ok((front, rest))
     }
@@ -69,6 +89,8 @@ impl Front {
 pub struct Owed {
     /// The descriptor, 0 or more.
     pub fd: i32,
+    /// Position, 0 or more, that the guest has set first.
+    pub seeks: Option<i32>,
     /// Bytes that the guest has read: the position moves by this number.
     pub consumed: u32,
     /// Whether the guest has closed the file.
@@ -80,7 +102,9 @@ pub struct Owed {
 struct OwedBytes {
     fd: I32,
     consumed: U32,
-    closes: U64,
+    closes: U32,
+    /// Negative: none.
+    seeks: I32,
 }
 
 impl Owed {
@@ -89,7 +113,8 @@ impl Owed {
         let bytes = OwedBytes {
             fd: self.fd.into(),
             consumed: self.consumed.into(),
-            closes: u64::from(self.closes).into(),
+            closes: u32::from(self.closes).into(),
+            seeks: self.seeks.unwrap_or(-1).into(),
         };
         out.extend_from_slice(bytes.as_bytes());
     }
@@ -109,6 +134,7 @@ impl Owed {
             fd,
             consumed: bytes.consumed.get(),
             closes: closes == 1,
+            seeks: Some(bytes.seeks.get()).filter(|at| *at >= 0),
         })
     }
 }
@@ -161,11 +187,12 @@ mod tests {
 
     #[test]
     fn both_ways_and_back() {
-        for (closes, looks_inside) in [(None, true), (Some(0), false), (Some(i32::MAX), true)] {
-            let front = Front {
-                closes,
-                looks_inside,
-            };
+        for (closes, look) in [
+            (None, Look::Kind),
+            (Some(0), Look::No),
+            (Some(i32::MAX), Look::Content),
+        ] {
+            let front = Front { closes, look };
             let mut bytes = Vec::new();
             front.encode(&mut bytes);
             bytes.push(7);
@@ -174,6 +201,7 @@ mod tests {
         for (consumed, closes) in [(0, true), (CONTENT_BYTES_MAX as u32, false)] {
             let owed = Owed {
                 fd: 9,
+                seeks: closes.then_some(i32::MAX),
                 consumed,
                 closes,
             };

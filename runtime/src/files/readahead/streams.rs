@@ -424,6 +424,11 @@ impl Descriptors {
         self.is_alone.store(is_alone, Ordering::SeqCst);
     }
 
+    /// Whether no other descriptor shares the position of `fd`.
+    pub(crate) fn is_private(&self, fd: i32) -> bool {
+        lock(&self.private).open.contains(&fd)
+    }
+
     /// Whether a file is read ahead for a thread of the process.
     pub(crate) fn has_streams(&self) -> bool {
         self.streaming.load(Ordering::SeqCst) != 0

@@ -11,7 +11,7 @@ use std::io;
 use std::os::fd::AsFd;
 
 use image::capture::maps;
-use sys::maps::{SharedArea, shared_areas};
+use sys::maps::{SharedArea, is_unchanged, shared_areas};
 use sys::page_map::{self, Region};
 use sys::userfault::{WriteWatch, watches_writes};
 
@@ -33,6 +33,8 @@ struct Writer {
     maps: File,
     page_map: File,
     watch: Watch,
+    /// All its shared mappings when they were last listed; `None`: they never were.
+    shared: Option<Vec<SharedArea>>,
     /// Where it had large objects mapped when it was last checked.
     mapped: Vec<SharedArea>,
 }
@@ -52,10 +54,12 @@ type Large<'a> = BTreeMap<u64, &'a mut Object>;
 
 impl Writers {
     /// Has every object that `is_meant` suspect what guests may have written since the last call.
-    /// `bodies` returns the pids of all guests. Returns whether one of them lacks a watch.
+    /// `bodies` returns the pids of all guests; `are_mapping`: they may have made new mappings of
+    /// objects. Returns whether one of them lacks a watch.
     pub(super) fn find(
         &mut self,
         bodies: impl FnOnce() -> HashSet<i32>,
+        are_mapping: bool,
         objects: &mut BTreeMap<u64, Object>,
         is_meant: impl Fn(&Object) -> bool,
     ) -> bool {
@@ -83,7 +87,7 @@ impl Writers {
                 }
             };
             let checked = found.and_then(|mut writer| {
-                writer.check(&mut large, &is_meant)?;
+                writer.check(&mut large, are_mapping, &is_meant)?;
                 Ok(writer)
             });
             match checked {
@@ -123,6 +127,7 @@ impl Writer {
             maps: open("maps")?,
             page_map: open("pagemap")?,
             watch: Watch::None,
+            shared: None,
             mapped: Vec::new(),
         })
     }
@@ -131,11 +136,21 @@ impl Writer {
     ///
     /// # Errors
     /// Its memory is gone.
-    fn check(&mut self, large: &mut Large, is_meant: impl Fn(&Object) -> bool) -> io::Result<()> {
-        let mut mapped = match shared_areas(self.maps.as_fd()) {
+    fn check(
+        &mut self,
+        large: &mut Large,
+        is_mapping: bool,
+        is_meant: impl Fn(&Object) -> bool,
+    ) -> io::Result<()> {
+        let maps = self.maps.as_fd();
+        let still_hold =
+            |all: &Vec<SharedArea>| !is_mapping && all.iter().all(|area| is_unchanged(maps, area));
+        let known = self.shared.take().filter(still_hold);
+        let mut mapped = match known.map_or_else(|| shared_areas(maps), Ok) {
             Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => self.areas_in_text()?,
             areas => areas?,
         };
+        self.shared = Some(mapped.clone());
         mapped.retain(|area| large.contains_key(&area.inode));
         let former = std::mem::replace(&mut self.mapped, mapped);
         let gone = former.iter().filter(|area| !has(&self.mapped, area));
