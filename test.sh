@@ -21,7 +21,7 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
         unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
         qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
-        musl-gcc:musl-tools'
+        musl-gcc:musl-tools sqlite3:sqlite3'
 optional='node:nodejs java:default-jdk-headless parallel:parallel snakemake:snakemake slurmctld:slurmctld slurmd:slurmd
           munged:munge kubernetes-validate:kubernetes-validate'
 

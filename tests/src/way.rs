@@ -20,6 +20,8 @@ pub enum Way {
     Unhurried,
     /// As [`Way::Shuffled`], less often: for programs of many processes.
     Stirred,
+    /// As [`Way::Shuffled`], once a second: for long jobs.
+    EverySecond,
     /// Under `mosexec`, on the second of three nodes.
     AmongThree,
     /// As [`Way::AmongThree`], and moved to one of the others all the time.
@@ -56,6 +58,7 @@ impl Way {
             ]),
             Way::Unhurried => Some(&["--embedded", "2", "--on", "2", "--pre-copy"]),
             Way::Stirred => Some(&["--embedded", "2", "--on", "2", "--shuffle", "250"]),
+            Way::EverySecond => Some(&["--embedded", "2", "--on", "2", "--shuffle", "1000"]),
             Way::AmongThree => Some(&["--embedded", "3", "--on", "2"]),
             Way::Wandering => Some(&[
                 "--embedded",

@@ -1,73 +1,71 @@
-//! Third-party programs natively and as guests, a line each: `corpus [--shuffle] [WORD...]` runs those
-//! in whose name one of the words occurs; `--shuffle` moves them home and away all the time. Fails if
-//! one differs that is not known to.
+//! Third-party programs natively and as guests, a line each. Fails if one differs that is not known to.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use homenode_tests::Way;
-use homenode_tests::corpus::{Compared, LISTS};
+use homenode_tests::corpus::{LISTS, Program};
+
+const USAGE: &str = "usage: corpus [OPTION] [WORD...]
+Runs the programs in whose name a WORD occurs natively and on node 2.
+  --jobs      only the jobs that compute; each runs a third time, moved every second
+  --shuffle   moves the programs every 250 ms
+  --packages  prints the Debian packages that the jobs need";
 
 fn main() -> ExitCode {
     let (options, words): (Vec<String>, Vec<String>) = std::env::args()
         .skip(1)
         .partition(|word| word.starts_with('-'));
-    let way = match options.as_slice() {
-        [] => Way::Elsewhere,
-        [option] if option == "--shuffle" => Way::Stirred,
+    let named =
+        LISTS.iter().copied().flatten().filter(|program| {
+            words.is_empty() || words.iter().any(|word| program.name.contains(word))
+        });
+    match options.join(" ").as_str() {
+        "" => compare(named, &[Way::Elsewhere]),
+        "--jobs" => compare(
+            named.filter(|program| program.is_job()),
+            &[Way::Elsewhere, Way::EverySecond],
+        ),
+        "--shuffle" => compare(named, &[Way::Stirred]),
+        "--packages" => {
+            let all: BTreeSet<_> = named
+                .flat_map(|program| program.packages.split_whitespace())
+                .collect();
+            println!("{}", Vec::from_iter(all).join(" "));
+            ExitCode::SUCCESS
+        }
         _ => {
-            eprintln!("corpus: the only option is --shuffle; words select programs by name");
-            return ExitCode::from(2);
+            eprintln!("{USAGE}");
+            ExitCode::from(2)
         }
-    };
+    }
+}
+
+fn compare(programs: impl Iterator<Item = &'static Program>, ways: &[Way]) -> ExitCode {
     let (mut same, mut known, mut different, mut skipped) = (0, 0, 0, 0);
-    for program in LISTS.iter().copied().flatten() {
-        if !words.is_empty()
-            && !words
-                .iter()
-                .any(|word| program.name.contains(word.as_str()))
-        {
-            continue;
-        }
-        let name = program.name;
-        match program.compare(way) {
-            Compared::Skipped(reason) => {
+    for program @ Program { name, gap, .. } in programs {
+        match program.compare(ways) {
+            Err(reason) => {
                 skipped += 1;
                 println!("{name} | NOT RUN: {reason}");
             }
-            Compared::Both {
-                native,
-                guest,
-                differences,
-            } => {
-                let verdict = match (differences.is_empty(), program.gap) {
-                    (true, _) => {
-                        same += 1;
-                        "same".into()
-                    }
-                    (false, "") => {
-                        different += 1;
-                        "DIFFERENT".into()
-                    }
-                    (false, gap) => {
-                        known += 1;
-                        format!("different, as known: it {gap}")
-                    }
-                };
-                println!("{name} | native {native} | guest {guest} | {verdict}");
-                if program.gap.is_empty() {
-                    for line in &differences {
-                        println!("    {line}");
-                    }
-                }
+            Ok(runs) if runs.differences.is_empty() => {
+                same += 1;
+                println!("{name} {} | same", runs.summary);
+            }
+            Ok(runs) if gap.is_empty() => {
+                different += 1;
+                println!("{name} {} | DIFFERENT", runs.summary);
+                println!("    {}", runs.differences.join("\n    "));
+            }
+            Ok(runs) => {
+                known += 1;
+                println!("{name} {} | different, as known: it {gap}", runs.summary);
             }
         }
     }
     println!(
         "{same} the same, {known} different as known, {different} different, {skipped} not run"
     );
-    if different == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    ExitCode::from(u8::from(different > 0))
 }

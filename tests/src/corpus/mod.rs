@@ -1,9 +1,10 @@
 //! Third-party programs that check themselves or print what can be compared, natively and as guests.
 //!
-//! What they are is one list (`programs.rs`); `cargo run --release -p homenode-tests --bin corpus`
+//! What they are is one table ([`LISTS`]); `cargo run --release -p homenode-tests --bin corpus`
 //! runs them and prints a line each.
 
 mod computing;
+mod everyday;
 mod files;
 mod languages;
 mod programs;
@@ -13,6 +14,7 @@ mod sources;
 mod suites;
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Instant;
 
 use crate::{Case, Outcome, Running, Way, tool};
@@ -21,6 +23,7 @@ use crate::{Case, Outcome, Running, Way, tool};
 pub const LISTS: &[&[Program]] = &[
     programs::PROGRAMS,
     computing::COMPUTING,
+    everyday::EVERYDAY,
     science::SCIENCE,
     suites::SUITES,
     languages::LANGUAGES,
@@ -33,11 +36,23 @@ const fn same(name: &'static str, tools: &'static [&'static str], script: &'stat
     Program {
         name,
         tools,
+        packages: "",
         source: "",
         script,
         gap: "",
     }
 }
+
+/// A job of some seconds on data that it makes itself, which must not differ and must stay away.
+const fn job(name: &'static str, packages: &'static str, script: &'static str) -> Program {
+    Program {
+        packages,
+        ..same(name, &[], script)
+    }
+}
+
+/// Least part of its CPU time that a job uses where it is sent, in percent.
+const AWAY_MIN: u64 = 95;
 
 /// Lines of a difference that are shown.
 const SHOWN_LINES: usize = 12;
@@ -50,8 +65,10 @@ const TIME_LIMIT_SECONDS: u64 = 400;
 pub struct Program {
     /// Name in the report.
     pub name: &'static str,
-    /// Programs and packages that must be installed.
+    /// Programs that must be installed.
     pub tools: &'static [&'static str],
+    /// Packages of Debian 12 that a job needs, separated by spaces; empty: it is no job.
+    pub packages: &'static str,
     /// Debian source package whose upstream sources the script finds in `$SOURCE`; empty: none.
     pub source: &'static str,
     /// A bash script that runs it. It prints the same in each native run.
@@ -60,51 +77,85 @@ pub struct Program {
     pub gap: &'static str,
 }
 
-/// How a program was compared.
+/// The runs of a program.
 #[derive(Debug)]
-pub enum Compared {
-    /// Reason why the entry was not run.
-    Skipped(String),
-    /// Both runs, in one line each, and what differs.
-    Both {
-        /// The native run.
-        native: String,
-        /// The run as a guest.
-        guest: String,
-        /// Differences, a line each.
-        differences: Vec<String>,
-    },
+pub struct Compared {
+    /// Times and places of all runs, in one line.
+    pub summary: String,
+    /// Differences from the native run, a line each.
+    pub differences: Vec<String>,
 }
 
 impl Program {
-    /// Runs it natively and in `way`.
+    /// Whether it is a job that computes for some seconds.
     #[must_use]
-    pub fn compare(&self, way: Way) -> Compared {
-        if let Some(missing) = self.tools.iter().find(|name| tool(name).is_none()) {
-            return Compared::Skipped(format!("{missing} is not installed"));
+    pub fn is_job(&self) -> bool {
+        !self.packages.is_empty()
+    }
+
+    /// Runs it natively, and in each of `ways`.
+    ///
+    /// # Errors
+    /// The reason why it cannot be run here.
+    pub fn compare(&self, ways: &[Way]) -> Result<Compared, String> {
+        let lacks_tool = self.tools.iter().copied().find(|name| tool(name).is_none());
+        let lacks_package = || {
+            self.packages
+                .split_whitespace()
+                .find(|name| !is_installed(name))
+        };
+        if let Some(missing) = lacks_tool.or_else(lacks_package) {
+            return Err(format!("{missing} is not installed"));
         }
         let mut case = Case::script("bash", self.script)
             .file("cases.py", include_str!("../../corpus/cases.py"))
             .file("helpers.sh", include_str!("../../corpus/helpers.sh"))
             .time_limit(TIME_LIMIT_SECONDS);
         if !self.source.is_empty() {
-            match sources::source(self.source) {
-                Ok(dir) => case = case.env("SOURCE", &dir.to_string_lossy()),
-                Err(why) => return Compared::Skipped(why),
-            }
+            case = case.env("SOURCE", &sources::source(self.source)?.to_string_lossy());
         }
-        let (native, native_line) = run(&case, Way::Native);
+        let (native, native_seconds) = run(&case, Way::Native);
         if native.status != crate::Status::Exited(0) {
-            return Compared::Skipped(format!("natively it {native_line}"));
+            return Err(format!(
+                "natively it {}: {}",
+                native.status,
+                last_line(&native.stderr)
+            ));
         }
-        let (mut guest, guest_line) = run(&case.option("--stats").option("-"), way);
-        let stay = Stay::take(&mut guest.stderr);
-        Compared::Both {
-            native: native_line,
-            guest: format!("{guest_line}{stay}"),
-            differences: differences(&native, &guest),
+        let mut compared = Compared {
+            summary: format!(
+                "({}) | native {native_seconds:.1} s",
+                last_line(&native.stdout)
+            ),
+            differences: Vec::new(),
+        };
+        let case = case.option("--stats").option("-");
+        for way in ways {
+            let (mut guest, seconds) = run(&case, *way);
+            let stay = Stay::take(&mut guest.stderr);
+            let mut found = differences(&native, &guest);
+            let ratio = seconds / native_seconds;
+            if *way == Way::Elsewhere {
+                compared.summary += &format!(" | node 2 {ratio:.2}{stay}");
+                if self.is_job() && stay.cpu.percent() < AWAY_MIN {
+                    found.push(format!("less than {AWAY_MIN} % of the CPU time away"));
+                }
+            } else {
+                compared.summary += &format!(" | moved {ratio:.2}");
+            }
+            compared
+                .differences
+                .extend(found.iter().map(|line| format!("{way:?}: {line}")));
         }
+        Ok(compared)
     }
+}
+
+fn is_installed(package: &str) -> bool {
+    let asked = Command::new("dpkg-query")
+        .args(["-Wf", "${db:Status-Status}", package])
+        .output();
+    asked.is_ok_and(|answer| answer.stdout.starts_with(b"installed"))
 }
 
 /// Where the processes of a guest run were.
@@ -176,24 +227,16 @@ impl std::fmt::Display for Stay {
     }
 }
 
-/// A run, and its status, last line and seconds.
-fn run(case: &Case, way: Way) -> (Outcome, String) {
+/// A run, and its seconds.
+fn run(case: &Case, way: Way) -> (Outcome, f64) {
     let start = Instant::now();
     let outcome = Running::start(case, way).finish();
-    let stdout = String::from_utf8_lossy(&outcome.stdout).into_owned();
-    let last: String = stdout
-        .lines()
-        .last()
-        .unwrap_or("")
-        .chars()
-        .take(60)
-        .collect();
-    let line = format!(
-        "{} ({last}) {:.1} s",
-        outcome.status,
-        start.elapsed().as_secs_f64()
-    );
-    (outcome, line)
+    (outcome, start.elapsed().as_secs_f64())
+}
+
+fn last_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    text.lines().last().unwrap_or("").chars().take(60).collect()
 }
 
 fn differences(native: &Outcome, guest: &Outcome) -> Vec<String> {

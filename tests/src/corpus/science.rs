@@ -1,14 +1,8 @@
 //! Programs of scientists and developers: simulation, algebra, solvers, maps, circuits, text.
 
-use super::{Program, same};
+use super::{Program, job, same};
 
 pub(super) const SCIENCE: &[Program] = &[
-    same(
-        "lammps: a melt on two processes",
-        &["lmp", "mpirun.openmpi"],
-        r#"printf 'units lj\nlattice fcc 0.8442\nregion b block 0 8 0 8 0 8\ncreate_box 1 b\ncreate_atoms 1 box\nmass 1 1.0\nvelocity all create 1.44 87287 loop geom\npair_style lj/cut 2.5\npair_coeff 1 1 1.0 1.0 2.5\nneighbor 0.3 bin\nfix 1 all nve\nthermo 100\nrun 300\n' > in.melt
-            export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1 OMP_NUM_THREADS=1; mpirun.openmpi --oversubscribe -np 2 lmp -in in.melt -log none > log; echo $?; grep -E '^ +[0-9]+ +[0-9.]+ +-' log; rm log"#,
-    ),
     same(
         "maxima",
         &["maxima"],
@@ -99,5 +93,80 @@ E
         "nauty: graphs are generated and told apart",
         &["nauty-geng", "nauty-labelg"],
         r#"nauty-geng -cq 8 | cksum; nauty-geng -cq 9 12:14 | nauty-labelg -q | sort -u | wc -l; nauty-geng -u -d2 9 2>&1 | grep -o '[0-9]* graphs'"#,
+    ),
+    job(
+        "icarus: a circuit is simulated",
+        "iverilog",
+        r#"echo 'module t; reg [31:0] r = 1; integer i; initial begin for (i = 0; i < 8000000; i = i + 1) #1 r = {r[30:0], r[31] ^ r[21] ^ r[1] ^ r[0]}; $display(r); end endmodule' > t.v; iverilog -o t t.v && vvp t"#,
+    ),
+    job(
+        "yosys: a multiplier is synthesised",
+        "yosys",
+        r#"echo 'module m(input [63:0] a, b, output [127:0] c); assign c = a * b; endmodule' > m.v; yosys -p 'synth -top m; stat' m.v | grep 'Number of cells'"#,
+    ),
+    job(
+        "bowtie2: a mapped index",
+        "bowtie2 python3",
+        r#"python3 -c "
+import random
+random.seed(1)
+g = ''.join(random.choices('ACGT', k=2000000)); open('g.fa', 'w').write(f'>g\n{g}\n')
+open('r.fa', 'w').write(''.join(f'>r{i}\n{g[i * 6:i * 6 + 100]}\n' for i in range(300000)))"
+            bowtie2-build -q g.fa g > /dev/null && bowtie2 --mm -p 2 --reorder --no-hd -f -x g -U r.fa -S o && cksum o"#,
+    ),
+    job(
+        "fasttree: a tree of sequences",
+        "fasttree python3",
+        r#"python3 -c "
+import random
+random.seed(1)
+all = [random.choices('ACGT', k=1000)]
+for i in range(500): all.append([random.choice('ACGT') if random.random() < 0.05 else c for c in random.choice(all)])
+open('a.fa', 'w').write(''.join(f'>s{i}\n' + ''.join(s) + '\n' for i, s in enumerate(all)))"
+            fasttree -quiet -nt -out t a.fa && cksum t"#,
+    ),
+    job(
+        "cadical: a formula without a solution",
+        "cadical python3",
+        r#"python3 -c "
+import random
+random.seed(1)
+clause = lambda: ' '.join(str(v * random.choice((1, -1))) for v in random.sample(range(1, 281), 3)) + ' 0\n'
+open('f.cnf', 'w').write('p cnf 280 1260\n' + ''.join(clause() for _ in range(1260)))"
+            cadical -q f.cnf | grep '^s'"#,
+    ),
+    job(
+        "tesseract: text is recognised",
+        "tesseract-ocr imagemagick fonts-dejavu-core",
+        r#"convert-im6 -size 1200x5400 xc:white -font DejaVu-Sans -pointsize 28 -annotate +20+40 "$(seq -f 'Line %g of a page that has many words on it, and each of them is read' 150)" p.png && OMP_THREAD_LIMIT=1 tesseract p.png o && cksum o.txt"#,
+    ),
+    job(
+        "gmsh: a mesh",
+        "gmsh",
+        r#"echo 'SetFactory("OpenCASCADE"); Sphere(1) = {0, 0, 0, 1}; Mesh.MeshSizeMax = 0.043;' > s.geo; gmsh -3 s.geo | grep 'nodes.*elements'"#,
+    ),
+    job(
+        "xtb: a molecule is optimised",
+        "xtb python3",
+        r#"python3 -c "
+print('54\n')
+for i in range(18):
+    x, y, z = i % 3 * 3, i // 3 % 3 * 3, i // 9 * 3; print('O', x, y, z, '\nH', x + .96, y, z, '\nH', x - .24, y + .93, z)" > w.xyz
+            OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 xtb w.xyz --opt --cycles 120 | grep 'TOTAL ENERGY'"#,
+    ),
+    job(
+        "mold: a linker that maps its output",
+        "mold g++",
+        r#"printf '#include <regex>\n#include <iostream>\nint main() { std::cout << std::regex_replace("abc", std::regex("b"), "-") << std::regex_match(L"a", std::wregex(L".")) << std::endl; }\n' > m.cc
+            g++ -O2 -g -static -fuse-ld=mold -o m m.cc && ./m"#,
+    ),
+    job(
+        "openbabel: fingerprints of molecules",
+        "openbabel python3",
+        r#"python3 -c "
+import random
+random.seed(1)
+open('m.smi', 'w').write(''.join(''.join(random.choices(['C', 'CN', 'CO', 'C(=O)', 'c1ccc(cc1)'], k=12)) + '\n' for _ in range(20000)))"
+            obabel m.smi -ofpt -xh -xfMACCS -O o.fpt && cksum o.fpt"#,
     ),
 ];

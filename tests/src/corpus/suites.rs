@@ -12,6 +12,7 @@ const fn suite(
     script: &'static str,
 ) -> Program {
     Program {
+        packages: "",
         source,
         ..same(name, tools, script)
     }
