@@ -1,5 +1,9 @@
 //! File systems whose leases can be relied on.
 
+use std::os::fd::AsFd;
+
+use nix::sys::statfs::fstatfs;
+
 /// `f_type` of file systems on which a lease reports every change of a file, statfs(2).
 pub(crate) const FILE_SYSTEMS: &[u64] = &[
     0xef53,      // ext2, ext3, ext4
@@ -11,3 +15,8 @@ pub(crate) const FILE_SYSTEMS: &[u64] = &[
     0xca45_1a4e, // bcachefs
     0x794c_7630, // overlayfs
 ];
+
+/// Whether `file` is on one of [`FILE_SYSTEMS`].
+pub(crate) fn is_local(file: impl AsFd) -> bool {
+    fstatfs(file).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
+}

@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -33,7 +33,9 @@ use sys::lease;
 use sys::limits;
 use sys::thread::lock;
 
+use crate::files::file_systems::is_local;
 use crate::files::shared_files::{Mapper, SharedFiles, Wanted};
+use crate::files::writers::Identity;
 use crate::inbox::{Inbox, Order};
 
 /// Most files that are retained for guests' mappings: as many as the kernel allows one process of
@@ -449,7 +451,19 @@ impl Mapped {
 fn take(file: &File, watcher: i32) -> Hold {
     match lease::take(file.as_fd(), watcher) {
         Ok(()) => Hold::Leased,
-        Err(error) if error.raw_os_error() == Some(libc::EAGAIN) => Hold::Written,
+        Err(error) if error.raw_os_error() == Some(libc::EAGAIN) && is_written(file) => {
+            Hold::Written
+        }
         Err(_) => Hold::Unknown,
     }
+}
+
+/// Whether a writer is the reason why a lease on `file` was refused. NFS and SMB also refuse it for
+/// every file that their server has not delegated to this machine.
+fn is_written(file: &File) -> bool {
+    let mut magic = [0; 4];
+    // A program maps hundreds of libraries, and the search for a writer reads all of /proc.
+    let mut is_library = || file.read_exact_at(&mut magic, 0).is_ok() && magic == *b"\x7fELF";
+    let has_writer = || Identity::of(file).map_or(true, |file| file.writer(|_| false).is_some());
+    is_local(file) || !is_library() && has_writer()
 }

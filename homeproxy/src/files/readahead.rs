@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::stat::{SFlag, fstat};
-use nix::sys::statfs::fstatfs;
 use nix::unistd::{Whence, lseek};
 use protocol::messages::readahead::{Ahead, End, PUSHED_BYTES_MAX, Pushed, WINDOW_BYTES_MAX};
 use protocol::{Kind, LaneError, PAYLOAD_START, Sender};
@@ -22,7 +21,7 @@ use sys::window::Call;
 
 use crate::deputies::Deputies;
 use crate::deputy::{Deputy, DeputyThread, has_returned};
-use crate::files::file_systems::FILE_SYSTEMS;
+use crate::files::file_systems::is_local;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::leases::{Lease, Leases};
 use crate::hosts::host::StreamId;
@@ -229,8 +228,7 @@ fn open(deputy: &Deputy, fd: i32) -> Option<(File, u64)> {
         && !flags.intersects(OFlag::O_DIRECT | OFlag::O_PATH);
     let stat = fstat(&theirs).ok()?;
     let kind = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT;
-    let system = fstatfs(&theirs).ok()?.filesystem_type().0;
-    if !is_plain || kind != SFlag::S_IFREG || !FILE_SYSTEMS.contains(&(system as u64)) {
+    if !is_plain || kind != SFlag::S_IFREG || !is_local(&theirs) {
         return None;
     }
     let start = lseek(&theirs, 0, Whence::SeekCur).ok()?;

@@ -34,14 +34,13 @@ use std::time::Duration;
 use image::process_state::shared_memory;
 use image::schema::READ_ONLY;
 use nix::sys::inotify::Inotify;
-use nix::sys::statfs::fstatfs;
 use paging::shared_objects::{COPY_BYTES_MAX, Contents};
 use protocol::messages::shared_objects::{FromHome, FromHost};
 use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
 use crate::deputies::Deputies;
-use crate::files::file_systems::FILE_SYSTEMS;
+use crate::files::file_systems::is_local;
 use crate::files::writers::Identity;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
@@ -207,8 +206,7 @@ impl SharedFiles {
         along: &[i32],
     ) -> Result<Object, String> {
         let meta = file.metadata().map_err(|error| error.to_string())?;
-        let system = fstatfs(file).map(|system| system.filesystem_type().0);
-        if !system.is_ok_and(|system| FILE_SYSTEMS.contains(&(system as u64))) {
+        if !is_local(file) {
             return Err("other machines may write it, or its file system is not known".to_owned());
         }
         if may_be_written_by_others(&meta) {
