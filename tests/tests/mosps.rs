@@ -149,7 +149,7 @@ fn a_process_that_has_come_home_for_a_call_goes_back() {
             break;
         }
         let is_told = said.contains("because it called unshare, and may leave again in")
-            || said.contains("It is on its way")
+            || said.contains("It is in transit")
             || said.contains("It may move");
         assert!(
             is_told && since.elapsed() < Duration::from_secs(20),
