@@ -357,6 +357,17 @@ pub(crate) struct Borrowed {
     pub(crate) rsi: u64,
 }
 
+/// A call that a migration has interrupted. To the program it is still under way, so a signal must
+/// end it even before it has begun anew.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BegunCall {
+    pub(crate) nr: u64,
+    /// Address behind its instruction.
+    pub(crate) rip: u64,
+    /// The kernel's restart code, which says what a handler does to the call.
+    pub(crate) code: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct CallState {
     /// Request that is waiting at home.
@@ -388,6 +399,8 @@ pub(crate) struct CallState {
     /// Threads (id at home) whose memory home has let this one access, with [`Process::rights`] of
     /// both at that time.
     pub(crate) may_access: HashMap<i32, [u64; 2]>,
+    /// The forwarded call that had begun before the thread arrived, until it is over.
+    pub(crate) begun: Option<BegunCall>,
     /// The wait that the thread arrived in: its first call continues it.
     pub(crate) arrived: Option<Unfinished>,
     /// The wait that was interrupted because the process migrates.

@@ -22,7 +22,8 @@ int main(void)
 {
     handle(SIGALRM, handler, 0);
     for (int i = 0; i < 5; i++) {
-        struct itimerval soon = {.it_value = {0, 20000}};
+        /* Longer than a move takes, which may come between this call and the next. */
+        struct itimerval soon = {.it_value = {0, 300000}};
         OKAY(setitimer(ITIMER_REAL, &soon, NULL));
         FAILS(poll(NULL, 0, 60000), EINTR);
         EQUAL(rounds, i + 1);

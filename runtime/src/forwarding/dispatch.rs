@@ -51,6 +51,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         return pass_to_tracer(&thread, listener, notified);
     }
     worker.supervisor.objects.has_mapped(thread.tid);
+    let begun = lock(&thread.state).begun.take();
     let (nr, args) = (notified.nr as u32, &notified.args);
     if notified.is_native()
         && let Some(result) = worker.supervisor.answer_absent(&thread, nr, args)
@@ -89,6 +90,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
             if RESTARTS.contains(&result) {
                 let mut state = lock(&thread.state);
                 state.restarting = true;
+                state.begun = begun;
                 if interrupted.is_some() {
                     state.interrupted = interrupted;
                 }

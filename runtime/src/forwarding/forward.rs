@@ -7,6 +7,7 @@
 
 use image::interrupted_calls;
 use protocol::{Kind, LaneError};
+use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR};
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::read_only;
@@ -158,7 +159,8 @@ impl Worker {
             link.opened.mind(row, args);
         }
         let began_ns = interrupted_calls::now_ns();
-        let verdict = self.round_trip(thread, kind, memory, temporary, true);
+        self.has_waited = false;
+        let mut verdict = self.round_trip(thread, kind, memory, temporary, true);
         match verdict {
             Verdict::Answer(REPEAT) => {
                 let call = Repeated {
@@ -168,7 +170,7 @@ impl Worker {
                     temporary,
                     began_ns,
                 };
-                return self.repeat(thread, memory, &call);
+                verdict = self.repeat(thread, memory, &call);
             }
             Verdict::Answer(ENOENT) => {
                 if let Some(link) = lock(&thread.link).as_mut() {
@@ -178,7 +180,11 @@ impl Worker {
             }
             _ => {}
         }
-        verdict
+        match verdict {
+            // The call has begun, so a handler that runs before it is repeated ends it.
+            Verdict::Answer(ERESTARTNOINTR) if self.has_waited => Verdict::Answer(ERESTARTNOHAND),
+            verdict => verdict,
+        }
     }
 
     /// Answers the marshalled call if home has sent its answer in advance.

@@ -48,6 +48,8 @@ pub(crate) struct Worker {
     pub(crate) effects: CallEffects,
     /// The current call, as far as predictions depend on it.
     pub(crate) next_call: NextCall,
+    /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
+    pub(crate) has_waited: bool,
 }
 
 impl Worker {
@@ -58,6 +60,7 @@ impl Worker {
             started: None,
             effects: CallEffects::default(),
             next_call: NextCall::default(),
+            has_waited: false,
         }
     }
 
@@ -161,6 +164,7 @@ impl Worker {
             // would have continued.
             let restarts = RESTARTS.contains(&answer.result);
             if (answer.result == EINTR || restarts) && !signals::is_due(thread, temporary) {
+                self.has_waited |= answer.result == EINTR;
                 if thread.process.is_leaving() {
                     // The kernel's own code says whether a signal ends the call where it is
                     // repeated.

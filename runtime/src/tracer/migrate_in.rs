@@ -21,6 +21,7 @@ use sys::thread::lock;
 
 use super::filters::Kind;
 use super::inbox::Arrival;
+use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
 use crate::forwarding::dispatch;
 use crate::forwarding::workers::Pool;
@@ -252,6 +253,7 @@ impl Tracer {
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;
             lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
+            lock(&thread.state).begun = begun_call(outer);
             self.supervisor.threads.add(&Arc::new(thread));
             pool.join();
         }

@@ -26,6 +26,7 @@ use sys::thread::lock;
 use super::departure::Leaving;
 use super::inbox::Decision;
 use super::orphans::ORPHANS_LOOK;
+use super::signal_delivery::begun_call;
 use super::stopped_call::{refuse, repeat};
 use super::suspension::SUSPENDED_LOOK;
 use super::{Result, Tracer, is_executed_here};
@@ -386,6 +387,7 @@ impl Tracer {
         self.execute_here(pid, leaving.refused, reason);
         for (outer, wait) in leaving.held {
             if let Some(thread) = self.supervisor.threads.get(outer) {
+                lock(&thread.state).begun = begun_call(outer);
                 // Home receives the rest of a call, as from a thread that has just arrived.
                 lock(&thread.state).arrived = wait.filter(|call| {
                     !is_executed_here(call.nr) && interrupted_calls::is_next(outer, call)

@@ -15,7 +15,7 @@ use syscalls::row::Route;
 
 use super::inbox::Order;
 use super::{Result, Tracer};
-use crate::guest::{Disposition, Process, Received, Sent, Thread};
+use crate::guest::{BegunCall, Disposition, Process, Received, Sent, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
 
@@ -121,6 +121,7 @@ impl Tracer {
         let mut state = lock(&thread.state);
         state.restarting = false;
         state.interrupted = None;
+        state.begun = None;
         if state.arrived.is_some() {
             // With other results the call is made after the handler.
             const ENDED: [i64; 3] = [ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK];
@@ -140,9 +141,15 @@ impl Tracer {
     }
 
     /// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
-    /// before the call.
+    /// before the call. A call that had begun before a migration counts as interrupted all the same.
     pub(super) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
         let mut regs = ptrace::registers(outer)?;
+        let begun = lock(&thread.state).begun;
+        // The kernel may have put the thread before the instruction already.
+        if let Some(call) = begun.filter(|call| matches!(call.rip.wrapping_sub(regs.rip), 0 | 2)) {
+            (regs.orig_rax, regs.rip, regs.rax) = (call.nr, call.rip, call.code);
+            return ptrace::set_registers(outer, &regs);
+        }
         if regs.rax as i64 != ERESTARTSYS
             || (regs.orig_rax as i64) < 0
             || lock(&thread.state).restarting
@@ -278,6 +285,18 @@ impl Tracer {
             process.signal_sent(*seq);
         }
     }
+}
+
+/// Returns the forwarded call in which stopped thread `outer` has been waiting.
+pub(super) fn begun_call(outer: i32) -> Option<BegunCall> {
+    let regs = ptrace::registers(outer).ok()?;
+    let is_forwarded = row(regs.orig_rax.try_into().ok()?)?.route == Route::Home;
+    let has_waited = matches!(regs.rax as i64, ERESTARTSYS | ERESTARTNOHAND);
+    (is_forwarded && has_waited).then_some(BegunCall {
+        nr: regs.orig_rax,
+        rip: regs.rip,
+        code: regs.rax,
+    })
 }
 
 /// Origin of a signal that a body is about to receive.

@@ -372,7 +372,11 @@ impl Shortenings {
         } else if is_ended_by_us(tid, &regs) {
             let seen = self.interrupted.remove(&tid);
             unfinished = unfinished.or(seen.and_then(|seen| seen.if_of(tid)));
-            regs.rax = ERESTARTNOINTR as u64;
+            regs.rax = match regs.rax as i64 == -i64::from(libc::EINTR) {
+                // A handler that runs before the call is repeated ends it.
+                true => ERESTARTNOHAND,
+                false => ERESTARTNOINTR,
+            } as u64;
             ptrace::set_registers(tid, &regs)?;
         } else {
             keep_endless(tid)?;
