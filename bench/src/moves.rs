@@ -39,6 +39,9 @@ struct Options {
     /// Fill the memory with what cannot be compressed, instead of a number in each page
     #[arg(long)]
     random: bool,
+    /// Ask for huge pages, as NumPy does for large arrays
+    #[arg(long)]
+    huge: bool,
     /// Touch all memory when the process has gone away
     #[arg(long)]
     touch: bool,
@@ -106,6 +109,7 @@ fn one_run(mosexec: &Path, mib: usize, options: &Options) -> Result<[Option<f64>
         .arg(env::current_exe()?)
         .args(["--hold", &mib.to_string()])
         .args(options.random.then_some("--random"))
+        .args(options.huge.then_some("--huge"))
         .args(options.touch.then_some("--touch"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -226,6 +230,9 @@ fn resident_kib(pid: u32) -> Result<u64> {
 /// The process: start and length of each pause, in nanoseconds, a line each.
 fn hold(bytes: usize, options: &Options) -> Result<()> {
     let mut memory = memmap2::MmapOptions::new().len(bytes).map_anon()?;
+    if options.huge {
+        memory.advise(memmap2::Advice::HugePage)?;
+    }
     if options.random {
         fill_randomly(&mut memory);
     } else {
