@@ -187,7 +187,7 @@ open('f.fa', 'w').write(''.join(f'>p{i}\n{change()}\n' for i in range(24))); ope
 import random
 random.seed(2); g = ''.join(random.choices('ACGT', k=300000)); open('g.fa', 'w').write(f'>g\n{g}\n')
 with open('r.fq', 'w') as f:
-    for i in range(150000):
+    for i in range(220000):
         p = random.randrange(len(g) - 150); f.write(f'@r{i}\n{g[p:p + 150]}\n+\n' + 'I' * 150 + '\n')"
             bwa index g.fa 2> /dev/null; bwa mem -t 2 g.fa r.fq 2> /dev/null | samtools sort -@ 2 -o b.bam - 2> /dev/null; samtools index b.bam; samtools flagstat b.bam | head -n 1; samtools depth b.bam | awk '{ s += $3 } END { print s }'; minimap2 -t 2 -ax sr g.fa r.fq 2> /dev/null | samtools view -c -F 4 -; samtools view b.bam g:1000-1100 | wc -l; cd ..; rm -r w"#,
     ),
@@ -249,7 +249,7 @@ E
         r#"cat > M.java <<'E'
 import java.util.concurrent.*; import java.util.stream.*; import java.nio.*; import java.nio.channels.*; import java.nio.file.*;
 public class M { public static void main(String[] a) throws Exception {
-  System.out.println(LongStream.range(1, 1_000_000_000L).parallel().filter(n -> Long.bitCount(n * n) % 3 == 0).count());
+  System.out.println(LongStream.range(1, 1_600_000_000L).parallel().filter(n -> Long.bitCount(n * n) % 3 == 0).count());
   ExecutorService e = Executors.newFixedThreadPool(3); long s = 0; for (Future<Integer> f : e.invokeAll(IntStream.range(0, 50).mapToObj(i -> (Callable<Integer>) () -> i * i).toList())) s += f.get(); e.shutdown(); System.out.println(s);
   try (FileChannel c = FileChannel.open(Path.of("f"), StandardOpenOption.CREATE, StandardOpenOption.READ, StandardOpenOption.WRITE)) { MappedByteBuffer m = c.map(FileChannel.MapMode.READ_WRITE, 0, 100_000); for (int i = 0; i < 25_000; i++) m.putInt(i); m.force(); }
   System.out.println(Files.readAllBytes(Path.of("f")).length);
@@ -271,7 +271,7 @@ if (isMainThread) {
 } else {
   const [i, shared] = workerData; let t = 0;
   for (let k = 0; k < 50000; k++) Atomics.add(shared, 1, 1);
-  for (let k = 0; k < 6e8; k++) t = (t + times3(k & 1023)) % 1000003;
+  for (let k = 0; k < 8e8; k++) t = (t + times3(k & 1023)) % 1000003;
   parentPort.postMessage(t * i);
 }
 E
@@ -280,7 +280,7 @@ E
     job(
         "gcc with link-time optimisation, make -j",
         "gcc make",
-        r#"for i in $(seq 12); do printf '#include <stdio.h>\n#include <stdlib.h>\n#include <string.h>\nint f%d(int x) { int s = 0; for (int i = 0; i < x; i++) { %s } return s; }\n' $i "$(seq -f "s += (s + i + $i) %% %g; if (s & 64) s ^= rand() & 7;" 2 250)" > f$i.c; done
+        r#"for i in $(seq 12); do printf '#include <stdio.h>\n#include <stdlib.h>\n#include <string.h>\nint f%d(int x) { int s = 0; for (int i = 0; i < x; i++) { %s } return s; }\n' $i "$(seq -f "s += (s + i + $i) %% %g; if (s & 64) s ^= rand() & 7;" 2 400)" > f$i.c; done
             (for i in $(seq 12); do echo "int f$i(int);"; done; echo '#include <stdio.h>'; echo 'int main(void) { int s = 0;'; for i in $(seq 12); do echo "s += f$i(100);"; done; echo 'printf("%d\n", s); }') > m.c
             printf 'CFLAGS = -O2 -flto\nm: $(patsubst %%.c,%%.o,$(wildcard *.c))\n\tgcc -O2 -flto=2 -o $@ $^\n' > Makefile; make -s -j3 && ./m; make -s -j3; ls *.o | wc -l; rm m *.o"#,
     ),

@@ -67,6 +67,7 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
     "--release",
     "--user",
     "--cap-add",
+    "--device",
     "--security-opt",
 ];
 

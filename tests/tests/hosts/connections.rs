@@ -56,5 +56,7 @@ fn connections_that_a_firewall_has_forgotten_end_no_guest() {
     };
     let jobs = guests(cluster.node(1));
     cluster.hosts().forget(2);
+    // By hand the guest may wait for longer.
+    pause(std::env::var("IDLE").map_or(0.0, |seconds| seconds.parse().expect("seconds")));
     end_right(&cluster, jobs);
 }
