@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use image::interrupted_calls::{self, Rest, Unfinished};
 use image::process_state::vdso;
 use protocol::messages::control::ToHome;
-use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS};
+use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS, RESTARTS};
 use sys::ptrace;
 use sys::thread::lock;
 use syscalls::GuestMemory;
@@ -145,8 +145,13 @@ impl Tracer {
     pub(super) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
         let mut regs = ptrace::registers(outer)?;
         let begun = lock(&thread.state).begun;
-        // The kernel may have put the thread before the instruction already.
-        if let Some(call) = begun.filter(|call| matches!(call.rip.wrapping_sub(regs.rip), 0 | 2)) {
+        let is_unfinished = |call: &BegunCall| match call.rip.wrapping_sub(regs.rip) {
+            0 => regs.orig_rax == call.nr && RESTARTS.contains(&(regs.rax as i64)),
+            // The kernel has put the thread before the instruction already.
+            2 => regs.rax == call.nr,
+            _ => false,
+        };
+        if let Some(call) = begun.filter(is_unfinished) {
             (regs.orig_rax, regs.rip, regs.rax) = (call.nr, call.rip, call.code);
             return ptrace::set_registers(outer, &regs);
         }

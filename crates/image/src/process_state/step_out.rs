@@ -1,6 +1,8 @@
 //! Code that a thread has to have left before its process moves.
 
 use std::collections::HashSet;
+use std::io;
+use std::time::{Duration, Instant};
 
 use sys::ptrace::{self, Breakpoint, Change, Registers};
 
@@ -9,6 +11,8 @@ use crate::process_state::resend_signals::resend;
 
 /// No function takes so many steps, but the kernel or another thread may make it repeat a loop.
 const STEPS_MAX: u32 = 10_000;
+/// Longest time that a thread runs to its breakpoint: another thread may have changed its stack.
+const RUN_MAX: Duration = Duration::from_secs(2);
 /// Signals of bad pointers. The kernel removes their handlers if they occur while they are blocked.
 const FAULTS: [i32; 2] = [libc::SIGSEGV, libc::SIGBUS];
 /// All signals but those, and the one that ends a step.
@@ -46,13 +50,13 @@ pub(crate) fn step_out(
     stepped.is_inside = true;
     let mask = ptrace::signal_mask(tid).map_err(step)?;
     ptrace::set_signal_mask(tid, BLOCKED).map_err(step)?;
-    let (mut taken, mut passed, mut runs) = (Vec::new(), HashSet::new(), false);
+    let (mut taken, mut passed, mut runs_until) = (Vec::new(), HashSet::new(), None);
     for _ in 0..STEPS_MAX {
-        match runs {
-            true => ptrace::resume(tid, 0).map_err(step)?,
-            false => ptrace::step(tid).map_err(step)?,
-        }
-        match ptrace::wait(tid, false).map_err(step)? {
+        let stop = match runs_until.filter(|until| Instant::now() < *until) {
+            Some(until) => run(tid, until),
+            None => ptrace::step(tid).and_then(|()| ptrace::wait(tid, false)),
+        };
+        match stop.map_err(step)? {
             Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
                 return Err(ImageError::Ended { pid, change });
             }
@@ -63,9 +67,11 @@ pub(crate) fn step_out(
                     stepped.is_inside = false;
                     break;
                 }
-                if !runs && !passed.insert(regs.rip) {
+                if runs_until.is_none() && !passed.insert(regs.rip) {
                     let stops = |at| ptrace::stop_at(tid, Breakpoint::Return, at).is_ok();
-                    runs = way_out(&regs).is_some_and(stops);
+                    runs_until = way_out(&regs)
+                        .is_some_and(stops)
+                        .then(|| Instant::now() + RUN_MAX);
                 }
             }
             // The fault occurs again when the thread resumes.
@@ -77,13 +83,26 @@ pub(crate) fn step_out(
             None => {}
         }
     }
-    if runs {
+    if runs_until.is_some() {
         ptrace::stop_nowhere(tid, Breakpoint::Return).map_err(step)?;
     }
     ptrace::set_signal_mask(tid, mask).map_err(step)?;
     // SIGSTOP cannot be blocked.
     resend(pid, &taken).map_err(ImageError::step("send a signal again", tid))?;
     Ok(stepped)
+}
+
+/// Resumes thread `tid` and returns its next stop, which is forced at `until`.
+fn run(tid: i32, until: Instant) -> io::Result<Option<(i32, Change)>> {
+    ptrace::resume(tid, 0)?;
+    while Instant::now() < until {
+        if let Some(stop) = ptrace::wait(tid, true)? {
+            return Ok(Some(stop));
+        }
+        std::thread::sleep(Duration::from_micros(50));
+    }
+    ptrace::interrupt(tid)?;
+    ptrace::wait(tid, false)
 }
 
 /// Whether thread `tid` has itself caused `signal`, which it is about to receive: `si_code` is positive.
