@@ -13,7 +13,7 @@ use node::api::job::{self, Client};
 #[derive(Debug, Parser)]
 #[command(name = "migrate", version, long_about = None, allow_missing_positional = true)]
 #[command(
-    override_usage = "migrate [--job] PID NODE|home|best\n       migrate --all NODE|home|best\n       \
+    override_usage = "migrate [--job|--alone] PID NODE|home|best\n       migrate --all NODE|home|best\n       \
                             migrate PID checkpoint FILE"
 )]
 #[command(
@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// Move all processes of the job that PID belongs to
     #[arg(long)]
     job: bool,
+    /// Leave the processes that share memory with PID on their node
+    #[arg(long, conflicts_with_all = ["job", "all"])]
+    alone: bool,
     /// Move all processes of all your jobs on this node, for root everybody's
     #[arg(long, conflicts_with_all = ["job", "pid"])]
     all: bool,
@@ -78,6 +81,7 @@ fn save(args: &Saving) -> anyhow::Result<()> {
 
 fn run(args: &Args) -> anyhow::Result<()> {
     let outcome = match args.pid {
+        Some(pid) if args.alone => Client::of_process(pid)?.migrate_alone(pid, &args.to)?,
         Some(pid) => Client::of_process(pid)?.migrate(pid, args.job, &args.to)?,
         None => job::migrate_all(&args.to)?,
     };

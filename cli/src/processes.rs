@@ -268,7 +268,11 @@ pub(crate) fn paragraph(row: &Row) -> String {
         },
         (Some(why), _) => format!("It stays there: {why}."),
     };
-    format!("Process {pid} ({command}) of user {user} has run for {stay} {place}. {moves} {may}")
+    let sharing = process.sharing.as_deref().map(job::shown);
+    let sharing = sharing.map_or(String::new(), |text| format!(" {text}"));
+    format!(
+        "Process {pid} ({command}) of user {user} has run for {stay} {place}. {moves} {may}{sharing}"
+    )
 }
 
 #[cfg(test)]

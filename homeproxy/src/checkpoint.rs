@@ -19,7 +19,7 @@ use image::checkpoint::read::read;
 use image::process_state::mapped_files::Digests;
 use sys::thread::lock;
 
-use crate::inbox::{Destination, NotTaken, Order};
+use crate::inbox::{Destination, Movers, NotTaken, Order};
 use crate::job::Job;
 
 /// Longest time to wait for a process that is in transit.
@@ -65,8 +65,11 @@ pub(crate) fn save(job: &Job, pid: i32, file: &Path) -> Result<(), String> {
 /// Migrates a process, and waits for the outcome.
 fn go(job: &Job, pid: i32, to: Destination) -> Result<(), String> {
     let (done, outcome): (Sender<_>, _) = mpsc::channel();
-    let all = false;
-    job.inbox.order(Order::Move { pid, all, to, done });
+    job.inbox.order(Order::Move {
+        who: Movers::with(pid),
+        to,
+        done,
+    });
     match outcome.recv() {
         Ok((_, result)) => result,
         Err(_) => Err("it has ended".to_owned()),

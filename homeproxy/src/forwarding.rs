@@ -6,6 +6,7 @@ pub(crate) mod extras;
 pub(crate) mod getppid;
 pub(crate) mod high_descriptors;
 pub(crate) mod large_calls;
+mod mappings;
 pub(crate) mod prefetch;
 pub(crate) mod request_ids;
 pub(crate) mod server;

@@ -22,7 +22,7 @@ use start::Log;
 
 /// All hosts of a job.
 pub(crate) struct Hosts {
-    /// The nodes; home is no host.
+    /// The nodes.
     pub(crate) nodes: Nodes,
     /// Why no host may be started.
     refusal: Option<String>,
@@ -69,6 +69,13 @@ impl Hosts {
         let known = lock(&self.known);
         let ready = known.by_node.values().filter(|host| host.check().is_ok());
         ready.cloned().collect()
+    }
+
+    /// As [`all_ready`](Self::all_ready), without the near host.
+    pub(crate) fn others_ready(&self) -> Vec<Arc<Host>> {
+        let mut hosts = self.all_ready();
+        hosts.retain(|host| !host.is_near());
+        hosts
     }
 
     /// Waits for the last log lines of all hosts.

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use image::Image;
 use image::checkpoint::file::Checkpoint;
+use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
 use sys::ready::Bell;
 use sys::thread::lock;
@@ -42,8 +43,7 @@ pub(crate) enum Order {
     FileChanges { pid: i32, why: String },
     /// Move a process, or all of the job.
     Move {
-        pid: i32,
-        all: bool,
+        who: Movers,
         to: Destination,
         done: Done,
     },
@@ -91,6 +91,26 @@ impl fmt::Debug for Returned {
     }
 }
 
+/// The processes that are to move.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Movers {
+    pub(crate) pid: i32,
+    /// All processes of the job instead.
+    pub(crate) all: bool,
+    pub(crate) sharers: Sharers,
+}
+
+impl Movers {
+    /// Process `pid`, and those that share its memory.
+    pub(crate) fn with(pid: i32) -> Movers {
+        Movers {
+            pid,
+            all: false,
+            sharers: Sharers::Together,
+        }
+    }
+}
+
 /// Node on which a process is to run.
 #[derive(Debug, Clone)]
 pub(crate) enum Destination {
@@ -125,6 +145,8 @@ pub(crate) struct Seen {
     pub(crate) bound: Option<String>,
     /// Seconds until it may leave again; `None`: it has to execute another program first.
     pub(crate) rests: Option<f64>,
+    /// How it shares memory with processes on other nodes, in words.
+    pub(crate) sharing: Option<String>,
     /// Why there are nodes where the process cannot run, if there are.
     pub(crate) refused: Option<String>,
     /// Whether the process is in a group-stop.

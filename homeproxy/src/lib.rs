@@ -19,6 +19,7 @@
 mod accounting;
 mod api;
 mod checkpoint;
+mod coherence;
 mod deputies;
 mod deputy;
 mod files;

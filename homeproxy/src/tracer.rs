@@ -17,13 +17,16 @@ mod deferred_signals;
 mod deputy_exit;
 mod detach;
 mod exec;
+mod gathering;
 mod host_messages;
 mod memory_groups;
 mod migrate_in;
 mod migrate_onward;
 mod migrate_out;
 pub(crate) mod migrate_requests;
+mod orders;
 mod orphans;
+pub(crate) mod parting;
 mod phases;
 mod postcopy_in;
 mod precopy_in;
@@ -56,7 +59,6 @@ use sys::thread::lock;
 use crate::checkpoint::Restarted;
 use crate::checkpoint::home_state::Streams;
 use crate::deputy::DeputyThread;
-use crate::inbox::Order;
 use crate::job::Job;
 use crate::placement::program_usage::Needs;
 use crate::user_message;
@@ -100,6 +102,8 @@ pub(crate) struct Tracer {
     beginnings: HashMap<i32, beginning::Beginning>,
     /// Threads at home that wait until guests are.
     attachers: Vec<attachers::Attacher>,
+    /// When the processes that run apart were last looked at; `None`: there are none.
+    apart_look: Option<Instant>,
 }
 
 type Result<T> = std::io::Result<T>;
@@ -137,6 +141,7 @@ impl Tracer {
             has_placed: false,
             beginnings: HashMap::new(),
             attachers: Vec::new(),
+            apart_look: None,
         };
         if setup.shuffle_ms.is_some() {
             tracing::info!("shuffled with --seed {}", setup.seed);
@@ -208,6 +213,7 @@ impl Tracer {
         self.send_back();
         self.send_begun();
         self.let_attach();
+        self.look_at_sharers();
         let now = Instant::now();
         let Some((interval, next)) = self.shuffle else {
             return;
@@ -234,6 +240,7 @@ impl Tracer {
             self.bound_until(),
             self.beginnings_until(),
             self.attachers_until(),
+            self.sharers_until(),
             shuffle,
         ];
         let Some(next) = due.into_iter().flatten().min() else {
@@ -484,66 +491,6 @@ impl Tracer {
         }
         // Otherwise the call is over, and its answer is being sent.
         Ok(())
-    }
-
-    fn handle_order(&mut self, order: Order) {
-        tracing::trace!("{order:?}");
-        let result = match order {
-            Order::End { pid, .. } if !self.is_deputy(pid) => {
-                tracing::debug!("an order about process {pid}, which has no body");
-                Ok(())
-            }
-            Order::Said { host, message } => self.handle_message(&host, message),
-            Order::Interrupt { tid, request } => self.interrupt(tid, request),
-            Order::Free { tid, request } => self.end_call(tid, request),
-            Order::End { pid, wait_status } => self.end(pid, wait_status),
-            Order::EndThread { tid } => self.end_thread(tid),
-            Order::FileChanges { pid, why } if self.is_deputy(pid) => {
-                self.recall_home(pid, why, false)
-            }
-            Order::FileChanges { pid, .. } => {
-                self.job.mapped.give_up(pid);
-                Ok(())
-            }
-            Order::Move { pid, all, to, done } => {
-                self.move_asked(pid, all, &to, &done);
-                Ok(())
-            }
-            Order::Save { pid, done } => {
-                self.save(pid, done);
-                Ok(())
-            }
-            Order::List { done } => {
-                // Fails if the tool is gone.
-                let _ = done.send(self.seen());
-                Ok(())
-            }
-            Order::HoldSignals { pid } => {
-                self.block_signals(pid);
-                Ok(())
-            }
-            Order::Return(returned) => self.image_arrived(*returned),
-            Order::Arrived { arrival, result } => {
-                self.postcopy_in_over(&arrival, &result);
-                Ok(())
-            }
-            Order::Preceded { copy, result } => {
-                self.precopy_out_over(&copy, result);
-                Ok(())
-            }
-            Order::WatchAttachers { done } => {
-                self.watch_attachers();
-                let _ = done.send(());
-                Ok(())
-            }
-            Order::HostLost { host, reason } => {
-                self.host_lost(&host, &reason);
-                Ok(())
-            }
-        };
-        if let Err(error) = result {
-            tracing::debug!("order not carried out, its process is gone: {error}");
-        }
     }
 
     /// Returns whether `pid` is a deputy of this job. Messages of a host are untrusted input.

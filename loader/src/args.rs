@@ -74,6 +74,12 @@ pub(crate) struct Args {
     /// Send no content of files before it is asked for: no leases are taken at home
     #[arg(long)]
     pub(crate) no_read_ahead: bool,
+    /// Keep processes that share memory on one node
+    #[arg(long)]
+    pub(crate) together: bool,
+    /// Move processes that share memory one by one, however slow that makes them
+    #[arg(long, conflicts_with = "together")]
+    pub(crate) apart: bool,
     /// Let a migrating process continue only when all of its memory has been copied
     #[arg(long)]
     pub(crate) no_post_copy: bool,

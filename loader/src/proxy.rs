@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use node::api::job::Sharers;
 use node::api::job_setup::{Channel, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
@@ -75,6 +76,10 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         verbose: args.verbose,
         stats: stats.map(|path| path.to_string_lossy().into_owned()),
         read_ahead: !args.no_read_ahead,
+        sharers: match args.together {
+            true => Some(Sharers::Together),
+            false => args.apart.then_some(Sharers::Apart),
+        },
         post_copy: !args.no_post_copy,
         pre_copy: args.pre_copy,
         later_min: args.later_min,

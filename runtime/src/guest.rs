@@ -16,6 +16,7 @@ use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
 
+use crate::coherence::spaces::{Apart, Change};
 use crate::files::readahead::streams::Descriptors;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
@@ -114,6 +115,8 @@ pub(crate) struct Process {
     /// Number of the last signal from home that has been sent into the body.
     signals: Mutex<u64>,
     signals_changed: Condvar,
+    /// How many times [`Process::changed`] was called.
+    changes: AtomicU64,
     /// Locked while a signal is sent into the body.
     pub(crate) executing: Mutex<Executing>,
     /// Messages that the guest's user has had about this process.
@@ -202,6 +205,7 @@ impl Process {
             held: AtomicU64::new(0),
             signals: Mutex::new(0),
             signals_changed: Condvar::new(),
+            changes: AtomicU64::new(0),
             executing: Mutex::default(),
             said: Mutex::default(),
             silent: AtomicBool::new(false),
@@ -313,6 +317,30 @@ impl Process {
     /// Wakes the waiting threads: a signal has been sent into the body, or the process is about to
     /// migrate.
     pub(crate) fn changed(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.wake();
+    }
+
+    /// How many times that has happened.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// Waits until `is_so` after a [`wake`](Self::wake), or for `limit`.
+    pub(crate) fn await_that(&self, limit: Duration, is_so: impl Fn() -> bool) {
+        drop(
+            self.signals_changed
+                .wait_timeout_while(lock(&self.signals), limit, |_| !is_so()),
+        );
+    }
+
+    /// Its memory, if it runs apart from processes with which it shares some.
+    pub(crate) fn apart(&self) -> Option<&Apart> {
+        self.memory_shared.apart.as_ref()
+    }
+
+    /// Has the waiting threads check again what they wait for.
+    pub(crate) fn wake(&self) {
         // Take the lock once: a thread that has just checked must be waiting when it is notified.
         drop(lock(&self.signals));
         self.signals_changed.notify_all();
@@ -333,7 +361,7 @@ pub(crate) struct TemporaryMask {
     pub(crate) at: u64,
 }
 
-/// The rest of shmat(2) or shmdt(2).
+/// The rest of shmat(2) or shmdt(2), or of the mmap(2) of a paged object.
 #[derive(Debug)]
 pub(crate) enum Attachment {
     /// Map this copy of a segment.
@@ -345,6 +373,8 @@ pub(crate) enum Attachment {
         /// MAP_FIXED or MAP_FIXED_NOREPLACE, or neither.
         fixed: i32,
     },
+    /// Map this file with these arguments of mmap(2).
+    Map(Arc<File>, [u64; 6]),
     /// Unmap these ranges, address and length.
     Detach(Vec<(u64, u64)>),
 }
@@ -390,6 +420,10 @@ pub(crate) struct CallState {
     pub(crate) guards: bool,
     /// At the next stop, do this with a System V segment.
     pub(crate) attachment: Option<Attachment>,
+    /// At the next stop, list the mappings of paged objects again.
+    pub(crate) remaps: Option<Change>,
+    /// Number of its last wait on a futex in a paged object.
+    pub(crate) futex: Option<u64>,
     /// At the next stop, begin to watch what the process writes into shared objects.
     pub(crate) is_to_watch: bool,
     /// File for the mapping that the tracer makes in the thread's name.

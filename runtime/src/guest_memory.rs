@@ -5,15 +5,20 @@
 //! accesses that they refuse are checked again.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
+use protocol::messages::coherence::Spot;
 use sys::maps::{self, Area};
 use sys::thread::lock;
 use sys::vm;
 use syscalls::memory::GuestMemory;
+
+use crate::coherence::Coherence;
+use crate::coherence::spaces::Apart;
 
 const PAGE_BYTES: u64 = 4096;
 
@@ -37,12 +42,22 @@ pub(crate) struct Common {
     pub(crate) has_policies: AtomicBool,
     /// The program may have protection keys.
     pub(crate) has_keys: AtomicBool,
+    /// The memory may have paged objects.
+    pub(crate) apart: Option<Apart>,
 }
 
 impl Common {
+    /// State of new memory, which with `coherence` may have paged objects.
+    pub(crate) fn new(coherence: Option<&Arc<Coherence>>) -> Common {
+        Common {
+            apart: coherence.map(Apart::new),
+            ..Common::default()
+        }
+    }
+
     /// State for a child that gets a copy of the memory.
     pub(crate) fn copied(&self) -> Common {
-        let common = Common::default();
+        let common = Common::new(self.apart.as_ref().map(|apart| &apart.coherence));
         for (own, copy) in [
             (&self.has_policies, &common.has_policies),
             (&self.has_keys, &common.has_keys),
@@ -108,7 +123,7 @@ impl BodyMemory<'_> {
     /// readable, which is all that can be checked.
     #[cold]
     fn readable(&self, at: u64, bytes: u64) -> u64 {
-        let is_there = |at| vm::read(self.pid, at, &mut [0]).is_ok();
+        let is_there = |at| self.read_some(at, &mut [0]) == 1;
         if is_there(at) && is_there(at + (bytes - 1)) {
             return bytes;
         }
@@ -118,10 +133,34 @@ impl BodyMemory<'_> {
         }
         fits.min(bytes)
     }
-}
 
-impl GuestMemory for BodyMemory<'_> {
-    fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
+    /// Copies the `bytes` from `at` on page by page, if some of them are in a paged object. `copy` gets the address
+    /// of each piece, what is mapped there, and its place among the bytes. Returns how many were copied.
+    fn copy_paged(
+        &self,
+        at: u64,
+        bytes: usize,
+        mut copy: impl FnMut(u64, Option<(&Apart, Spot)>, Range<usize>) -> bool,
+    ) -> Option<usize> {
+        let apart = self.common.apart.as_ref()?;
+        let areas = apart.areas(self.pid, at, bytes as u64);
+        areas.first()?;
+        let mut done = 0;
+        while done < bytes {
+            let address = at + done as u64;
+            let end = bytes.min(done + (PAGE_BYTES - address % PAGE_BYTES) as usize);
+            let paged = areas
+                .iter()
+                .find_map(|area| Some((apart, area.at(address)?)));
+            if !copy(address, paged, done..end) {
+                break;
+            }
+            done = end;
+        }
+        Some(done)
+    }
+
+    fn read_plain(&self, at: u64, into: &mut [u8]) -> usize {
         if into.is_empty() {
             return 0;
         }
@@ -132,7 +171,7 @@ impl GuestMemory for BodyMemory<'_> {
         got + self.read_on(at.saturating_add(got as u64), &mut into[got..])
     }
 
-    fn write_some(&self, at: u64, from: &[u8]) -> usize {
+    fn write_plain(&self, at: u64, from: &[u8]) -> usize {
         if from.is_empty() {
             return 0;
         }
@@ -144,6 +183,24 @@ impl GuestMemory for BodyMemory<'_> {
             return wrote;
         }
         wrote + vm::write(self.pid, hole, &from[wrote..]).unwrap_or(0)
+    }
+}
+
+impl GuestMemory for BodyMemory<'_> {
+    fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
+        let read = self.copy_paged(at, into.len(), |at, paged, part| match paged {
+            Some((apart, spot)) => apart.read(self.pid, (at, spot), &mut into[part]),
+            None => self.read_plain(at, &mut into[part]) > 0,
+        });
+        read.unwrap_or_else(|| self.read_plain(at, into))
+    }
+
+    fn write_some(&self, at: u64, from: &[u8]) -> usize {
+        let written = self.copy_paged(at, from.len(), |at, paged, part| match paged {
+            Some((apart, spot)) => apart.write(self.pid, (at, spot), &from[part]),
+            None => self.write_plain(at, &from[part]) > 0,
+        });
+        written.unwrap_or_else(|| self.write_plain(at, from))
     }
 
     fn writable(&self, at: u64, bytes: u64) -> u64 {

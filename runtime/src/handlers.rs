@@ -3,6 +3,7 @@
 mod cpu_time;
 mod deadline;
 mod exec;
+mod futex;
 mod ioctl;
 mod kill;
 pub(crate) mod madvise;
@@ -11,6 +12,7 @@ pub(crate) mod mlock;
 mod mmap;
 mod mmsg;
 mod move_pages;
+pub(crate) mod paged_memory;
 mod poll;
 pub(crate) mod process_vm;
 mod rlimit;
@@ -44,6 +46,7 @@ pub(crate) fn handle(
     let args = &notified.args;
     match i64::from(row.nr) {
         libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, thread, row, args),
+        libc::SYS_mmap if args[3] as i32 & libc::MAP_ANONYMOUS != 0 => Verdict::Native,
         libc::SYS_mmap => mmap::map(worker, thread, listener, notified),
         libc::SYS_rt_sigaction => sigaction::set(worker, thread, args),
         libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill => {

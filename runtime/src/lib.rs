@@ -6,6 +6,7 @@
 //! | `forwarding/` | a guest's system call, from the notification to the answer |
 //! | `handlers/` | calls with a handler of their own |
 //! | `files/` | reads that are answered from what home has sent in advance; mapped files |
+//! | `coherence/` | memory that guests share with guests of other hosts |
 //! | `migration/` | pages on the wire, both directions |
 //! | `tracer/` | the one thread that traces all bodies |
 //! | `signals/` | signals from home into bodies |
@@ -22,6 +23,7 @@
 
 mod background;
 mod clone;
+mod coherence;
 mod files;
 mod forwarding;
 mod guest;
@@ -87,6 +89,6 @@ pub fn run() -> anyhow::Result<()> {
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     procfs::start(&supervisor)?;
-    tracer::Tracer::new(supervisor, init)?.run();
+    tracer::Tracer::new(supervisor, init).run();
     Ok(())
 }

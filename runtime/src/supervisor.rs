@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -19,6 +19,7 @@ use sys::ready::Bell;
 use sys::thread::lock;
 
 use crate::background::Helpers;
+use crate::coherence::{self, Coherence};
 use crate::files::large::LargeFiles;
 use crate::files::readahead::streams::Streams;
 use crate::files::shared_objects::SharedObjects;
@@ -70,12 +71,14 @@ pub(crate) struct Supervisor {
     pub(crate) loses_answers: bool,
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
-    pub(crate) files: LocalFiles,
+    pub(crate) files: Arc<LocalFiles>,
     large_files: LargeFiles,
     /// Files that are read ahead.
     pub(crate) streams: Arc<Streams>,
     /// Files that guests share.
     pub(crate) objects: Arc<SharedObjects>,
+    /// Memory that guests share with other hosts, once there is some; or why there can be none.
+    coherence: OnceLock<Result<Arc<Coherence>, String>>,
     /// Which calls have followed which.
     pub(crate) guesses: Mutex<prefetch::Table>,
     spare: Mutex<Vec<Link>>,
@@ -104,7 +107,7 @@ impl Supervisor {
             .ok()
             .filter(|_| setup.post_copy)
             .map(Arc::new);
-        let files = LocalFiles::default();
+        let files = Arc::new(LocalFiles::default());
         let is_other = protocol::fault_injection::point("same-vdso").is_err();
         let vdso = HomeVdso::new(&setup.vdso, &files, is_other).context("copy home's vDSO")?;
         let keeps = match protocol::fault_injection::point("same-processor") {
@@ -117,6 +120,7 @@ impl Supervisor {
             pid: std::process::id(),
             post_copy: userfaults.is_some(),
             begins_at_home: keeps.is_some(),
+            shares_pages: coherence::is_possible(),
             processor: own_processor(),
         };
         home.send(&ready).context("say that this node is ready")?;
@@ -146,6 +150,7 @@ impl Supervisor {
             large_files: LargeFiles::new(setup, bodies),
             streams: Streams::new(setup.read_ahead),
             guesses: Mutex::default(),
+            coherence: OnceLock::new(),
             spare: Mutex::default(),
         };
         Ok((supervisor, receiver))
@@ -163,7 +168,12 @@ impl Supervisor {
         for thread in &image.threads[1..] {
             links.push(self.link(thread.tid)?);
         }
+        let is_apart = image.paged_objects().next().is_some();
+        if is_apart {
+            self.start_coherence()?.prepare(image.paged_objects());
+        }
         Ok(Arrival {
+            is_apart,
             signals: signals & !HIGH_DESCRIPTORS,
             has_high: signals & HIGH_DESCRIPTORS != 0,
             image,
@@ -172,6 +182,45 @@ impl Supervisor {
             links,
             seen: Clocks::default(),
         })
+    }
+
+    fn start_coherence(&self) -> Result<&Arc<Coherence>, LaneError> {
+        let started = self.coherence.get_or_init(|| {
+            let lane = self.home.lane().map_err(|error| error.to_string())?;
+            Coherence::start(lane, &self.files).map_err(|error| error.to_string())
+        });
+        started.as_ref().map_err(|why| LaneError::Io {
+            doing: "share memory with other nodes",
+            source: std::io::Error::other(why.clone()),
+        })
+    }
+
+    /// The paged objects, if there have been any.
+    pub(crate) fn coherence(&self) -> Option<&Arc<Coherence>> {
+        self.coherence.get()?.as_ref().ok()
+    }
+
+    /// Returns the file here of a shared or a paged object, to be mapped as its number in an image says.
+    pub(crate) fn object_file(&self, number: u64) -> Option<Arc<File>> {
+        self.objects
+            .file(number)
+            .or_else(|| self.coherence()?.file(number))
+    }
+
+    /// Returns the shared or paged object whose file here has this inode.
+    pub(crate) fn object_of(&self, inode: u64) -> Option<u64> {
+        self.objects
+            .number_of(inode)
+            .or_else(|| self.coherence()?.number_of(inode))
+    }
+
+    /// Sends home what guests have written into files, before a call that could tell of it. Returns what
+    /// [`SharedObjects::tell_changes`] does.
+    pub(crate) fn tell_changes(&self) -> u64 {
+        if let Some(coherence) = self.coherence() {
+            coherence.write_back();
+        }
+        self.objects.tell_changes(&self.home)
     }
 
     /// Returns a local file with the content of `wanted`: one that exists on this node, else one that
@@ -273,7 +322,10 @@ impl Supervisor {
     /// Whether all calls of the process use the lane of `thread`: then files that it opens may be
     /// read and closed here.
     pub(crate) fn opens_alone(&self, thread: &Thread) -> bool {
-        thread.process.ahead.is_alone() && self.streams.is_on() && !self.objects.is_used()
+        thread.process.ahead.is_alone()
+            && self.streams.is_on()
+            && !self.objects.is_used()
+            && thread.process.apart().is_none()
     }
 
     /// Tells home which shared files no guest here has mapped any more. Returns whether there are any.

@@ -14,9 +14,11 @@ mod migrate_out;
 mod orders;
 mod orphans;
 mod own_filter;
+mod paged_memory;
 mod precopy_in;
 mod precopy_out;
 mod refused_instruction;
+mod robust_futexes;
 mod segments;
 mod send_home;
 mod signal_delivery;
@@ -42,6 +44,7 @@ use syscalls::{filter, row};
 
 use crate::clone::Birth;
 use crate::guest::{Process, Sent, Thread};
+use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
 use departure::Leaving;
@@ -97,11 +100,11 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// The calling thread must be the one that started `init`.
-    pub(crate) fn new(supervisor: Arc<Supervisor>, init: Init) -> anyhow::Result<Tracer> {
-        Ok(Tracer {
+    pub(crate) fn new(supervisor: Arc<Supervisor>, init: Init) -> Tracer {
+        Tracer {
             supervisor,
             init,
-            filters: Filters::assemble()?,
+            filters: Filters::default(),
             // Bodies get limits from us.
             lockable_bytes: limits::raise(0, limits::RLIMIT_MEMLOCK, UNLIMITED)
                 .and_then(|_| limits::get(0, limits::RLIMIT_MEMLOCK))
@@ -124,7 +127,7 @@ impl Tracer {
             preceding: HashMap::new(),
             suspended: HashMap::new(),
             shortenings: Shortenings::new(is_executed_here),
-        })
+        }
     }
 
     /// Traces until home is lost or ends the job. Remaining bodies end with init.
@@ -194,6 +197,10 @@ impl Tracer {
                 event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
                 ..
             } => self.born(outer),
+            Change::Event {
+                event: libc::PTRACE_EVENT_EXIT,
+                ..
+            } => self.exiting(outer),
             Change::Event { .. } => ptrace::resume(outer, 0),
         };
         if let Err(error) = result {
@@ -206,7 +213,12 @@ impl Tracer {
         let regs = ptrace::registers(outer)?;
         match self.supervisor.threads.get(outer) {
             Some(thread) if cpu_time::is_read_by(regs.orig_rax) => {
-                self.read_cpu_time(outer, &thread)
+                let args = stopped_call::arguments(&regs);
+                match row(regs.orig_rax as u32).filter(|row| points_into(&thread, row, &args)) {
+                    Some(_) if thread.process.is_leaving() => stopped_call::repeat(outer, regs),
+                    Some(row) => self.park(outer, &thread, &reason(row)),
+                    None => self.read_cpu_time(outer, &thread),
+                }
             }
             Some(thread) if filter::POLICY_CALLS.contains(&(regs.orig_rax as u32)) => {
                 self.ask_home(outer, &thread, memory_policy::check)
@@ -251,6 +263,18 @@ impl Tracer {
         if self.newborn.contains_key(&outer) {
             return self.start_newborn(outer);
         }
+        // Before all else: a thread that stays stopped continues later without another stop.
+        let attachment = lock(&thread.state).attachment.take();
+        let remaps = lock(&thread.state).remaps.take();
+        let has_remapped = attachment.is_some() || remaps.is_some();
+        if let Some(attachment) = attachment {
+            segments::attach(outer, &thread, attachment)?;
+            // Home counts who has a segment attached.
+            self.supervisor.tell_unused_objects();
+        }
+        if remaps.is_some() && !self.watch_paged(outer, &thread.process, remaps) {
+            return Ok(());
+        }
         if let Some(held) = self.frozen.get_mut(&thread.process.pid) {
             held.push(outer);
             return Ok(());
@@ -261,13 +285,12 @@ impl Tracer {
         let takes = lock(&thread.state).takes.take();
         let installs = lock(&thread.state).installs.take();
         let guards = std::mem::take(&mut lock(&thread.state).guards);
-        let attachment = lock(&thread.state).attachment.take();
         let is_to_watch = std::mem::take(&mut lock(&thread.state).is_to_watch);
         let is_to_wait = lock(&thread.state).suspend.is_some();
         let had_business = takes.is_some()
             || installs.is_some()
             || guards
-            || attachment.is_some()
+            || has_remapped
             || is_to_watch
             || is_to_wait;
         let mut wait = self.shortenings.end(outer)?;
@@ -284,14 +307,6 @@ impl Tracer {
         }
         if guards {
             self.guard(outer, &thread)?;
-        }
-        if let Some(attachment) = attachment {
-            segments::attach(outer, &thread, attachment)?;
-            // Home counts who has one attached.
-            let left = self.leaders.keys().copied();
-            self.supervisor
-                .objects
-                .tell_unused(&self.supervisor.home, left);
         }
         if is_to_watch && !self.watch_writes(outer, &thread.process) {
             return Ok(());

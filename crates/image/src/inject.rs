@@ -248,7 +248,8 @@ impl Injector {
 
     /// Unmaps memory of [`Injector::lend`].
     pub(crate) fn take_back(&mut self, room: u64, bytes: u64) -> io::Result<()> {
-        self.call(libc::SYS_munmap, &[room, bytes]).map(drop)
+        self.call(libc::SYS_munmap, &[room, bytes, sys::stub::OWN_CALL])
+            .map(drop)
     }
 
     /// Puts `bytes`, at most [`SCRATCH_BYTES`], into the scratch memory.

@@ -14,7 +14,7 @@ use crate::process_state::own_filters::{FILTERS_MAX, Filter};
 pub(crate) use crate::schema::memory::{ADVICE, LOWEST_ADDRESS, PIECE_BYTES, TASK_END};
 pub use crate::schema::memory::{
     Backing, FIRST_AT_HOME, FileIdentity, Keys, Lock, Mapping, MemorySettings, MmFields,
-    PAGE_BYTES, PageRun, PageSum, Policy, READ_ONLY, segment_number, segment_of,
+    PAGE_BYTES, PAGED, PageRun, PageSum, Policy, READ_ONLY, is_paged, segment_number, segment_of,
 };
 pub use crate::schema::threads::{
     FOREVER, PendingSignal, Rest, SignalAction, Thread, ThreadSettings, Unfinished,
@@ -108,6 +108,12 @@ pub struct Image {
 }
 
 impl Image {
+    /// Returns the numbers of the paged objects that the process has mapped.
+    pub fn paged_objects(&self) -> impl Iterator<Item = u64> {
+        let paged = self.shared.iter().filter(|number| is_paged(**number));
+        paged.map(|number| number & !READ_ONLY)
+    }
+
     /// Bytes of page contents that follow the image.
     pub fn page_bytes(&self) -> u64 {
         self.pages.iter().map(PageRun::bytes).sum()

@@ -8,6 +8,7 @@
 //! And both ends of pre-copy ([`precopy`]), and both copies of a [shared object](shared_objects), with what
 //! [comparing](comparison_budget) them may cost.
 
+pub mod coherence;
 pub mod comparison_budget;
 pub mod precopy;
 mod receive;

@@ -47,7 +47,11 @@ impl Contents {
         }
     }
 
-    fn write_all_at(&self, from: &[u8], at: u64) -> io::Result<()> {
+    /// Writes `from` at offset `at`.
+    ///
+    /// # Errors
+    /// The contents may only be read, or the disk is full.
+    pub fn write_all_at(&self, from: &[u8], at: u64) -> io::Result<()> {
         match self {
             Contents::File(file) => file.write_all_at(from, at),
             Contents::Segment(segment) => segment.write_all_at(from, at),
@@ -69,7 +73,10 @@ impl Contents {
     }
 
     /// Reads until the block is full or the contents end.
-    fn read_block(&self, block: &mut [u8], at: u64) -> io::Result<usize> {
+    ///
+    /// # Errors
+    /// Those of pread(2).
+    pub fn read_block(&self, block: &mut [u8], at: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < block.len() {
             match self.read_at(&mut block[done..], at + done as u64) {

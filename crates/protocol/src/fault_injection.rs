@@ -43,6 +43,9 @@ pub const POINTS: &[&str] = &[
     // Guard pages at a host: its kernel has none.
     "guard-pages",
     //
+    // Paged objects at a host: processes that share memory go there only together.
+    "share-pages",
+    //
     // Locking memory at a host: nothing is locked there.
     "lock",
     //

@@ -54,3 +54,5 @@ pub const NOTES_FILTER: u32 = 0x3fff_0001;
 
 /// Flag of [`Kind::DescribeFile`]: the number is not a descriptor, but the identifier of a System V segment.
 pub const DESCRIBES_SEGMENT: u8 = 16;
+/// Flag of [`Kind::DescribeFile`]: the guest can map [paged objects](messages::coherence).
+pub const DESCRIBES_APART: u8 = 32;

@@ -1,5 +1,6 @@
 //! Payloads of frames between home and host, one file for each feature.
 
+pub mod coherence;
 pub mod control;
 pub mod file_parts;
 pub mod hello;

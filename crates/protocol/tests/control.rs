@@ -65,6 +65,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
         )
             .prop_map(|(node, pid, post_copy, begins_at_home, processor)| {
                 ToHome::Ready {
+                    shares_pages: true,
                     node,
                     pid,
                     post_copy,
@@ -252,6 +253,7 @@ fn numbers_of_messages_do_not_change() {
             pid: 0,
             post_copy: false,
             begins_at_home: false,
+            shares_pages: true,
             processor: Vec::new(),
         },
         ToHome::Interrupt { tid, request: 0 },

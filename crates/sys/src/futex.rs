@@ -41,6 +41,12 @@ pub fn wake(word: &AtomicU32, count: i32) -> io::Result<i64> {
 pub fn wake_in_file(file: &File) -> io::Result<()> {
     let mut content = vec![0; file.metadata()?.len() as usize];
     file.read_exact_at(&mut content, 0)?;
+    wake_in_part(file, 0, &content)
+}
+
+/// As [`wake_in_file`], for the part of `file` that has `content` and begins at `offset`, a multiple of the
+/// page size.
+pub fn wake_in_part(file: &File, offset: u64, content: &[u8]) -> io::Result<()> {
     if content.is_empty() {
         return Ok(());
     }
@@ -52,20 +58,20 @@ pub fn wake_in_file(file: &File) -> io::Result<()> {
             libc::PROT_READ,
             libc::MAP_SHARED,
             file.as_raw_fd(),
-            0,
+            offset as i64,
         )
     };
     if at == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
-    wake_words(at as u64, &content);
+    wake_words(at as u64, content);
     // SAFETY: the mapping just made; no pointer to it exists.
     unsafe { libc::munmap(at, content.len()) };
     Ok(())
 }
 
 /// Wakes all sleepers on the words at address `at` that are not zero in `content`.
-pub(crate) fn wake_words(at: u64, content: &[u8]) {
+pub fn wake_words(at: u64, content: &[u8]) {
     for (index, word) in content.chunks_exact(4).enumerate() {
         if word != [0; 4] {
             // SAFETY: FUTEX_WAKE uses the address only as a key; the kernel checks it.

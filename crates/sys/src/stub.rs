@@ -12,6 +12,10 @@ use std::arch::global_asm;
 
 use crate::window::CALLS;
 
+/// Marks calls that are made in a body before anybody hears its filter. The kernel ignores the places where it
+/// stands: the upper half of the operation of futex(2), and the third argument of munmap(2).
+pub const OWN_CALL: u64 = 0x484e_5354 << 32;
+
 // Offsets in the slot: see `crate::window`.
 global_asm!(
     ".pushsection .rodata",
@@ -26,7 +30,7 @@ global_asm!(
     "jne 3f",
     "mov eax, 202",
     "mov rdi, r12",
-    "xor esi, esi",
+    "mov rsi, {mark}",
     "mov edx, r13d",
     "xor r10d, r10d",
     "syscall",
@@ -66,12 +70,13 @@ global_asm!(
     "5: mov [r12 + 64], r13d",
     "mov eax, 202",
     "lea rdi, [r12 + 64]",
-    "mov esi, 1",
+    "mov rsi, {mark} + 1",
     "mov edx, 1",
     "syscall",
     "jmp 2b",
     "homenode_stub_end:",
     ".popsection",
+    mark = const OWN_CALL,
 );
 
 unsafe extern "C" {

@@ -18,6 +18,8 @@ const UFFDIO_REGISTER: libc::Ioctl = 0xc020_aa00_u32 as libc::Ioctl;
 const UFFDIO_WAKE: libc::Ioctl = 0x8010_aa02_u32 as libc::Ioctl;
 const UFFDIO_COPY: libc::Ioctl = 0xc028_aa03_u32 as libc::Ioctl;
 const UFFDIO_ZEROPAGE: libc::Ioctl = 0xc020_aa04_u32 as libc::Ioctl;
+const UFFDIO_WRITEPROTECT: libc::Ioctl = 0xc018_aa06_u32 as libc::Ioctl;
+const FEATURE_WP_SHARED: u64 = 1 << 12;
 const REGISTER_MODE_MISSING: u64 = 1;
 
 const FEATURE_EVENT_FORK: u64 = 1 << 1;
@@ -38,6 +40,8 @@ pub enum Event {
     Fault {
         /// Address that it touched.
         address: u64,
+        /// Whether it is about to write there.
+        writes: bool,
     },
     /// The process has forked: the child's memory, with the same pages missing.
     Fork(Userfault),
@@ -101,6 +105,36 @@ impl Userfault {
         let userfault = Userfault { fd };
         userfault.ioctl(UFFDIO_API, &mut api)?;
         Ok(userfault)
+    }
+
+    /// Takes a descriptor that the process has made for itself with [`WRITE_WATCH_FLAGS`], for its shared
+    /// memory. It reports faults only. Linux 5.19.
+    ///
+    /// # Errors
+    /// `EINVAL`: the kernel cannot protect shared memory.
+    pub fn enable_shared(fd: OwnedFd) -> io::Result<Userfault> {
+        let userfault = Userfault { fd };
+        userfault.ioctl(UFFDIO_API, &mut [UFFD_API, FEATURE_WP_SHARED, 0])?;
+        Ok(userfault)
+    }
+
+    /// Reports faults on holes and on protected pages of this range from now on; it must be a shared mapping
+    /// of a file in memory that is open for writing.
+    pub fn register_shared(&self, start: u64, bytes: u64) -> io::Result<()> {
+        let mode = REGISTER_MODE_MISSING | REGISTER_MODE_WP;
+        self.ioctl(UFFDIO_REGISTER, &mut [start, bytes, mode, 0])
+    }
+
+    /// Protects a range against writes, or ends that and wakes the threads that wait to write.
+    ///
+    /// # Errors
+    /// `ENOENT`: the range is not registered, or, before Linux 6.4, not within one mapping. `ESRCH`: the
+    /// process has gone.
+    pub fn protect(&self, start: u64, bytes: u64, is_protected: bool) -> io::Result<()> {
+        self.ioctl(
+            UFFDIO_WRITEPROTECT,
+            &mut [start, bytes, u64::from(is_protected)],
+        )
     }
 
     /// Another descriptor for the same memory.
@@ -172,7 +206,10 @@ impl Userfault {
         let [head, first, second, third] = words;
         Ok(Some(match head as u8 {
             // Flags, then the address.
-            0x12 => Event::Fault { address: second },
+            0x12 => Event::Fault {
+                address: second,
+                writes: first & 1 != 0,
+            },
             0x13 => {
                 // SAFETY: the kernel has just given us this descriptor.
                 let fd = unsafe { OwnedFd::from_raw_fd(first as u32 as i32) };
@@ -246,13 +283,22 @@ pub fn watches_writes() -> bool {
     *CAN.get_or_init(|| own_write_watch().is_ok() && crate::page_map::known() != 0)
 }
 
+/// Whether [`Userfault::enable_shared`] works on this node.
+pub fn protects_shared_memory() -> bool {
+    own_descriptor().and_then(Userfault::enable_shared).is_ok()
+}
+
 /// Of our own memory.
 fn own_write_watch() -> io::Result<WriteWatch> {
+    WriteWatch::enable(own_descriptor()?)
+}
+
+fn own_descriptor() -> io::Result<OwnedFd> {
     // SAFETY: no pointers are passed.
     let fd = unsafe { libc::syscall(libc::SYS_userfaultfd, WRITE_WATCH_FLAGS) };
     let fd = crate::check(fd)?;
     // SAFETY: the kernel has just given us this descriptor.
-    WriteWatch::enable(unsafe { OwnedFd::from_raw_fd(fd as i32) })
+    Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }
 
 /// The kernel's count, which is minus an errno if nothing was done.
@@ -400,7 +446,7 @@ mod tests {
         let toucher = std::thread::spawn(move || (map[3 * 4096 + 5], map));
         let address = loop {
             match userfault.event().unwrap() {
-                Some(Event::Fault { address }) => break address & !4095,
+                Some(Event::Fault { address, .. }) => break address & !4095,
                 Some(other) => panic!("{other:?}"),
                 None => std::thread::yield_now(),
             }

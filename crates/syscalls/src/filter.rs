@@ -28,7 +28,7 @@ pub struct Condition {
 /// Rule for one call. Calls without a rule are notified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// System call number; each occurs at most once.
+    /// System call number. Of several rules for one call any may hold.
     pub nr: u32,
     /// Action if all conditions hold.
     pub action: Action,
@@ -79,6 +79,55 @@ pub fn rules() -> Vec<Rule> {
     X86_64
         .iter()
         .filter_map(|row| rule(row.nr, row.route))
+        .collect()
+}
+
+/// Calls that are notified, too, where a guest shares memory with other nodes: they change mappings, or have the
+/// kernel use memory whose page may be elsewhere.
+pub const APART_CALLS: [&str; 16] = [
+    "mmap",
+    "munmap",
+    "mremap",
+    "madvise",
+    "msync",
+    "mlock",
+    "mlock2",
+    "mlockall",
+    "getrandom",
+    "clock_gettime",
+    "gettimeofday",
+    "futex",
+    "futex_waitv",
+    "futex_wake",
+    "futex_wait",
+    "futex_requeue",
+];
+
+/// The rules for such a guest. Homenode's own calls pass, which have `mark` in their arguments.
+pub fn rules_apart(mark: u64) -> Vec<Rule> {
+    const MUNMAP: u32 = 11;
+    const FUTEX: u32 = 202;
+    const FUTEX_WAKE_PRIVATE: u64 = 0x81;
+    const MAP_FIXED: u64 = 0x10;
+    let harmless = [
+        (MMAP, 3, MAP_ANONYMOUS | MAP_FIXED, MAP_ANONYMOUS),
+        (FUTEX, 1, u32::MAX.into(), FUTEX_WAKE_PRIVATE),
+        (FUTEX, 1, u64::MAX << 32, mark),
+        (MUNMAP, 2, u64::MAX, mark),
+    ];
+    let harmless = harmless.map(|(nr, arg, mask, value)| Rule {
+        nr,
+        action: Action::Allow,
+        when: vec![Condition {
+            arg,
+            mask: Some(mask),
+            value,
+        }],
+    });
+    let others = X86_64.iter().filter(|row| !APART_CALLS.contains(&row.name));
+    others
+        .filter_map(|row| rule(row.nr, row.route))
+        .chain(harmless)
         .collect()
 }
 

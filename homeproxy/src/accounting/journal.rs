@@ -122,8 +122,15 @@ impl Journal {
     }
 
     fn moves(&self, pid: i32, node: u32) {
-        let moves = self.stay(pid).map_or(0, |stay| stay.moves);
-        self.comes(pid, node, moves.saturating_add(1));
+        let stay = self.stay(pid);
+        // To its user the near host is home.
+        if node != HOME_NODE || stay.as_ref().is_none_or(|stay| stay.node != node) {
+            self.comes(
+                pid,
+                node,
+                stay.map_or(0, |stay| stay.moves).saturating_add(1),
+            );
+        }
     }
 
     /// A program is executed: what was true of the one before may not be of this one.

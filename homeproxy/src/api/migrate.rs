@@ -3,37 +3,41 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use image::capture;
 use image::capture::maps::{self, Line};
 use image::process_state::mapped_files::FileIdentity;
-use node::api::job::{HOME_NODE, Migrated};
+use node::api::job::{HOME_NODE, Migrated, Sharers};
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
 use crate::hosts::launch;
-use crate::inbox::{Destination, Order};
+use crate::inbox::{Destination, Movers, Order};
 use crate::job::Job;
 use crate::placement::ask_daemon;
+use crate::tracer::parting;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
+/// Longest wait for the moves of processes that share memory, and the time between two attempts.
+const BUSY_MAX: Duration = Duration::from_secs(10);
+const BUSY_LOOK: Duration = Duration::from_millis(20);
 
-/// Migrates process `pid`, or all of the job, to the node that the tool calls `to`; `best` is another one for
+/// Migrates processes to the node that the tool calls `to`; `best` is another one for
 /// each of them. Returns when all of them have migrated or stay. `why` is the tool's reason, for the user.
 ///
 /// # Errors
 /// In words, why there is no such node.
 pub(crate) fn migrate(
     job: &Arc<Job>,
-    pid: i32,
-    all: bool,
+    who: Movers,
     to: &str,
     why: Option<&str>,
 ) -> Result<Migrated, String> {
-    if !all || to != BEST {
-        let to = destination(job, pid, to)?;
-        return Ok(move_to(job, pid, all, to, why));
+    if !who.all || to != BEST {
+        let to = destination(job, who.pid, to)?;
+        return Ok(move_to(job, who, to, why));
     }
     let mut answer = Migrated::default();
     for process in process_list::seen(&job.inbox)? {
@@ -51,7 +55,7 @@ pub(crate) fn migrate(
             _ => false,
         };
         if !is_there {
-            let one = move_to(job, pid, false, to, why);
+            let one = move_to(job, Movers::with(pid), to, why);
             answer.moved.extend(one.moved);
             answer.stayed.extend(one.stayed);
         }
@@ -59,20 +63,17 @@ pub(crate) fn migrate(
     Ok(answer)
 }
 
-/// Migrates process `pid`, or all of the job, to `to`, as [`migrate`] does.
-fn move_to(job: &Arc<Job>, pid: i32, all: bool, to: Destination, why: Option<&str>) -> Migrated {
+/// Migrates processes to `to`, as [`migrate`] does.
+fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> Migrated {
     let place = match &to {
         Destination::Home => "home".to_owned(),
         Destination::Host(host) => format!("to node {}", host.name),
     };
     if let Destination::Host(host) = &to {
-        copy_files(job, pid, all, host);
+        copy_files(job, who.pid, who.all, host);
     }
-    let (done, outcomes) = mpsc::channel();
-    job.inbox.order(Order::Move { pid, all, to, done });
     let mut answer = Migrated::default();
-    // Ends when the tracer has dropped every sender.
-    for (pid, outcome) in outcomes {
+    for (pid, outcome) in order(job, who, &to) {
         match outcome {
             Ok(()) => {
                 let why = why.unwrap_or("migrate was called");
@@ -84,6 +85,27 @@ fn move_to(job: &Arc<Job>, pid: i32, all: bool, to: Destination, why: Option<&st
         }
     }
     answer
+}
+
+/// Has the tracer move processes, and returns the outcome for each. One that is to leave others behind
+/// waits while it is moving because of them.
+fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), String>)> {
+    let since = Instant::now();
+    loop {
+        let (done, outcomes) = mpsc::channel();
+        job.inbox.order(Order::Move {
+            who,
+            to: to.clone(),
+            done,
+        });
+        // Ends when the tracer has dropped every sender.
+        let outcomes: Vec<_> = outcomes.into_iter().collect();
+        let is_busy = matches!(&outcomes[..], [(_, Err(why))] if parting::is_passing(why));
+        if !is_busy || who.sharers == Sharers::Together || since.elapsed() > BUSY_MAX {
+            return outcomes;
+        }
+        std::thread::sleep(BUSY_LOOK);
+    }
 }
 
 /// Returns the node that a tool names for process `pid`. A host that is not there yet is started.

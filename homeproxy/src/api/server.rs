@@ -15,6 +15,7 @@ use sys::thread::SMALL_STACK_BYTES;
 use crate::api::migrate::migrate;
 use crate::api::process_list;
 use crate::checkpoint;
+use crate::inbox::Movers;
 use crate::job::Job;
 
 /// Longest time that a tool may take to send its request, and to receive each part of the answer.
@@ -108,7 +109,8 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
             job: all,
             to,
             why,
-        }) => migrate(job, pid, all, &to, why.as_deref()).map(Reply::Migrated),
+            sharers,
+        }) => migrate(job, Movers { pid, all, sharers }, &to, why.as_deref()).map(Reply::Migrated),
         Ok(Request::Checkpoint { pid, file }) => match checkpoint::save(job, pid, file.as_ref()) {
             Ok(()) => Ok(Reply::Saved),
             Err(why) => Err(format!("no checkpoint of process {pid}: {why}")),

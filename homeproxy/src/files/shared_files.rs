@@ -16,37 +16,40 @@
 //! current and, if that is no guest of the same host, until all guests are home.
 //!
 //! [`object`] has the files themselves, [`company`] who else uses them, [`calls`] what guests do to them by
-//! calls, [`segments`] what is different for segments.
+//! calls, [`admission`] who may map them, [`segments`] what is different for segments. [`paged`] and
+//! [`paged_calls`] have what is different where guests of several hosts share an object.
 
+mod admission;
 mod calls;
 mod company;
 mod object;
+pub(crate) mod paged;
+mod paged_calls;
 mod segments;
 
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use image::process_state::shared_memory;
 use image::schema::READ_ONLY;
 use nix::sys::inotify::Inotify;
 use paging::shared_objects::{COPY_BYTES_MAX, Contents};
-use protocol::messages::shared_objects::{FromHome, FromHost};
+use protocol::messages::shared_objects::FromHost;
 use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
+use crate::coherence::Coherence;
 use crate::deputies::Deputies;
-use crate::files::file_systems::is_local;
-use crate::files::writers::Identity;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
-use crate::lock_order::{ADDING, TELLING};
+use crate::lock_order::{ADDING, DEPARTING, TELLING};
 use crate::user_message;
-use object::{Object, Origin, State};
+use object::{Object, State};
 
 /// Most bytes of all that is shared: there are three copies of it.
 const BYTES_MAX: u64 = COPY_BYTES_MAX as u64;
@@ -65,6 +68,15 @@ pub(crate) struct Mapper<'a> {
     pub(crate) host: &'a Arc<Host>,
     /// The thread that is notified of broken leases.
     pub(crate) watcher: Option<i32>,
+    /// Whether the guest can map paged objects. Those that it is the first to map are paged then.
+    pub(crate) is_apart: bool,
+}
+
+impl Mapper<'_> {
+    /// The one host whose guests may share a new object with this guest; `None`: any.
+    fn only_host(&self) -> Option<&Arc<Host>> {
+        (!self.is_apart).then_some(self.host)
+    }
 }
 
 /// Memory that a guest wants to share with others on its host.
@@ -91,6 +103,8 @@ impl Wanted<'_> {
 pub(crate) struct SharedFiles {
     /// Whether there has been any: spares other jobs all of this.
     is_used: AtomicBool,
+    /// Locked while processes become guests together: meanwhile they would count as company at home.
+    pub(crate) departing: Ranked<()>,
     /// Locked while a file is added, and while those are checked who open one.
     adding: Ranked<()>,
     /// Locked while a host is notified: its messages have the order of their numbers.
@@ -103,6 +117,10 @@ pub(crate) struct SharedFiles {
     opening: AtomicU32,
     /// Whether a thread checks who attaches segments.
     are_segments_watched: AtomicBool,
+    /// Moves the pages of paged objects.
+    pub(crate) coherence: Arc<Coherence>,
+    /// Reports who opens these. It exists from the first one on, and is read around calls of guests.
+    visits: OnceLock<Arc<Inotify>>,
     deputies: Arc<Deputies>,
     inbox: Arc<Inbox>,
 }
@@ -112,6 +130,7 @@ impl SharedFiles {
     pub(crate) fn new(deputies: &Arc<Deputies>, inbox: &Arc<Inbox>) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
+            departing: Ranked::new(&DEPARTING, ()),
             adding: Ranked::new(&ADDING, ()),
             telling: Ranked::new(&TELLING, ()),
             state: Mutex::default(),
@@ -119,6 +138,8 @@ impl SharedFiles {
             openers: Mutex::default(),
             opening: 0.into(),
             are_segments_watched: false.into(),
+            coherence: Arc::default(),
+            visits: OnceLock::new(),
             deputies: Arc::clone(deputies),
             inbox: Arc::clone(inbox),
         }
@@ -131,154 +152,6 @@ impl SharedFiles {
 
     fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)
-    }
-
-    /// Lets a guest map what is `wanted` together with others on its host. Returns the number of the
-    /// object. `is_written`: the guest may write it. `along`: processes that leave home with the guest.
-    ///
-    /// # Errors
-    /// Reason why it can be mapped only at home, for the user.
-    pub(crate) fn share(
-        self: &Arc<Self>,
-        wanted: Wanted<'_>,
-        is_written: bool,
-        by: &Mapper<'_>,
-        along: &[i32],
-    ) -> Result<u64, String> {
-        let _adding = lock(&self.adding);
-        let mut state = lock(&self.state);
-        let known = state.number_of(wanted);
-        if let Some(number) = known
-            && let Some(object) = state.objects.get_mut(&number)
-        {
-            if Arc::ptr_eq(&object.host, by.host) {
-                if object.bytes() > BYTES_MAX {
-                    return Err(GROWN.to_owned());
-                }
-                if is_written && !object.is_written {
-                    object.copy.reopen(wanted.open(true)?);
-                    object.is_written = true;
-                }
-                drop(state);
-                self.admit(number, by);
-                return Ok(number);
-            }
-            if !object.by.is_empty() {
-                let node = object.host.name.clone();
-                drop(state);
-                let why = format!("processes on node {node} have it mapped, too");
-                self.recall(number, &why);
-                return Err(why);
-            }
-            state.remove(number);
-        }
-        drop(state);
-        let object = match wanted {
-            Wanted::File(file) => self.file_object(file, is_written, by, along)?,
-            Wanted::Segment(id) => self.segment_object(id, is_written, by, along)?,
-        };
-        self.is_used.store(true, Ordering::SeqCst);
-        let number = lock(&self.state).add(wanted, object);
-        self.admit(number, by);
-        Ok(number)
-    }
-
-    /// Waits until no guest has it mapped, but not for long.
-    pub(crate) fn await_release(&self, wanted: Wanted<'_>) {
-        let is_mapped = |state: &mut State| {
-            let object = state
-                .number_of(wanted)
-                .map(|number| &state.objects[&number]);
-            object.is_some_and(|object| !object.by.is_empty())
-        };
-        let waited = self
-            .released
-            .wait_timeout_while(lock(&self.state), WAIT_MAX, is_mapped);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-    }
-
-    /// Prepares a file that is not shared yet.
-    fn file_object(
-        self: &Arc<Self>,
-        file: &File,
-        is_written: bool,
-        by: &Mapper<'_>,
-        along: &[i32],
-    ) -> Result<Object, String> {
-        let meta = file.metadata().map_err(|error| error.to_string())?;
-        if !is_local(file) {
-            return Err("other machines may write it, or its file system is not known".to_owned());
-        }
-        if may_be_written_by_others(&meta) {
-            return Err("other users may write it".to_owned());
-        }
-        self.check_room(meta.len())?;
-        let own = open_again(file, is_written)?;
-        let identity = Identity::of(&own).map_err(|error| error.to_string())?;
-        // Watch before the check: whoever opens it in between is noticed.
-        let watch = match meta.nlink() {
-            0 => None,
-            _ => Some(self.watch(&link_to(file))?),
-        };
-        let is_guest = |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.host, pid);
-        if let Some(other) = identity.writer(is_guest) {
-            return Err(format!("process {other} has it open, too"));
-        }
-        let path = std::fs::read_link(link_to(file)).unwrap_or_default();
-        let path = path.to_string_lossy().into_owned();
-        // A lease does not tell who has such a file open: lease::take_whole.
-        let is_memory_file = path.starts_with("/memfd:");
-        let origin = Origin {
-            identity,
-            inode: Some((meta.dev(), meta.ino())),
-            path,
-            watch,
-            watcher: by.watcher.filter(|_| !is_memory_file),
-        };
-        let contents = Contents::File(Arc::new(own));
-        Ok(Object::new(contents, is_written, origin, by.host))
-    }
-
-    /// Checks that so many bytes more can be shared.
-    fn check_room(&self, bytes: u64) -> Result<(), String> {
-        let state = lock(&self.state);
-        if state.objects.len() >= FILES_MAX {
-            return Err("too many other files are shared".to_owned());
-        }
-        match state.bytes().saturating_add(bytes) <= BYTES_MAX {
-            true => Ok(()),
-            false => Err(format!(
-                "with others it is larger than {} MiB",
-                BYTES_MAX >> 20
-            )),
-        }
-    }
-
-    fn is_guest(&self, host: &Arc<Host>, pid: i32) -> bool {
-        self.deputies.deputy_at(host, pid).is_some()
-    }
-
-    /// Notifies the host that a guest is about to map an object.
-    fn admit(&self, number: u64, by: &Mapper<'_>) {
-        let _turn = lock(&self.telling);
-        let mut state = lock(&self.state);
-        let Some(object) = state.objects.get_mut(&number) else {
-            return;
-        };
-        object.by.insert(by.pid);
-        // Processes at home may have written the file since.
-        object.open_up();
-        object.is_to_settle = true;
-        object.shared_at = by.host.objects.told() + 1;
-        let of_maps = object.origin.identity.mapped();
-        let news = FromHome::Share {
-            tid: by.tid,
-            path: object.origin.path.clone(),
-            device: of_maps.device,
-            inode: of_maps.inode,
-        };
-        drop(state);
-        by.host.tell_of_object(number, news);
     }
 
     /// Sends `host` what was written at home since the last call. Returns the number of the last
@@ -317,10 +190,7 @@ impl SharedFiles {
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
         let mut report = None;
-        match (
-            news,
-            object.filter(|object| Arc::ptr_eq(&object.host, host)),
-        ) {
+        match (news, object.filter(|object| object.is_at(host))) {
             (FromHost::Written(changes), Some(object)) => {
                 if let Err(error) = object.copy.take_over(changes, |_| false)
                     && !std::mem::replace(&mut object.is_reported, true)
@@ -364,7 +234,8 @@ impl SharedFiles {
     pub(crate) fn file(&self, host: &Arc<Host>, number: u64) -> Option<Arc<File>> {
         let state = lock(&self.state);
         let object = state.objects.get(&(number & !READ_ONLY));
-        let object = object.filter(|object| Arc::ptr_eq(&object.host, host))?;
+        let is_paged = self.coherence.is_usable(number & !READ_ONLY, host.number);
+        let object = object.filter(|object| is_paged || object.is_at(host))?;
         let Some(file) = object.copy.file() else {
             return File::open("/dev/null").ok().map(Arc::new);
         };
@@ -390,19 +261,25 @@ impl SharedFiles {
     /// Process `pid` has nothing mapped on a host any more: it has ended, executed a program, or is
     /// at home.
     pub(crate) fn release_of(&self, pid: i32) {
+        self.release(pid, |_| true);
+    }
+
+    /// Process `pid` does not have the objects mapped any more whose numbers are meant.
+    fn release(&self, pid: i32, is_meant: impl Fn(u64) -> bool) {
         if !self.is_used() {
             return;
         }
         let mut state = lock(&self.state);
         let mut detached = Vec::new();
         for (number, object) in &mut state.objects {
-            if object.by.remove(&pid) && object.by.is_empty() {
+            if is_meant(*number) && object.by.remove(&pid) && object.by.is_empty() {
                 object.open_up();
                 if std::mem::take(&mut object.has_company) {
                     wake_sleepers(object.copy.contents());
                 }
                 // Others at home can count who has a segment attached.
-                detached.extend(object.copy.file().is_none().then_some(*number));
+                let ends = object.copy.file().is_none() || object.paged().is_some();
+                detached.extend(ends.then_some(*number));
             }
         }
         detached.into_iter().for_each(|number| state.remove(number));
@@ -438,10 +315,10 @@ impl SharedFiles {
         let mut state = lock(&self.state);
         let objects = state.objects.values();
         let incomplete = objects
-            .filter(|object| Arc::ptr_eq(&object.host, host) && object.may_lack_writes())
+            .filter(|object| object.is_at(host) && object.may_lack_writes())
             .map(|object| object.origin.path.clone())
             .collect();
-        let on_it = |(_, object): &(&u64, &Object)| Arc::ptr_eq(&object.host, host);
+        let on_it = |(_, object): &(&u64, &Object)| object.is_at(host);
         let lost: Vec<u64> = state
             .objects
             .iter()
@@ -493,15 +370,6 @@ fn open_again(file: &File, is_written: bool) -> Result<File, String> {
         .open(link_to(file))
         .map_err(|error| format!("it cannot be opened again: {error}"))
 }
-
-/// Whether processes may write a file that we cannot see because they belong to other users.
-fn may_be_written_by_others(meta: &Metadata) -> bool {
-    let (user, group) = (nix::unistd::geteuid(), nix::unistd::getegid());
-    let is_other_group = meta.gid() != group.as_raw();
-    let others = if is_other_group { 0o022 } else { 0o002 };
-    !user.is_root() && meta.mode() & others != 0
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
@@ -510,6 +378,7 @@ mod tests {
     use protocol::messages::shared_objects::Changes;
     use sys::ready::Bell;
 
+    use super::object::Keeper;
     use super::*;
     use crate::hosts::nodes::Nodes;
 
@@ -529,6 +398,7 @@ mod tests {
             tid: pid,
             host,
             watcher: None,
+            is_apart: false,
         }
     }
 
@@ -577,7 +447,9 @@ mod tests {
         fs::write(file.path(), "abcd").unwrap();
         let (wanted, mapper) = (Wanted::File(file.as_file()), mapper(&host));
         let object = files.file_object(file.as_file(), true, &mapper, &[]);
-        let number = lock(&files.state).add(wanted, object.unwrap());
+        let (contents, origin) = object.unwrap();
+        let object = Object::new(contents, true, origin, Keeper::Host(Arc::clone(&host)));
+        let number = lock(&files.state).add(wanted, 0, |_| object);
         files.is_used.store(true, Ordering::SeqCst);
         assert_eq!(
             files.tell_changes(&host),

@@ -46,19 +46,32 @@ impl Identity {
     /// Returns a process that may write the file through a mapping, except ourselves and those that
     /// `is_left_out`. Processes of other users cannot be checked without privilege.
     pub(crate) fn writer(&self, is_left_out: impl Fn(i32) -> bool) -> Option<i32> {
+        self.find(READ_AND_WRITE, is_left_out)
+    }
+
+    /// As [`writer`](Self::writer), for processes that may write the file in any way.
+    pub(crate) fn any_writer(&self, is_left_out: impl Fn(i32) -> bool) -> Option<i32> {
+        self.find(libc::S_IWUSR, is_left_out)
+    }
+
+    fn find(&self, rights: u32, is_left_out: impl Fn(i32) -> bool) -> Option<i32> {
         let own = std::process::id() as i32;
         let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.find(|pid| *pid != own && !is_left_out(*pid) && self.is_written_by(*pid))
+        pids.find(|pid| *pid != own && !is_left_out(*pid) && self.is_used_by(*pid, rights))
     }
 
     /// Whether process `pid` has the file open for reading and writing, which a shared mapping that
     /// can be written needs, or has such a mapping.
     pub(crate) fn is_written_by(&self, pid: i32) -> bool {
+        self.is_used_by(pid, READ_AND_WRITE)
+    }
+
+    fn is_used_by(&self, pid: i32, rights: u32) -> bool {
         let is_open = |link: fs::DirEntry| {
             let mode = link.metadata().map_or(0, |meta| meta.mode());
             // An error means that it has just been closed.
-            mode & READ_AND_WRITE == READ_AND_WRITE
+            mode & rights == rights
                 && fs::metadata(link.path())
                     .is_ok_and(|meta| (meta.dev(), meta.ino()) == self.of_stat)
         };

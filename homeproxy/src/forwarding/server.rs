@@ -15,39 +15,33 @@
 //! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests |
 //! | after the call: [`Server::after`] | getppid, `/proc/PID` of guests, CPU time |
 
-use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use image::deputy::GEOMETRY;
 use image::process_state::clocks::Clocks;
-use image::process_state::mapped_files::Mappable;
 use nix::unistd::Whence;
 use protocol::messages::readahead::Ahead;
 use protocol::messages::small_files::Owed;
-use protocol::{DESCRIBES_SEGMENT, Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
+use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
 use smallvec::smallvec;
 use sys::errno::ERESTARTNOINTR;
 use sys::patience::{PERHAPS, Patience};
-use sys::pidfd;
 use sys::thread::{RankedGuard, lock};
 use sys::window::{Call, Slot};
 use syscalls::wire::{EXEC_WIRE_BYTES_MAX, WireCall};
 
 use crate::deputy::{DeputyThread, EXECUTED, GONE, VFORKS_AT_HOME, has_returned};
 use crate::files::lease_breaks;
-use crate::files::mapped_files::Wish;
 use crate::files::parts;
 use crate::files::readahead::{self, Reading};
-use crate::files::shared_files::{Mapper, Wanted};
 use crate::forwarding::child_slots::free_slot;
 use crate::forwarding::end::End;
 use crate::forwarding::extras::{Extras, close};
 use crate::forwarding::prefetch::{Batch, Willing};
 use crate::forwarding::request_ids::{Belongs, Requests};
-use crate::forwarding::{getppid, high_descriptors, large_calls};
+use crate::forwarding::{getppid, high_descriptors, large_calls, mappings};
 use crate::hosts::host::Host;
 use crate::inbox::{Order, Returned};
 use crate::job::Job;
@@ -176,6 +170,7 @@ impl Server<'_> {
         extras: &mut Extras<'_>,
     ) -> i64 {
         let job = self.job;
+        let _pinned = job.mapped.shared.pin_for(call, thread.deputy.pid);
         let _opening = lease_breaks::breaks_leases(call).then(|| job.mapped.shared.opens());
         let run = |slot: &mut Slot, batch| run(job, thread, slot, batch, request);
         let mut execute = |slot: &mut Slot| {
@@ -190,6 +185,7 @@ impl Server<'_> {
             extras.execute(made, slot, base, &mut self.willing, run)
         };
         let result = execute(slot);
+        job.mapped.shared.hear_visits();
         if !lease_breaks::was_put_off(call, result)
             || !job.lease_breaks.give_way(&thread.interrupt, request)
         {
@@ -224,6 +220,7 @@ impl Server<'_> {
 
     /// Has the host receive what was written in shared files before the next frame.
     fn put_after_changes(&mut self) -> Result<(), End> {
+        self.job.mapped.shared.revise_paged();
         let told = self.job.mapped.shared.tell_changes(self.host);
         if told != std::mem::replace(&mut self.objects_told, told) {
             let out = self.sender.begin();
@@ -560,12 +557,12 @@ impl Server<'_> {
     }
 
     /// Describes the file behind a descriptor that the guest maps, or the System V segment that it
-    /// attaches. The answer is an errno and, if that is zero, what to do. Flags: those of [`Wish`], from
-    /// bit 0 on, and [`DESCRIBES_SEGMENT`].
+    /// attaches. The answer is an errno and, if that is zero, what to do.
     fn describe(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let malformed = End::Malformed("no descriptor to describe");
         let [a, b, c, d, flags] = *<&[u8; 5]>::try_from(frame.payload).map_err(|_| malformed)?;
-        let described = describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
+        let described =
+            mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
         self.put_after_changes()?;
         let out = self.sender.begin();
         match described {
@@ -583,57 +580,6 @@ impl Server<'_> {
         let find = |digest: &_| self.job.mapped.by_digest(thread.deputy.pid, digest);
         Ok(parts::send(frame, find, &mut self.sender)?)
     }
-}
-
-fn describe(job: &Arc<Job>, thread: &DeputyThread, fd: i32, flags: u8) -> Result<Mappable, i32> {
-    let by = Mapper {
-        pid: thread.deputy.pid,
-        tid: thread.tid,
-        host: &thread.deputy.host,
-        watcher: job.lease_breaks.watcher(),
-    };
-    if flags & DESCRIBES_SEGMENT != 0 {
-        let is_read_only = flags & 2 == 0;
-        attach_once(job, thread, fd, is_read_only)?;
-        let found = job.mapped.share(&by, Wanted::Segment(fd), is_read_only);
-        if let Mappable::Shared { .. } = found {
-            let is_watched = job.mapped.shared.watch_attachers();
-            // Longer only if the tracer is busy.
-            let _ = is_watched.recv_timeout(Duration::from_secs(1));
-        }
-        return Ok(found);
-    }
-    let file = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)
-        .map_err(|error| error.raw_os_error().unwrap_or(libc::ENODEV))?;
-    let wish = Wish {
-        shared: flags & 1 != 0,
-        written: flags & 2 != 0,
-        anyway: flags & 4 != 0,
-        executed: flags & 8 != 0,
-    };
-    job.mapped.describe(&by, &File::from(file), wish)
-}
-
-/// Has the deputy attach System V segment `id` and detach it again: so it is clear whether the guest may,
-/// and the segment shows who has used it last.
-fn attach_once(job: &Job, thread: &DeputyThread, id: i32, is_read_only: bool) -> Result<(), i32> {
-    let mut slot = lock(&thread.slot);
-    let mut call = |nr, args: &[u64]| {
-        slot.post(&[Call::new(nr, args)]);
-        // The deputy may end meanwhile.
-        while !slot.wait(Some(Duration::from_millis(500))) {
-            if job.deputies.is_gone(thread) {
-                return Err(libc::EIDRM);
-            }
-        }
-        match slot.result(0) {
-            errno @ -4095..0 => Err(-errno as i32),
-            result => Ok(result as u64),
-        }
-    };
-    let flags = if is_read_only { libc::SHM_RDONLY } else { 0 };
-    let at = call(libc::SYS_shmat, &[id as u64, 0, flags as u64])?;
-    call(libc::SYS_shmdt, &[at]).map(drop)
 }
 
 // A parsed call fits into the data area, and its results fit into a frame.

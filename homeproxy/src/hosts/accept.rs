@@ -133,6 +133,11 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             });
             return tracing::debug!("a lane for large files has ended: {end}");
         }
+        Ok(frame) if frame.kind == Kind::Coherence => {
+            let shared = &job.mapped.shared;
+            let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
+            return shared.coherence.serve(host, (sender, receiver), maps);
+        }
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);
         }
@@ -144,12 +149,14 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         pid,
         post_copy,
         begins_at_home,
+        shares_pages,
         processor,
     }) = first
     {
         let abilities = Abilities {
             post_copy,
             begins_at_home,
+            shares_pages,
             processor,
         };
         if node != host.node || !host.is_ready_by(sender, abilities) {

@@ -1,7 +1,7 @@
 //! One host of a job: its state at home, and messages to it.
 
 use std::fmt;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::socket::{Shutdown, shutdown};
+use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
 use protocol::Secret;
@@ -69,6 +70,8 @@ pub(crate) struct Abilities {
     pub(crate) post_copy: bool,
     /// Whether programs for it begin at home: its processors can do more than home's.
     pub(crate) begins_at_home: bool,
+    /// Whether its guests can share memory with guests of other hosts.
+    pub(crate) shares_pages: bool,
     /// Features of its processors, by the names of `/proc/cpuinfo`.
     pub(crate) processor: Vec<String>,
 }
@@ -117,12 +120,19 @@ impl fmt::Debug for Host {
 impl Host {
     /// Creates a host that is to be started on `node`.
     pub(crate) fn new(node: u32, nodes: &Nodes, number: u64) -> anyhow::Result<Host> {
-        let listener =
-            listen::connections((nodes.lanes(), 0).into()).context("listen for lanes")?;
+        let is_near = node == HOME_NODE;
+        let address = if is_near {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            nodes.lanes()
+        };
+        let listener = listen::connections((address, 0).into()).context("listen for lanes")?;
         let id = to_hex(&random_bytes().context("make the id of a host")?);
         let taker = match nodes {
-            Nodes::Private(_) => None,
-            Nodes::Named { .. } => Some(Taker::listen(&id).context("take lanes of the daemon")?),
+            Nodes::Named { .. } if !is_near => {
+                Some(Taker::listen(&id).context("take lanes of the daemon")?)
+            }
+            _ => None,
         };
         Ok(Host {
             node,
@@ -187,6 +197,27 @@ impl Host {
     /// Whether programs for it begin at home: its processors can do more than home's.
     pub(crate) fn begins_at_home(&self) -> bool {
         self.abilities().is_some_and(|can| can.begins_at_home)
+    }
+
+    /// Whether this is the *near host*: a runtime on the home node, for processes that share memory with guests
+    /// of other nodes.
+    pub(crate) fn is_near(&self) -> bool {
+        self.node == HOME_NODE
+    }
+
+    /// Checks that its guests can share memory with guests of other hosts.
+    ///
+    /// # Errors
+    /// In words, why they cannot.
+    pub(crate) fn check_shares_pages(&self) -> Result<(), String> {
+        match self.abilities().is_some_and(|can| can.shares_pages) {
+            true => self.check(),
+            false => Err(format!(
+                "node {} cannot share memory with other nodes: that needs userfaultfd, and shared \
+                 memory in small pages",
+                self.name
+            )),
+        }
     }
 
     /// Checks that it takes guests.

@@ -114,8 +114,8 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         post_copy: setup.post_copy,
     };
     let mut runtime = match job.hosts.nodes {
-        Nodes::Private(_) => start::on_this_machine(&setup.programs, &told)?,
-        Nodes::Named { .. } => start::by_daemon(&host.name, told)?,
+        Nodes::Named { .. } if !host.is_near() => start::by_daemon(&host.name, told)?,
+        _ => start::on_this_machine(&setup.programs, &told)?,
     };
     if let Some(pid) = runtime.pid() {
         host.runtime.get_or_init(|| pid);

@@ -23,7 +23,7 @@ use node::supervisor_process;
 
 use crate::api::process_list;
 use crate::hosts::launch;
-use crate::inbox::{Destination, Done, Order};
+use crate::inbox::{Destination, Done, Movers, Order};
 use crate::job::Job;
 
 /// Time from one look to the next.
@@ -154,7 +154,7 @@ impl Usher {
             moving: process.moving || process.node != HOME_NODE,
         });
         let mut counted: Vec<(u32, Vec<Counted>)> = vec![(HOME_NODE, at_home.collect())];
-        for host in self.job.hosts.all_ready() {
+        for host in self.job.hosts.others_ready() {
             if let Some(runtime) = host.runtime.get() {
                 let moving = supervisor_process::is_filling(*runtime);
                 let guests = supervisor_process::guests(*runtime).into_iter();
@@ -280,8 +280,7 @@ impl Usher {
         self.prints.leaves(order.process, to, now);
         self.ordered.insert(pid, number);
         self.job.inbox.order(Order::Move {
-            pid,
-            all: false,
+            who: Movers::with(pid),
             to: destination,
             done: self.done.clone(),
         });

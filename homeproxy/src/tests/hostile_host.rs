@@ -75,6 +75,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         restart: None,
         checkpoint: None,
         read_ahead: true,
+        sharers: None,
         command: Vec::new(),
         programs: String::new(),
     };
@@ -249,6 +250,7 @@ fn control(host: &Host) -> Lane {
         pid: 1,
         post_copy: true,
         begins_at_home: false,
+        shares_pages: true,
         processor: Vec::new(),
     };
     protocol::messages::control::encode(&ready, control.begin()).expect("a message");

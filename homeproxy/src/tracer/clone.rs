@@ -84,6 +84,13 @@ impl Tracer {
         }
         if !is_thread {
             self.job.mapped.inherit(parent.deputy.pid, child);
+            let is_forced = self
+                .processes
+                .get(parent.deputy.pid)
+                .is_some_and(|p| p.sharing.is_forced);
+            if let Some(process) = self.processes.get_mut(child) {
+                process.sharing.is_forced = is_forced;
+            }
             self.journal_birth(child, parent.deputy.pid, node);
         }
         Ok(())

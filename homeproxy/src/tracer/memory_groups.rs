@@ -1,4 +1,4 @@
-//! Processes that share memory migrate together.
+//! Processes that share memory migrate together, unless they [part](super::parting).
 //!
 //! *From home:* when one is stopped, all that share its memory are stopped, too. Then all are
 //! captured before the first becomes a deputy. Their host resumes none before it has restored all;
@@ -18,7 +18,8 @@ use sys::thread::RankedGuard;
 use sys::window::Slot;
 
 use super::migrate_out::{ALL_STOPPED, twin};
-use super::phases::{Goal, Recall};
+use super::parting::{BUSY, JUST_COME};
+use super::phases::{Goal, Recall, Stopping};
 use super::process::{Phase, Process};
 use super::{Result, Tracer};
 use crate::deputy::DeputyThread;
@@ -40,7 +41,7 @@ impl Tracer {
             .pids()
             .filter(|other| *other != pid)
             .collect();
-        let mut group = shared_memory::sharers(pid, &others);
+        let mut group = shared_memory::sharers(pid, &others, |_| false);
         if group.is_empty() {
             return false;
         }
@@ -53,8 +54,13 @@ impl Tracer {
         if let Some(stopping) = self.processes.stopping_mut(pid) {
             stopping.with.clone_from(&group);
         }
+        let is_apart = self.parts(pid, &group);
         for other in &group {
-            if let Err(why) = self.migrate_out_along(*other, &to) {
+            let along = match is_apart {
+                true => self.host_when_apart(*other),
+                false => Ok(Arc::clone(&to)),
+            };
+            if let Err(why) = along.and_then(|to| self.migrate_out_along(*other, &to)) {
                 let why = format!("it shares memory with process {other}: {why}");
                 self.cancel_stop(pid, &why);
                 return true;
@@ -63,7 +69,10 @@ impl Tracer {
         if group.iter().all(|other| self.is_stopped(*other)) {
             group.push(pid);
             group.sort_unstable();
-            self.leave_home_together(&group, &to);
+            match is_apart {
+                true => self.leave_home_apart(&group),
+                false => self.leave_home_together(&group, &to),
+            }
             // Others wait for those that shared their memory when they were stopped.
             for left in group {
                 self.act_without(left);
@@ -96,10 +105,8 @@ impl Tracer {
                 self.stop_all(pid, Goal::Leave(Arc::clone(to), None));
                 Ok(())
             }
-            Some(_) => Err("that is busy".to_owned()),
-            None if self.processes.postcopy_in(pid).is_some() => {
-                Err("that has just come".to_owned())
-            }
+            Some(_) => Err(BUSY.to_owned()),
+            None if self.processes.postcopy_in(pid).is_some() => Err(JUST_COME.to_owned()),
             None => {
                 self.may_migrate_out(pid, to)?;
                 self.cancel_precopy_out(pid);
@@ -109,8 +116,8 @@ impl Tracer {
         }
     }
 
-    /// Migrates stopped processes: all of them or none.
-    fn leave_home_together(&mut self, group: &[i32], to: &Arc<Host>) {
+    /// Ends the phase in which the processes of a group are being stopped.
+    pub(super) fn take_stopped(&mut self, group: &[i32]) -> Vec<(i32, Stopping)> {
         for pid in group {
             self.cancel_precopy_out(*pid);
         }
@@ -120,46 +127,64 @@ impl Tracer {
                 .end_stopping(*pid, Phase::Stopped, ALL_STOPPED);
             Some((*pid, stopping?))
         };
-        let departing: Vec<_> = group.iter().filter_map(stop).collect();
-        let departure = self.job.next_placement();
+        group.iter().filter_map(stop).collect()
+    }
+
+    /// Captures the stopped processes of a group.
+    ///
+    /// # Errors
+    /// The first one that cannot leave, and why.
+    pub(super) fn capture_group(
+        &mut self,
+        group: &[i32],
+        departing: &[(i32, Stopping)],
+    ) -> std::result::Result<Vec<Image>, (i32, ImageError)> {
         let mut memory = Group::default();
-        let mut images = Vec::new();
-        let mut failed = to
-            .check()
-            .err()
-            .map(|why| (group[0], stays(group[0], &why)));
-        for (pid, departing) in &departing {
-            if failed.is_some() {
-                break;
-            }
+        let capture = |(pid, stopping): &(i32, Stopping)| {
             let threads = self.processes.threads_of(*pid);
-            let captured =
-                capture::may_leave(*pid, self.job.accounts.counts(*pid)).and_then(|()| {
-                    self.capture(*pid, &threads, departing, true, Some((group, &mut memory)))
-                });
-            match captured {
-                Ok(mut image) => {
-                    image.group = group.to_vec();
-                    (image.departure, image.placement) = (departure, self.job.next_placement());
-                    images.push(image);
-                }
-                Err(error) => failed = Some((*pid, error)),
-            }
+            capture::may_leave(*pid, self.job.accounts.counts(*pid))
+                .and_then(|()| {
+                    self.capture(*pid, &threads, stopping, true, Some((group, &mut memory)))
+                })
+                .map_err(|error| (*pid, error))
+        };
+        departing.iter().map(capture).collect()
+    }
+
+    /// Resumes stopped processes at home, because process `of` cannot leave.
+    pub(super) fn keep_group(
+        &mut self,
+        departing: &[(i32, Stopping)],
+        (of, error): (i32, ImageError),
+    ) {
+        let why = format!("it shares memory with process {of}: {}", error.reason());
+        let mut error = Some(error);
+        for (pid, stopping) in departing {
+            let own = error.take_if(|_| *pid == of);
+            let own = own.unwrap_or_else(|| stays(*pid, &why));
+            self.stay_at_home(*pid, &self.processes.threads_of(*pid), stopping, own);
         }
-        if let Some((of, error)) = failed {
-            let why = format!("it shares memory with process {of}: {}", error.reason());
-            let mut error = Some(error);
-            for (pid, departing) in departing {
-                let own = error.take_if(|_| pid == of);
-                let own = own.unwrap_or_else(|| stays(pid, &why));
-                self.stay_at_home(pid, &self.processes.threads_of(pid), &departing, own);
-            }
-            return;
+    }
+
+    /// Migrates stopped processes: all of them or none.
+    fn leave_home_together(&mut self, group: &[i32], to: &Arc<Host>) {
+        let departing = self.take_stopped(group);
+        let checked = to.check().map_err(|why| (group[0], stays(group[0], &why)));
+        let mut images = match checked.and_then(|()| self.capture_group(group, &departing)) {
+            Ok(images) => images,
+            Err(failed) => return self.keep_group(&departing, failed),
+        };
+        let departure = self.job.next_placement();
+        for image in &mut images {
+            image.group = group.to_vec();
+            (image.departure, image.placement) = (departure, self.job.next_placement());
         }
         let mut lost = false;
         for (image, (pid, departing)) in images.into_iter().zip(departing) {
             let sent = match lost {
-                false => self.become_deputy(image, departing.since, to, 0),
+                false => self
+                    .become_deputy(image, departing.since, to, 0)
+                    .map(|()| self.send_to(pid, to)),
                 true => Err(stays(pid, GROUP_CHANGED)),
             };
             if let Err(error) = sent {
@@ -179,25 +204,24 @@ impl Tracer {
         }
     }
 
-    /// Migrates processes from one host to another through home, where they run for a moment: those
-    /// that share memory, and one whose memory has been copied ahead, because that is here.
+    /// Restores processes at home, and sends those on that are meant for another host: processes that share
+    /// memory, and one whose memory has been copied ahead, run here for a moment.
     pub(super) fn migrate_by_home(
         &mut self,
         all: Vec<Returned>,
-        to: &Arc<Host>,
         threads: &[Vec<Arc<DeputyThread>>],
         slots: Vec<Vec<RankedGuard<'_, Slot>>>,
     ) -> Result<()> {
-        let goes_on = |pid: &i32| self.processes.recall(*pid).is_some_and(|r| r.to.is_some());
+        let goes_on = |pid: i32| Some((pid, self.processes.recall(pid)?.to.clone()?));
         let pids = all.iter().map(|returned| returned.pid);
-        let pids: Vec<i32> = pids.filter(goes_on).collect();
+        let pids: Vec<_> = pids.filter_map(goes_on).collect();
         let done = self.restore_all(all, threads, slots);
-        for pid in pids {
+        for (pid, to) in pids {
             let process = self.processes.get(pid);
             let is_here =
                 |process: &Process| !process.is_away() && self.processes.stopping(pid).is_none();
             if process.is_some_and(is_here)
-                && let Err(why) = self.migrate_out(pid, to)
+                && let Err(why) = self.migrate_out(pid, &to)
             {
                 self.moved(pid, &Err(why));
             }
@@ -222,6 +246,7 @@ impl Tracer {
             return self.stay_on_host(with, GROUP_STOPPED);
         }
         let reason = format!("it shares memory with process {with}, which leaves");
+        let to = self.part_on_host(with).or(to);
         self.recall_to(pid, reason, false, to)
     }
 
@@ -286,7 +311,7 @@ impl Tracer {
     }
 }
 
-fn stays(pid: i32, why: &str) -> ImageError {
+pub(super) fn stays(pid: i32, why: &str) -> ImageError {
     let reason = why.to_owned();
     ImageError::Stays { pid, reason }
 }

@@ -70,7 +70,7 @@ impl Tracer {
             return self.refuse(returned, "it was not recalled".to_owned());
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
-        let all = self.gather(returned)?;
+        let mut all = self.gather(returned)?;
         if all.is_empty() {
             return Ok(());
         }
@@ -106,22 +106,30 @@ impl Tracer {
         let to = all
             .iter()
             .find_map(|r| self.processes.recall(r.pid)?.to.clone());
-        match (to, <[Returned; 1]>::try_from(all)) {
-            // Files that are shared have to be mapped at home in between.
-            (Some(to), Ok([returned]))
-                if returned.image.before.is_empty() && returned.image.shared.is_empty() =>
-            {
-                let recall = self.processes.recall_mut(returned.pid);
-                if let Some(copy) = recall.and_then(|recall| recall.precopy.take()) {
-                    self.cancel_precopy_in(returned.pid, copy);
-                }
-                self.migrate_onward(returned, &to, &threads[0], slots.remove(0))
+        // Other shared memory than paged objects has to be mapped at home in between.
+        if let (Some(to), [only]) = (to, &all[..])
+            && only.image.before.is_empty()
+            && self
+                .job
+                .mapped
+                .shared
+                .pass_on(&only.image, &only.deputy.host, &to)
+        {
+            let recall = self.processes.recall_mut(only.pid);
+            if let Some(copy) = recall.and_then(|recall| recall.precopy.take()) {
+                self.cancel_precopy_in(only.pid, copy);
             }
-            (Some(to), Ok(one)) => self.migrate_by_home(one.into(), &to, &threads, slots),
-            (Some(to), Err(all)) => self.migrate_by_home(all, &to, &threads, slots),
-            (None, Ok(one)) => self.restore_all(one.into(), &threads, slots),
-            (None, Err(all)) => self.restore_all(all, &threads, slots),
+            return self.migrate_onward(all.remove(0), &to, &threads[0], slots.remove(0));
         }
+        if !all
+            .iter()
+            .all(|returned| self.has_gathered_pages(&returned.image))
+        {
+            drop(slots);
+            thread::sleep(LET_GO_LOOK);
+            return self.retry(all);
+        }
+        self.migrate_by_home(all, &threads, slots)
     }
 
     /// Handles these images once more, after what else is due.
@@ -389,16 +397,22 @@ impl Tracer {
         };
         self.processes.enter(pid, Phase::Recalled(recall), reason);
         let image = &captured.image;
-        let none_came = Came::default();
-        let memory = match &captured.contents {
-            Contents::Bytes(pages) => Memory::Sent(pages, &none_came),
-            Contents::Kept => Memory::Kept,
-        };
+        let (none_came, mut read) = (Came::default(), Vec::new());
         let threads = self.image_threads(pid, image);
         let made = threads.and_then(|threads| {
+            let shared = self.gather_pages_now(image, &thread.deputy.host)?;
+            let memory = match &captured.contents {
+                Contents::Bytes(pages) => Memory::Sent(pages, &none_came),
+                Contents::Kept if shared.is_empty() => Memory::Kept,
+                // Paged objects have replaced the shared memory that the deputy has kept.
+                Contents::Kept => {
+                    image::capture::pages(image, pid, &mut read)?;
+                    Memory::Sent(&read, &none_came)
+                }
+            };
             let slots = take_slots(&threads);
             let slots = slots.ok_or_else(|| ImageError::Refused(IN_A_CALL.to_owned()))?;
-            let (stops, userfault) = self.restore(image, memory, &threads, slots)?;
+            let (stops, userfault) = self.restore(image, (memory, &shared), &threads, slots)?;
             let offer = threads.first().and_then(|t| t.deputy.kept.offer());
             let arrival = self.begin_postcopy_in(pid, image, userfault, offer);
             Ok((threads, stops, arrival))
@@ -427,12 +441,12 @@ impl Tracer {
     fn restore(
         &mut self,
         image: &Image,
-        memory: Memory<'_>,
+        (memory, shared): (Memory<'_>, &[Arc<File>]),
         threads: &[Arc<DeputyThread>],
         mut slots: Vec<RankedGuard<'_, Slot>>,
     ) -> std::result::Result<(Vec<i32>, Option<Userfault>), ImageError> {
         let mut deputy = returning(threads, &mut slots);
-        let userfault = self.prepare(image, memory, &[], &mut deputy)?;
+        let userfault = self.prepare(image, memory, shared, &mut deputy)?;
         Ok((self.enter(image, deputy, threads)?, userfault))
     }
 

@@ -34,6 +34,7 @@ use super::tracee::Signals;
 use super::{Tracer, home_options};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread, Place};
 use crate::files::mapping_source::{self, Source};
+use crate::files::shared_files::paged::GATHERING;
 use crate::files::shared_files::{Mapper, Wanted};
 use crate::forwarding::high_descriptors::are_shared;
 use crate::hosts::Host;
@@ -144,6 +145,7 @@ impl Tracer {
             since: Instant::now(),
             goal,
             with: Vec::new(),
+            is_apart: false,
         };
         self.processes.enter(pid, Phase::Stopping(stopping), why);
         for tid in threads {
@@ -363,10 +365,12 @@ impl Tracer {
         };
         image.placement = image.departure;
         let before_bytes = precopy.map_or(0, |copy| copy.cut(&mut image));
-        self.become_deputy(image, stopping.since, to, before_bytes)
+        self.become_deputy(image, stopping.since, to, before_bytes)?;
+        self.send_to(pid, to);
+        Ok(())
     }
 
-    /// Turns a stopped process into a deputy, and notifies its host. `before_bytes` of its memory
+    /// Turns a stopped process into a deputy for host `to`. `before_bytes` of its memory
     /// have been copied before.
     pub(super) fn become_deputy(
         &mut self,
@@ -443,9 +447,13 @@ impl Tracer {
         }
         self.processes
             .enter(pid, Phase::Away, "its image is ready for its host");
+        Ok(())
+    }
+
+    /// Has a host fetch a process that has become a deputy for it.
+    pub(super) fn send_to(&self, pid: i32, to: &Arc<Host>) {
         self.job.mapped.shared.tell_changes(to);
         to.tell(&ToHost::Place { pid });
-        Ok(())
     }
 
     /// Captures a process, all `threads` of which are stopped. `stays_mapped`: it migrates, so that
@@ -520,6 +528,9 @@ impl Tracer {
     /// Returns what is behind a shared mapping of process `pid`, which leaves with the processes
     /// `along`, and has its host share the file.
     fn behind(&self, pid: i32, along: &[i32], line: &Line, stopping: &Stopping) -> Behind {
+        if self.job.mapped.shared.is_gathering(line.mapped()) {
+            return Behind::Stays(GATHERING.to_owned());
+        }
         if shared_memory::is_anonymous(line) {
             return Behind::Memory;
         }
@@ -531,6 +542,7 @@ impl Tracer {
             tid: pid,
             host: to,
             watcher: self.job.lease_breaks.watcher(),
+            is_apart: stopping.is_apart,
         };
         let may_write = line.has(b"mw");
         let share = |wanted: Wanted<'_>| {

@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use cluster::random::below;
+use node::api::job::Sharers;
 
 use super::Tracer;
 use super::phases::Goal;
 use super::process::{Phase, Process};
-use crate::inbox::{Destination, Done};
+use crate::inbox::{Destination, Done, Movers};
 
 /// Reason of a migration home on request.
 pub(super) const ASKED: &str = "it was asked to";
 
 impl Tracer {
     /// Migrates a process for a tool, or all of the job that are not there already.
-    pub(super) fn move_asked(&mut self, pid: i32, all: bool, to: &Destination, done: &Done) {
+    pub(super) fn move_asked(&mut self, who: Movers, to: &Destination, done: &Done) {
+        let Movers { pid, all, sharers } = who;
         let pids = match all {
             true => self.processes.pids().collect(),
             false => vec![pid],
@@ -23,7 +25,11 @@ impl Tracer {
             if all && self.is_there(pid, to) {
                 continue;
             }
-            match self.start_move(pid, to) {
+            let started = match all {
+                true => self.start_move(pid, to),
+                false => self.start_move_with(pid, sharers, to),
+            };
+            match started {
                 Ok(()) => {
                     if let Some(process) = self.processes.get_mut(pid) {
                         process.movers.push(done.clone());
@@ -68,7 +74,8 @@ impl Tracer {
         self.recall_to(pid, reason, false, to)
             .map_err(|error| error.to_string())?;
         if let Some(recall) = self.processes.recall_mut(pid) {
-            recall.can_wait = true;
+            // Memory that is copied ahead goes by way of home, where paged objects would be closed.
+            recall.can_wait = !self.job.mapped.shared.is_apart(pid);
         }
         Ok(())
     }
@@ -89,7 +96,10 @@ impl Tracer {
             self.job.journal.refused(pid, why);
         }
         let process = self.processes.get_mut(pid);
-        let movers = process.map(|process| std::mem::take(&mut process.movers));
+        let movers = process.map(|process| {
+            process.sharing.leaves = Sharers::Together;
+            std::mem::take(&mut process.movers)
+        });
         for done in movers.unwrap_or_default() {
             // Fails if the tool is gone.
             let _ = done.send((pid, result.clone()));
@@ -133,7 +143,7 @@ impl Tracer {
     /// the order of their pids: the same seed gives the same migrations as far as the processes
     /// allow.
     pub(super) fn shuffle(&mut self) {
-        let hosts = self.job.hosts.all_ready();
+        let hosts = self.job.hosts.others_ready();
         let nodes = hosts.into_iter().map(Destination::Host);
         let nodes: Vec<Destination> = std::iter::once(Destination::Home).chain(nodes).collect();
         let mut pids: Vec<i32> = self.processes.pids().collect();
@@ -145,7 +155,7 @@ impl Tracer {
                 continue;
             }
             let to = others[below(&mut self.random, others.len())];
-            if let Err(why) = self.start_move(pid, to) {
+            if let Err(why) = self.start_move_with(pid, Sharers::Together, to) {
                 tracing::debug!("process {pid} is not shuffled: {why}");
             }
         }

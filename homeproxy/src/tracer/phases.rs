@@ -32,6 +32,8 @@ pub(super) struct Stopping {
     /// Processes that leave with it because they share memory; it waits until they are stopped,
     /// too.
     pub(super) with: Vec<i32>,
+    /// These go to several hosts, so that their shared memory becomes paged objects.
+    pub(super) is_apart: bool,
 }
 
 impl Stopping {

@@ -34,6 +34,7 @@ use crate::hosts::Host;
 use crate::inbox::Done;
 use crate::migration::precopy_in::Approach;
 use crate::migration::precopy_out::Precopy;
+use crate::placement::sharing::Sharing;
 
 /// Where a process is, or in which transition.
 pub(super) enum Phase {
@@ -147,6 +148,8 @@ pub(super) struct Process {
     pub(super) can_trace: Option<bool>,
     /// Number of the host that it was on before it migrated last.
     pub(super) left: Option<u64>,
+    /// How it shares memory with processes on other nodes.
+    pub(super) sharing: Sharing,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
     /// Details of signals that are deferred while it migrates, by signal.
@@ -163,6 +166,7 @@ impl Process {
             can_trace: None,
             left: None,
             movers: Vec::new(),
+            sharing: Sharing::default(),
             kept_details: HashMap::new(),
             amx: 0,
         }

@@ -23,6 +23,7 @@ impl Tracer {
                 Some(Seen {
                     pid,
                     bound: bound.map(|bound| bound.reason.clone()),
+                    sharing: process.sharing.in_words(),
                     rests: bound.and_then(Bound::rests),
                     refused: self.refusing_nodes(process),
                     is_stopped: leader.stopped,

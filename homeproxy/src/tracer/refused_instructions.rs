@@ -138,7 +138,7 @@ impl Tracer {
     /// where the process was last.
     fn node_for(&mut self, pid: i32, node: u32, instruction: Code) -> Option<Destination> {
         static HOME: LazyLock<Vec<String>> = LazyLock::new(processor::features);
-        let hosts = self.job.hosts.all_ready();
+        let hosts = self.job.hosts.others_ready();
         let of = |node: u32| match node {
             HOME_NODE => Some(HOME.as_slice()),
             node => {

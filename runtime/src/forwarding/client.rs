@@ -11,7 +11,9 @@ use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
 use protocol::messages::small_files::{Front, Inside, Look};
-use protocol::{DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender};
+use protocol::{
+    DESCRIBES_APART, DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender,
+};
 use sys::patience::{Patience, UNDER_WAY};
 use sys::thread::{Ranked, lock};
 use syscalls::CALL_BYTES_MAX;
@@ -418,18 +420,20 @@ impl Link {
     }
 
     /// Asks home what a mapping of descriptor `fd` with protection `prot` becomes; returns the
-    /// errno of one that fails. `anyway`: the process cannot migrate home for it.
+    /// errno of one that fails. `anyway`: the process cannot migrate home for it. `is_apart`: it can map
+    /// paged objects.
     pub(crate) fn describe(
         &mut self,
         fd: i32,
         shared: bool,
         prot: i32,
         anyway: bool,
+        is_apart: bool,
     ) -> Result<Result<Mappable, i32>, LaneError> {
         let has = |access| u8::from(prot & access != 0);
         let (written, executed) = (has(libc::PROT_WRITE), has(libc::PROT_EXEC));
         let flags = u8::from(shared) | written << 1 | u8::from(anyway) << 2 | executed << 3;
-        self.ask_how_to_map(fd, flags)
+        self.ask_how_to_map(fd, flags, is_apart)
     }
 
     /// As [`describe`](Self::describe), for System V segment `id`.
@@ -437,20 +441,26 @@ impl Link {
         &mut self,
         id: i32,
         is_read_only: bool,
+        is_apart: bool,
     ) -> Result<Result<Mappable, i32>, LaneError> {
-        self.ask_how_to_map(id, DESCRIBES_SEGMENT | u8::from(!is_read_only) << 1)
+        self.ask_how_to_map(
+            id,
+            DESCRIBES_SEGMENT | u8::from(!is_read_only) << 1,
+            is_apart,
+        )
     }
 
     fn ask_how_to_map(
         &mut self,
         number: i32,
         flags: u8,
+        is_apart: bool,
     ) -> Result<Result<Mappable, i32>, LaneError> {
         self.begin_request();
         let mut sender = lock(&self.sender);
         let out = sender.begin();
         out.extend_from_slice(&number.to_le_bytes());
-        out.push(flags);
+        out.push(flags | if is_apart { DESCRIBES_APART } else { 0 });
         sender.send(Kind::DescribeFile, self.request)?;
         drop(sender);
         let frame = self.receive()?;

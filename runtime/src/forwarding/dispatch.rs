@@ -167,7 +167,7 @@ fn decide(
     if descriptors::asks_for_high(row.nr, &notified.args) && guard(worker, thread) {
         return Verdict::Answer(ERESTARTNOINTR);
     }
-    match row.route {
+    let verdict = match row.route {
         Route::Here if LOCK_CALLS.contains(&row.nr) => {
             handlers::mlock::lock(worker, thread, row, &notified.args)
         }
@@ -182,5 +182,9 @@ fn decide(
         Route::Home => worker.forward(thread, row, &notified.args),
         Route::Both | Route::Special => handlers::handle(worker, thread, listener, row, notified),
         Route::GoHome => worker.migrate_home(thread, row.name),
+    };
+    match verdict {
+        Verdict::Native => handlers::paged_memory::check(worker, thread, row, &notified.args),
+        verdict => verdict,
     }
 }

@@ -112,7 +112,7 @@ impl Worker {
         let Some(link) = link.as_mut() else {
             return Verdict::Gone;
         };
-        let told = self.supervisor.objects.tell_changes(&self.supervisor.home);
+        let told = self.supervisor.tell_changes();
         let ordered = link.put_in_order(&thread.process.ahead);
         if let Err(error) = ordered.and_then(|()| link.put_after_changes(told)) {
             return self.lost(thread, &error);

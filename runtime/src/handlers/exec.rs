@@ -19,7 +19,7 @@ use crate::guest::{Incoming, Thread};
 use crate::guest_memory::Literal;
 use crate::handlers::seccomp;
 use crate::signals;
-use crate::tracer::inbox::Order;
+use crate::tracer::inbox::{Arrival, Order};
 
 /// Address in the internal calls at which the signal set appears.
 const LITERAL: u64 = 0x1000;
@@ -101,7 +101,10 @@ fn execute_at_home(
                 Ok(arrival) => worker
                     .supervisor
                     .inbox
-                    .send(Order::Arrive(Box::new(arrival))),
+                    .send(Order::Arrive(Box::new(Arrival {
+                        is_apart: process.apart().is_some(),
+                        ..arrival
+                    }))),
                 Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {
                     pid: process.pid,
                     reason: error.to_string(),

@@ -7,14 +7,18 @@ use std::sync::Arc;
 
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::process_state::shared_memory;
+use image::schema::is_paged;
 use protocol::LaneError;
+use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
 
+use crate::coherence::spaces::Change;
 use crate::forwarding::client::Link;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::guest::{Attachment, Thread};
+use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
 
 const PAGE_BYTES: u64 = 4096;
@@ -37,6 +41,7 @@ pub(crate) fn map(
     }
     let wrong = found_before_file(&notified.args);
     let shared = kind != libc::MAP_PRIVATE;
+    let _change = shared.then(|| begin_change(thread));
     let mut described = match describe(worker, thread, fd as i32, shared, prot, false) {
         Ok(described) => described,
         Err(verdict) => return verdict,
@@ -72,6 +77,13 @@ pub(crate) fn map(
     {
         return Verdict::Answer(-i64::from(errno));
     }
+    let is_paged = matches!(described, Ok(Mappable::Shared { object, .. }) if is_paged(object));
+    if is_paged && flags as i32 & libc::MAP_LOCKED != 0 {
+        return worker.migrate_home(
+            thread,
+            "mmap of locked memory that it shares with other nodes",
+        );
+    }
     let found = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity),
         Ok(Mappable::Shared {
@@ -85,6 +97,12 @@ pub(crate) fn map(
         Ok(file) => file,
         Err(verdict) => return verdict,
     };
+    if is_paged {
+        // MAP_POPULATE would put zeros where this host has no page.
+        let mut args = notified.args;
+        args[3] &= !libc::MAP_POPULATE as u64;
+        return segments::finish(worker, thread, Attachment::Map(file, args));
+    }
     if let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
@@ -93,6 +111,15 @@ pub(crate) fn map(
         return Verdict::Answer(-i64::from(error.raw_os_error().unwrap_or(libc::ENODEV)));
     }
     Verdict::Native
+}
+
+/// Announces a mapping that may be of a paged object. Home hears of earlier changes first: else it would take the
+/// object for unmapped.
+pub(super) fn begin_change(thread: &Thread) -> Option<Change> {
+    let apart = thread.process.apart()?;
+    let change = apart.begin_change();
+    apart.coherence.ask(Question::Barrier);
+    Some(change)
 }
 
 /// Asks home what the mapping becomes. The inner error is the errno of one that fails.
@@ -110,7 +137,8 @@ fn describe(
         if is_plain && let Some(identity) = link.opened.maps_again(fd, prot, step) {
             return Ok(Ok(Mappable::Copied(identity)));
         }
-        let described = link.describe(fd, shared, prot, anyway)?;
+        let described =
+            link.describe(fd, shared, prot, anyway, thread.process.apart().is_some())?;
         if is_plain && let Ok(Mappable::Copied(identity)) = &described {
             link.opened.has_mapped(fd, prot, step, identity);
         }
@@ -127,7 +155,7 @@ pub(super) fn ask(
     let supervisor = &worker.supervisor;
     let mut link = lock(&thread.link);
     let link = link.as_mut().ok_or(Verdict::Gone)?;
-    let told = supervisor.objects.tell_changes(&supervisor.home);
+    let told = supervisor.tell_changes();
     link.put_after_changes(told)
         .and_then(|()| question(link))
         .map_err(|error| worker.lost(thread, &error))
@@ -157,11 +185,14 @@ pub(super) fn object_file(
     number: u64,
     is_read_only: bool,
 ) -> Result<Arc<File>, Verdict> {
-    let Some(file) = worker.supervisor.objects.file(number) else {
+    if let Some(apart) = thread.process.apart().filter(|_| is_paged(number)) {
+        apart.coherence.prepare([number]);
+    }
+    let Some(file) = worker.supervisor.object_file(number) else {
         let missing = LaneError::Refused("a shared object that home has not sent");
         return Err(worker.lost(thread, &missing));
     };
-    if !is_read_only {
+    if !is_read_only || is_paged(number) {
         return Ok(file);
     }
     // The mapping must not be made writable later.

@@ -11,9 +11,10 @@ use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
+use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Attachment, Thread};
-use crate::handlers::mmap::{ask, object_file};
+use crate::handlers::mmap::{ask, begin_change, object_file};
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 /// Attached segments begin at a multiple of this.
@@ -42,6 +43,7 @@ pub(crate) fn attach(
         return Verdict::Answer(EINVAL);
     }
     let is_read_only = has(libc::SHM_RDONLY);
+    let _change = begin_change(thread);
     let mut described = describe(worker, thread, id, is_read_only);
     if let Ok(Ok(Mappable::AtHome(_))) = described
         && worker.supervisor.tell_unused_objects()
@@ -143,17 +145,16 @@ fn describe(
     is_read_only: bool,
 ) -> Result<Result<Mappable, i32>, Verdict> {
     ask(worker, thread, |link| {
-        link.describe_segment(id, is_read_only)
+        link.describe_segment(id, is_read_only, thread.process.apart().is_some())
     })
 }
 
 /// Returns where body `outer` has segments attached, all or segment `id`: the address of the attachment,
 /// and address and length of each part.
 fn attachments(worker: &Worker, outer: i32, id: Option<i32>) -> Vec<(u64, (u64, u64))> {
-    let objects = &worker.supervisor.objects;
     let lines = maps::read(outer).unwrap_or_default().into_iter();
     let is_one = |line: &maps::Line| {
-        let found = objects.number_of(line.inode).and_then(segment_of);
+        let found = worker.supervisor.object_of(line.inode).and_then(segment_of);
         line.shared && found.is_some_and(|found| id.is_none_or(|id| id == found))
     };
     lines
@@ -166,8 +167,9 @@ fn attachments(worker: &Worker, outer: i32, id: Option<i32>) -> Vec<(u64, (u64, 
 }
 
 /// Leaves the rest to the tracer, which gives the thread the result before it runs.
-fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
+pub(super) fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
     lock(&thread.state).attachment = Some(attachment);
+    lock(&thread.state).remaps = thread.process.apart().map(Apart::begin_change);
     match worker.supervisor.stop_behind_call(thread) {
         true => Verdict::Answer(0),
         false => Verdict::Gone,

@@ -251,6 +251,12 @@ impl Tracer {
         let Some(birth) = self.newborn.remove(&child) else {
             return Ok(());
         };
+        if let Some(thread) = self.supervisor.threads.get(child)
+            && !birth.shares_memory()
+            && !self.watch_paged(child, &thread.process, None)
+        {
+            return Ok(());
+        }
         self.remind(child);
         let mut regs = ptrace::registers(child)?;
         if let Some(thread) = self.supervisor.threads.get(child) {

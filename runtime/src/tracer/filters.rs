@@ -1,6 +1,8 @@
 //! The system-call filters of bodies, made of the table's rules.
 
-use anyhow::Context;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
 use sys::seccomp::{Condition, DescriptorCalls, Rules, assemble};
 use syscalls::{descriptors, filter};
 
@@ -11,7 +13,7 @@ pub(super) const HIGH_DESCRIPTORS: DescriptorCalls = DescriptorCalls {
 };
 
 /// A kind of body, as far as its filter depends on it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Kind {
     /// The process has used CPU time elsewhere.
     pub(super) counts: bool,
@@ -19,45 +21,21 @@ pub(super) struct Kind {
     pub(super) holds_locks: bool,
     /// It has high descriptors, or may soon have some.
     pub(super) has_high: bool,
+    /// It may have paged objects.
+    pub(super) is_apart: bool,
 }
 
-impl Kind {
-    const COUNT: usize = 8;
-
-    /// The kind with this number, below [`Kind::COUNT`].
-    fn numbered(number: usize) -> Kind {
-        Kind {
-            counts: number & 1 != 0,
-            holds_locks: number & 2 != 0,
-            has_high: number & 4 != 0,
-        }
-    }
-
-    fn number(self) -> usize {
-        usize::from(self.counts)
-            | usize::from(self.holds_locks) << 1
-            | usize::from(self.has_high) << 2
-    }
-}
-
-/// System call filters of bodies, by the number of their kind.
-pub(super) struct Filters(Vec<Vec<[u8; 8]>>);
+/// System call filters of bodies. Each is assembled when it is first needed.
+#[derive(Default)]
+pub(super) struct Filters(HashMap<Kind, Vec<[u8; 8]>>);
 
 impl Filters {
-    /// Assembles one for each kind of body.
-    pub(super) fn assemble() -> anyhow::Result<Filters> {
-        let filter = |number| {
-            assemble(&rules(Kind::numbered(number)))
-                .map_err(anyhow::Error::msg)
-                .context("assemble the bodies' filter")
-        };
-        let filters = (0..Kind::COUNT).map(filter);
-        Ok(Filters(filters.collect::<anyhow::Result<_>>()?))
-    }
-
     /// That of a body.
-    pub(super) fn of(&self, kind: Kind) -> &[[u8; 8]] {
-        &self.0[kind.number()]
+    pub(super) fn of(&mut self, kind: Kind) -> Result<&[[u8; 8]], String> {
+        Ok(match self.0.entry(kind) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(assemble(&rules(kind))?),
+        })
     }
 }
 
@@ -74,7 +52,11 @@ fn rules(kind: Kind) -> Rules {
         allow_about: (!kind.has_high).then_some(HIGH_DESCRIPTORS),
     };
     let is_locked = |rule: &filter::Rule| filter::LOCK_CALLS.contains(&rule.nr);
-    for rule in filter::rules() {
+    let all = match kind.is_apart {
+        true => filter::rules_apart(sys::stub::OWN_CALL),
+        false => filter::rules(),
+    };
+    for rule in all {
         if !kind.holds_locks && is_locked(&rule) {
             continue;
         }
@@ -170,7 +152,14 @@ mod tests {
         let bits = (0..64).map(|bit| 1 << bit);
         let others = [102, 103, 1023, 0x5450, 0x5451, u64::MAX];
         let values: Vec<u64> = (0..4).chain(bits).chain(others).collect();
-        for kind in (0..Kind::COUNT).map(Kind::numbered) {
+        for bits in 0..16 {
+            let [counts, holds_locks, has_high, is_apart] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+            let kind = Kind {
+                counts,
+                holds_locks,
+                has_high,
+                is_apart,
+            };
             let rules = rules(kind);
             let program = assemble(&rules).unwrap();
             for nr in (0..700).chain([u32::MAX >> 2]) {

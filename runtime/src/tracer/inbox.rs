@@ -20,6 +20,8 @@ use crate::guest::Received;
 
 /// A program to run, fetched from home.
 pub(crate) struct Arrival {
+    /// It has paged objects, or the program before it could map them.
+    pub(crate) is_apart: bool,
     /// Number of the last signal that home has sent for the process.
     pub(crate) signals: u64,
     pub(crate) image: Image,
@@ -61,6 +63,8 @@ pub(crate) enum Checked {
 
 /// A request to the tracer.
 pub(crate) enum Order {
+    /// Let a stopped thread continue.
+    Resume { outer: i32 },
     /// Make a body. An old one of the same pid is replaced.
     Arrive(Box<Arrival>),
     /// Home's answer to a call of the clone family by this thread (outer id).

@@ -13,6 +13,7 @@ use image::process_state::guard_pages;
 use image::process_state::memory_locks::{Held, Unheld};
 use image::process_state::{shared_memory, vdso};
 use image::restore::body::{self, Body, Ground, Shipment};
+use image::restore::init::BODY_OPTIONS;
 use image::schema::SignalAction;
 use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHome};
@@ -26,6 +27,7 @@ use super::{Tracer, is_executed_here};
 use crate::forwarding::dispatch;
 use crate::forwarding::workers::Pool;
 use crate::guest::{Disposition, Dispositions, Process, Sent, Thread};
+use crate::guest_memory::Common;
 use crate::migration::page_stage::Pages;
 use crate::migration::postcopy;
 
@@ -103,7 +105,7 @@ impl Tracer {
     fn make_bodies(&mut self, all: Vec<Arrival>) {
         let pids: Vec<i32> = all.iter().map(|arrival| arrival.image.pid).collect();
         let images = all.iter().map(|arrival| &arrival.image);
-        let at_home = |number| self.supervisor.objects.file(number);
+        let at_home = |number| self.supervisor.object_file(number);
         let objects = match shared_memory::make(images, at_home) {
             Ok(objects) => objects,
             Err(error) => {
@@ -161,11 +163,15 @@ impl Tracer {
         }
         let locks = self.held_locks(image);
         let ground = Ground {
-            filter: self.filters.of(Kind {
-                counts: counts(arrival),
-                holds_locks: locks.future,
-                has_high: arrival.has_high,
-            }),
+            filter: self
+                .filters
+                .of(Kind {
+                    counts: counts(arrival),
+                    holds_locks: locks.future,
+                    has_high: arrival.has_high,
+                    is_apart: arrival.is_apart,
+                })
+                .map_err(ImageError::Refused)?,
             userfaults: self.supervisor.userfaults.as_ref(),
             locks,
         };
@@ -205,6 +211,7 @@ impl Tracer {
             links,
             seen,
             has_high,
+            is_apart,
             ..
         } = arrival;
         let pid = image.pid;
@@ -220,7 +227,9 @@ impl Tracer {
             body.pid,
             Arc::clone(&pool),
             dispositions(&image.actions),
-            Arc::default(),
+            Arc::new(Common::new(
+                self.supervisor.coherence().filter(|_| is_apart),
+            )),
             self.supervisor.stats,
         );
         process.held = image.held.into();
@@ -256,6 +265,13 @@ impl Tracer {
             lock(&thread.state).begun = begun_call(outer);
             self.supervisor.threads.add(&Arc::new(thread));
             pool.join();
+            if is_apart {
+                // ESRCH: it has ended.
+                let _ = ptrace::set_options(outer, BODY_OPTIONS | ptrace::options::EXIT);
+            }
+        }
+        if !self.watch_paged(body.pid, &process, None) {
+            return;
         }
         self.deliver_waiting(&process);
         self.supervisor.home.tell(&ToHome::Running {

@@ -78,6 +78,8 @@ impl Tracer {
             } => self.precede(pid, number, goes_on),
             Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
             Order::Home(message) => self.told_by_home(message),
+            // ESRCH: it has been killed.
+            Order::Resume { outer } => drop(ptrace::resume(outer, 0)),
             Order::Over => {}
         }
     }

@@ -1,6 +1,9 @@
-//! The rest of shmat(2) and shmdt(2): the body maps and unmaps the host's copy of a segment.
+//! The rest of shmat(2) and shmdt(2): the body maps and unmaps the host's copy of a segment. Paged objects are mapped
+//! in the same way.
 
+use std::fs::File;
 use std::io;
+use std::sync::Arc;
 
 use image::capture::maps;
 use image::inject::{Injector, Loan};
@@ -28,6 +31,7 @@ pub(super) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io:
         Attachment::Detach(ranges) => ranges.into_iter().try_fold(0, |_, (at, bytes)| {
             injector.call(libc::SYS_munmap, &[at, bytes])
         })?,
+        Attachment::Map(file, args) => map(&mut injector, thread, file, &args)?,
         Attachment::Attach {
             segment,
             at,
@@ -35,14 +39,15 @@ pub(super) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io:
             fixed,
         } => {
             let bytes = segment.metadata()?.len();
-            lock(&thread.state).lent = Some(segment);
+            let flags = (libc::MAP_SHARED | fixed) as u64;
             let limit = limits::get(process.outer, limits::RLIMIT_NOFILE)?.soft;
             let fd = limit.saturating_sub(1).min(DESCRIPTOR_MAX);
-            let flags = (libc::MAP_SHARED | fixed) as u64;
-            let args = [at, bytes, prot as u64, flags, fd, 0];
-            let mapped = injector.call(libc::SYS_mmap, &args)?;
-            injector.call(libc::SYS_close, &[fd])?;
-            lock(&thread.state).lent = None;
+            let mapped = map(
+                &mut injector,
+                thread,
+                segment,
+                &[at, bytes, prot as u64, flags, fd, 0],
+            )?;
             match mapped == -i64::from(libc::EEXIST) {
                 true => -i64::from(libc::EINVAL),
                 false => mapped,
@@ -54,4 +59,18 @@ pub(super) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io:
     let mut regs = ptrace::registers(outer)?;
     regs.rax = result as u64;
     ptrace::set_registers(outer, &regs)
+}
+
+/// Has a thread map `file`, which it has at the descriptor in `args` for that call.
+fn map(
+    injector: &mut Injector,
+    thread: &Thread,
+    file: Arc<File>,
+    args: &[u64; 6],
+) -> io::Result<i64> {
+    lock(&thread.state).lent = Some(file);
+    let mapped = injector.call(libc::SYS_mmap, args)?;
+    injector.call(libc::SYS_close, &[args[4]])?;
+    lock(&thread.state).lent = None;
+    Ok(mapped)
 }

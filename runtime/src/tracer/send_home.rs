@@ -72,7 +72,12 @@ impl Tracer {
             .values()
             .filter(|other| other.outer != process.outer);
         let others: Vec<i32> = others.map(|other| other.outer).collect();
-        let sharers = shared_memory::sharers(process.outer, &others);
+        let is_paged = |inode| {
+            self.supervisor
+                .object_of(inode)
+                .is_some_and(image::schema::is_paged)
+        };
+        let sharers = shared_memory::sharers(process.outer, &others, is_paged);
         let at_home = |outer: &i32| self.leaders.get(outer).map(|other| other.pid);
         sharers.iter().filter_map(at_home).collect()
     }
@@ -158,17 +163,23 @@ impl Tracer {
             .collect();
         let has_group = group.len() > 1;
         let watched = self.preceding.get(&process.pid);
-        let watched = watched.map_or(&[][..], |preceding| preceding.outgoing.areas());
+        let mut watched =
+            watched.map_or_else(Vec::new, |preceding| preceding.outgoing.areas().to_vec());
+        let paged = process
+            .apart()
+            .into_iter()
+            .flat_map(|apart| apart.areas(process.outer, 0, u64::MAX));
+        watched.extend(paged.map(|area| (area.start, area.end)));
         let mut surroundings = Surroundings {
             identify: &mut |line| {
                 let home = self.supervisor.files.home_of(line.inode, &line.name);
                 home.ok_or(Unidentified::Shipped)
             },
             behind: &mut |line| {
-                let number = self.supervisor.objects.number_of(line.inode);
+                let number = self.supervisor.object_of(line.inode);
                 number.map_or(Behind::Memory, Behind::Home)
             },
-            watched,
+            watched: &watched,
             group: has_group.then_some(memory),
             sharer: &|line| {
                 let mapped = |outer: &&i32| maps::shares(**outer, line);
@@ -234,6 +245,9 @@ fn send(
     let [leader, ..] = threads else {
         return Ok(Err("it has ended".to_owned()));
     };
+    if let Some(apart) = leader.process.apart() {
+        apart.coherence.write_back();
+    }
     readahead::before_leaving(&supervisor.home, &leader.process, leader.tid);
     for thread in threads {
         if let Some(link) = lock(&thread.link).as_mut() {

@@ -11,7 +11,7 @@ use sys::ptrace;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::row;
-use syscalls::row::Route;
+use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::{Result, Tracer};
@@ -161,7 +161,15 @@ impl Tracer {
         {
             return Ok(());
         }
-        if row(regs.orig_rax as u32).is_none_or(|row| row.route == Route::Here) {
+        // Of the calls that are executed here only waits on futexes have this result natively.
+        let waits = |row: &Row| match row.name {
+            "futex" => matches!(
+                regs.rsi as i32 & libc::FUTEX_CMD_MASK,
+                libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET
+            ),
+            name => name.starts_with("futex_wait"),
+        };
+        if row(regs.orig_rax as u32).is_none_or(waits) {
             return Ok(());
         }
         regs.rip -= 2;

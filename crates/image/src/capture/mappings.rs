@@ -24,7 +24,7 @@ pub struct Surroundings<'a> {
     /// For processes that migrate together: shared memory that is in one of their images already.
     pub group: Option<&'a mut Group>,
     /// Memory that the tracer watches for writes, first address and end of each part:
-    /// [`crate::precopy::dirty_tracker`].
+    /// [`crate::precopy::dirty_tracker`], and mappings of paged objects.
     pub watched: &'a [(u64, u64)],
 }
 
@@ -101,7 +101,7 @@ fn add_mapping(
     let mut watched = mapped.surroundings.watched.iter();
     // The mapping may have grown since.
     let is_watched = watched.any(|(start, end)| *start < line.end && line.start < *end);
-    let is_ours = |flag: &[u8; 2]| flag == WATCHED && is_watched;
+    let is_ours = |flag: &[u8; 2]| is_watched && (flag == WATCHED || line.shared && flag == b"um");
     let mut staying = STAYING.iter().filter(|(flag, _)| !is_ours(flag));
     if let Some((_, what)) = staying.find(|(flag, _)| line.has(flag)) {
         return Err(stays(format!("it has {what} in its memory")));

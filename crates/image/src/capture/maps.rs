@@ -1,8 +1,9 @@
 //! The list of mappings, `/proc/PID/maps` and `/proc/PID/smaps`: proc_pid_maps(5).
 
 use std::io;
+use std::os::fd::BorrowedFd;
 
-use sys::maps::MappedInode;
+use sys::maps::{MappedInode, SharedArea};
 
 use crate::proc_files::proc_file;
 use crate::schema::FileIdentity;
@@ -176,6 +177,28 @@ pub fn read_with_flags(pid: i32) -> io::Result<Vec<Line>> {
         }
     }
     Ok(lines)
+}
+
+/// Returns the shared mappings of process `pid`, whose `/proc/PID/maps` is open as `file`.
+///
+/// # Errors
+/// The process has ended.
+pub fn shared_areas(pid: i32, file: BorrowedFd<'_>) -> io::Result<Vec<SharedArea>> {
+    match sys::maps::shared_areas(file) {
+        // Before Linux 6.11 only the text tells.
+        Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {}
+        areas => return areas,
+    }
+    let shared = read(pid)?
+        .into_iter()
+        .filter(|line| line.shared && line.inode != 0);
+    let areas = shared.map(|line| SharedArea {
+        start: line.start,
+        end: line.end,
+        offset: line.offset,
+        inode: line.inode,
+    });
+    Ok(areas.collect())
 }
 
 #[cfg(test)]

@@ -272,7 +272,7 @@ impl Memory {
             return Ok(None);
         };
         match event {
-            Event::Fault { address } => {
+            Event::Fault { address, .. } => {
                 let page = address & !(PAGE_BYTES - 1);
                 if let Some(gap) = self.missing.at(page, WANTED_BYTES_MAX) {
                     return Ok(Some(Happened::Missed(gap)));

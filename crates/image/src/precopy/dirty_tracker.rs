@@ -1,7 +1,7 @@
 //! Tracks the pages that a running process writes after they were sent.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
 
 use sys::page_map::Writes;
@@ -92,6 +92,16 @@ fn can_go_ahead(line: &Line) -> bool {
 /// # Errors
 /// [`ImageError::Ended`], or the kernel has refused. The process is unchanged.
 pub fn watch(pid: i32, tid: i32, loan: Loan) -> Result<WriteWatch, ImageError> {
+    WriteWatch::enable(userfault(pid, tid, loan)?)
+        .map_err(ImageError::step("watch its writes", tid))
+}
+
+/// Has stopped thread `tid` of process `pid` make a userfaultfd that needs no privilege, and takes it away
+/// from the process.
+///
+/// # Errors
+/// As [`watch`].
+pub fn userfault(pid: i32, tid: i32, loan: Loan) -> Result<OwnedFd, ImageError> {
     let step = |doing| ImageError::step(doing, tid);
     let mut thread = Injector::begin(tid, loan).map_err(step("take over a thread"))?;
     let made = thread
@@ -103,9 +113,9 @@ pub fn watch(pid: i32, tid: i32, loan: Loan) -> Result<WriteWatch, ImageError> {
             let fetched =
                 pidfd::open(pid).and_then(|process| pidfd::getfd(process.as_fd(), number as i32));
             thread.call(libc::SYS_close, &[number as u64])?;
-            fetched.and_then(WriteWatch::enable)
+            fetched
         });
-    let made = made.map_err(thread.step("watch its writes"));
+    let made = made.map_err(thread.step("make a userfaultfd"));
     if let Err(ended @ ImageError::Ended { .. }) = made {
         return Err(ended);
     }

@@ -8,6 +8,7 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use sys::maps::MappedInode;
@@ -17,8 +18,8 @@ use crate::ImageError;
 use crate::capture::maps::{self, Line};
 use crate::capture::pagemap::PageMap;
 use crate::inject::{Injector, Loan, SCRATCH_BYTES};
-use crate::page_runs;
 use crate::schema::{Backing, FIRST_AT_HOME, Image, PAGE_BYTES, PageRun};
+use crate::{page_runs, page_sums};
 
 /// Most pages that one call checks, a byte each: 4 GiB.
 const LOOKED_AT_MAX: u64 = 1 << 20;
@@ -68,8 +69,13 @@ fn objects(pid: i32) -> BTreeSet<MappedInode> {
 }
 
 /// Returns those of the processes `others` that share memory with process `pid`, directly
-/// or by way of another process.
-pub fn sharers(pid: i32, others: &[i32]) -> Vec<i32> {
+/// or by way of another process. Memory whose inode `is_paged` ties no process to another.
+pub fn sharers(pid: i32, others: &[i32], is_paged: impl Fn(u64) -> bool) -> Vec<i32> {
+    let objects = |pid| {
+        let mut all = objects(pid);
+        all.retain(|object| !is_paged(object.inode));
+        all
+    };
     let mut known = objects(pid);
     let mut found = Vec::new();
     if known.is_empty() {
@@ -136,6 +142,42 @@ pub fn make<'a>(
     };
     let made: io::Result<_> = ends.into_iter().map(make).collect();
     made.map(Objects)
+}
+
+/// Takes the pages of anonymous shared memory out of the images of a group whose processes are stopped,
+/// and puts them into files. Returns the files by the numbers of that memory.
+///
+/// # Errors
+/// There is no room for the files, or a process has ended.
+pub fn extract(images: &mut [Image]) -> io::Result<BTreeMap<u64, Arc<File>>> {
+    const PIECE_BYTES: u64 = 1 << 20;
+    let placeholder = Arc::new(create()?);
+    let Objects(mut files) = make(images.iter(), |_| Some(Arc::clone(&placeholder)))?;
+    files.retain(|number, _| *number < FIRST_AT_HOME);
+    for image in images {
+        let memory = File::open(format!("/proc/{}/mem", image.pid))?;
+        for mapping in &image.mappings {
+            let Backing::Shared { object, offset } = mapping.backing else {
+                continue;
+            };
+            let Some(file) = files.get(&image.shared[object as usize]) else {
+                continue;
+            };
+            let is_within = |run: &mut PageRun| (mapping.start..mapping.end).contains(&run.start);
+            for run in image.pages.extract_if(.., is_within) {
+                let end = run.start + run.bytes();
+                for at in (run.start..end).step_by(PIECE_BYTES as usize) {
+                    let mut piece = vec![0; PIECE_BYTES.min(end - at) as usize];
+                    memory.read_exact_at(&mut piece, at)?;
+                    file.write_all_at(&piece, offset + (at - mapping.start))?;
+                }
+            }
+        }
+        if cfg!(debug_assertions) {
+            image.sums = page_sums::of(image, image.pid)?;
+        }
+    }
+    Ok(files)
 }
 
 /// Creates empty shared memory.

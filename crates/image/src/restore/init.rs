@@ -43,7 +43,8 @@ pub(crate) const THREAD_FLAGS: u64 = (libc::CLONE_VM
     | libc::CLONE_THREAD
     | libc::CLONE_SYSVSEM) as u64;
 /// Options for tracing bodies and init.
-const BODY_OPTIONS: i32 = options::NEWBORN | options::SECCOMP | options::EXITKILL;
+/// Tracing options of init and of all bodies.
+pub const BODY_OPTIONS: i32 = options::NEWBORN | options::SECCOMP | options::EXITKILL;
 
 /// The init of one guest tree's namespaces.
 pub struct Init {

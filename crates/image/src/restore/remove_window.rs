@@ -82,6 +82,7 @@ pub(crate) fn unmap_from_outside(
     regs.orig_rax = u64::MAX;
     regs.rdi = start;
     regs.rsi = bytes;
+    regs.rdx = sys::stub::OWN_CALL;
     ptrace::set_registers(tid, &regs).map_err(step)?;
     // Resume to the start of the call, then to its end. A single step would end by a SIGTRAP; if
     // the program blocks SIGTRAP, that would reset its disposition.

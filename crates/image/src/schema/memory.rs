@@ -117,10 +117,17 @@ pub const READ_ONLY: u64 = 1 << 62;
 /// Part of such a number if the contents are those of the System V segment whose identifier is in the
 /// lower half: at home the process has it attached.
 const SEGMENT: u64 = 1 << 61;
+/// Part of such a number if guests on several hosts may share the memory, page by page.
+pub const PAGED: u64 = 1 << 60;
+
+/// Whether the shared memory with this number is [`PAGED`].
+pub fn is_paged(number: u64) -> bool {
+    number & FIRST_AT_HOME != 0 && number & PAGED != 0
+}
 
 /// Returns the number under which System V segment `id` is shared for the `serial`th time.
 pub fn segment_number(id: i32, serial: u64) -> u64 {
-    FIRST_AT_HOME | SEGMENT | serial << 32 & (SEGMENT - 1) | u64::from(id as u32)
+    FIRST_AT_HOME | SEGMENT | serial << 32 & (PAGED - 1) | u64::from(id as u32)
 }
 
 /// Returns the System V segment with this number.

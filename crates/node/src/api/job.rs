@@ -33,6 +33,8 @@ pub const JOBS_MAX: usize = 4096;
 
 /// Longest duration of a move; after that callers give up waiting.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Longest wait for a job to say whether a process belongs to it.
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Jobs that are asked at once.
 const AT_ONCE: usize = 16;
 
@@ -54,6 +56,9 @@ pub enum Request {
         /// Reason for the user; `None`: the user has asked.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         why: Option<String>,
+        /// What becomes of processes that share its memory.
+        #[serde(default, skip_serializing_if = "Sharers::is_together")]
+        sharers: Sharers,
     },
     /// Write a checkpoint of a process.
     Checkpoint {
@@ -158,6 +163,25 @@ pub struct Stay {
     pub seconds: f64,
 }
 
+/// What becomes of the processes that share memory with one that moves.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sharers {
+    /// They move along, unless they run apart already.
+    #[default]
+    Together,
+    /// They stay on their node.
+    Apart,
+    /// They stay if they can. All come home if they pass pages to and fro too often.
+    Trial,
+}
+
+impl Sharers {
+    fn is_together(&self) -> bool {
+        *self == Sharers::Together
+    }
+}
+
 /// Restriction by the user of where a job's processes run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -205,6 +229,9 @@ pub struct Process {
     /// executes another program.
     #[serde(default)]
     pub rests: Option<f64>,
+    /// How it shares memory with processes on other nodes, or why it does not any more; in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharing: Option<String>,
     /// CPU time in seconds, at home and where it runs now; that of nodes it has left is not known.
     pub cpu: f64,
     /// CPU time in seconds on its present node; `None`: the host has not reported it.
@@ -286,7 +313,22 @@ impl Client {
             .find_map(|line| line.strip_prefix("TracerPid:"));
         let tracer = tracer.and_then(|tracer| tracer.trim().parse().ok());
         let none = || format!("process {pid} was not started by mosexec");
-        let tracer: i32 = tracer.filter(|tracer| *tracer != 0).with_context(none)?;
+        // A tool that is a guest itself does not see who traces the other guests of its job.
+        let listing = || {
+            let has_it = |job: Client| {
+                Ok(job
+                    .within(FIND_TIMEOUT)
+                    .list()?
+                    .processes
+                    .iter()
+                    .any(|process| process.pid == pid))
+            };
+            let jobs = sys::process::is_guest().then(|| ask_all(has_it))?.ok()?;
+            jobs.into_iter()
+                .find_map(|(proxy, has)| has.ok()?.then_some(proxy))
+        };
+        let tracer = tracer.filter(|tracer| *tracer != 0).or_else(listing);
+        let tracer: i32 = tracer.with_context(none)?;
         let found = Client::of_job(tracer).with_context(none)?;
         found.with_context(|| {
             format!(
@@ -357,12 +399,33 @@ impl Client {
     /// # Errors
     /// The job refuses, or has ended meanwhile.
     pub fn migrate(self, pid: i32, job: bool, to: &str) -> anyhow::Result<Migrated> {
-        self.order(pid, job, to, None)
+        self.order(pid, job, to, None, Sharers::Together)
     }
 
-    fn order(self, pid: i32, job: bool, to: &str, why: Option<String>) -> anyhow::Result<Migrated> {
+    /// Moves process `pid` to node `to` without the processes that share its memory.
+    ///
+    /// # Errors
+    /// As [`migrate`](Self::migrate).
+    pub fn migrate_alone(self, pid: i32, to: &str) -> anyhow::Result<Migrated> {
+        self.order(pid, false, to, None, Sharers::Apart)
+    }
+
+    fn order(
+        self,
+        pid: i32,
+        job: bool,
+        to: &str,
+        why: Option<String>,
+        sharers: Sharers,
+    ) -> anyhow::Result<Migrated> {
         let to = to.to_owned();
-        match self.ask(&Request::Migrate { pid, job, to, why })? {
+        match self.ask(&Request::Migrate {
+            pid,
+            job,
+            to,
+            why,
+            sharers,
+        })? {
             Reply::Migrated(mut migrated) => {
                 for (_, why) in &mut migrated.stayed {
                     *why = shown(why);
@@ -419,13 +482,15 @@ impl Client {
 /// # Errors
 /// The job refuses, or has ended.
 pub fn migrate_because(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Result<Migrated> {
-    let ask = |why| {
+    let ask = |why, sharers| {
         let client = Client::of_job(proxy)?.context("its job has ended")?;
-        client.within(MOVE_TIMEOUT).order(pid, false, to, why)
+        client
+            .within(MOVE_TIMEOUT)
+            .order(pid, false, to, why, sharers)
     };
-    match ask(Some(why.to_owned())) {
-        // A job that the first release has started, before an upgrade, takes no reasons.
-        Err(error) if error.to_string().contains("unknown field `why`") => ask(None),
+    match ask(Some(why.to_owned()), Sharers::Trial) {
+        // A job that an earlier release has started, before an upgrade, takes neither.
+        Err(error) if error.to_string().contains("unknown field") => ask(None, Sharers::Together),
         migrated => migrated,
     }
 }
@@ -622,6 +687,7 @@ mod tests {
             why: Some(text),
             bound: false,
             rests: Some(1.0 / 3.0),
+            sharing: Some("s".repeat(TEXT_BYTES_MAX)),
             cpu: 1.0 / 3.0,
             cpu_there: Some(1.0 / 3.0),
             memory: Some(u64::MAX),

@@ -53,6 +53,9 @@ pub struct Setup {
     pub stats: Option<String>,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
+    /// What becomes of processes that share memory in every move; `None`: what the move asks for.
+    #[serde(default)]
+    pub sharers: Option<super::job::Sharers>,
     /// Whether a process may go on before all of its memory has come.
     pub post_copy: bool,
     /// Whether its memory goes ahead of it instead.

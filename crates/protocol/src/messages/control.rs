@@ -197,6 +197,8 @@ pub enum ToHome {
         /// Programs for this node begin at home: its processors can do more than home's, and a
         /// program that had started here would rely on that.
         begins_at_home: bool,
+        /// Whether its guests can share memory with guests of other hosts.
+        shares_pages: bool,
         /// Features of this node's processors, by the names of `/proc/cpuinfo`.
         processor: Vec<String>,
     },

@@ -147,6 +147,8 @@ pub enum Kind {
     /// Either way: the next frame on this lane follows this number of [messages about shared
     /// objects](crate::messages::shared_objects) in the same direction.
     Objects = 36,
+    /// A message about [paged objects](crate::messages::coherence), on a lane for these alone.
+    Coherence = 38,
 }
 
 impl Kind {

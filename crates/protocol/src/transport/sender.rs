@@ -145,6 +145,18 @@ impl Sender {
         })
     }
 
+    /// Sends all that [`send_some`](Self::send_some) has left, and waits for that.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub fn flush(&mut self) -> Result<(), LaneError> {
+        self.settle(Ok(()), |sender| {
+            let sent = sender.connection.send_rest(&mut sender.buffer, true);
+            sent.map_err(|e| LaneError::of_stream("sending a frame", e))
+        })
+        .map(drop)
+    }
+
     /// Whether [`send_some`](Self::send_some) has left something.
     pub fn has_rest(&self) -> bool {
         self.connection.has_rest()

@@ -57,7 +57,7 @@ fn passes_descriptors(call: &WireCall<'_>) -> bool {
 }
 
 /// Returns which arguments of a call are descriptors of files whose contents it reads or writes.
-fn data_descriptors(nr: u32) -> &'static [usize] {
+pub(super) fn data_descriptors(nr: u32) -> &'static [usize] {
     match i64::from(nr) {
         libc::SYS_read
         | libc::SYS_write

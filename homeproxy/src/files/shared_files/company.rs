@@ -36,6 +36,15 @@ pub(super) struct Watch {
     pub(super) number: WatchDescriptor,
 }
 
+impl Watch {
+    /// Has `inotify` report who opens the file behind `link`.
+    pub(super) fn new(inotify: Arc<Inotify>, link: &str) -> Result<Watch, String> {
+        let number = inotify.add_watch(link, AddWatchFlags::IN_OPEN);
+        let number = number.map_err(|error| format!("it cannot be watched: {error}"))?;
+        Ok(Watch { inotify, number })
+    }
+}
+
 impl Drop for Watch {
     fn drop(&mut self) {
         // EINVAL: the file is gone.
@@ -61,9 +70,7 @@ impl SharedFiles {
                 Arc::clone(openers.insert(made))
             }
         };
-        let number = inotify.add_watch(link, AddWatchFlags::IN_OPEN);
-        let number = number.map_err(|error| format!("it cannot be watched: {error}"))?;
-        Ok(Watch { inotify, number })
+        Watch::new(inotify, link)
     }
 
     fn heed_openers(&self, inotify: &Inotify) {
@@ -82,10 +89,11 @@ impl SharedFiles {
         let since = Instant::now();
         for after in CHECKS {
             std::thread::sleep(after.saturating_sub(since.elapsed()));
+            let _departing = lock(&self.departing);
             let _adding = lock(&self.adding);
             let mapped = lock(&self.state).mapped();
             for (number, object) in mapped.iter().filter(|(_, object)| is_meant(object, after)) {
-                let is_guest = |pid| self.is_guest(&object.host, pid);
+                let is_guest = |pid| self.is_guest(object.host.as_ref(), pid);
                 if let Some(pid) = object.identity.writer(is_guest) {
                     let path = &object.path;
                     self.recall(*number, &format!("process {pid} at home has {path} open"));
@@ -146,9 +154,9 @@ impl SharedFiles {
             let mut state = lock(&self.state);
             let object = state.objects.get_mut(&number);
             let held = object.filter(|object| object.reach == Reach::Held);
-            let asked = held.map(|object| {
+            let asked = held.and_then(|object| {
                 object.reach = Reach::Asked;
-                Arc::clone(&object.host)
+                object.host().cloned()
             });
             drop(state);
             if let Some(host) = asked {
@@ -173,7 +181,9 @@ impl SharedFiles {
         let state = lock(&self.state);
         let objects = state.objects.iter();
         let awaited = objects.filter(|(_, o)| o.reach == Reach::Awaited && o.by.contains(&pid));
-        let awaited: Vec<_> = awaited.map(|(n, o)| (*n, Arc::clone(&o.host))).collect();
+        let awaited: Vec<_> = awaited
+            .filter_map(|(n, o)| Some((*n, o.host().cloned()?)))
+            .collect();
         drop(state);
         for (number, host) in awaited {
             self.ask_for_changes(number, &host);
@@ -207,11 +217,7 @@ impl SharedFiles {
                 continue;
             }
             object.reach = Reach::Awaited;
-            awaited.push((
-                *number,
-                Arc::clone(&object.host),
-                object.origin.path.clone(),
-            ));
+            awaited.push((*number, object.host().cloned(), object.origin.path.clone()));
         }
         for (number, host, path) in awaited {
             if self.opening.load(Ordering::SeqCst) == 0 {
@@ -220,8 +226,15 @@ impl SharedFiles {
             }
             if let Some(object) = lock(&self.state).objects.get_mut(&number) {
                 object.admitted = Some(Instant::now());
+                if host.is_none() {
+                    // Written pages of a file with a name come home before each call in any case.
+                    object.open_up();
+                    self.released.notify_all();
+                }
             }
-            self.ask_for_changes(number, &host);
+            if let Some(host) = host {
+                self.ask_for_changes(number, &host);
+            }
         }
     }
 
@@ -272,6 +285,9 @@ impl SharedFiles {
         let object = state.objects.get_mut(&number);
         let by = object.map(|object| {
             object.has_company = true;
+            if let Some(paged) = object.paged() {
+                paged.close(why);
+            }
             object.by.clone()
         });
         drop(state);

@@ -15,6 +15,7 @@ use protocol::messages::shared_objects::{BLOCK_BYTES, Changes, FromHome};
 use sys::lease;
 
 use super::company::{CHECKS, Watch};
+use super::paged::Paged;
 use super::{BUSY, BYTES_MAX, GROWN, Wanted};
 use crate::files::writers::Identity;
 use crate::hosts::host::Host;
@@ -37,7 +38,7 @@ pub(super) struct Object {
     pub(super) copy: ObjectCopy,
     pub(super) is_written: bool,
     pub(super) origin: Origin,
-    pub(super) host: Arc<Host>,
+    pub(super) keeper: Keeper,
     /// Processes that may have it mapped.
     pub(super) by: BTreeSet<i32>,
     /// Number of the last message by which a guest was allowed to map it.
@@ -59,6 +60,14 @@ pub(super) struct Object {
     pub(super) has_company: bool,
     /// The user has been told that the file cannot be written.
     pub(super) is_reported: bool,
+}
+
+/// Where guests have the contents of an object.
+pub(super) enum Keeper {
+    /// This host has a copy of all of it.
+    Host(Arc<Host>),
+    /// Any host may have pages of it.
+    Pages(Paged),
 }
 
 /// Processes that can reach a file at home.
@@ -113,7 +122,8 @@ impl Default for State {
 pub(super) struct Seen {
     pub(super) identity: Identity,
     pub(super) path: String,
-    pub(super) host: Arc<Host>,
+    /// `None`: it is paged.
+    pub(super) host: Option<Arc<Host>>,
     pub(super) watch: Option<WatchDescriptor>,
     /// A guest has opened it a moment ago. Mostly it closes it at once, and home has the lease again.
     pub(super) is_admitted: bool,
@@ -138,13 +148,20 @@ impl State {
         }
     }
 
-    /// Adds an object. Returns its number.
-    pub(super) fn add(&mut self, wanted: Wanted<'_>, object: Object) -> u64 {
-        let number = match wanted {
-            Wanted::File(_) => FIRST_AT_HOME + self.last,
-            Wanted::Segment(id) => segment_number(id, self.last),
-        };
+    /// Adds an object, which `make` makes of its number. `kind` is part of the number, which is returned.
+    pub(super) fn add(
+        &mut self,
+        wanted: Wanted<'_>,
+        kind: u64,
+        make: impl FnOnce(u64) -> Object,
+    ) -> u64 {
+        let number = kind
+            | match wanted {
+                Wanted::File(_) => FIRST_AT_HOME + self.last,
+                Wanted::Segment(id) => segment_number(id, self.last),
+            };
         self.last += 1;
+        let object = make(number);
         tracing::debug!("{} is shared: {number:x}", object.origin.path);
         self.objects.insert(number, object);
         number
@@ -155,7 +172,8 @@ impl State {
         if let Some(mut object) = self.objects.remove(&number) {
             tracing::debug!("{} is not shared any more: {number:x}", object.origin.path);
             object.open_up();
-            self.unused.push((object.host, number));
+            self.unused
+                .extend(object.host().map(|host| (Arc::clone(host), number)));
         }
     }
 
@@ -167,7 +185,7 @@ impl State {
             let seen = Seen {
                 identity: object.origin.identity,
                 path: object.origin.path.clone(),
-                host: Arc::clone(&object.host),
+                host: object.host().cloned(),
                 watch: object.origin.watch.as_ref().map(|watch| watch.number),
                 is_admitted: object.admitted.is_some_and(|at| at.elapsed() < CHECKS[1]),
             };
@@ -176,9 +194,13 @@ impl State {
         mapped.map(seen).collect()
     }
 
-    /// Length of all objects, in bytes.
+    /// Length of all objects of which hosts have copies, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.objects.values().map(Object::bytes).sum()
+        let copied = self
+            .objects
+            .values()
+            .filter(|object| object.host().is_some());
+        copied.map(Object::bytes).sum()
     }
 
     /// Returns what `host` has to know, and the objects whose users have to come home.
@@ -192,8 +214,7 @@ impl State {
         let (mut compared, mut largest) = (0, None);
         let heard = host.objects.heard.count();
         // A host ignores what it is told of an object before that is shared with it.
-        let is_meant =
-            |o: &Object| o.shared_at > 0 && o.reach == Reach::Open && Arc::ptr_eq(&o.host, host);
+        let is_meant = |o: &Object| o.shared_at > 0 && o.reach == Reach::Open && o.is_at(host);
         let objects = self
             .objects
             .iter_mut()
@@ -247,18 +268,18 @@ impl State {
 }
 
 impl Object {
-    /// Describes a file or a segment that guests on `host` are about to map.
+    /// Describes a file or a segment that guests are about to map.
     pub(super) fn new(
         contents: Contents,
         is_written: bool,
         origin: Origin,
-        host: &Arc<Host>,
+        keeper: Keeper,
     ) -> Object {
         Object {
             copy: ObjectCopy::new(contents),
             is_written,
             origin,
-            host: Arc::clone(host),
+            keeper,
             by: BTreeSet::new(),
             shared_at: 0,
             reach: Reach::Open,
@@ -270,6 +291,27 @@ impl Object {
             admitted: None,
             has_company: false,
             is_reported: false,
+        }
+    }
+
+    /// The host that has a copy of it; `None`: it is paged.
+    pub(super) fn host(&self) -> Option<&Arc<Host>> {
+        match &self.keeper {
+            Keeper::Host(host) => Some(host),
+            Keeper::Pages(_) => None,
+        }
+    }
+
+    /// Whether `host` has a copy of it.
+    pub(super) fn is_at(&self, host: &Arc<Host>) -> bool {
+        self.host().is_some_and(|own| Arc::ptr_eq(own, host))
+    }
+
+    /// Its state as a paged object, if it is one.
+    pub(super) fn paged(&mut self) -> Option<&mut Paged> {
+        match &mut self.keeper {
+            Keeper::Host(_) => None,
+            Keeper::Pages(paged) => Some(paged),
         }
     }
 
@@ -302,7 +344,11 @@ impl Object {
                 Reach::Gone
             }
             (true, _) => Reach::Leased,
-            (false, 0) if meta.len() > BLOCK_BYTES as u64 && !self.is_passed_on => {
+            (false, 0)
+                if meta.len() > BLOCK_BYTES as u64
+                    && !self.is_passed_on
+                    && self.host().is_some() =>
+            {
                 self.is_held_at_times = true;
                 Reach::Held
             }

@@ -13,7 +13,7 @@ use paging::shared_objects::Contents;
 use sys::segments::Attached;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use super::object::{Object, Origin};
+use super::object::Origin;
 use super::{Mapper, SharedFiles, Wanted};
 use crate::files::writers::Identity;
 use crate::inbox::Order;
@@ -65,7 +65,7 @@ impl SharedFiles {
         is_written: bool,
         by: &Mapper<'_>,
         along: &[i32],
-    ) -> Result<Object, String> {
+    ) -> Result<(Contents, Origin), String> {
         let ipc = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/ipc")).ok();
         if ipc("self") != ipc(&by.pid.to_string()) {
             return Err("it belongs to another IPC namespace".to_owned());
@@ -74,12 +74,13 @@ impl SharedFiles {
         let Contents::Segment(segment) = &contents else {
             return Err("it is no segment".to_owned());
         };
-        self.check_room(segment.bytes())?;
+        self.check_room(segment.bytes(), by)?;
         let lines = maps::read(std::process::id() as i32).map_err(|error| error.to_string())?;
         let own = lines.iter().find(|line| line.start == segment.address());
         let own = own.ok_or("it is not in our list of mappings")?;
         let identity = Identity::in_memory(own.mapped());
-        let is_guest = |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.host, pid);
+        let is_guest =
+            |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.only_host(), pid);
         if segment.count().is_ok_and(|count| count > 1)
             && let Some(other) = identity.writer(is_guest)
         {
@@ -93,7 +94,7 @@ impl SharedFiles {
             watch: None,
             watcher: None,
         };
-        Ok(Object::new(contents, is_written, origin, by.host))
+        Ok((contents, origin))
     }
 
     /// Has a thread check who attaches segments, as long as there are any.
@@ -120,6 +121,7 @@ impl SharedFiles {
     /// Recalls the guests of segments that a process at home has attached. `harmless` has how many
     /// times each was attached when nobody was found. Returns whether there is any segment.
     fn check_attachers(&self, harmless: &mut BTreeMap<u64, u64>) -> bool {
+        let _departing = lock(&self.departing);
         let _adding = lock(&self.adding);
         let state = lock(&self.state);
         let segments = state.objects.iter().filter_map(|(number, object)| {

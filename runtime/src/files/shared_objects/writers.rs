@@ -11,7 +11,7 @@ use std::io;
 use std::os::fd::AsFd;
 
 use image::capture::maps;
-use sys::maps::{SharedArea, is_unchanged, shared_areas};
+use sys::maps::{SharedArea, is_unchanged};
 use sys::page_map::{self, Region};
 use sys::userfault::{WriteWatch, watches_writes};
 
@@ -146,10 +146,7 @@ impl Writer {
         let still_hold =
             |all: &Vec<SharedArea>| !is_mapping && all.iter().all(|area| is_unchanged(maps, area));
         let known = self.shared.take().filter(still_hold);
-        let mut mapped = match known.map_or_else(|| shared_areas(maps), Ok) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => self.areas_in_text()?,
-            areas => areas?,
-        };
+        let mut mapped = known.map_or_else(|| maps::shared_areas(self.pid, maps), Ok)?;
         self.shared = Some(mapped.clone());
         mapped.retain(|area| large.contains_key(&area.inode));
         let former = std::mem::replace(&mut self.mapped, mapped);
@@ -174,19 +171,6 @@ impl Writer {
             self.watch = Watch::Wanted;
         }
         Ok(())
-    }
-
-    /// As [`shared_areas`], for kernels before Linux 6.11.
-    fn areas_in_text(&self) -> io::Result<Vec<SharedArea>> {
-        let lines = maps::read(self.pid)?;
-        let shared = lines.iter().filter(|line| line.shared && line.inode != 0);
-        let areas = shared.map(|line| SharedArea {
-            start: line.start,
-            end: line.end,
-            offset: line.offset,
-            inode: line.inode,
-        });
-        Ok(areas.collect())
     }
 
     /// Has `object` suspect what was written through the mapping `area`. Returns whether it is watched.

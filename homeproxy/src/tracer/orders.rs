@@ -1,0 +1,67 @@
+//! Requests of other threads to the tracer.
+
+use super::Tracer;
+use crate::inbox::Order;
+
+impl Tracer {
+    /// Does what another thread has ordered.
+    pub(super) fn handle_order(&mut self, order: Order) {
+        tracing::trace!("{order:?}");
+        let result = match order {
+            Order::End { pid, .. } if !self.is_deputy(pid) => {
+                tracing::debug!("an order about process {pid}, which has no body");
+                Ok(())
+            }
+            Order::Said { host, message } => self.handle_message(&host, message),
+            Order::Interrupt { tid, request } => self.interrupt(tid, request),
+            Order::Free { tid, request } => self.end_call(tid, request),
+            Order::End { pid, wait_status } => self.end(pid, wait_status),
+            Order::EndThread { tid } => self.end_thread(tid),
+            Order::FileChanges { pid, why } if self.is_deputy(pid) => {
+                self.recall_home(pid, why, false)
+            }
+            Order::FileChanges { pid, .. } => {
+                self.job.mapped.give_up(pid);
+                Ok(())
+            }
+            Order::Move { who, to, done } => {
+                self.move_asked(who, &to, &done);
+                Ok(())
+            }
+            Order::Save { pid, done } => {
+                self.save(pid, done);
+                Ok(())
+            }
+            Order::List { done } => {
+                // Fails if the tool is gone.
+                let _ = done.send(self.seen());
+                Ok(())
+            }
+            Order::HoldSignals { pid } => {
+                self.block_signals(pid);
+                Ok(())
+            }
+            Order::Return(returned) => self.image_arrived(*returned),
+            Order::Arrived { arrival, result } => {
+                self.postcopy_in_over(&arrival, &result);
+                Ok(())
+            }
+            Order::Preceded { copy, result } => {
+                self.precopy_out_over(&copy, result);
+                Ok(())
+            }
+            Order::WatchAttachers { done } => {
+                self.watch_attachers();
+                let _ = done.send(());
+                Ok(())
+            }
+            Order::HostLost { host, reason } => {
+                self.host_lost(&host, &reason);
+                Ok(())
+            }
+        };
+        if let Err(error) = result {
+            tracing::debug!("order not carried out, its process is gone: {error}");
+        }
+    }
+}

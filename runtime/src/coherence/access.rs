@@ -1,0 +1,131 @@
+//! The runtime reads and writes paged objects for a guest: the arguments and results of its calls, and futexes.
+//! The kernel reports no fault for that, so each page is fetched first, and held meanwhile.
+
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, MutexGuard, Weak};
+
+use image::schema::PAGE_BYTES;
+use protocol::messages::coherence::{Access, Question, Spot};
+use sys::thread::lock;
+use sys::vm;
+
+use super::spaces::Apart;
+use super::{Asked, Coherence, State};
+use crate::guest::Process;
+
+/// Reason why a page cannot be had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absent {
+    /// It lies behind the end of its object.
+    Behind,
+    /// It is at home for good, where its guests are about to go.
+    Closed,
+}
+
+/// What follows from the value of a futex.
+pub(crate) enum Then {
+    /// The call has this result.
+    Return(i64),
+    /// Home is asked, before another host can have the page.
+    Ask(Question),
+}
+
+impl Coherence {
+    /// Waits until this host has the page at `spot`, which stays as long as the result lives.
+    fn hold(&self, spot: Spot, access: Access) -> Result<MutexGuard<'_, State>, Absent> {
+        let (mut state, page) = (lock(&self.state), spot.offset / PAGE_BYTES);
+        loop {
+            let object = state
+                .objects
+                .get(&spot.object)
+                .filter(|object| page < object.pages);
+            let object = object.ok_or(Absent::Behind)?;
+            if object.held.access(page) >= Some(access) {
+                return Ok(state);
+            }
+            if object.is_closed {
+                return Err(Absent::Closed);
+            }
+            state.want(spot.object, page, access);
+            state = self.await_message(state);
+        }
+    }
+
+    /// Lets `decide` read a futex of `process`, and with [`Access::Write`] change it atomically.
+    pub(crate) fn with_word(
+        &self,
+        process: &Arc<Process>,
+        word: Spot,
+        access: Access,
+        decide: impl FnOnce(&mut u32) -> Then,
+    ) -> Result<Asked, Absent> {
+        let mut state = self.hold(word, access)?;
+        let page = word.offset / PAGE_BYTES;
+        if access == Access::Write {
+            state
+                .spaces
+                .values()
+                .for_each(|space| space.protect(word.object, &(page..page + 1), true));
+        }
+        let file = &state.objects.get(&word.object).ok_or(Absent::Behind)?.file;
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, word.offset)
+            .map_err(|_| Absent::Behind)?;
+        let mut value = u32::from_ne_bytes(bytes);
+        let then = decide(&mut value);
+        if value.to_ne_bytes() != bytes {
+            file.write_all_at(&value.to_ne_bytes(), word.offset)
+                .map_err(|_| Absent::Behind)?;
+        }
+        Ok(match then {
+            Then::Return(result) => Asked {
+                id: 0,
+                answer: Arc::new((result, Vec::new()).into()),
+            },
+            Then::Ask(question) => {
+                let asked = state.ask(question, &[], Arc::downgrade(process));
+                // The guest has had its turn with the page.
+                if let Some(object) = state.objects.get_mut(&word.object) {
+                    object.fresh.remove(&page);
+                }
+                self.give_revoked(&mut state);
+                asked
+            }
+        })
+    }
+}
+
+impl Apart {
+    /// Reads from `address` of thread `outer`, where `spot` is mapped, within one page. Returns whether it could.
+    pub(crate) fn read(&self, outer: i32, (address, spot): (u64, Spot), into: &mut [u8]) -> bool {
+        match self.coherence.hold(spot, Access::Read) {
+            Ok(_held) => vm::read(outer, address, into).is_ok(),
+            Err(Absent::Behind) => false,
+            Err(Absent::Closed) => {
+                let question = Question::Read(spot, into.len() as u16);
+                let asked = lock(&self.coherence.state).ask(question, &[], Weak::new());
+                let data = asked.answer.wait().1.get(..into.len());
+                data.map(|data| into.copy_from_slice(data)).is_some()
+            }
+        }
+    }
+
+    /// As [`read`](Self::read), but writes.
+    pub(crate) fn write(&self, outer: i32, (address, spot): (u64, Spot), from: &[u8]) -> bool {
+        match self.coherence.hold(spot, Access::Write) {
+            Ok(held) => {
+                let page = spot.offset / PAGE_BYTES;
+                if let Some(space) = held.spaces.get(&self.id) {
+                    space.protect(spot.object, &(page..page + 1), false);
+                }
+                vm::write(outer, address, from).is_ok()
+            }
+            Err(Absent::Behind) => false,
+            Err(Absent::Closed) => {
+                let asked =
+                    lock(&self.coherence.state).ask(Question::Write(spot), from, Weak::new());
+                asked.wait() == 0
+            }
+        }
+    }
+}

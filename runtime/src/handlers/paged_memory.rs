@@ -1,0 +1,122 @@
+//! Calls that a guest makes on its host, while it runs apart: they may concern paged objects
+//! ([`syscalls::filter::APART_CALLS`]).
+
+use image::schema::PAGE_BYTES;
+use protocol::messages::coherence::Question;
+use sys::thread::lock;
+use syscalls::GuestMemory;
+use syscalls::row::{Arg, Row};
+
+use super::futex;
+use crate::coherence::spaces::Apart;
+use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::guest::Thread;
+
+/// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
+const POINTED_BYTES: u64 = 256;
+
+/// Decides again about a call that the kernel here was to execute.
+pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
+    let Some(apart) = thread.process.apart() else {
+        return Verdict::Native;
+    };
+    let is_paged = |at, bytes: u64| !apart.areas(thread.outer, at, bytes.max(1)).is_empty();
+    let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
+    let needs_home = match i64::from(row.nr) {
+        libc::SYS_futex => return futex::call(worker, thread, apart, args),
+        libc::SYS_mmap if !has(3, libc::MAP_FIXED) => false,
+        libc::SYS_mremap if has(3, libc::MREMAP_FIXED) && is_paged(args[4], args[2]) => {
+            return remap(worker, thread, apart);
+        }
+        libc::SYS_mmap
+        | libc::SYS_munmap
+        | libc::SYS_mremap
+        | libc::SYS_madvise
+        | libc::SYS_msync
+            if !is_paged(args[0], args[1]) =>
+        {
+            false
+        }
+        libc::SYS_mmap | libc::SYS_munmap | libc::SYS_mremap => {
+            return remap(worker, thread, apart);
+        }
+        libc::SYS_madvise => return advise(thread, apart, args),
+        libc::SYS_msync => return sync(thread, apart, args),
+        libc::SYS_mlock | libc::SYS_mlock2 | libc::SYS_getrandom => is_paged(args[0], args[1]),
+        libc::SYS_mlockall | libc::SYS_futex_waitv => true,
+        _ if row.name == "futex_requeue" => true,
+        _ => points_into(thread, row, args),
+    };
+    match needs_home {
+        true => worker.migrate_home(thread, &reason(row)),
+        false => Verdict::Native,
+    }
+}
+
+/// Whether a call points into a paged object. The kernel here would not wait for the page.
+pub(crate) fn points_into(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
+    let Some(apart) = thread.process.apart() else {
+        return false;
+    };
+    let is_pointer = |index: &usize| !matches!(row.arg(*index), Arg::Int | Arg::Int32 | Arg::Fd);
+    (0..row.args.len()).filter(is_pointer).any(|index| {
+        !apart
+            .areas(thread.outer, args[index], POINTED_BYTES)
+            .is_empty()
+    })
+}
+
+/// Names a call that brings its process home, for the user.
+pub(crate) fn reason(row: &Row) -> String {
+    format!("{} with memory that it shares with other nodes", row.name)
+}
+
+/// Has the mappings listed again behind the call.
+fn remap(worker: &Worker, thread: &Thread, apart: &Apart) -> Verdict {
+    lock(&thread.state).remaps = Some(apart.begin_change());
+    match worker.supervisor.stop_behind_call(thread) {
+        true => Verdict::Native,
+        false => Verdict::Gone,
+    }
+}
+
+/// madvise(2). The kernel here must neither make holes in a paged object nor fill them.
+fn advise(thread: &Thread, apart: &Apart, &[at, bytes, advice, ..]: &[u64; 6]) -> Verdict {
+    const COLLAPSE: i32 = 25;
+    match advice as i32 {
+        _ if at % PAGE_BYTES != 0 => Verdict::Native,
+        libc::MADV_POPULATE_READ | libc::MADV_POPULATE_WRITE | libc::MADV_HUGEPAGE | COLLAPSE => {
+            Verdict::Answer(0)
+        }
+        libc::MADV_REMOVE => {
+            for area in apart.areas(thread.outer, at, bytes) {
+                for page in (area.start.max(at)..area.end.min(at.saturating_add(bytes)))
+                    .step_by(PAGE_BYTES as usize)
+                {
+                    if thread
+                        .memory()
+                        .write(page, &[0; PAGE_BYTES as usize])
+                        .is_err()
+                    {
+                        return Verdict::Answer(-i64::from(libc::EACCES));
+                    }
+                }
+            }
+            Verdict::Answer(0)
+        }
+        _ => Verdict::Native,
+    }
+}
+
+/// msync(2).
+fn sync(thread: &Thread, apart: &Apart, &[at, bytes, flags, ..]: &[u64; 6]) -> Verdict {
+    apart.coherence.write_back();
+    let areas = apart
+        .areas(thread.outer, at, bytes)
+        .into_iter()
+        .filter(|_| flags as i32 & libc::MS_SYNC != 0);
+    let mut results = areas.map(|area| apart.coherence.ask(Question::Sync(area.spot.object)));
+    results
+        .find(|result| *result < 0)
+        .map_or(Verdict::Native, Verdict::Answer)
+}

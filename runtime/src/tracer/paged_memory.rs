@@ -1,0 +1,94 @@
+//! Guests that run apart: their mappings of paged objects are watched before they run, and their robust futexes
+//! are released when they end.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use image::ImageError;
+use image::capture::maps;
+use image::inject::Loan;
+use image::precopy::dirty_tracker;
+use protocol::messages::control::ToHome;
+use sys::ptrace;
+use sys::thread::lock;
+use sys::userfault::Userfault;
+
+use super::inbox::Order;
+use super::{Result, Tracer, robust_futexes};
+use crate::coherence::spaces::{Apart, Change};
+use crate::guest::Process;
+
+impl Tracer {
+    /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its
+    /// thread `outer` is stopped. Returns whether that thread may continue.
+    pub(super) fn watch_paged(
+        &mut self,
+        outer: i32,
+        process: &Process,
+        change: Option<Change>,
+    ) -> bool {
+        let Some(apart) = process.apart() else {
+            return true;
+        };
+        match watch(
+            outer,
+            process,
+            apart,
+            change.unwrap_or_else(|| apart.begin_change()),
+        ) {
+            Ok(()) => return true,
+            Err(ImageError::Ended { pid, change }) => self.handle(pid, change),
+            // It has been killed.
+            Err(_) if ptrace::registers(outer).is_err() => {}
+            Err(error) => {
+                // Home ends the body, and takes a process back that has not run yet.
+                let (pid, reason) = (process.pid, error.reason());
+                process.captured.store(true, SeqCst);
+                self.supervisor.home.tell(&ToHome::Cannot { pid, reason });
+            }
+        }
+        false
+    }
+
+    /// A thread of a guest that runs apart is about to end.
+    pub(super) fn exiting(&mut self, outer: i32) -> Result<()> {
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return ptrace::resume(outer, 0);
+        };
+        let supervisor = Arc::clone(&self.supervisor);
+        self.supervisor.helpers.run(Box::new(move || {
+            if let Some(apart) = thread.process.apart() {
+                let waits = lock(&thread.state).futex;
+                waits.inspect(|id| apart.coherence.cancel(*id));
+                match thread.process.captured.load(SeqCst) {
+                    true => robust_futexes::keep(&thread),
+                    false => robust_futexes::release(&thread, apart),
+                }
+                apart.coherence.write_back();
+            }
+            supervisor.inbox.send(Order::Resume { outer });
+        }));
+        Ok(())
+    }
+}
+
+fn watch(
+    outer: i32,
+    process: &Process,
+    apart: &Apart,
+    change: Change,
+) -> std::result::Result<(), ImageError> {
+    let step = || ImageError::step("watch its shared memory", process.pid);
+    let areas = apart.list(outer).map_err(step())?;
+    if !areas.is_empty() && !apart.is_watched() {
+        let mut loan = Loan::of(outer, &maps::read(outer).map_err(step())?)?;
+        // Workers know such calls, and let them pass.
+        loan.from_nowhere = true;
+        let faults =
+            Userfault::enable_shared(dirty_tracker::userfault(process.outer, outer, loan)?);
+        faults
+            .and_then(|faults| apart.watch(faults))
+            .map_err(step())?;
+    }
+    apart.settle(process.pid, areas, change).map_err(step())
+}
