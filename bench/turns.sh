@@ -6,10 +6,10 @@ other_build() { "$OTHER/mosexec" --embedded 2 --on 2 -- "$@"; }
 
 # in_turns NAME FURTHER_WAYS COMMAND...: prints one line. A way is a function that runs its arguments.
 in_turns() {
-    local name=$1 ways="natively on_node_2 ${OTHER:+other_build} $2" way from took unit
+    local name=$1 ways="natively ${usual_ways-on_node_2 ${OTHER:+other_build}} $2" way from took unit
     shift 2
     # The first run fills the page cache.
-    "$@"
+    [ -n "${is_warm-}" ] || "$@"
     for _ in $(seq "${RUNS:-5}"); do
         unit=1000000000
         for way in $ways; do

@@ -14,6 +14,9 @@ use node::api::job::{self, Kept, Process};
 const WANTS_SHARE: f64 = 0.2;
 /// Least CPU time, in seconds, from which a process's rate of calls is estimated.
 const TELLING_SECONDS: f64 = 0.05;
+/// Calls a second that are assumed of a process whose shared pages would go to and fro: it leaves home only if
+/// it must.
+const TIED_CALLS: f64 = 1e6;
 /// Time until it is tried again to move a process that could not; twice as long after each failure.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// No longer than RETRY_AFTER so often doubled: some four minutes.
@@ -125,7 +128,10 @@ impl Looks {
             need: Need {
                 cpu: needed,
                 memory: process.memory.unwrap_or(look.expected.memory),
-                calls: record.calls_each.unwrap_or(look.expected.calls),
+                calls: match process.tied {
+                    true => TIED_CALLS,
+                    false => record.calls_each.unwrap_or(look.expected.calls),
+                },
                 features: Features::default(),
             },
             used: if record.wants { record.used } else { 0.0 },

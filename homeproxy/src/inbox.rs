@@ -147,6 +147,8 @@ pub(crate) struct Seen {
     pub(crate) rests: Option<f64>,
     /// How it shares memory with processes on other nodes, in words.
     pub(crate) sharing: Option<String>,
+    /// Whether it has been too slow apart from them lately.
+    pub(crate) is_tied: bool,
     /// Why there are nodes where the process cannot run, if there are.
     pub(crate) refused: Option<String>,
     /// Whether the process is in a group-stop.

@@ -137,6 +137,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         moving: seen.is_moving,
         bound: seen.bound.is_some(),
         rests: seen.rests,
+        tied: seen.is_tied,
         sharing: seen.sharing.clone(),
         why: why.map(|why| cut(&why)),
         cpu: home.cpu + abroad.map_or(0.0, |usage| usage.cpu) + left,

@@ -48,7 +48,8 @@ impl Sharing {
         !self.has_locks && self.time_together(now).is_none()
     }
 
-    fn time_together(&self, now: Instant) -> Option<Duration> {
+    /// Returns how long it still stays with its sharers because of a trial.
+    pub(crate) fn time_together(&self, now: Instant) -> Option<Duration> {
         let (since, time) = self.together?;
         (since + time).checked_duration_since(now)
     }

@@ -2,6 +2,7 @@
 //! waits for no tool.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::Tracer;
 use super::bound::Bound;
@@ -24,6 +25,7 @@ impl Tracer {
                     pid,
                     bound: bound.map(|bound| bound.reason.clone()),
                     sharing: process.sharing.in_words(),
+                    is_tied: process.sharing.time_together(Instant::now()).is_some(),
                     rests: bound.and_then(Bound::rests),
                     refused: self.refusing_nodes(process),
                     is_stopped: leader.stopped,

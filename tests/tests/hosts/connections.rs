@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Node, Said};
+use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
 
 use crate::{GOES_ON, await_nothing_left, await_on, pause, start, stop};
 
@@ -47,6 +47,36 @@ fn connections_that_are_reset_end_no_guest() {
         pause(0.3);
     }
     end_right(&cluster, jobs);
+}
+
+#[test]
+fn connections_that_are_reset_lose_no_shared_page() {
+    let Some(cluster) = Cluster::of_hosts(2, "") else {
+        return;
+    };
+    let home = cluster.node(1);
+    let job = home.spawn(
+        "mosexec",
+        &[
+            "--lock",
+            "--",
+            "python3",
+            "-c",
+            include_str!("../../programs/counters.py"),
+        ],
+    );
+    let child = || fs::read_to_string(home.directory().join("child")).unwrap_or_default();
+    wait_for(|| !child().is_empty(), String::new);
+    assert_eq!(home.run("migrate", &["--alone", &child(), "n2"]).ok(), "");
+    for _ in 0..5 {
+        pause(0.3);
+        cluster.hosts().reset(2);
+    }
+    let why = || home.run("mosps", &["--why", &child()]).ok();
+    wait_for(|| why().contains("shared memory is in use on 2 nodes"), why);
+    fs::write(home.directory().join("end"), "").expect("a file of our own");
+    assert_eq!(Said::at_end_of(job).ok(), "ready\nnone lost\n");
+    await_nothing_left(&cluster, &[1, 2]);
 }
 
 #[test]

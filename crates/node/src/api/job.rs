@@ -232,6 +232,9 @@ pub struct Process {
     /// How it shares memory with processes on other nodes, or why it does not any more; in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sharing: Option<String>,
+    /// Whether a trial has shown that it is slow apart from the processes that share its memory.
+    #[serde(default)]
+    pub tied: bool,
     /// CPU time in seconds, at home and where it runs now; that of nodes it has left is not known.
     pub cpu: f64,
     /// CPU time in seconds on its present node; `None`: the host has not reported it.
@@ -687,6 +690,7 @@ mod tests {
             why: Some(text),
             bound: false,
             rests: Some(1.0 / 3.0),
+            tied: false,
             sharing: Some("s".repeat(TEXT_BYTES_MAX)),
             cpu: 1.0 / 3.0,
             cpu_there: Some(1.0 / 3.0),

@@ -1,0 +1,234 @@
+//! Processes that share memory and run on different nodes.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+
+use homenode_tests::cluster::wait_for;
+use homenode_tests::{Case, Running, Status, Way, check, guest, migrate, mosexec};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use node::api::job::{self, Client};
+
+/// Runs a guest that places its own processes, and checks that they stay there.
+fn placed(name: &str) {
+    let migrate = mosexec().with_file_name("migrate");
+    let case = guest(name).env("MIGRATE", &migrate.to_string_lossy());
+    ends_with(
+        Running::start(&case, Way::AmongThree),
+        &format!("OK {name}\n"),
+    );
+    check(
+        Way::Wandering,
+        &guest(name).option("--apart").env("SHUFFLED", "1"),
+    );
+}
+
+fn ends_with(running: Running, text: &str) {
+    let outcome = running.finish();
+    assert_eq!(String::from_utf8_lossy(&outcome.stderr), "");
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    let said = String::from_utf8_lossy(&outcome.stdout);
+    assert!(said.ends_with(text), "{said}");
+}
+
+#[test]
+fn no_litmus_test_has_a_forbidden_result() {
+    placed("apart_litmus");
+}
+
+#[test]
+fn locks_of_every_kind() {
+    placed("apart_futexes");
+}
+
+#[test]
+fn memory_of_every_kind_and_calls_that_use_it() {
+    placed("apart_mappings");
+}
+
+#[test]
+fn programs_for_one_machine_are_shuffled_apart() {
+    for name in [
+        "shared_calls",
+        "shared_duplicate",
+        "shared_files",
+        "shared_results",
+        "threads_sync",
+    ] {
+        check(Way::Wandering, &guest(name).option("--apart"));
+    }
+}
+
+#[test]
+fn pools_of_python_and_writers_of_sqlite() {
+    let case =
+        Case::new(["python3", "pools.py"]).file("pools.py", include_str!("../programs/pools.py"));
+    check(Way::Wandering, &case.option("--apart").time_limit(120));
+}
+
+/// Starts two processes that add to a shared counter under a lock, with `pause` seconds in between, until there is
+/// a file `end`. Returns the pid of the second one, too.
+fn counters(pause: &str, change: impl FnOnce(Case) -> Case) -> (Running, i32) {
+    let case = Case::script("python3", include_str!("../programs/counters.py")).env("PAUSE", pause);
+    let running = Running::start(&change(case), Way::AmongThree);
+    running.await_output("ready");
+    let child = fs::read_to_string(running.work().join("child")).expect("its pid");
+    (running, child.parse().expect("a number"))
+}
+
+fn end_right(running: Running) {
+    fs::write(running.work().join("end"), "").expect("a file of our own");
+    ends_with(running, "none lost\n");
+}
+
+fn listed(pid: i32) -> job::Process {
+    let listing = Client::of_process(pid)
+        .and_then(Client::list)
+        .expect("a job that runs");
+    listing
+        .processes
+        .into_iter()
+        .find(|process| process.pid == pid)
+        .expect("a process that runs")
+}
+
+fn await_listed(pid: i32, is_right: impl Fn(&job::Process) -> bool) {
+    wait_for(|| is_right(&listed(pid)), || format!("{:?}", listed(pid)));
+}
+
+fn await_nodes(pids: [i32; 2], nodes: [u32; 2]) {
+    for (pid, node) in pids.into_iter().zip(nodes) {
+        await_listed(pid, |process| process.node == node && !process.moving);
+    }
+}
+
+fn alone(pid: i32, node: &str) -> (Option<i32>, String) {
+    migrate(&["--alone", &pid.to_string(), node])
+}
+
+/// Moves a process as the balancer does.
+fn try_on(running: &Running, pid: i32, node: &str) {
+    let proxy = running.processes("homenode-homeproxy")[0].pid;
+    let moved = job::migrate_because(proxy, pid, node, "a test").expect("an answer");
+    assert_eq!(moved.stayed, []);
+}
+
+#[test]
+fn one_moves_alone_and_all_come_home_together() {
+    let (running, child) = counters("0.001", |case| case);
+    let both = [running.pid(), child];
+    for (node, number) in [("3", 3), ("home", 1), ("3", 3)] {
+        assert_eq!(alone(child, node), (Some(0), String::new()));
+        await_nodes(both, [2, number]);
+    }
+    await_listed(child, |process| {
+        process
+            .sharing
+            .as_ref()
+            .is_some_and(|text| text.contains("on 2 nodes"))
+    });
+    assert_eq!(migrate(&[&child.to_string(), "home"]).0, Some(0));
+    await_nodes(both, [1, 1]);
+    end_right(running);
+}
+
+#[test]
+fn a_trial_ends_when_pages_go_to_and_fro() {
+    let (running, child) = counters("0", |case| case);
+    let both = [running.pid(), child];
+    try_on(&running, child, "3");
+    await_listed(child, |process| process.tied);
+    await_nodes(both, [1, 1]);
+    try_on(&running, child, "3");
+    await_nodes(both, [3, 3]);
+    end_right(running);
+}
+
+#[test]
+fn they_stay_together_where_the_user_or_the_host_says_so() {
+    let kept: fn(Case) -> Case = |case| case.option("--together");
+    let unable: fn(Case) -> Case = |case| case.env("HOMENODE_FAULT", "share-pages");
+    for (change, reason) in [
+        (kept, "(--together)"),
+        (unable, "cannot share memory with other nodes"),
+    ] {
+        let (running, child) = counters("0.001", change);
+        let (status, said) = alone(child, "3");
+        assert!(status == Some(1) && said.contains(reason), "{said}");
+        try_on(&running, child, "3");
+        await_nodes([running.pid(), child], [3, 3]);
+        end_right(running);
+    }
+}
+
+#[test]
+fn a_host_that_cannot_run_one_sends_all_back_with_their_memory() {
+    let (running, child) = counters("0.001", |case| case.env("HOMENODE_FAULT", "rebuild"));
+    assert_eq!(alone(child, "3").0, Some(1));
+    await_nodes([running.pid(), child], [1, 1]);
+    end_right(running);
+}
+
+#[test]
+fn a_stranger_at_home_reads_and_writes_their_file() {
+    let (running, child) = counters("0.001", |case| case);
+    assert_eq!(alone(child, "3").0, Some(0));
+    let path = running.work().join("counter");
+    let first = fs::read(&path).expect("their file");
+    wait_for(
+        || fs::read(&path).is_ok_and(|now| now != first),
+        String::new,
+    );
+    await_nodes([running.pid(), child], [2, 3]);
+    // This byte ends them, too.
+    let file = fs::File::options().write(true).open(&path);
+    file.and_then(|file| file.write_all_at(&[1], 24))
+        .expect("their file");
+    ends_with(running, "none lost\n");
+}
+
+#[test]
+fn a_lost_host_ends_only_those_whose_pages_it_had() {
+    let script = "import mmap, os, time\n\
+                  memory = mmap.mmap(-1, 4096); memory[0] = 7\n\
+                  if os.fork() == 0:\n \
+                  open('child', 'w').write(str(os.getpid())); print('ready', flush=True)\n \
+                  while not os.path.exists('go'): time.sleep(.01)\n \
+                  exec(os.environ['USE']); print('used', flush=True); time.sleep(300)\n\
+                  os.wait(); print(memory[0])";
+    for (uses, survives) in [("memory[0]", true), ("memory[0] = 8", false)] {
+        let running = Running::start(
+            &Case::script("python3", script).env("USE", uses),
+            Way::AmongThree,
+        );
+        running.await_output("ready");
+        let runtimes = || {
+            running
+                .processes("homenode-runtime")
+                .into_iter()
+                .map(|runtime| runtime.pid)
+        };
+        let earlier: Vec<i32> = runtimes().collect();
+        let child = fs::read_to_string(running.work().join("child")).expect("its pid");
+        assert_eq!(migrate(&["--alone", &child, "home"]).0, Some(0));
+        fs::write(running.work().join("go"), "").expect("a file of our own");
+        running.await_output("used");
+        let near = runtimes()
+            .find(|pid| !earlier.contains(pid))
+            .expect("a runtime on the home node");
+        kill(Pid::from_raw(near), Signal::SIGKILL).expect("a process of one's own");
+        let outcome = running.finish();
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert_eq!(outcome.problems, Vec::<String>::new());
+        assert_eq!(outcome.stdout.ends_with(b"7\n"), survives, "{said}");
+        assert_eq!(
+            said.contains("which alone had a part of it"),
+            !survives,
+            "{said}"
+        );
+        assert_eq!(
+            Status::as_shell(outcome.status),
+            if survives { 0 } else { 137 }
+        );
+    }
+}
