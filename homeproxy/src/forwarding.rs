@@ -1,8 +1,9 @@
 //! A guest's system call, executed by its deputy.
 
 pub(crate) mod child_slots;
+pub(crate) mod deferred;
 pub(crate) mod end;
-pub(crate) mod extras;
+mod extras;
 pub(crate) mod getppid;
 pub(crate) mod high_descriptors;
 pub(crate) mod large_calls;

@@ -19,6 +19,7 @@ use crate::deputies::Deputies;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::leases::Leases;
 use crate::files::mapped_files::Mapped;
+use crate::files::path_cache::PathCache;
 use crate::files::readahead;
 use crate::files::shared_files::SharedFiles;
 use crate::files::transfer::FilesAhead;
@@ -62,6 +63,8 @@ pub(crate) struct Job {
     pub(crate) digests: Arc<Digests>,
     /// Files that guests have mapped.
     pub(crate) mapped: Arc<Mapped>,
+    /// Paths of which hosts keep the facts.
+    pub(crate) paths: Arc<PathCache>,
     /// Leases on files that are read ahead.
     pub(crate) leases: Arc<Leases>,
     /// Notices when another process wants to write a leased file.
@@ -104,6 +107,7 @@ impl Job {
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),
             calls: 0.into(),
+            paths: Arc::new(PathCache::new(&digests)),
             procfs: Procfs {
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),

@@ -9,6 +9,7 @@ use anyhow::bail;
 use clap::Parser;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
+use node::api::job_setup::Answering;
 use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster};
 use node::resources::baseline::{self, Baseline, Features};
 
@@ -74,6 +75,12 @@ pub(crate) struct Args {
     /// Send no content of files before it is asked for: no leases are taken at home
     #[arg(long)]
     pub(crate) no_read_ahead: bool,
+    /// Who answers repeated looks at paths: off (home), host, compilers (these themselves, by a changed C library), all (every program itself)
+    #[arg(long, value_name = "WHO", default_value = "compilers", value_parser = answering)]
+    pub(crate) path_cache: Answering,
+    /// Let every write wait until home has made it
+    #[arg(long)]
+    pub(crate) no_write_behind: bool,
     /// Keep processes that share memory on one node
     #[arg(long)]
     pub(crate) together: bool,
@@ -255,4 +262,14 @@ pub(crate) struct Place {
     pub(crate) cluster: Option<Cluster>,
     /// Features of processors that programs are to do without.
     pub(crate) withheld: Features,
+}
+
+fn answering(word: &str) -> Result<Answering, String> {
+    match word.to_lowercase().as_str() {
+        "off" => Ok(Answering::Off),
+        "host" => Ok(Answering::Host),
+        "compilers" => Ok(Answering::Compilers),
+        "all" => Ok(Answering::All),
+        _ => Err("say off, host, compilers or all".to_owned()),
+    }
 }

@@ -76,6 +76,8 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         verbose: args.verbose,
         stats: stats.map(|path| path.to_string_lossy().into_owned()),
         read_ahead: !args.no_read_ahead,
+        path_cache: args.path_cache,
+        write_behind: !args.no_write_behind,
         sharers: match args.together {
             true => Some(Sharers::Together),
             false => args.apart.then_some(Sharers::Apart),

@@ -25,7 +25,8 @@ use image::schema::{PAGE_BYTES, READ_ONLY};
 use nix::sys::epoll::Epoll;
 use nix::sys::timerfd::TimerFd;
 use paging::coherence::ALL_PAGES;
-use protocol::messages::coherence::{FromHost, Question, encode};
+use protocol::messages::coherence::{FromHost, Question};
+use protocol::messages::with_data::encode;
 use protocol::{Kind, Sender};
 use sys::thread::lock;
 

@@ -1,6 +1,7 @@
 //! A guest's system call, from the seccomp notification to the answer.
 
 mod absent;
+mod cached;
 pub(crate) mod client;
 pub(crate) mod dispatch;
 mod forward;
@@ -14,3 +15,4 @@ mod socket_timeout;
 pub(crate) mod terminal_signals;
 pub(crate) mod trace;
 pub(crate) mod workers;
+pub(crate) mod write_behind;

@@ -12,9 +12,11 @@ use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
 use protocol::messages::control::{HIGH_DESCRIPTORS, MORE_SIGNALS};
+use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
+use syscalls::lowest_free::Lowest;
 
 use crate::coherence::spaces::{Apart, Change};
 use crate::files::readahead::streams::Descriptors;
@@ -22,6 +24,7 @@ use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
 use crate::forwarding::prefetch::Step;
 use crate::forwarding::workers::Pool;
+use crate::forwarding::write_behind::Burst;
 use crate::guest_memory::{BodyMemory, Common, MemoryFiles};
 use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
@@ -164,6 +167,10 @@ pub(crate) struct Process {
     pub(crate) is_guarded: AtomicBool,
     /// Seccomp filters that the program has installed itself.
     pub(crate) filters: Mutex<Vec<Filter>>,
+    /// How many calls may have changed how its threads see files.
+    pub(crate) view_changes: AtomicU64,
+    /// Whether it has the table mapped from which it answers calls itself ([`crate::inside`]).
+    pub(crate) has_table: bool,
     /// Place of the program's vDSO.
     pub(crate) vdso: Range<u64>,
     /// Changes whenever the credentials of the process may have: see [`new_rights`].
@@ -229,6 +236,8 @@ impl Process {
             is_guarded: AtomicBool::new(false),
             filters: Mutex::default(),
             vdso: 0..0,
+            view_changes: AtomicU64::new(0),
+            has_table: false,
             rights: new_rights().into(),
         }
     }
@@ -422,6 +431,12 @@ pub(crate) struct CallState {
     pub(crate) attachment: Option<Attachment>,
     /// At the next stop, list the mappings of paged objects again.
     pub(crate) remaps: Option<Change>,
+    /// How it sees files, with [`Process::view_changes`] at that time.
+    pub(crate) view: Option<(u64, Arc<View>)>,
+    /// Which descriptor its next open returns, if it is alone.
+    pub(crate) lowest: Lowest,
+    /// Its last calls, if they were small writes.
+    pub(crate) burst: Option<Burst>,
     /// Number of its last wait on a futex in a paged object.
     pub(crate) futex: Option<u64>,
     /// At the next stop, begin to watch what the process writes into shared objects.

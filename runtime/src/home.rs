@@ -157,6 +157,12 @@ impl Home {
         self.is_lost.store(true, Ordering::SeqCst);
     }
 
+    /// Returns a function by which another thread opens a lane.
+    pub(crate) fn opener(&self) -> impl FnOnce() -> Result<Lane, LaneError> + Send + use<> {
+        let ways = Arc::clone(&self.ways);
+        move || ways.lane_patiently(|| false)
+    }
+
     /// Opens a lane that is bound to no thread.
     pub(crate) fn lane(&self) -> Result<Lane, LaneError> {
         self.ways

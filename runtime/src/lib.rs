@@ -7,6 +7,7 @@
 //! | `handlers/` | calls with a handler of their own |
 //! | `files/` | reads that are answered from what home has sent in advance; mapped files |
 //! | `coherence/` | memory that guests share with guests of other hosts |
+//! | `inside/` | calls that guests answer themselves |
 //! | `migration/` | pages on the wire, both directions |
 //! | `tracer/` | the one thread that traces all bodies |
 //! | `signals/` | signals from home into bodies |
@@ -31,6 +32,7 @@ mod guest_memory;
 mod handlers;
 mod home;
 mod home_messages;
+mod inside;
 mod lock_order;
 mod migration;
 mod procfs;

@@ -11,6 +11,7 @@ use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 use image::process_state::vdso::HomeVdso;
 use protocol::messages::control::{HIGH_DESCRIPTORS, ToHome};
+use protocol::messages::path_cache::Answering;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{LaneError, Receiver};
 use sys::process::Ids;
@@ -21,6 +22,7 @@ use sys::thread::lock;
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
 use crate::files::large::LargeFiles;
+use crate::files::path_cache::PathCache;
 use crate::files::readahead::streams::Streams;
 use crate::files::shared_objects::SharedObjects;
 use crate::forwarding::client::Link;
@@ -28,6 +30,7 @@ use crate::forwarding::prefetch;
 use crate::forwarding::trace;
 use crate::guest::{Process, Thread, Threads};
 use crate::home::Home;
+use crate::inside::library::Libraries;
 use crate::migration::home_clocks::HomeClocks;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
@@ -72,9 +75,15 @@ pub(crate) struct Supervisor {
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
     pub(crate) files: Arc<LocalFiles>,
+    /// Copies of the C library that answer calls within guests.
+    pub(crate) libraries: Libraries,
     large_files: LargeFiles,
     /// Files that are read ahead.
     pub(crate) streams: Arc<Streams>,
+    /// What home has said about paths.
+    pub(crate) paths: Arc<PathCache>,
+    /// Whether small writes may return before home has made them.
+    pub(crate) writes_behind: bool,
     /// Files that guests share.
     pub(crate) objects: Arc<SharedObjects>,
     /// Memory that guests share with other hosts, once there is some; or why there can be none.
@@ -124,6 +133,12 @@ impl Supervisor {
             processor: own_processor(),
         };
         home.send(&ready).context("say that this node is ready")?;
+        let answering = match setup.path_cache {
+            _ if !setup.read_ahead => Answering::Off,
+            // Calls that are answered within a guest can be neither counted nor logged.
+            Answering::Compilers if setup.stats || trace::is_logged() => Answering::Host,
+            asked => asked,
+        };
         let threads = Arc::new(Threads::default());
         let supervisor = Supervisor {
             home,
@@ -150,6 +165,9 @@ impl Supervisor {
             large_files: LargeFiles::new(setup, bodies),
             streams: Streams::new(setup.read_ahead),
             guesses: Mutex::default(),
+            libraries: Libraries::default(),
+            paths: Arc::new(PathCache::new(answering)),
+            writes_behind: setup.write_behind,
             coherence: OnceLock::new(),
             spare: Mutex::default(),
         };
@@ -301,7 +319,7 @@ impl Supervisor {
         let spare = lock(&self.spare).pop();
         let mut link = match spare {
             Some(link) => link,
-            None => Link::over(self.home.lane()?, &self.objects)?,
+            None => Link::over(self.home.lane()?, &self.objects, &self.paths)?,
         };
         link.bind(tid)?;
         Ok(link)

@@ -303,6 +303,10 @@ impl Tracer {
             return Ok(());
         }
         if let Some(filter) = installs {
+            if thread.process.has_table {
+                // The filter has to see all calls.
+                self.supervisor.paths.table.turn_off();
+            }
             own_filter::install(outer, &thread, filter)?;
         }
         if guards {

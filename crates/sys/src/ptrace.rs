@@ -416,6 +416,10 @@ pub fn poke(pid: i32, at: u64, bytes: &[u8]) -> io::Result<()> {
     // proc_mem.force_override.
     for (index, chunk) in bytes.chunks(8).enumerate() {
         let mut word = [0; 8];
+        if chunk.len() < word.len() {
+            // The bytes behind stay as they are.
+            crate::vm::read(pid, at + index as u64 * 8, &mut word)?;
+        }
         word[..chunk.len()].copy_from_slice(chunk);
         request(
             libc::PTRACE_POKEDATA,

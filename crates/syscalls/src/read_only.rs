@@ -31,7 +31,7 @@ const OPENAT: u32 = 257;
 const FACCESSAT2: u32 = 439;
 /// Flags of openat(2) that say nothing of what a plain file is opened for but reading: O_NOCTTY, O_NONBLOCK,
 /// O_LARGEFILE, O_CLOEXEC.
-const ONLY_READS: u64 = 0o400 | 0o4000 | 0o100000 | 0o2000000;
+pub const ONLY_READS: u64 = 0o400 | 0o4000 | 0o100000 | 0o2000000;
 /// F_OK of access(2).
 const EXISTS: u64 = 0;
 /// With the rights that count for opening a file.

@@ -9,8 +9,9 @@ use image::schema::PAGE_BYTES;
 use paging::coherence::directory::Claimant;
 use paging::shared_objects::Contents;
 use protocol::messages::coherence::{
-    Access, FromHome, FromHost, Pages, Question, RUN_PAGES_MAX, Spot, decode,
+    Access, FromHome, FromHost, Pages, Question, RUN_PAGES_MAX, Spot,
 };
+use protocol::messages::with_data::decode;
 use protocol::{LaneError, Receiver, Sender};
 use sys::thread::lock;
 

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use protocol::messages::coherence::{FromHome, encode};
+use protocol::messages::coherence::FromHome;
+use protocol::messages::with_data::encode;
 use protocol::{Kind, LaneError, Sender};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 

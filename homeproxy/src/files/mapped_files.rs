@@ -323,6 +323,29 @@ impl Mapped {
             .map_err(io::Error::other)
     }
 
+    /// Retains `file` for process `pid`, which has mapped it as `identity` without asking. `None`: it has changed,
+    /// or may change at any time.
+    pub(crate) fn hold_again(
+        &self,
+        pid: i32,
+        file: &File,
+        identity: &FileIdentity,
+        watcher: Option<i32>,
+    ) -> Option<()> {
+        let meta = file.metadata().ok()?;
+        if let Some(kept) = lock(&self.kept).get_mut(&(meta.dev(), meta.ino()))
+            && kept.leased
+            && !kept.breaking
+            && kept.identity == *identity
+        {
+            kept.by.insert(pid);
+            return Some(());
+        }
+        let own = mapped_files::open(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
+        let held = self.hold(pid, Arc::new(own), true, watcher).ok()?;
+        (held.digest == identity.digest).then_some(())
+    }
+
     /// Retains the files of process `parent` for its child, which has the same mappings.
     pub(crate) fn inherit(&self, parent: i32, child: i32) {
         self.shared.inherit(parent, child);

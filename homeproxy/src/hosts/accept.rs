@@ -138,6 +138,12 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
             return shared.coherence.serve(host, (sender, receiver), maps);
         }
+        Ok(frame) if frame.kind == Kind::Examine => {
+            let end = job
+                .paths
+                .serve(host, (sender, receiver), job.lease_breaks.watcher());
+            return tracing::debug!("a lane for the path cache has ended: {end:?}");
+        }
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);
         }

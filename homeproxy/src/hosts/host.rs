@@ -56,6 +56,8 @@ pub(crate) struct Host {
     pub(crate) bodies: Arc<Bodies>,
     /// Messages about shared objects.
     pub(crate) objects: ObjectMessages,
+    /// The generation of the path cache that it was last told on its control lane.
+    pub(crate) generation: AtomicU64,
     state: Mutex<State>,
     changed: Condvar,
     /// What the host has said of itself when it was ready.
@@ -148,6 +150,7 @@ impl Host {
             inspector: Arc::default(),
             bodies: Arc::default(),
             objects: ObjectMessages::default(),
+            generation: 0.into(),
             state: Mutex::new(State::Starting),
             changed: Condvar::new(),
             control: Ranked::new(&CONTROL, None),

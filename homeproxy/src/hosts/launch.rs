@@ -111,6 +111,8 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         guard_pages: sys::guard_pages::are_supported(),
         stats: setup.stats.is_some(),
         read_ahead: setup.read_ahead,
+        path_cache: setup.path_cache,
+        write_behind: setup.write_behind,
         post_copy: setup.post_copy,
     };
     let mut runtime = match job.hosts.nodes {

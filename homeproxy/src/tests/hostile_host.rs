@@ -75,6 +75,8 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         restart: None,
         checkpoint: None,
         read_ahead: true,
+        path_cache: Default::default(),
+        write_behind: true,
         sharers: None,
         command: Vec::new(),
         programs: String::new(),

@@ -5,7 +5,7 @@
 //! The content is valid as long as a prefetched answer ([`prefetch`](crate::forwarding::prefetch)):
 //! until the process sends another call home, receives a signal, or a short time has passed. The
 //! program sees what it would have read a moment earlier. Home is told what was read and closed
-//! with the next call on the lane, or within twice [`TELL_INTERVAL`]. So only the thread that
+//! with the next call on the lane, or within [some milliseconds](super::debt). So only the thread that
 //! opened a file may use the content, and only while it is alone: calls of other threads use other
 //! lanes.
 //!
@@ -14,22 +14,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use image::process_state::mapped_files::FileIdentity;
+use protocol::Sender;
 use protocol::messages::small_files::{Inside, Owed};
-use protocol::{Kind, Sender};
-use sys::thread::{Ranked, lock};
+use sys::thread::Ranked;
 use sys::window::CLOSED_MAX;
 use syscalls::memory::GuestMemory;
 use syscalls::row::{Arg, Row};
 use syscalls::wire::USER_END;
 
+use crate::files::debt::Debt;
 use crate::forwarding::prefetch::{FRESH, Step};
-use crate::lock_order::OWED;
-
-/// Home is told what was read or closed after this time, at most twice this time.
-pub(crate) const TELL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Files that the thread of a lane has opened.
 pub(crate) struct Opened {
@@ -69,10 +66,7 @@ impl Opened {
             plain: BTreeSet::new(),
             last: None,
             mapped: None,
-            debt: Arc::new(Debt {
-                sender: Arc::clone(sender),
-                owed: Ranked::new(&OWED, None),
-            }),
+            debt: Arc::new(Debt::new(sender)),
         }
     }
 
@@ -80,7 +74,7 @@ impl Opened {
     pub(crate) fn leave(&mut self) {
         self.plain.clear();
         self.forget_content();
-        self.debt.take();
+        self.debt.forget();
     }
 
     /// Descriptor `fd` was opened by a process that was at `step`. `inside` is home's description
@@ -233,81 +227,6 @@ impl Opened {
     }
 }
 
-/// A message to home, not yet sent: what the guest has done to its last descriptor.
-pub(crate) struct Debt {
-    sender: Arc<Ranked<Sender>>,
-    owed: Ranked<Option<(Owed, Instant)>>,
-}
-
-impl Debt {
-    /// Adds something that home is to be told.
-    fn owe(&self, more: Owed) {
-        let mut debt = lock(&self.owed);
-        let since = Instant::now();
-        let (owed, since) = match debt.take() {
-            Some((before, since))
-                if before.fd == more.fd && !before.closes && more.seeks.is_some() =>
-            {
-                (more, since)
-            }
-            Some((before, since)) if before.fd == more.fd && !before.closes => {
-                let consumed = before.consumed + more.consumed;
-                (
-                    Owed {
-                        consumed,
-                        seeks: before.seeks,
-                        ..more
-                    },
-                    since,
-                )
-            }
-            Some((before, _)) => {
-                self.send(before);
-                (more, since)
-            }
-            None => (more, since),
-        };
-        *debt = Some((owed, since));
-    }
-
-    /// Tells home now.
-    pub(crate) fn pay(&self) {
-        // Keep the lock until the message is sent: a thread that finds nothing owed must send after
-        // it.
-        let mut debt = lock(&self.owed);
-        if let Some((owed, _)) = debt.take() {
-            self.send(owed);
-        }
-    }
-
-    /// Tells home what is older than [`TELL_INTERVAL`]. Returns whether nothing is left.
-    pub(crate) fn pay_old(&self) -> bool {
-        let mut debt = lock(&self.owed);
-        let old = debt.take_if(|(_, since)| since.elapsed() >= TELL_INTERVAL);
-        if let Some((owed, _)) = old {
-            self.send(owed);
-        }
-        debt.is_none()
-    }
-
-    /// Returns the descriptor that was closed, if nothing else is owed: the caller tells home.
-    pub(crate) fn take_closed(&self) -> Option<i32> {
-        let closed = lock(&self.owed).take_if(|(owed, _)| owed.closes);
-        closed.map(|(owed, _)| owed.fd)
-    }
-
-    fn take(&self) {
-        lock(&self.owed).take();
-    }
-
-    fn send(&self, owed: Owed) {
-        let mut sender = lock(&self.sender);
-        owed.encode(sender.begin());
-        // Ignore the error: the thread's next call reports a lost connection.
-        let _ = sender.send(Kind::Owed, 0);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
@@ -315,8 +234,10 @@ mod tests {
     use protocol::Lane;
 
     use super::*;
+    use crate::files::debt::TELL_INTERVAL;
     use crate::forwarding::client::tests::ends;
     use crate::lock_order::SENDER;
+    use protocol::Kind;
 
     /// An [`Opened`], and home's end of its lane.
     fn opened() -> (Opened, Lane) {

@@ -21,7 +21,11 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, number: u64) {
 
 fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
-    let mut link = Link::over(supervisor.home.lane()?, &supervisor.objects)?;
+    let mut link = Link::over(
+        supervisor.home.lane()?,
+        &supervisor.objects,
+        &supervisor.paths,
+    )?;
     for wanted in link.files_ahead(number)? {
         supervisor.file(&mut link, &wanted)?;
     }

@@ -10,6 +10,7 @@ use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
+use protocol::messages::path_cache::View;
 use protocol::messages::small_files::{Front, Inside, Look};
 use protocol::{
     DESCRIBES_APART, DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender,
@@ -20,6 +21,7 @@ use syscalls::CALL_BYTES_MAX;
 use syscalls::marshal::Marshalled;
 
 use crate::files::absent::Absent;
+use crate::files::path_cache::PathCache;
 use crate::files::readahead::reader::Reader;
 use crate::files::readahead::streams::Descriptors;
 use crate::files::shared_objects::SharedObjects;
@@ -50,6 +52,7 @@ pub(crate) struct Link {
     /// Files that the thread has opened for reading, and what home has not been told about them.
     pub(crate) opened: Opened,
     objects: Arc<SharedObjects>,
+    paths: Arc<PathCache>,
     /// After how many messages about shared objects the next frame follows, as home knows.
     objects_told: u64,
     /// Descriptors that the thread's process does not have.
@@ -93,7 +96,11 @@ fn result_of(payload: &[u8]) -> Result<(i64, u64, &[u8]), LaneError> {
 
 impl Link {
     /// Wraps the host's end of a lane that is bound to no thread yet.
-    pub(crate) fn over(lane: Lane, objects: &Arc<SharedObjects>) -> Result<Link, LaneError> {
+    pub(crate) fn over(
+        lane: Lane,
+        objects: &Arc<SharedObjects>,
+        paths: &Arc<PathCache>,
+    ) -> Result<Link, LaneError> {
         let (sender, receiver) = lane.split()?;
         let sender = Arc::new(Ranked::new(&SENDER, sender));
         Ok(Link {
@@ -107,6 +114,7 @@ impl Link {
             foretold: Foretold::default(),
             objects: Arc::clone(objects),
             objects_told: 0,
+            paths: Arc::clone(paths),
             absent: Absent::default(),
         })
     }
@@ -142,6 +150,25 @@ impl Link {
         }
     }
 
+    /// Asks how the thread sees files.
+    pub(crate) fn view(&mut self) -> Result<View, LaneError> {
+        protocol::messages::control::decode(self.ask(Kind::View, &[])?.data)
+    }
+
+    /// Asks how many bytes descriptor `fd` takes without waiting.
+    pub(crate) fn room(&mut self, fd: i32) -> Result<Answer<'_>, LaneError> {
+        self.ask(Kind::Room, &fd.to_le_bytes())
+    }
+
+    fn ask(&mut self, kind: Kind, payload: &[u8]) -> Result<Answer<'_>, LaneError> {
+        self.begin_request();
+        let mut sender = lock(&self.sender);
+        sender.begin().extend_from_slice(payload);
+        sender.send(kind, self.request)?;
+        drop(sender);
+        self.receive_answer()
+    }
+
     /// Has home read all messages about the process's files on other lanes before the next one on
     /// this lane.
     pub(crate) fn put_in_order(&mut self, of: &Arc<Descriptors>) -> Result<(), LaneError> {
@@ -174,6 +201,13 @@ impl Link {
                     let count = frame.payload.first_chunk::<8>();
                     let count = count.ok_or(LaneError::Refused("no count of changes"))?;
                     self.objects.await_changes(u64::from_le_bytes(*count));
+                }
+                Kind::Generation => {
+                    let generation = frame
+                        .payload
+                        .first_chunk()
+                        .ok_or(LaneError::Refused("no generation"))?;
+                    self.paths.advance(u64::from_le_bytes(*generation));
                 }
                 _ => break,
             }

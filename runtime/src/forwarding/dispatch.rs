@@ -15,7 +15,7 @@ use syscalls::descriptors;
 use syscalls::filter::LOCK_CALLS;
 use syscalls::read_only;
 use syscalls::row;
-use syscalls::row::Route;
+use syscalls::row::{Route, Row};
 
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
@@ -142,7 +142,7 @@ fn guard(worker: &Worker, thread: &Thread) -> bool {
     worker.supervisor.stop_behind_call(thread)
 }
 
-/// Executes a call where the table says.
+/// Answers a call by what is known here, or has it executed.
 fn decide(
     worker: &mut Worker,
     thread: &Arc<Thread>,
@@ -167,6 +167,30 @@ fn decide(
     if descriptors::asks_for_high(row.nr, &notified.args) && guard(worker, thread) {
         return Verdict::Answer(ERESTARTNOINTR);
     }
+    let args = &notified.args;
+    let known = worker
+        .write_behind(thread, row.nr, args)
+        .or_else(|| worker.answer_cached(thread, row, args));
+    let verdict = known.map_or_else(
+        || route(worker, thread, listener, row, notified),
+        Verdict::Answer,
+    );
+    worker.follow(thread, row, args, &verdict);
+    if let Verdict::Answer(..0) = verdict {
+        // The writes after one that has failed may fail, too.
+        lock(&thread.state).burst.take_if(|burst| !burst.is_ahead());
+    }
+    verdict
+}
+
+/// Executes a call where the table says.
+fn route(
+    worker: &mut Worker,
+    thread: &Arc<Thread>,
+    listener: &Listener,
+    row: &'static Row,
+    notified: &Notification,
+) -> Verdict {
     let verdict = match row.route {
         Route::Here if LOCK_CALLS.contains(&row.nr) => {
             handlers::mlock::lock(worker, thread, row, &notified.args)

@@ -19,6 +19,7 @@ use crate::forwarding::client::Link;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Attachment, Thread};
 use crate::handlers::segments;
+use crate::inside::library;
 use crate::tracer::inbox::Decision;
 
 const PAGE_BYTES: u64 = 4096;
@@ -85,7 +86,13 @@ pub(crate) fn map(
         );
     }
     let found = match described {
-        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity),
+        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).map(|file| {
+            let is_code = !shared && prot == libc::PROT_READ | libc::PROT_EXEC;
+            is_code
+                .then(|| prepared(worker, thread, &identity, &file))
+                .flatten()
+                .unwrap_or(file)
+        }),
         Ok(Mappable::Shared {
             object,
             is_read_only,
@@ -131,6 +138,11 @@ fn describe(
     prot: i32,
     anyway: bool,
 ) -> Result<Result<Mappable, i32>, Verdict> {
+    if !(shared && prot & libc::PROT_WRITE != 0)
+        && let Some(identity) = worker.map_unopened(thread, fd)
+    {
+        return Ok(Ok(Mappable::Copied(identity)));
+    }
     let is_plain = !shared && !anyway && worker.supervisor.opens_alone(thread);
     let step = thread.process.step();
     ask(worker, thread, |link| {
@@ -159,6 +171,23 @@ pub(super) fn ask(
     link.put_after_changes(told)
         .and_then(|()| question(link))
         .map_err(|error| worker.lost(thread, &error))
+}
+
+/// Returns a copy of the C library that answers calls within the guest, if `file` is that and the guest may.
+fn prepared(
+    worker: &Worker,
+    thread: &Thread,
+    identity: &FileIdentity,
+    file: &File,
+) -> Option<Arc<File>> {
+    let may =
+        thread.process.has_table && library::is_meant(identity) && worker.view(thread)?.is_usual;
+    may.then(|| {
+        worker
+            .supervisor
+            .libraries
+            .prepared(identity, file, &worker.supervisor.files)
+    })?
 }
 
 /// Returns a local file with the same content.

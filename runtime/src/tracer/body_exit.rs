@@ -1,14 +1,20 @@
 //! The end of a body or of one of its threads: home is told, and what it has used.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use image::process_state::cpu_time::CpuTime;
 use protocol::messages::control::ToHome;
 use sys::ptrace::Usage;
+use sys::thread::lock;
 
 use super::Tracer;
+use crate::forwarding::client::Link;
 use crate::forwarding::latency;
+
+/// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
+const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
@@ -57,9 +63,11 @@ impl Tracer {
         let process = Arc::clone(&thread.process);
         process.pool.leave();
         // A worker that still waits at home keeps the lane until home answers.
-        if let Some(mut link) = thread.link.try_lock()
-            && let Some(link) = link.take()
-        {
+        let mut link = thread.link.try_lock().and_then(|mut link| link.take());
+        let is_ahead = lock(&thread.state)
+            .burst
+            .is_some_and(|burst| burst.is_ahead());
+        if let Some(link) = link.take_if(|_| !is_ahead) {
             self.supervisor.recycle(link);
         }
         self.supervisor.objects.has_mapped(thread.tid);
@@ -94,10 +102,34 @@ impl Tracer {
             }
             self.settle(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
-            self.supervisor.home.tell(&ToHome::BodyExited {
-                pid: process.pid,
-                wait_status,
-            });
+            let pid = process.pid;
+            match link {
+                Some(link) => self.report_after_writes(link, pid, wait_status),
+                None => self
+                    .supervisor
+                    .home
+                    .tell(&ToHome::BodyExited { pid, wait_status }),
+            }
         }
+    }
+
+    /// Reports the end of a process when home has made the deferred writes on its lane.
+    fn report_after_writes(&self, mut link: Link, pid: i32, wait_status: i32) {
+        let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
+        self.supervisor.helpers.run(Box::new(move || {
+            // Fails if nobody waits any more.
+            let _ = done.send(link.room(-1).is_ok());
+        }));
+        self.supervisor.helpers.run(Box::new(move || {
+            let longest = if libc::WIFEXITED(wait_status) {
+                Duration::MAX
+            } else {
+                KILLED_WAIT
+            };
+            let _ = is_done.recv_timeout(longest);
+            supervisor
+                .home
+                .tell(&ToHome::BodyExited { pid, wait_status });
+        }));
     }
 }

@@ -197,6 +197,7 @@ impl Tracer {
             process.lock_right = thread.process.lock_right;
             process.has_high = thread.process.has_high.load(SeqCst).into();
             process.is_guarded = thread.process.is_guarded.load(SeqCst).into();
+            process.has_table = thread.process.has_table;
             process.vdso = thread.process.vdso.clone();
             // The child inherits the signalfds.
             process.held = thread.process.held.load(SeqCst).into();
@@ -223,6 +224,12 @@ impl Tracer {
             }
         };
         let newborn = Arc::new(Thread::new(birth.pid, child, process, Some(link)));
+        let changes = |thread: &Thread| thread.process.view_changes.load(SeqCst);
+        let view = lock(&thread.state)
+            .view
+            .clone()
+            .filter(|(at, _)| *at == changes(&thread) && thread.process.ahead.is_alone());
+        lock(&newborn.state).view = view.map(|(_, view)| (changes(&newborn), view));
         self.supervisor.threads.add(&newborn);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);
@@ -278,6 +285,13 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     if !birth.marshal_home(&mut call, memory) {
         return -i64::from(libc::EFAULT);
     }
+    if birth.is_thread() != (birth.flags & libc::CLONE_FS as u64 != 0) {
+        // One working directory belongs to several processes, or the other way round.
+        supervisor.paths.turn_off();
+    }
+    let mut state = lock(&thread.state);
+    (state.lowest, state.burst) = Default::default();
+    drop(state);
     readahead::before_birth(&supervisor.home, &supervisor.streams, thread, birth.flags);
     let mut link = lock(&thread.link);
     let Some(link) = link.as_mut() else {
@@ -294,7 +308,6 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
             .unwrap_or(answer.result),
         Err(error) => {
             tracing::debug!("fork at home of process {}: {error}", thread.process.pid);
-            let _ = supervisor;
             GONE
         }
     }

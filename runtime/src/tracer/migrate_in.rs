@@ -28,6 +28,7 @@ use crate::forwarding::dispatch;
 use crate::forwarding::workers::Pool;
 use crate::guest::{Disposition, Dispositions, Process, Sent, Thread};
 use crate::guest_memory::Common;
+use crate::inside::table;
 use crate::migration::page_stage::Pages;
 use crate::migration::postcopy;
 
@@ -119,6 +120,12 @@ impl Tracer {
                 Some(vdso) => vdso.put_in(&mut arrival.image, &mut arrival.files),
                 None => Ok(()),
             };
+            let (table, known) = (&self.supervisor.paths.table, &self.supervisor.files);
+            if !arrival.is_apart
+                && let Err(error) = table.put_in(&mut arrival.image, &mut arrival.files, known)
+            {
+                tracing::debug!("no call is answered within a guest: {error}");
+            }
             if !self.supervisor.guard_pages.here {
                 guard_pages::replace(&mut arrival.image);
             }
@@ -248,6 +255,7 @@ impl Tracer {
         process.spent = spent(image.spent);
         process.is_counted = counts;
         process.is_guarded = has_high.into();
+        process.has_table = table::is_in(&image);
         process.vdso = vdso::place(&image);
         if image.departure != 0 {
             process.pages = Arc::new(Pages::coming());

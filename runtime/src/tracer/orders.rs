@@ -126,6 +126,7 @@ impl Tracer {
             | ToHost::Recall { .. }
             | ToHost::Prepare { .. }
             | ToHost::Object { .. }
+            | ToHost::Generation(_)
             | ToHost::Shutdown => {}
         }
     }

@@ -23,8 +23,8 @@ use super::inbox::Order;
 use crate::files::readahead;
 use crate::forwarding::latency;
 use crate::guest::{Process, Thread};
-use crate::signals;
 use crate::supervisor::Supervisor;
+use crate::{inside, signals};
 
 impl Tracer {
     /// Captures and sends one stopped process, or all that share memory. All resume if one cannot
@@ -188,7 +188,22 @@ impl Tracer {
         };
         protocol::fault_injection::point("capture")
             .map_err(ImageError::step("look into the threads", process.pid))?;
+        let step = || ImageError::step("restore its C library", process.pid);
+        for thread in threads.iter().filter(|_| process.has_table) {
+            inside::leave(thread.outer).map_err(step())?;
+        }
         let mut image = capture::running(&stopped, &mut surroundings)?;
+        if process.has_table {
+            inside::table::take_out(&mut image);
+            if self
+                .supervisor
+                .libraries
+                .undo_in_written(process.outer, &image)
+                .map_err(step())?
+            {
+                image.sums.clear();
+            }
+        }
         vdso::as_at_home(&mut image);
         if !self.supervisor.guard_pages.here {
             guard_pages::put_back(&mut image);

@@ -16,8 +16,8 @@ use syscalls::row::{Route, Row};
 use super::inbox::Order;
 use super::{Result, Tracer};
 use crate::guest::{BegunCall, Disposition, Process, Received, Sent, Thread};
-use crate::signals;
 use crate::supervisor::Supervisor;
+use crate::{inside, signals};
 
 impl Tracer {
     /// A thread is about to receive a signal.
@@ -39,6 +39,10 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return ptrace::resume(outer, signal);
         };
+        if thread.process.has_table && inside::leave(outer)? && is_fault(outer, signal)? {
+            // The call itself reports the bad pointer.
+            return ptrace::resume(outer, 0);
+        }
         match origin(outer, &thread.process, signal)? {
             Origin::Here => {}
             Origin::Sent(info) => ptrace::set_signal_info(outer, &info)?,
@@ -310,6 +314,13 @@ pub(super) fn begun_call(outer: i32) -> Option<BegunCall> {
         rip: regs.rip,
         code: regs.rax,
     })
+}
+
+/// Whether a thread is about to receive `signal` for its own access to memory.
+fn is_fault(outer: i32, signal: i32) -> Result<bool> {
+    let info = ptrace::signal_info(outer)?;
+    let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
+    Ok(matches!(signal, libc::SIGSEGV | libc::SIGBUS) && code > 0)
 }
 
 /// Origin of a signal that a body is about to receive.

@@ -8,6 +8,9 @@ use sys::maps::{MappedInode, SharedArea};
 use crate::proc_files::proc_file;
 use crate::schema::FileIdentity;
 
+/// Path of a file of the runtime whose mapping a guest is not shown.
+pub const HIDDEN: &str = "[homenode]";
+
 /// One line of `/proc/PID/maps`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
@@ -90,10 +93,17 @@ pub fn parse_line(line: &str) -> Option<Line> {
 /// file at home for an inode and a name here.
 pub fn at_home(text: &[u8], home_of: impl Fn(u64, &str) -> Option<FileIdentity>) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
+    let mut is_hidden = false;
     for line in text.split_inclusive(|byte| *byte == b'\n') {
-        let shown = str::from_utf8(line).ok().map(str::trim_end);
-        let parsed = shown.and_then(parse_line).filter(|line| line.inode != 0);
-        match parsed.and_then(|line| Some((home_of(line.inode, &line.name)?, line))) {
+        let parsed = str::from_utf8(line)
+            .ok()
+            .map(str::trim_end)
+            .and_then(parse_line);
+        is_hidden &= parsed.is_none();
+        let of_file = parsed.filter(|line| line.inode != 0);
+        match of_file.and_then(|line| Some((home_of(line.inode, &line.name)?, line))) {
+            Some((home, _)) if home.path == HIDDEN => is_hidden = true,
+            None if is_hidden => {}
             Some((home, parsed)) => write_line(&mut out, &parsed, &home),
             None if line.starts_with(b"VmFlags:") => write_flags(&mut out, line),
             None => out.extend_from_slice(line),

@@ -119,7 +119,7 @@ struct Known {
 
 /// Digests of files on this node, valid as long as the files do not change.
 #[derive(Default)]
-pub struct Digests(Mutex<HashMap<Version, Known>>);
+pub struct Digests(Mutex<HashMap<Version, Arc<Mutex<Option<Known>>>>>);
 
 impl Digests {
     /// Returns digest and length of `file`, which must be regular.
@@ -130,14 +130,22 @@ impl Digests {
         self.known(file).map(|known| (known.digest, known.bytes))
     }
 
+    /// Whether the digest of the file with this metadata has been asked for.
+    pub fn has(&self, meta: &Metadata) -> bool {
+        lock(&self.0).contains_key(&Version::of(meta))
+    }
+
     fn known(&self, file: &File) -> io::Result<Known> {
         let meta = file.metadata()?;
         let version = Version::of(&meta);
         if !meta.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        if let Some(known) = lock(&self.0).get(&version) {
-            return Ok(*known);
+        // Programs that start at once wait for the one that reads the file.
+        let entry = Arc::clone(lock(&self.0).entry(version).or_default());
+        let mut entry = lock(&entry);
+        if let Some(known) = *entry {
+            return Ok(known);
         }
         let digest = match version.bytes > FILE_BYTES_MAX {
             true => version.digest(),
@@ -151,7 +159,7 @@ impl Digests {
             bytes: version.bytes,
             mapped: maps::mapped_inode(file.as_fd())?,
         };
-        lock(&self.0).insert(version, known);
+        *entry = Some(known);
         Ok(known)
     }
 }
@@ -239,6 +247,13 @@ impl LocalFiles {
         let here = maps::mapped_inode(file.as_fd())?.inode;
         lock(&self.homes).insert((here, name.to_string_lossy().into_owned()), at_home);
         Ok(())
+    }
+
+    /// Whether the file with this inode here stands for content that does not change.
+    pub fn is_copy(&self, inode: u64) -> bool {
+        lock(&self.homes)
+            .iter()
+            .any(|((here, _), home)| *here == inode && home.bytes > 0)
     }
 
     /// Forgets what `file` stands for.

@@ -7,6 +7,7 @@ use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
 
 use anyhow::Context;
+pub use protocol::messages::path_cache::Answering;
 use serde::{Deserialize, Serialize};
 
 use super::job::Kept;
@@ -53,6 +54,12 @@ pub struct Setup {
     pub stats: Option<String>,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
+    /// Who answers from the path cache.
+    #[serde(default)]
+    pub path_cache: Answering,
+    /// Whether small writes may return before home has made them.
+    #[serde(default)]
+    pub write_behind: bool,
     /// What becomes of processes that share memory in every move; `None`: what the move asks for.
     #[serde(default)]
     pub sharers: Option<super::job::Sharers>,

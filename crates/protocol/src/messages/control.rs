@@ -151,6 +151,8 @@ pub enum ToHost {
         /// The message about it.
         news: FromHome,
     },
+    /// The [path cache](super::path_cache) has this generation now.
+    Generation(u64),
 }
 
 /// Memory of a process on its way home that travels apart from its image.

@@ -40,6 +40,12 @@ pub struct RuntimeSetup {
     pub stats: bool,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
+    /// Who answers from the path cache.
+    #[serde(default)]
+    pub path_cache: super::path_cache::Answering,
+    /// Whether small writes may return before home has made them.
+    #[serde(default)]
+    pub write_behind: bool,
     /// Whether a process may continue before all of its memory has arrived.
     pub post_copy: bool,
 }

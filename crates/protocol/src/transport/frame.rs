@@ -149,6 +149,16 @@ pub enum Kind {
     Objects = 36,
     /// A message about [paged objects](crate::messages::coherence), on a lane for these alone.
     Coherence = 38,
+    /// A path for the [path cache](crate::messages::path_cache), and home's answer; on a lane for these alone.
+    Examine = 39,
+    /// From home, before an answer: the generation of the path cache in eight bytes.
+    Generation = 40,
+    /// Asks for the [`View`](crate::messages::path_cache::View) of the lane's thread: the data of a result.
+    View = 41,
+    /// A [call that the host has answered](crate::messages::deferred), for home to catch up on. No answer.
+    Deferred = 42,
+    /// Asks how many bytes a descriptor takes without waiting: the result. Four bytes.
+    Room = 43,
 }
 
 impl Kind {

@@ -10,7 +10,7 @@ use protocol::messages::readahead::{Ahead, PUSHED_BYTES_MAX, WINDOW_BYTES_MAX};
 use protocol::{Kind, LaneError, Sender};
 use sys::thread::{Ranked, lock};
 
-use crate::files::small_files::{Debt, TELL_INTERVAL};
+use crate::files::debt::{Debt, TELL_INTERVAL};
 use crate::home::Home;
 use crate::lock_order::{DEBTS, PRIVATE, STREAM};
 

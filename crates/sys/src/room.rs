@@ -1,0 +1,49 @@
+//! How much a pipe, a stream socket or a terminal takes without making its writer wait.
+#![allow(unsafe_code, reason = "ioctls that write one integer")]
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileTypeExt;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{SockType, getsockopt, sockopt};
+
+/// A terminal does not tell its room. One that is ready takes this much, unless it is stopped just then.
+const TERMINAL_BYTES: usize = 2048;
+
+/// Returns how many bytes can surely be written now. It is 0 for other kinds of files, for those that keep the
+/// borders between writes, and for those that do not block.
+///
+/// # Errors
+/// The file cannot be examined.
+pub fn of(file: &File) -> io::Result<usize> {
+    let mut ready = [PollFd::new(file.as_fd(), PollFlags::POLLOUT)];
+    poll(&mut ready, PollTimeout::ZERO)?;
+    let is_plain = fcntl(file, FcntlArg::F_GETFL)? & (libc::O_NONBLOCK | libc::O_DIRECT) == 0;
+    if !is_plain || ready[0].revents() != Some(PollFlags::POLLOUT) {
+        return Ok(0);
+    }
+    let kind = file.metadata()?.file_type();
+    // The kernel's buffers may be half empty, or count their own size.
+    Ok(if kind.is_fifo() {
+        (fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4)
+            .saturating_sub(queued(file, libc::FIONREAD)?)
+    } else if kind.is_socket() && getsockopt(file, sockopt::SockType)? == SockType::Stream {
+        (getsockopt(file, sockopt::SndBuf)? / 4).saturating_sub(queued(file, libc::TIOCOUTQ)?)
+    } else if file.is_terminal() {
+        TERMINAL_BYTES
+    } else {
+        0
+    })
+}
+
+fn queued(file: &File, request: libc::Ioctl) -> io::Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: both requests write one integer, and `bytes` is a live local.
+    crate::check(i64::from(unsafe {
+        libc::ioctl(file.as_raw_fd(), request, &mut bytes)
+    }))?;
+    Ok(bytes as usize)
+}

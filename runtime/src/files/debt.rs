@@ -1,0 +1,204 @@
+//! What a thread has done that home has not been told yet. Home is told in order, before the thread's next request
+//! or within twice [`TELL_INTERVAL`].
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use protocol::messages::deferred::{Deferred, WRITE_BYTES_MAX};
+use protocol::messages::small_files::Owed;
+use protocol::messages::with_data;
+use protocol::{Kind, Sender};
+use sys::thread::{Ranked, lock};
+
+use super::path_cache::Entry;
+use crate::lock_order::OWED;
+
+/// Home is told after this time, at most twice this time.
+pub(crate) const TELL_INTERVAL: Duration = Duration::from_millis(5);
+/// Most mapped files that home hears of at once.
+const MAPPED_MAX: usize = 256;
+
+/// The untold deeds of the thread of one lane.
+pub(crate) struct Debt {
+    sender: Arc<Ranked<Sender>>,
+    /// Locked until a message is sent: a thread that finds nothing owed must send after it.
+    owed: Ranked<Untold>,
+}
+
+/// In the order in which they have happened.
+#[derive(Default)]
+struct Untold {
+    since: Option<Instant>,
+    /// What it has done to its last descriptor.
+    small: Option<Owed>,
+    /// Cached files that it has mapped.
+    mapped: Vec<u64>,
+    unopened: Option<Unopened>,
+    /// A descriptor, and what it has written to that.
+    written: (i32, Vec<u8>),
+}
+
+/// A cached file that the guest has open, and its deputy has not. Mostly it is closed before home needs to know.
+pub(crate) struct Unopened {
+    pub(crate) entry: Arc<Entry>,
+    /// Number of the file at home.
+    pub(crate) file: u64,
+    pub(crate) flags: i32,
+    pub(crate) fd: i32,
+    pub(crate) position: u64,
+}
+
+impl Debt {
+    pub(crate) fn new(sender: &Arc<Ranked<Sender>>) -> Debt {
+        Debt {
+            sender: Arc::clone(sender),
+            owed: Ranked::new(&OWED, Untold::default()),
+        }
+    }
+
+    /// Adds a read, a seek or the close of a small file.
+    pub(crate) fn owe(&self, mut more: Owed) {
+        let mut untold = lock(&self.owed);
+        match untold.small {
+            _ if untold.unopened.is_some() => self.tell(&mut untold),
+            Some(before) if before.fd != more.fd || before.closes => self.tell(&mut untold),
+            Some(before) if more.seeks.is_none() => {
+                (more.seeks, more.consumed) = (before.seeks, before.consumed + more.consumed)
+            }
+            _ => {}
+        }
+        untold.small = Some(more);
+        untold.since.get_or_insert_with(Instant::now);
+    }
+
+    /// Adds the open of a cached file. The guest has no other one open.
+    pub(crate) fn open(&self, file: Unopened) {
+        let mut untold = lock(&self.owed);
+        untold.unopened = Some(file);
+        untold.since.get_or_insert_with(Instant::now);
+    }
+
+    /// Lets `answer` use that file, if it is `fd` and home still does not know of it.
+    pub(crate) fn with_unopened<T>(
+        &self,
+        fd: i32,
+        answer: impl FnOnce(&mut Unopened) -> Option<T>,
+    ) -> Option<T> {
+        lock(&self.owed)
+            .unopened
+            .as_mut()
+            .filter(|file| file.fd == fd)
+            .and_then(answer)
+    }
+
+    /// Closes that file, so that home never learns of it. Returns whether it was `fd`.
+    pub(crate) fn close_unopened(&self, fd: i32) -> bool {
+        let mut untold = lock(&self.owed);
+        let is_closed = untold.unopened.take_if(|file| file.fd == fd).is_some();
+        if is_closed && untold.small.is_none() && untold.mapped.is_empty() {
+            untold.since = None;
+        }
+        is_closed
+    }
+
+    /// Adds a mapping of the cached file with this number.
+    pub(crate) fn map(&self, file: u64) {
+        let mut untold = lock(&self.owed);
+        if untold.mapped.len() == MAPPED_MAX {
+            self.tell(&mut untold);
+        }
+        if !untold.mapped.contains(&file) {
+            untold.mapped.push(file);
+        }
+        untold.since.get_or_insert_with(Instant::now);
+    }
+
+    /// Adds a write of at most [`WRITE_BYTES_MAX`]. Earlier ones that are still here were to the same descriptor.
+    pub(crate) fn write(&self, fd: i32, data: &[u8]) {
+        let mut untold = lock(&self.owed);
+        if untold.written.1.len() + data.len() > WRITE_BYTES_MAX {
+            self.tell(&mut untold);
+        }
+        untold.written.0 = fd;
+        untold.written.1.extend_from_slice(data);
+        untold.since.get_or_insert_with(Instant::now);
+    }
+
+    /// Tells home now.
+    pub(crate) fn pay(&self) {
+        self.tell(&mut lock(&self.owed));
+    }
+
+    /// Tells home what is older than [`TELL_INTERVAL`]. Returns whether nothing is left.
+    pub(crate) fn pay_old(&self) -> bool {
+        let mut untold = lock(&self.owed);
+        if untold
+            .since
+            .is_some_and(|since| since.elapsed() >= TELL_INTERVAL)
+        {
+            self.tell(&mut untold);
+        }
+        untold.since.is_none()
+    }
+
+    /// Returns the descriptor that was closed, if its number is still free: the caller tells home.
+    pub(crate) fn take_closed(&self) -> Option<i32> {
+        let untold = &mut *lock(&self.owed);
+        let closed = untold
+            .small
+            .take_if(|owed| owed.closes && untold.unopened.is_none());
+        closed.map(|owed| owed.fd)
+    }
+
+    /// Forgets all: the thread has ended.
+    pub(crate) fn forget(&self) {
+        *lock(&self.owed) = Untold::default();
+    }
+
+    /// Errors are ignored: the thread's next call reports a lost connection.
+    fn tell(&self, untold: &mut Untold) {
+        let Untold {
+            since: Some(_),
+            small,
+            mapped,
+            unopened,
+            written: (fd, data),
+        } = std::mem::take(untold)
+        else {
+            return;
+        };
+        let mut sender = lock(&self.sender);
+        if let Some(owed) = small {
+            owed.encode(sender.begin());
+            let _ = sender.send(Kind::Owed, 0);
+        }
+        let mut send = |call: Deferred, data: &[u8]| {
+            let _ = with_data::encode(&call, data, sender.begin())
+                .and_then(|()| sender.send(Kind::Deferred, 0));
+        };
+        if !mapped.is_empty() {
+            send(Deferred::Map(mapped), &[]);
+        }
+        if let Some(Unopened {
+            file,
+            flags,
+            fd,
+            position,
+            ..
+        }) = unopened
+        {
+            send(
+                Deferred::Open {
+                    file,
+                    flags,
+                    fd,
+                    position,
+                },
+                &[],
+            );
+        }
+        if !data.is_empty() {
+            send(Deferred::Write(fd), &data);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The host's end of the path cache (`protocol::messages::path_cache`): one for all guests of the job here.
+//!
+//! No guest waits for it. A path that guests ask for a second time is examined by home meanwhile, on a lane of its
+//! own.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use image::process_state::mapped_files::FileIdentity;
+use protocol::messages::path_cache::{Answering, Examine, Facts};
+use protocol::messages::{control, with_data};
+use protocol::{Kind, Lane, LaneError};
+use sys::thread::{SMALL_STACK_BYTES, lock};
+
+use crate::inside::table::Table;
+
+/// Looks at paths after which a job gets a cache: most programs are done before.
+const LOOKS_MIN: u64 = 200;
+/// Most paths that are remembered, and most bytes of their files.
+const PATHS_MAX: usize = 64 << 10;
+const BYTES_MAX: usize = 64 << 20;
+/// Most paths that wait to be examined.
+const QUEUED_MAX: usize = 1024;
+/// Time until home is asked again about a path of which it could not say enough.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// What home has said about a path.
+pub(crate) struct Entry {
+    pub(crate) path: Vec<u8>,
+    pub(crate) facts: Facts<FileIdentity>,
+    /// The first bytes of its file.
+    pub(crate) content: Vec<u8>,
+}
+
+/// The path cache.
+pub(crate) struct PathCache {
+    is_on: AtomicBool,
+    looks: AtomicU64,
+    /// Changes only under the lock.
+    generation: AtomicU64,
+    state: Mutex<State>,
+    queue: mpsc::SyncSender<Examine>,
+    /// Taken by the thread that asks home.
+    queued: Mutex<Option<mpsc::Receiver<Examine>>>,
+    /// The part that guests read themselves.
+    pub(crate) table: Table,
+}
+
+#[derive(Default)]
+struct State {
+    paths: HashMap<Vec<u8>, Seen>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Seen {
+    entry: Option<Arc<Entry>>,
+    /// When home was last asked, and whether for the content.
+    asked: Option<(Instant, bool)>,
+}
+
+impl PathCache {
+    pub(crate) fn new(answering: Answering) -> PathCache {
+        let (queue, queued) = mpsc::sync_channel(QUEUED_MAX);
+        PathCache {
+            is_on: (answering != Answering::Off).into(),
+            looks: 0.into(),
+            generation: 0.into(),
+            state: Mutex::default(),
+            queue,
+            queued: Some(queued).into(),
+            table: Table::new(answering),
+        }
+    }
+
+    /// Counts a look at a path. Returns whether the cache is in use.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_on.load(SeqCst) && self.looks.fetch_add(1, SeqCst) >= LOOKS_MIN
+    }
+
+    /// Ends the cache for good: a guest may see files otherwise in a way that cannot be followed.
+    pub(crate) fn turn_off(&self) {
+        self.is_on.store(false, SeqCst);
+        self.table.turn_off();
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(SeqCst)
+    }
+
+    /// Forgets all that is older than `generation`.
+    pub(crate) fn advance(&self, generation: u64) {
+        let mut state = lock(&self.state);
+        if generation > self.generation() {
+            *state = State::default();
+            self.table.clear();
+            self.generation.store(generation, SeqCst);
+        }
+    }
+
+    /// Returns what is known of an absolute path.
+    pub(crate) fn get(&self, path: &[u8]) -> Option<Arc<Entry>> {
+        lock(&self.state).paths.get(path)?.entry.clone()
+    }
+
+    /// Too little is known of a path that a guest looks at, or `is_read`: opens.
+    pub(crate) fn miss(&self, path: Vec<u8>, is_read: bool) {
+        let mut state = lock(&self.state);
+        let is_read = is_read && state.bytes < BYTES_MAX;
+        let Some(seen) = state.paths.get_mut(&path) else {
+            if state.paths.len() < PATHS_MAX {
+                state.paths.insert(path, Seen::default());
+            }
+            return;
+        };
+        if seen
+            .asked
+            .is_none_or(|(at, was_read)| is_read && !was_read || at.elapsed() >= AGAIN_AFTER)
+        {
+            seen.asked = Some((Instant::now(), is_read));
+            // If too many wait, it is asked for again later.
+            let _ = self.queue.try_send(Examine { path, is_read });
+        }
+    }
+
+    /// Starts the thread that asks home, unless it runs. `open` opens its lane.
+    pub(crate) fn start<F: FnOnce() -> Result<Lane, LaneError> + Send + 'static>(
+        self: &Arc<Self>,
+        open: impl FnOnce() -> F,
+    ) {
+        let Some(queued) = lock(&self.queued).take() else {
+            return;
+        };
+        let (own, open) = (Arc::clone(self), open());
+        let ask = move || {
+            if let Err(error) = open().and_then(|lane| own.ask(lane, &queued)) {
+                tracing::debug!("no more paths are cached: {error}");
+            }
+        };
+        if let Err(error) = sys::thread::spawn("path-cache", SMALL_STACK_BYTES, ask) {
+            tracing::debug!("no path is cached: {error}");
+        }
+    }
+
+    fn ask(&self, mut lane: Lane, queued: &mpsc::Receiver<Examine>) -> Result<(), LaneError> {
+        /// Questions that are under way at once. They fit into the buffers of a connection.
+        const AT_ONCE: usize = 16;
+        lane.begin();
+        lane.send(Kind::Examine, 0)?;
+        for first in queued {
+            let all: Vec<Examine> = [first]
+                .into_iter()
+                .chain(queued.try_iter())
+                .take(AT_ONCE)
+                .collect();
+            for asked in &all {
+                control::encode(asked, lane.begin())?;
+                lane.send(Kind::Examine, 0)?;
+            }
+            for Examine { path, .. } in all {
+                let (facts, content) = with_data::decode(lane.recv()?.payload)?;
+                self.insert(Entry {
+                    path,
+                    facts,
+                    content: content.to_vec(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&self, entry: Entry) {
+        self.advance(entry.facts.generation);
+        let mut state = lock(&self.state);
+        if entry.facts.generation == self.generation() {
+            self.table.insert(&entry.path, &entry.facts);
+            state.bytes += entry.content.len();
+            let seen = state.paths.entry(entry.path.clone()).or_default();
+            seen.entry = Some(Arc::new(entry));
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Answers calls from the [path cache](crate::files::path_cache): looks at paths for any thread, and for a thread
+//! that is alone also the open of a file, its reads, mappings and close.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use image::process_state::mapped_files::FileIdentity;
+use protocol::messages::path_cache::{Known, PATH_BYTES_MAX, Stat, View};
+use protocol::messages::small_files::Inside;
+use sys::thread::lock;
+use syscalls::GuestMemory;
+use syscalls::lowest_free::Lowest;
+use syscalls::path_looks::{self, AT_FDCWD, CHANGE_VIEW, HIDE_VIEW, PathLook, Wants};
+use syscalls::row::Row;
+use syscalls::wire::USER_END;
+
+use crate::files::debt::Unopened;
+use crate::files::path_cache::Entry;
+use crate::files::readahead;
+use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::guest::Thread;
+
+/// Index of the length in [`Stat`].
+const STAT_SIZE: usize = 6;
+
+impl Worker {
+    /// Answers a call if the cache can. Whatever is unusual, such as a bad pointer, is left to home.
+    pub(super) fn answer_cached(
+        &mut self,
+        thread: &Thread,
+        row: &Row,
+        args: &[u64; 6],
+    ) -> Option<i64> {
+        let Some(look) = path_looks::of(row, args) else {
+            return self.use_unopened(thread, row, args);
+        };
+        // Through paged objects a guest can learn of a change that this host has not heard of.
+        if thread.process.apart().is_some() || !self.supervisor.paths.is_used() {
+            return None;
+        }
+        let path = self.absolute_path(thread, &look)?;
+        let entry = self.supervisor.paths.get(&path);
+        if let (Some(entry), Wants::Open(flags)) = (&entry, look.wants)
+            && let Some(Ok(file)) = entry.facts.open
+        {
+            return self.open(thread, (row, args), entry, file, flags);
+        }
+        let result = entry.and_then(|entry| answer(&entry, look.wants, &thread.memory()));
+        if result.is_none() {
+            let supervisor = &self.supervisor;
+            let is_read = matches!(look.wants, Wants::Open(_)) && supervisor.opens_alone(thread);
+            supervisor.paths.miss(path, is_read);
+            supervisor.paths.start(|| supervisor.home.opener());
+        }
+        result
+    }
+
+    /// Returns the path of a look, if the cache holds for the thread.
+    fn absolute_path(&self, thread: &Thread, look: &PathLook) -> Option<Vec<u8>> {
+        let view = self.view(thread).filter(|view| view.is_usual)?;
+        let mut text = [0; PATH_BYTES_MAX / 2];
+        let read = thread.memory().read_some(look.path, &mut text);
+        match &text[..text[..read].iter().position(|byte| *byte == 0)?] {
+            path @ [b'/', ..] => Some(path.to_vec()),
+            path @ [_, ..] if look.directory == AT_FDCWD => {
+                Some([view.directory.as_deref()?, path].join(&b'/'))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns how the thread sees files. Home is asked if that may have changed.
+    pub(crate) fn view(&self, thread: &Thread) -> Option<Arc<View>> {
+        let (paths, changes) = (
+            &self.supervisor.paths,
+            thread.process.view_changes.load(SeqCst),
+        );
+        let known = lock(&thread.state).view.clone();
+        if let Some((_, view)) =
+            known.filter(|(at, view)| *at == changes && view.generation == paths.generation())
+        {
+            return Some(view);
+        }
+        let view = Arc::new(lock(&thread.link).as_mut()?.view().ok()?);
+        paths.advance(view.generation);
+        lock(&thread.state).view = Some((changes, Arc::clone(&view)));
+        Some(view)
+    }
+
+    /// Notes the effects of a call on what the cache may answer, before the thread has its result.
+    pub(super) fn follow(&self, thread: &Thread, row: &Row, args: &[u64; 6], verdict: &Verdict) {
+        let result = if let Verdict::Answer(result) = verdict {
+            *result
+        } else {
+            0
+        };
+        let mut state = lock(&thread.state);
+        state.lowest = state.lowest.after(row, args, result);
+        drop(state);
+        let (paths, process) = (&self.supervisor.paths, &thread.process);
+        if HIDE_VIEW.contains(&row.name) {
+            paths.turn_off();
+        } else if CHANGE_VIEW.contains(&row.name) {
+            process.view_changes.fetch_add(1, SeqCst);
+            let is_usual = || {
+                row.name.ends_with("chdir") || self.view(thread).is_some_and(|view| view.is_usual)
+            };
+            if process.has_table && !is_usual() {
+                paths.table.turn_off();
+            }
+        }
+    }
+
+    /// Opens a cached file without home, if it is known which descriptor that gives.
+    fn open(
+        &mut self,
+        thread: &Thread,
+        (row, args): (&Row, &[u64; 6]),
+        entry: &Arc<Entry>,
+        file: u64,
+        flags: i32,
+    ) -> Option<i64> {
+        let lowest = lock(&thread.state).lowest;
+        let (Lowest::Free(fd), true) = (lowest, self.supervisor.opens_alone(thread)) else {
+            return None;
+        };
+        let streams = &self.supervisor.streams;
+        self.effects
+            .begin((&self.supervisor.home, streams), thread, row, args);
+        self.effects.end(thread);
+        readahead::learn(streams, &self.effects, thread, row, args, fd.into());
+        let mut link = lock(&thread.link);
+        let opened = &mut link.as_mut()?.opened;
+        // Earlier answers about this descriptor are void.
+        opened.is(fd, Inside::Plain, thread.process.next_step());
+        opened.forget_content();
+        opened.debt.open(Unopened {
+            entry: Arc::clone(entry),
+            file,
+            flags,
+            fd,
+            position: 0,
+        });
+        streams.owes(&opened.debt);
+        Some(fd.into())
+    }
+
+    /// Answers a call about a file that was opened so.
+    fn use_unopened(&self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Option<i64> {
+        let (fd, memory) = (args[0] as i32, thread.memory());
+        if !matches!(
+            row.name,
+            "read" | "pread64" | "fstat" | "newfstatat" | "lseek" | "close" | "ioctl"
+        ) {
+            return None;
+        }
+        let mut link = lock(&thread.link);
+        let opened = &mut link.as_mut()?.opened;
+        if row.name == "close" && opened.debt.close_unopened(fd) {
+            opened.takes(fd);
+            thread.process.ahead.forget(&[fd]);
+            return Some(0);
+        }
+        opened.debt.with_unopened(fd, |file| {
+            let facts = Some(&file.entry.facts)
+                .filter(|facts| facts.generation == self.supervisor.paths.generation())?;
+            let is_empty = |at| {
+                let mut first = [1];
+                memory.read(at, &mut first).is_ok() && first == [0]
+            };
+            match row.name {
+                "fstat" => put_stat(&facts.stat, args[1], &memory),
+                "newfstatat" if args[3] as i32 == libc::AT_EMPTY_PATH && is_empty(args[1]) => {
+                    put_stat(&facts.stat, args[2], &memory)
+                }
+                "pread64" => read(&file.entry, args[3], args, &memory),
+                "read" => read(&file.entry, file.position, args, &memory)
+                    .inspect(|bytes| file.position += *bytes as u64),
+                "lseek" if (args[1], args[2] as i32) == (0, libc::SEEK_CUR) => {
+                    Some(file.position as i64)
+                }
+                "ioctl" if args[1] as u32 == libc::TCGETS as u32 => Some(-i64::from(libc::ENOTTY)),
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns the content for a mapping of such a file, of which home is told later.
+    pub(crate) fn map_unopened(&self, thread: &Thread, fd: i32) -> Option<FileIdentity> {
+        let (link, paths) = (lock(&thread.link), &self.supervisor.paths);
+        let debt = &link.as_ref()?.opened.debt;
+        let (entry, file) =
+            debt.with_unopened(fd, |file| Some((Arc::clone(&file.entry), file.file)))?;
+        let Some(identity) = entry
+            .facts
+            .mapped
+            .clone()
+            .filter(|_| entry.facts.generation == paths.generation())
+        else {
+            paths.miss(entry.path.clone(), true);
+            return None;
+        };
+        debt.map(file);
+        self.supervisor.streams.owes(debt);
+        Some(identity)
+    }
+}
+
+/// Answers a look, other than an open that succeeds.
+fn answer(entry: &Entry, wants: Wants, memory: &dyn GuestMemory) -> Option<i64> {
+    let facts = &entry.facts;
+    match wants {
+        Wants::Stat(at) => put_stat(&facts.stat, at, memory),
+        Wants::LinkStat(at) => put_stat(&facts.lstat, at, memory),
+        Wants::Access(mode) => result(&facts.access[mode], |()| Some(0)),
+        Wants::Link(at, room) => result(&facts.link, |target| {
+            put(&target[..target.len().min(room)], at, memory)
+        }),
+        Wants::Open(_) | Wants::Presence => result(&facts.open, |_| None),
+    }
+}
+
+fn result<T>(known: &Known<T>, succeed: impl FnOnce(&T) -> Option<i64>) -> Option<i64> {
+    known
+        .as_ref()?
+        .as_ref()
+        .map_or_else(|errno| Some(-i64::from(*errno)), succeed)
+}
+
+fn put(data: &[u8], at: u64, memory: &dyn GuestMemory) -> Option<i64> {
+    memory.write(at, data).ok().map(|()| data.len() as i64)
+}
+
+fn put_stat(known: &Known<Stat>, at: u64, memory: &dyn GuestMemory) -> Option<i64> {
+    result(known, |stat| {
+        put(stat.map(u64::to_ne_bytes).as_flattened(), at, memory).map(|_| 0)
+    })
+}
+
+/// Reads from `position` on, if all of that is cached.
+fn read(
+    entry: &Entry,
+    position: u64,
+    &[_, at, wanted, ..]: &[u64; 6],
+    memory: &dyn GuestMemory,
+) -> Option<i64> {
+    let end = position
+        .checked_add(wanted)?
+        .min(entry.facts.stat?.ok()?[STAT_SIZE]);
+    at.checked_add(wanted).filter(|end| *end <= USER_END)?;
+    put(
+        entry.content.get(position as usize..end as usize)?,
+        at,
+        memory,
+    )
+}
