@@ -496,6 +496,12 @@ impl Thread {
         }
     }
 
+    /// How it sees files, unless a call of its process may have changed that since home was asked.
+    pub(crate) fn view(&self) -> Option<Arc<View>> {
+        let (at, view) = lock(&self.state).view.clone()?;
+        (at == self.process.view_changes.load(Ordering::SeqCst)).then_some(view)
+    }
+
     /// Records the request of a call that is about to wait at home.
     pub(crate) fn begin(&self, request: u64) {
         lock(&self.state).request = Some(request);

@@ -191,6 +191,7 @@ impl Supervisor {
             self.start_coherence()?.prepare(image.paged_objects());
         }
         Ok(Arrival {
+            view: None,
             is_apart,
             signals: signals & !HIGH_DESCRIPTORS,
             has_high: signals & HIGH_DESCRIPTORS != 0,

@@ -12,9 +12,10 @@ pub enum Way {
     AtHome,
     /// Under `mosexec`, on the second node of a private cluster on this machine.
     Elsewhere,
-    /// As [`Way::Elsewhere`], and moved home and away again all the time.
+    /// As [`Way::Elsewhere`], and moved home and away again all the time. All programs answer looks at paths
+    /// within themselves.
     Shuffled,
-    /// As [`Way::Shuffled`], with pre-copy in both directions.
+    /// As [`Way::Shuffled`], with pre-copy in both directions, and without a path cache.
     Preceded,
     /// As [`Way::Elsewhere`], with pre-copy when it is moved by a command.
     Unhurried,
@@ -36,6 +37,7 @@ impl Way {
             Way::AtHome => Some(&["--home"]),
             Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
             Way::Shuffled => Some(&[
+                "--path-cache=all",
                 "--embedded",
                 "2",
                 "--on",
@@ -46,6 +48,7 @@ impl Way {
                 "1",
             ]),
             Way::Preceded => Some(&[
+                "--path-cache=off",
                 "--embedded",
                 "2",
                 "--on",
@@ -58,7 +61,15 @@ impl Way {
             ]),
             Way::Unhurried => Some(&["--embedded", "2", "--on", "2", "--pre-copy"]),
             Way::Stirred => Some(&["--embedded", "2", "--on", "2", "--shuffle", "250"]),
-            Way::EverySecond => Some(&["--embedded", "2", "--on", "2", "--shuffle", "1000"]),
+            Way::EverySecond => Some(&[
+                "--path-cache=all",
+                "--embedded",
+                "2",
+                "--on",
+                "2",
+                "--shuffle",
+                "1000",
+            ]),
             Way::AmongThree => Some(&["--embedded", "3", "--on", "2"]),
             Way::Wandering => Some(&[
                 "--embedded",

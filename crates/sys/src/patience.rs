@@ -2,8 +2,10 @@
 //! 20 µs, more than most calls take.
 
 use std::hint::spin_loop;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+
+use nix::unistd::{SysconfVar, sysconf};
 
 /// Longest watch for what is under way: a core that has to be woken for it, and
 /// the work.
@@ -43,7 +45,7 @@ impl Patience {
     pub fn watch(&mut self, is_over: impl Fn() -> bool) {
         if has_cores() {
             let longest = self.longest;
-            self.turn(|| pays(longest, is_over));
+            self.turn(|| !is_crowded() && pays(longest, is_over));
         }
     }
 
@@ -74,6 +76,37 @@ fn pays(longest: Duration, is_over: impl Fn() -> bool) -> bool {
         }
     }
     alone
+}
+
+/// Whether threads have been waiting for a core lately: then a watch takes the time of others, even if it pays.
+fn is_crowded() -> bool {
+    /// Time between two looks at the machine, and how many in a row must find it crowded.
+    const INTERVAL: Duration = Duration::from_millis(2);
+    const LOOKS: u32 = 2;
+    static LAST: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
+    static CORES: LazyLock<Option<i64>> =
+        LazyLock::new(|| sysconf(SysconfVar::_NPROCESSORS_ONLN).ok()?);
+    let look = || {
+        let text = std::fs::read_to_string("/proc/loadavg").ok()?;
+        let (runnable, _) = text.split(' ').nth(3)?.split_once('/')?;
+        // The thread that has woken this one may not sleep yet.
+        Some(runnable.parse::<i64>().ok()? > (*CORES)? + 1)
+    };
+    let Ok(mut last) = LAST.try_lock() else {
+        return false;
+    };
+    let looks = last.map_or(0, |(_, looks)| looks);
+    if last.is_none_or(|(at, _)| at.elapsed() >= INTERVAL) {
+        *last = Some((
+            Instant::now(),
+            if look() == Some(true) {
+                LOOKS.min(looks + 1)
+            } else {
+                0
+            },
+        ));
+    }
+    looks == LOOKS
 }
 
 /// Whether another core could do what is watched for.

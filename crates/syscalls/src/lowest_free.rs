@@ -5,7 +5,7 @@ use crate::read_only::only_looks;
 use crate::row::{Route, Row};
 
 /// Calls that neither make nor close a descriptor, besides those that only look or are executed on the host.
-const HARMLESS: [&str; 12] = [
+const HARMLESS: [&str; 11] = [
     "read",
     "write",
     "pread64",
@@ -15,7 +15,6 @@ const HARMLESS: [&str; 12] = [
     "getdents64",
     "rt_sigaction",
     "getrusage",
-    "sysinfo",
     "unlink",
     "umask",
 ];

@@ -26,12 +26,22 @@ pub const CHANGE_VIEW: [&str; 14] = [
     "capset",
 ];
 /// The same, in ways that cannot be seen from outside.
-pub const HIDE_VIEW: [&str; 4] = [
+const HIDE_VIEW: [&str; 4] = [
     "landlock_restrict_self",
     "lsm_set_self_attr",
     "setns",
     "unshare",
 ];
+
+/// Commands of prctl(2) that take capabilities from the next program: `PR_CAPBSET_DROP`, `PR_SET_SECUREBITS` and
+/// `PR_CAP_AMBIENT`.
+const DROP_CAPABILITIES: [u32; 3] = [24, 28, 47];
+
+/// Whether the same path may give a thread another result after a call, in ways that cannot be followed.
+pub fn hides_view(row: &Row, args: &[u64; 6]) -> bool {
+    HIDE_VIEW.contains(&row.name)
+        || row.name == "prctl" && DROP_CAPABILITIES.contains(&(args[0] as u32))
+}
 
 /// What a call wants to know of its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

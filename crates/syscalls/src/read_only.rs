@@ -12,6 +12,8 @@ const LOOKS: &[u32] = &[
     21,  // access
     79,  // getcwd
     89,  // readlink
+    97,  // getrlimit
+    99,  // sysinfo
     102, // getuid
     104, // getgid
     107, // geteuid

@@ -38,6 +38,7 @@ pub(crate) struct Entry {
 pub(crate) struct PathCache {
     is_on: AtomicBool,
     looks: AtomicU64,
+    hits: AtomicU64,
     /// Changes only under the lock.
     generation: AtomicU64,
     state: Mutex<State>,
@@ -67,6 +68,7 @@ impl PathCache {
         PathCache {
             is_on: (answering != Answering::Off).into(),
             looks: 0.into(),
+            hits: 0.into(),
             generation: 0.into(),
             state: Mutex::default(),
             queue,
@@ -78,6 +80,12 @@ impl PathCache {
     /// Counts a look at a path. Returns whether the cache is in use.
     pub(crate) fn is_used(&self) -> bool {
         self.is_on.load(SeqCst) && self.looks.fetch_add(1, SeqCst) >= LOOKS_MIN
+    }
+
+    /// Counts a call that the cache has answered. Returns whether their number has doubled.
+    pub(crate) fn hit(&self) -> bool {
+        let hits = self.hits.fetch_add(1, SeqCst);
+        hits >= LOOKS_MIN && hits.is_power_of_two()
     }
 
     /// Ends the cache for good: a guest may see files otherwise in a way that cannot be followed.

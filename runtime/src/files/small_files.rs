@@ -206,6 +206,11 @@ impl Opened {
     /// home, where others may see the effect.
     pub(crate) fn mind(&mut self, row: &Row, args: &[u64; 6]) {
         match i64::from(row.nr) {
+            libc::SYS_fcntl
+                if matches!(
+                    args[1] as i32,
+                    libc::F_GETFD | libc::F_SETFD | libc::F_GETFL
+                ) => {}
             libc::SYS_close_range => self.plain.clear(),
             libc::SYS_dup2 | libc::SYS_dup3 => {
                 self.plain.remove(&(args[1] as i32));

@@ -10,7 +10,7 @@ use protocol::messages::small_files::Inside;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::lowest_free::Lowest;
-use syscalls::path_looks::{self, AT_FDCWD, CHANGE_VIEW, HIDE_VIEW, PathLook, Wants};
+use syscalls::path_looks::{self, AT_FDCWD, CHANGE_VIEW, PathLook, Wants};
 use syscalls::row::Row;
 use syscalls::wire::USER_END;
 
@@ -39,7 +39,15 @@ impl Worker {
             return None;
         }
         let path = self.absolute_path(thread, &look)?;
-        let entry = self.supervisor.paths.get(&path);
+        // The view first: home's answer may begin another generation.
+        let paths = &self.supervisor.paths;
+        let is_known =
+            paths.get(&path).is_some() && self.view(thread).is_some_and(|view| view.is_usual);
+        let entry = is_known.then(|| paths.get(&path)).flatten();
+        if entry.is_some() && paths.hit() {
+            // Home would go on making calls in advance that no guest sends any more.
+            lock(&self.supervisor.guesses).forget();
+        }
         if let (Some(entry), Wants::Open(flags)) = (&entry, look.wants)
             && let Some(Ok(file)) = entry.facts.open
         {
@@ -55,15 +63,14 @@ impl Worker {
         result
     }
 
-    /// Returns the path of a look, if the cache holds for the thread.
+    /// Returns the path of a look, if it is known where that begins.
     fn absolute_path(&self, thread: &Thread, look: &PathLook) -> Option<Vec<u8>> {
-        let view = self.view(thread).filter(|view| view.is_usual)?;
         let mut text = [0; PATH_BYTES_MAX / 2];
         let read = thread.memory().read_some(look.path, &mut text);
         match &text[..text[..read].iter().position(|byte| *byte == 0)?] {
             path @ [b'/', ..] => Some(path.to_vec()),
             path @ [_, ..] if look.directory == AT_FDCWD => {
-                Some([view.directory.as_deref()?, path].join(&b'/'))
+                Some([self.view(thread)?.directory.as_deref()?, path].join(&b'/'))
             }
             _ => None,
         }
@@ -75,9 +82,9 @@ impl Worker {
             &self.supervisor.paths,
             thread.process.view_changes.load(SeqCst),
         );
-        let known = lock(&thread.state).view.clone();
-        if let Some((_, view)) =
-            known.filter(|(at, view)| *at == changes && view.generation == paths.generation())
+        if let Some(view) = thread
+            .view()
+            .filter(|view| view.generation == paths.generation())
         {
             return Some(view);
         }
@@ -98,7 +105,7 @@ impl Worker {
         state.lowest = state.lowest.after(row, args, result);
         drop(state);
         let (paths, process) = (&self.supervisor.paths, &thread.process);
-        if HIDE_VIEW.contains(&row.name) {
+        if path_looks::hides_view(row, args) {
             paths.turn_off();
         } else if CHANGE_VIEW.contains(&row.name) {
             process.view_changes.fetch_add(1, SeqCst);

@@ -103,6 +103,9 @@ fn execute_at_home(
                     .inbox
                     .send(Order::Arrive(Box::new(Arrival {
                         is_apart: process.apart().is_some(),
+                        view: thread
+                            .view()
+                            .filter(|view| view.outlasts_exec && process.ahead.is_alone()),
                         ..arrival
                     }))),
                 Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {

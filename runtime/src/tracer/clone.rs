@@ -224,12 +224,9 @@ impl Tracer {
             }
         };
         let newborn = Arc::new(Thread::new(birth.pid, child, process, Some(link)));
-        let changes = |thread: &Thread| thread.process.view_changes.load(SeqCst);
-        let view = lock(&thread.state)
-            .view
-            .clone()
-            .filter(|(at, _)| *at == changes(&thread) && thread.process.ahead.is_alone());
-        lock(&newborn.state).view = view.map(|(_, view)| (changes(&newborn), view));
+        if thread.process.ahead.is_alone() && !birth.is_thread() {
+            lock(&newborn.state).view = thread.view().map(|view| (0, view));
+        }
         self.supervisor.threads.add(&newborn);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);

@@ -11,6 +11,7 @@ use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
 use protocol::messages::control::ToHost;
+use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
@@ -22,6 +23,8 @@ use crate::guest::Received;
 pub(crate) struct Arrival {
     /// It has paged objects, or the program before it could map them.
     pub(crate) is_apart: bool,
+    /// How it sees files, if that is as for the program before it.
+    pub(crate) view: Option<Arc<View>>,
     /// Number of the last signal that home has sent for the process.
     pub(crate) signals: u64,
     pub(crate) image: Image,

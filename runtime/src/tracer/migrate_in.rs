@@ -219,6 +219,7 @@ impl Tracer {
             seen,
             has_high,
             is_apart,
+            view,
             ..
         } = arrival;
         let pid = image.pid;
@@ -270,6 +271,7 @@ impl Tracer {
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;
             lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
+            lock(&thread.state).view = view.clone().map(|view| (0, view));
             lock(&thread.state).begun = begun_call(outer);
             self.supervisor.threads.add(&Arc::new(thread));
             pool.join();

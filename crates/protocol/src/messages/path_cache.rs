@@ -55,6 +55,8 @@ pub struct View {
     pub generation: u64,
     /// Whether it has the root, the mounts and the rights of the home proxy: only then the cache is for it.
     pub is_usual: bool,
+    /// Whether it holds for the next program, too: no security module can give that other rights.
+    pub outlasts_exec: bool,
     /// Its working directory, if a change of that path would be noticed.
     pub directory: Option<Vec<u8>>,
 }

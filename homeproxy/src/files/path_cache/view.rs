@@ -45,6 +45,7 @@ impl PathCache {
         View {
             generation: self.generation(),
             is_usual: OWN.is_some() && Standpoint::of(&thread) == *OWN,
+            outlasts_exec: OWN.as_ref().is_some_and(|own| own.label.is_none()),
             directory: self.watched_path(&thread.join("cwd")),
         }
     }

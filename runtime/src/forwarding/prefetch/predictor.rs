@@ -120,6 +120,11 @@ impl Table {
             .flat_map(|(followers, most)| followers.iter().take(most))
     }
 
+    /// Forgets which calls have followed which.
+    pub(crate) fn forget(&mut self) {
+        self.followers.clear();
+    }
+
     /// Adds credit for a prediction that came true.
     pub(crate) fn came_true(&mut self) {
         self.earn(WORTH);

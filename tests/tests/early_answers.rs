@@ -1,0 +1,72 @@
+//! Calls that are answered without home: from the path cache, and small writes.
+
+use std::fs;
+
+use homenode_tests::{Case, Running, Way, check, guest};
+use node::api::job::Client;
+
+#[test]
+fn programs_that_answer_themselves_see_what_others_see() {
+    for name in ["paths_change", "paths_inside"] {
+        check(Way::Elsewhere, &guest(name).option("--path-cache=all"));
+    }
+}
+
+/// Runs `work` 20,000 times. Returns how many calls have reached home, and how many have stopped the guest.
+fn calls(work: &str, option: &str) -> (u64, u64) {
+    let script = format!(
+        "import os, resource, time\n\
+         out = os.popen('cat > /dev/null', 'w')\n\
+         for _ in range(500): {work}; time.sleep(.002)\n\
+         for _ in range(20000): {work}\n\
+         print(resource.getrusage(0).ru_nvcsw, 'stops', flush=True)\n\
+         while not os.path.exists('end'): time.sleep(.01)"
+    );
+    let running = Running::start(
+        &Case::script("python3", &script).option(option),
+        Way::Elsewhere,
+    );
+    running.await_output("stops");
+    let listing = Client::of_process(running.pid())
+        .and_then(Client::list)
+        .expect("a job that runs");
+    fs::write(running.work().join("end"), "").expect("a file of our own");
+    let said = String::from_utf8(running.finish().stdout).expect("text");
+    (
+        listing.calls,
+        said.trim_end_matches(" stops\n").parse().expect("a count"),
+    )
+}
+
+#[test]
+fn a_small_file_is_read_without_home() {
+    let work = "fd = os.open('/etc/passwd', 0); os.read(fd, 99); os.close(fd)";
+    assert!(calls(work, "--path-cache=off").0 >= 20_000);
+    assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn a_look_at_a_path_does_not_stop_a_guest_that_answers_itself() {
+    assert!(calls("os.stat('/etc/passwd')", "--path-cache=all").1 < 10_000);
+}
+
+#[test]
+fn small_writes_do_not_wait_for_home() {
+    let work = "os.write(out.fileno(), b'x')";
+    assert!(calls(work, "--no-write-behind").0 >= 20_000);
+    assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn a_guest_that_only_looks_sees_a_change_by_a_stranger() {
+    let script = "import os, time\n\
+                  path = os.getcwd() + '/new'; time.sleep(1.1)\n\
+                  for _ in range(500): os.access(path, 0); time.sleep(.001)\n\
+                  print('ready', flush=True)\n\
+                  while not os.access(path, 0): pass";
+    let case = Case::script("python3", script).option("--path-cache=all");
+    let running = Running::start(&case.time_limit(40), Way::Elsewhere);
+    running.await_output("ready");
+    fs::write(running.work().join("new"), "").expect("a file of our own");
+    assert_eq!(running.finish().problems, Vec::<String>::new());
+}
