@@ -437,6 +437,8 @@ pub(crate) struct CallState {
     pub(crate) lowest: Lowest,
     /// Its last calls, if they were small writes.
     pub(crate) burst: Option<Burst>,
+    /// Whether the object that it maps next may only be read.
+    pub(crate) maps_read_only: bool,
     /// Number of its last wait on a futex in a paged object.
     pub(crate) futex: Option<u64>,
     /// At the next stop, begin to watch what the process writes into shared objects.

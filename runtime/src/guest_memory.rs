@@ -58,6 +58,9 @@ impl Common {
     /// State for a child that gets a copy of the memory.
     pub(crate) fn copied(&self) -> Common {
         let common = Common::new(self.apart.as_ref().map(|apart| &apart.coherence));
+        if let (Some(own), Some(copy)) = (&self.apart, &common.apart) {
+            *lock(&copy.read_only) = lock(&own.read_only).clone();
+        }
         for (own, copy) in [
             (&self.has_policies, &common.has_policies),
             (&self.has_keys, &common.has_keys),

@@ -11,7 +11,8 @@ static const char *migrate_alone(pid_t pid, int node)
 {
     static char said[512];
     char command[PATH_MAX];
-    snprintf(command, sizeof command, "%s --alone %d %d 2>&1", getenv("MIGRATE"), pid, node);
+    /* NODE_1 and so on name the nodes of a cluster. */
+    snprintf(command, sizeof command, "$MIGRATE --alone %d ${NODE_%d:-%d} 2>&1", pid, node, node);
     FILE *output = popen(command, "r");
     said[fread(said, 1, sizeof said - 1, output)] = 0;
     pclose(output);

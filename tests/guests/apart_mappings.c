@@ -86,6 +86,8 @@ static void work(bool is_first, char *memory[4], int fds[2], int segment)
     char *again = (char *)OKAY(shmat(segment, NULL, 0));
     OKAY(shmdt(memory[3]));
     IN_TURN(again[9] = 'v', EQUAL(again[9], 'v'));
+    char *seen = (char *)OKAY(shmat(segment, NULL, SHM_RDONLY));
+    EXITS(CHILD({ place(getpid(), 1); FAILS(mprotect(seen, PAGE, PROT_WRITE), EACCES); EQUAL(seen[9], 'v'); }), 0);
     /* A file that is new to both. */
     IN_TURN(make_file("late", "soon"), );
     int fd = OKAY(open("late", O_RDWR));

@@ -99,9 +99,9 @@ guests! {
 fn every_guest_program_is_listed() {
     let mut listed = LISTED.to_vec();
     listed.sort_unstable();
-    // Guests of `scale.rs`, `checkpoints.rs` and `hosts/clocks.rs` have tests of their own.
+    // Guests of `apart.rs`, `scale.rs`, `checkpoints.rs` and `hosts/clocks.rs` have tests of their own.
     let mut names = guest_names();
     names.retain(|name| !name.starts_with("scale_") && !name.starts_with("checkpoint_"));
-    names.retain(|name| name != "clock_jumps");
+    names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
     assert_eq!(names, listed);
 }

@@ -23,6 +23,7 @@ fn programs_move_between_machines_that_differ() {
                 "clocks_by_vdso",
                 "clocks_deadlines",
                 "mmap_large",
+                "apart_mappings",
             ]
             .map(guest_program),
         )

@@ -2,19 +2,20 @@
 #![allow(unsafe_code, reason = "ioctls that write one integer")]
 
 use std::fs::File;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::FileTypeExt;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{SockType, getsockopt, sockopt};
+use nix::sys::termios::{LocalFlags, tcgetattr};
 
 /// A terminal does not tell its room. One that is ready takes this much, unless it is stopped just then.
 const TERMINAL_BYTES: usize = 2048;
 
 /// Returns how many bytes can surely be written now. It is 0 for other kinds of files, for those that keep the
-/// borders between writes, and for those that do not block.
+/// borders between writes, for those that do not block, and for terminals that stop writers in the background.
 ///
 /// # Errors
 /// The file cannot be examined.
@@ -32,7 +33,7 @@ pub fn of(file: &File) -> io::Result<usize> {
             .saturating_sub(queued(file, libc::FIONREAD)?)
     } else if kind.is_socket() && getsockopt(file, sockopt::SockType)? == SockType::Stream {
         (getsockopt(file, sockopt::SndBuf)? / 4).saturating_sub(queued(file, libc::TIOCOUTQ)?)
-    } else if file.is_terminal() {
+    } else if tcgetattr(file).is_ok_and(|modes| !modes.local_flags.contains(LocalFlags::TOSTOP)) {
         TERMINAL_BYTES
     } else {
         0

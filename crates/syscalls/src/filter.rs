@@ -84,9 +84,10 @@ pub fn rules() -> Vec<Rule> {
 
 /// Calls that are notified, too, where a guest shares memory with other nodes: they change mappings, or have the
 /// kernel use memory whose page may be elsewhere.
-pub const APART_CALLS: [&str; 16] = [
+pub const APART_CALLS: [&str; 17] = [
     "mmap",
     "munmap",
+    "mprotect",
     "mremap",
     "madvise",
     "msync",
@@ -105,6 +106,8 @@ pub const APART_CALLS: [&str; 16] = [
 
 /// The rules for such a guest. Homenode's own calls pass, which have `mark` in their arguments.
 pub fn rules_apart(mark: u64) -> Vec<Rule> {
+    const MPROTECT: u32 = 10;
+    const PROT_WRITE: u64 = 2;
     const MUNMAP: u32 = 11;
     const FUTEX: u32 = 202;
     const FUTEX_WAKE_PRIVATE: u64 = 0x81;
@@ -113,6 +116,7 @@ pub fn rules_apart(mark: u64) -> Vec<Rule> {
         (MMAP, 3, MAP_ANONYMOUS | MAP_FIXED, MAP_ANONYMOUS),
         (FUTEX, 1, u32::MAX.into(), FUTEX_WAKE_PRIVATE),
         (FUTEX, 1, u64::MAX << 32, mark),
+        (MPROTECT, 2, PROT_WRITE, 0),
         (MUNMAP, 2, u64::MAX, mark),
     ];
     let harmless = harmless.map(|(nr, arg, mask, value)| Rule {

@@ -111,6 +111,11 @@ impl PathCache {
         (mut sender, mut receiver): (Sender, Receiver),
         watcher: Option<i32>,
     ) -> Result<(), LaneError> {
+        if !host.may_examine.load(SeqCst) {
+            return Err(LaneError::Refused(
+                "its guests have fewer rights than the home proxy",
+            ));
+        }
         let mut state = lock(&self.state);
         state
             .hosts

@@ -39,6 +39,9 @@ pub(super) fn settle(thread: &DeputyThread, owed: Owed) {
 pub(super) fn make(job: &Job, thread: &DeputyThread, payload: &[u8]) -> Result<(), End> {
     thread.begins();
     match with_data::decode(payload)? {
+        (Deferred::Map(_), _) if !thread.deputy.host.may_examine.load(Ordering::SeqCst) => {
+            return Err(End::Malformed("a cached file of a host without a cache"));
+        }
         (
             Deferred::Open {
                 file,

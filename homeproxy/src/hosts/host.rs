@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -58,6 +58,8 @@ pub(crate) struct Host {
     pub(crate) objects: ObjectMessages,
     /// The generation of the path cache that it was last told on its control lane.
     pub(crate) generation: AtomicU64,
+    /// Whether one of its guests has had the rights of the home proxy, with which paths are examined.
+    pub(crate) may_examine: AtomicBool,
     state: Mutex<State>,
     changed: Condvar,
     /// What the host has said of itself when it was ready.
@@ -151,6 +153,7 @@ impl Host {
             bodies: Arc::default(),
             objects: ObjectMessages::default(),
             generation: 0.into(),
+            may_examine: false.into(),
             state: Mutex::new(State::Starting),
             changed: Condvar::new(),
             control: Ranked::new(&CONTROL, None),

@@ -11,7 +11,7 @@ use image::process_state::shared_memory;
 use image::schema::Lock;
 use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
-use protocol::messages::control::GROUP_CHANGED;
+use protocol::messages::control::{GROUP_CHANGED, NO_BODY};
 use sys::thread::lock;
 
 use super::Tracer;
@@ -32,7 +32,7 @@ const MOVING: &str = "it is moving already";
 
 /// Whether a process that has stayed for this reason can move a moment later.
 pub(crate) fn is_passing(why: &str) -> bool {
-    [BUSY, JUST_COME, MOVING, GATHERING, GROUP_CHANGED]
+    [BUSY, JUST_COME, MOVING, GATHERING, GROUP_CHANGED, NO_BODY]
         .iter()
         .any(|reason| why.ends_with(reason))
 }

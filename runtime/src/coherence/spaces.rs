@@ -5,13 +5,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use image::capture::maps;
 use image::schema::PAGE_BYTES;
 use nix::sys::epoll::{EpollEvent, EpollFlags};
 use paging::coherence::{ALL_PAGES, common};
 use protocol::messages::coherence::{Access, FromHost, Pages, Spot};
+use rangemap::RangeSet;
 use sys::thread::lock;
 use sys::userfault::Userfault;
 
@@ -89,6 +90,8 @@ pub(crate) struct Apart {
     /// Number of its [`Space`].
     pub(super) id: u64,
     changes: Change,
+    /// Addresses of mappings that may never be made writable. The kernel here would allow it.
+    pub(crate) read_only: Mutex<RangeSet<u64>>,
 }
 
 /// A thread changes mappings as long as it keeps this.
@@ -109,6 +112,7 @@ impl Apart {
             coherence: Arc::clone(coherence),
             id: state.last_id,
             changes: Change::default(),
+            read_only: Mutex::default(),
         }
     }
 
@@ -191,6 +195,9 @@ impl Apart {
     pub(crate) fn settle(&self, pid: i32, areas: Vec<Area>, change: Change) -> io::Result<()> {
         let state = &mut *lock(&self.coherence.state);
         drop(change);
+        let mapped: RangeSet<u64> = areas.iter().map(|area| area.start..area.end).collect();
+        let read_only = &mut *lock(&self.read_only);
+        *read_only = read_only.intersection(&mapped).collect();
         let objects: BTreeSet<u64> = areas.iter().map(|area| area.spot.object).collect();
         if let Some(space) = state.spaces.get_mut(&self.id) {
             for area in &areas {

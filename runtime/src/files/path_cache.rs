@@ -133,15 +133,20 @@ impl PathCache {
         }
     }
 
+    /// Whether home is asked. It answers once it has seen a guest here for which the cache holds.
+    pub(crate) fn has_started(&self) -> bool {
+        lock(&self.queued).is_none()
+    }
+
     /// Starts the thread that asks home, unless it runs. `open` opens its lane.
-    pub(crate) fn start<F: FnOnce() -> Result<Lane, LaneError> + Send + 'static>(
+    pub(crate) fn start(
         self: &Arc<Self>,
-        open: impl FnOnce() -> F,
+        open: impl FnOnce() -> Result<Lane, LaneError> + Send + 'static,
     ) {
         let Some(queued) = lock(&self.queued).take() else {
             return;
         };
-        let (own, open) = (Arc::clone(self), open());
+        let own = Arc::clone(self);
         let ask = move || {
             if let Err(error) = open().and_then(|lane| own.ask(lane, &queued)) {
                 tracing::debug!("no more paths are cached: {error}");

@@ -58,7 +58,9 @@ impl Worker {
             let supervisor = &self.supervisor;
             let is_read = matches!(look.wants, Wants::Open(_)) && supervisor.opens_alone(thread);
             supervisor.paths.miss(path, is_read);
-            supervisor.paths.start(|| supervisor.home.opener());
+            if !paths.has_started() && self.view(thread).is_some_and(|view| view.is_usual) {
+                paths.start(supervisor.home.opener());
+            }
         }
         result
     }

@@ -221,6 +221,7 @@ pub(super) fn object_file(
         let missing = LaneError::Refused("a shared object that home has not sent");
         return Err(worker.lost(thread, &missing));
     };
+    lock(&thread.state).maps_read_only = is_read_only;
     if !is_read_only || is_paged(number) {
         return Ok(file);
     }

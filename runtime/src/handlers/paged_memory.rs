@@ -22,8 +22,13 @@ pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]
     };
     let is_paged = |at, bytes: u64| !apart.areas(thread.outer, at, bytes.max(1)).is_empty();
     let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
+    let is_read_only =
+        || lock(&apart.read_only).overlaps(&(args[0]..args[0].saturating_add(args[1].max(1))));
     let needs_home = match i64::from(row.nr) {
         libc::SYS_futex => return futex::call(worker, thread, apart, args),
+        libc::SYS_mprotect if is_read_only() => return Verdict::Answer(-i64::from(libc::EACCES)),
+        libc::SYS_mremap if is_read_only() => true,
+        libc::SYS_mprotect => false,
         libc::SYS_mmap if !has(3, libc::MAP_FIXED) => false,
         libc::SYS_mremap if has(3, libc::MREMAP_FIXED) && is_paged(args[4], args[2]) => {
             return remap(worker, thread, apart);

@@ -14,7 +14,7 @@ use image::process_state::memory_locks::{Held, Unheld};
 use image::process_state::{shared_memory, vdso};
 use image::restore::body::{self, Body, Ground, Shipment};
 use image::restore::init::BODY_OPTIONS;
-use image::schema::SignalAction;
+use image::schema::{Backing, Mapping, READ_ONLY, SignalAction};
 use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHome};
 use sys::ptrace;
@@ -240,6 +240,16 @@ impl Tracer {
             )),
             self.supervisor.stats,
         );
+        if let Some(apart) = process.apart() {
+            let is_read_only = |m: &&Mapping| matches!(m.backing, Backing::Shared { object, .. } if image.shared[object as usize] & READ_ONLY != 0);
+            lock(&apart.read_only).extend(
+                image
+                    .mappings
+                    .iter()
+                    .filter(is_read_only)
+                    .map(|m| m.start..m.end),
+            );
+        }
         process.held = image.held.into();
         process.began_here = image.departure == 0;
         process.lock_right = image.lock_right;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use image::capture;
 use image::interrupted_calls;
 use image::interrupted_calls::wait_start;
-use protocol::messages::control::{Apart, Before, GROUP_CHANGED, GROUP_STOPPED, ToHome};
+use protocol::messages::control::{Apart, Before, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, ToHome};
 use sys::ptrace;
 use sys::thread::lock;
 
@@ -156,7 +156,7 @@ impl Tracer {
             }
             Some(process) => self.obstacle(&process),
             // The old body has ended and was reported, or the new one is about to be made.
-            None => Some("it has no body now".to_owned()),
+            None => Some(NO_BODY.to_owned()),
         };
         if let Some(reason) = refusal {
             return self.give_up(pid, &reason);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use image::capture::maps;
 use image::inject::{Injector, Loan};
 use image::process_state::resend_signals::resend;
+use image::schema::PAGE_BYTES;
 use sys::limits;
 use sys::ptrace;
 use sys::thread::lock;
@@ -72,5 +73,13 @@ fn map(
     let mapped = injector.call(libc::SYS_mmap, args)?;
     injector.call(libc::SYS_close, &[args[4]])?;
     lock(&thread.state).lent = None;
+    if let (Some(apart), Ok(start)) = (thread.process.apart(), u64::try_from(mapped)) {
+        let addresses = start..start + args[1].next_multiple_of(PAGE_BYTES);
+        let is_read_only = lock(&thread.state).maps_read_only;
+        match is_read_only {
+            true => lock(&apart.read_only).insert(addresses),
+            false => lock(&apart.read_only).remove(addresses),
+        }
+    }
     Ok(mapped)
 }

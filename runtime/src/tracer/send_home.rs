@@ -177,7 +177,15 @@ impl Tracer {
             },
             behind: &mut |line| {
                 let number = self.supervisor.object_of(line.inode);
-                number.map_or(Behind::Memory, Behind::Home)
+                let is_read_only = process
+                    .apart()
+                    .is_some_and(|apart| lock(&apart.read_only).contains(&line.start));
+                let mark = if is_read_only {
+                    image::schema::READ_ONLY
+                } else {
+                    0
+                };
+                number.map_or(Behind::Memory, |number| Behind::Home(number | mark))
             },
             watched: &watched,
             group: has_group.then_some(memory),

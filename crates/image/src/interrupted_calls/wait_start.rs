@@ -107,7 +107,9 @@ fn waited_ns(tid: i32) -> Option<u64> {
         // The thread has woken up.
         return None;
     }
-    now?.checked_sub(then?)
+    // The scheduler resets the time when it moves a thread to another processor, also one that has just gone to
+    // sleep.
+    now?.checked_sub(then.filter(|then| *then != 0)?)
 }
 
 /// Processor on which thread `tid` runs or has run last: field 39 of its stat.

@@ -18,7 +18,7 @@ use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
 /// Longest request or answer in bytes.
-pub const LINE_BYTES_MAX: u64 = 16 << 20;
+pub const LINE_BYTES_MAX: u64 = 20 << 20;
 /// Most processes in one listing; the others are only counted.
 pub const PROCESSES_MAX: usize = 4096;
 /// Most bytes of a command or a reason in a listing. As JSON six times that, so that a full listing fits

@@ -41,10 +41,10 @@ pub struct RuntimeSetup {
     /// Whether files may be read ahead.
     pub read_ahead: bool,
     /// Who answers from the path cache.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub path_cache: super::path_cache::Answering,
     /// Whether small writes may return before home has made them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub write_behind: bool,
     /// Whether a process may continue before all of its memory has arrived.
     pub post_copy: bool,

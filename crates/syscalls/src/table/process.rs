@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, InOutAny(bytes(4)), Int32, InOut(bytes(144))],
         CHILDS_RESOURCES,
     ),
-    both(97, "getrlimit", &[Int32, Out(bytes(16))], ""),
+    home(97, "getrlimit", &[Int32, Out(bytes(16))], ""),
     go_home(101, "ptrace", &[Int, Int, Addr, Addr], TRACED),
     home(102, "getuid", &[], ""),
     home(104, "getgid", &[], ""),

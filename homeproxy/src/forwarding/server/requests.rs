@@ -99,7 +99,11 @@ impl Server<'_> {
             }
             Kind::View => {
                 let out = begin_answer(&mut self.sender, 0, 0);
-                protocol::messages::control::encode(&self.job.paths.view(thread.tid), out)?;
+                let view = self.job.paths.view(thread.tid);
+                self.host
+                    .may_examine
+                    .fetch_or(view.is_usual, Ordering::SeqCst);
+                protocol::messages::control::encode(&view, out)?;
                 Ok(self.sender.send(Kind::Result, frame.request)?)
             }
             Kind::After => self.after_others(frame, &thread),
