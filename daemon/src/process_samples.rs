@@ -120,7 +120,9 @@ impl Looks {
             true => look.expected.cpu,
             false => 0.0,
         };
-        let has_moved = process.moves > 0 || process.node != job::HOME_NODE;
+        // One that has stayed when its sharers left rests, too: parting makes its node look busy for a moment.
+        let has_moved =
+            process.sharing.is_some() || process.moves > 0 || process.node != job::HOME_NODE;
         Looked {
             proxy,
             name: name(&process.command),

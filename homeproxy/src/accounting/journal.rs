@@ -124,13 +124,9 @@ impl Journal {
     fn moves(&self, pid: i32, node: u32) {
         let stay = self.stay(pid);
         // To its user the near host is home.
-        if node != HOME_NODE || stay.as_ref().is_none_or(|stay| stay.node != node) {
-            self.comes(
-                pid,
-                node,
-                stay.map_or(0, |stay| stay.moves).saturating_add(1),
-            );
-        }
+        let is_move = node != HOME_NODE || stay.as_ref().is_none_or(|stay| stay.node != node);
+        let moves = stay.map_or(0, |stay| stay.moves);
+        self.comes(pid, node, moves.saturating_add(is_move.into()));
     }
 
     /// A program is executed: what was true of the one before may not be of this one.

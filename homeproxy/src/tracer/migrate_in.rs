@@ -312,7 +312,7 @@ impl Tracer {
         self.job.mapped.shared.runs_at_home(pid);
         let journal = &self.job.journal;
         journal.came_home(pid, &recall.reason, page_bytes, recall.asked);
-        if recall.reason != ASKED {
+        if recall.reason != ASKED && !threads.iter().any(|thread| thread.deputy.host.is_near()) {
             let reason = &recall.reason;
             let narrator = &self.job.narrator;
             narrator.say(|| format!("process {pid} has come home: {reason}"));
