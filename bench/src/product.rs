@@ -33,7 +33,16 @@ impl Mode {
         match self {
             Self::Native => &[],
             Self::Home => &["--home", "--"],
-            Self::Forwarded => &["--embedded", "2", "--on", "2", "--"],
+            // A loop over one path or one descriptor would otherwise measure calls that are not forwarded.
+            Self::Forwarded => &[
+                "--embedded",
+                "2",
+                "--on",
+                "2",
+                "--path-cache=off",
+                "--no-write-behind",
+                "--",
+            ],
         }
     }
 }
@@ -135,7 +144,9 @@ mod tests {
         assert_eq!(line(Mode::Home), Some("/b/mosexec --home -- true".into()));
         assert_eq!(
             line(Mode::Forwarded),
-            Some("/b/mosexec --embedded 2 --on 2 -- true".into())
+            Some(
+                "/b/mosexec --embedded 2 --on 2 --path-cache=off --no-write-behind -- true".into()
+            )
         );
     }
 

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use image::schema::PAGE_BYTES;
 use paging::coherence::ALL_PAGES;
 use paging::coherence::directory::{Claimant, Directory, Step};
 use paging::coherence::futex_queues::FutexQueues;
@@ -116,8 +117,18 @@ impl State {
                 } => {
                     let is_watched = access == Access::Write && object.description.is_named;
                     match object.original.lend(&pages, is_watched) {
-                        Ok(data) => {
-                            let data = if is_upgrade { &[][..] } else { &data };
+                        Ok(mut data) => {
+                            // The host's copy may lack what a process at home has written, and would undo that.
+                            if is_upgrade {
+                                data.resize(
+                                    if is_watched {
+                                        pages.clone().count() * PAGE_BYTES as usize
+                                    } else {
+                                        0
+                                    },
+                                    0,
+                                );
+                            }
                             self.peers.send(
                                 host,
                                 &FromHome::Grant {
@@ -125,7 +136,7 @@ impl State {
                                     pages,
                                     access,
                                 },
-                                data,
+                                &data,
                             );
                         }
                         Err(error) => object.loss = Some(format!("it cannot be read: {error}")),

@@ -3,7 +3,6 @@
 //!
 //! ```text
 //! Job::saving               while a checkpoint is taken and written
-//! SharedFiles::departing    by the tracer, while processes that share memory become deputies
 //!   DeputyThread::slot      by a lane's thread, during a call; the tracer only tries it
 //!     Deputy::births        by a lane's thread, during a fork or while a window is made
 //!       Deputy::places      never over calls of the deputy: the tracer waits for it
@@ -21,7 +20,6 @@
 use sys::thread::Rank;
 
 pub(crate) static SAVING: Rank = Rank::new(10, "Job::saving");
-pub(crate) static DEPARTING: Rank = Rank::new(15, "SharedFiles::departing");
 pub(crate) static SLOT: Rank = Rank::new(20, "DeputyThread::slot");
 pub(crate) static BIRTHS: Rank = Rank::new(30, "Deputy::births");
 pub(crate) static PLACES: Rank = Rank::new(31, "Deputy::places");

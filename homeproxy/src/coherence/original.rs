@@ -86,13 +86,15 @@ impl Original {
                 Some([]) => &ZEROS,
                 twin => twin.unwrap_or(present),
             };
+            let differs = |index: &usize| old[*index] != new[*index];
             if old != present {
                 let changes = Changes::between(at, old, new).unwrap_or_default();
                 changes
                     .pieces()
                     .try_for_each(|(at, piece)| self.write(at, piece))?;
-            } else if old != new {
-                self.write(at, new)?;
+            } else if let Some(first) = (0..PAGE).find(differs) {
+                let last = (0..PAGE).rfind(differs).unwrap_or(first);
+                self.write(at + first as u64, &new[first..=last])?;
             }
         }
         Ok(())

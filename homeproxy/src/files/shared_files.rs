@@ -47,7 +47,7 @@ use crate::coherence::Coherence;
 use crate::deputies::Deputies;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
-use crate::lock_order::{ADDING, DEPARTING, TELLING};
+use crate::lock_order::{ADDING, TELLING};
 use crate::user_message;
 use object::{Object, State};
 
@@ -103,8 +103,8 @@ impl Wanted<'_> {
 pub(crate) struct SharedFiles {
     /// Whether there has been any: spares other jobs all of this.
     is_used: AtomicBool,
-    /// Locked while processes become guests together: meanwhile they would count as company at home.
-    pub(crate) departing: Ranked<()>,
+    /// Has a second owner while processes become guests: meanwhile they would count as company at home.
+    pub(crate) departing: Arc<()>,
     /// Locked while a file is added, and while those are checked who open one.
     adding: Ranked<()>,
     /// Locked while a host is notified: its messages have the order of their numbers.
@@ -130,7 +130,7 @@ impl SharedFiles {
     pub(crate) fn new(deputies: &Arc<Deputies>, inbox: &Arc<Inbox>) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
-            departing: Ranked::new(&DEPARTING, ()),
+            departing: Arc::default(),
             adding: Ranked::new(&ADDING, ()),
             telling: Ranked::new(&TELLING, ()),
             state: Mutex::default(),

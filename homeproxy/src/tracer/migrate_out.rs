@@ -196,6 +196,7 @@ impl Tracer {
 
     /// Does what the threads of a process were stopped for, if all of them are.
     pub(super) fn act_if_stopped(&mut self, pid: i32) {
+        let _departing = Arc::clone(&self.job.mapped.shared.departing);
         if !self.is_stopped(pid) || self.waits_for_group(pid) {
             return;
         }

@@ -12,7 +12,6 @@ use image::schema::Lock;
 use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
 use protocol::messages::control::{GROUP_CHANGED, NO_BODY};
-use sys::thread::lock;
 
 use super::Tracer;
 use super::memory_groups::stays;
@@ -133,8 +132,6 @@ impl Tracer {
             .iter()
             .filter_map(|(_, stopping)| host_of(stopping))
             .collect();
-        let shared = Arc::clone(&self.job.mapped.shared);
-        let turn = lock(&shared.departing);
         let captured = self
             .capture_group(group, &departing)
             .and_then(|mut images| {
@@ -145,17 +142,13 @@ impl Tracer {
             });
         let images = match captured {
             Ok(images) => images,
-            Err(failed) => {
-                drop(turn);
-                return self.keep_group(&departing, failed);
-            }
+            Err(failed) => return self.keep_group(&departing, failed),
         };
         for (index, (mut image, to)) in images.into_iter().zip(&hosts).enumerate() {
             let (pid, stopping) = &departing[index];
             image.departure = self.job.next_placement();
             image.placement = image.departure;
             if let Err(error) = self.become_deputy(image, stopping.since, to, 0) {
-                drop(turn);
                 return self.undo_parting(&departing, index, (*pid, error));
             }
         }

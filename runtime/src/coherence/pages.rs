@@ -187,7 +187,7 @@ impl State {
                 .values()
                 .for_each(|space| space.protect(number, pages, true));
         }
-        if object.held.access(pages.start).is_none() {
+        if object.held.access(pages.start).is_none() || !data.is_empty() {
             let (at, bytes) = (
                 pages.start * PAGE_BYTES,
                 bytes_of(&(pages.start..pages.end.min(object.pages))),

@@ -124,7 +124,7 @@ pub enum Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromHome {
     /// Answer to [`FromHost::Want`]. The data are the contents; there are none for zeros, and for pages
-    /// that the host can read already.
+    /// that the host can read already and that nobody at home can have written.
     Grant {
         /// Number of the object.
         object: u64,

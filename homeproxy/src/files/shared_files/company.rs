@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use protocol::messages::shared_objects::FromHome;
 use sys::lease;
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::{RankedGuard, SMALL_STACK_BYTES, lock};
 
 use super::object::{Object, Reach, Seen, State};
 use super::{SharedFiles, WAIT_MAX};
@@ -73,6 +73,18 @@ impl SharedFiles {
         Watch::new(inotify, link)
     }
 
+    /// Waits until no process is leaving home. No object is added as long as the result lives.
+    pub(super) fn await_departures(&self) -> RankedGuard<'_, ()> {
+        loop {
+            let adding = lock(&self.adding);
+            if Arc::strong_count(&self.departing) == 1 {
+                return adding;
+            }
+            drop(adding);
+            std::thread::sleep(CHECKS[0]);
+        }
+    }
+
     fn heed_openers(&self, inotify: &Inotify) {
         while let Ok(events) = inotify.read_events() {
             let is_opened = |object: &Seen| events.iter().any(|e| Some(e.wd) == object.watch);
@@ -89,8 +101,7 @@ impl SharedFiles {
         let since = Instant::now();
         for after in CHECKS {
             std::thread::sleep(after.saturating_sub(since.elapsed()));
-            let _departing = lock(&self.departing);
-            let _adding = lock(&self.adding);
+            let _adding = self.await_departures();
             let mapped = lock(&self.state).mapped();
             for (number, object) in mapped.iter().filter(|(_, object)| is_meant(object, after)) {
                 let is_guest = |pid| self.is_guest(object.host.as_ref(), pid);

@@ -121,8 +121,7 @@ impl SharedFiles {
     /// Recalls the guests of segments that a process at home has attached. `harmless` has how many
     /// times each was attached when nobody was found. Returns whether there is any segment.
     fn check_attachers(&self, harmless: &mut BTreeMap<u64, u64>) -> bool {
-        let _departing = lock(&self.departing);
-        let _adding = lock(&self.adding);
+        let _adding = self.await_departures();
         let state = lock(&self.state);
         let segments = state.objects.iter().filter_map(|(number, object)| {
             let Contents::Segment(segment) = object.copy.contents() else {
