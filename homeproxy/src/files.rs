@@ -8,6 +8,7 @@ pub(crate) mod mapping_source;
 pub(crate) mod message_count;
 pub(crate) mod parts;
 pub(crate) mod path_cache;
+pub(crate) mod pipes;
 pub(crate) mod readahead;
 pub(crate) mod shared_files;
 pub(crate) mod small_files;

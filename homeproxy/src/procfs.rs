@@ -88,7 +88,12 @@ fn family(call: &WireCall<'_>) -> Family {
 /// opens.
 pub(crate) fn probe(call: &WireCall<'_>, base: u64) -> Option<Call> {
     let probe = Call::new(libc::SYS_fstatfs, &[0, base + STATFS_AT as u64]);
-    (family(call) == Family::Opens).then_some(probe.on_result())
+    opens(call).then_some(probe.on_result())
+}
+
+/// Whether `call` opens a file, and so has a [`probe`].
+pub(crate) fn opens(call: &WireCall<'_>) -> bool {
+    family(call) == Family::Opens
 }
 
 /// Returns the `f_type` of the file system of the opened file, as the [`probe`] has found it.

@@ -8,6 +8,7 @@ mod forward;
 mod interrupted;
 pub(crate) mod latency;
 pub(crate) mod own_calls;
+pub(crate) mod piped;
 pub(crate) mod prefetch;
 mod receive_all;
 pub(crate) mod remote_call;

@@ -11,23 +11,26 @@ use image::interrupted_calls::Unfinished;
 use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
-use protocol::messages::control::{HIGH_DESCRIPTORS, MORE_SIGNALS};
+use protocol::messages::control::{HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE};
 use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
+use syscalls::Row;
 use syscalls::lowest_free::Lowest;
 
 use crate::coherence::spaces::{Apart, Change};
 use crate::files::readahead::streams::Descriptors;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
+use crate::forwarding::piped::Reads;
 use crate::forwarding::prefetch::Step;
 use crate::forwarding::workers::Pool;
 use crate::forwarding::write_behind::Burst;
 use crate::guest_memory::{BodyMemory, Common, MemoryFiles};
 use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
+use crate::pipes::Shortcuts;
 use crate::signals::pending;
 
 /// A program that has used so much CPU time may have read it from a clock that is not traced.
@@ -171,6 +174,8 @@ pub(crate) struct Process {
     pub(crate) view_changes: AtomicU64,
     /// Whether it has the table mapped from which it answers calls itself ([`crate::inside`]).
     pub(crate) has_table: bool,
+    /// Shortcuts of the pipes that it has open.
+    pub(crate) shortcuts: Shortcuts,
     /// Place of the program's vDSO.
     pub(crate) vdso: Range<u64>,
     /// Changes whenever the credentials of the process may have: see [`new_rights`].
@@ -235,6 +240,7 @@ impl Process {
             has_high: AtomicBool::new(false),
             is_guarded: AtomicBool::new(false),
             filters: Mutex::default(),
+            shortcuts: Shortcuts::default(),
             vdso: 0..0,
             view_changes: AtomicU64::new(0),
             has_table: false,
@@ -275,7 +281,7 @@ impl Process {
         if number & HIGH_DESCRIPTORS != 0 {
             self.has_high.store(true, Ordering::SeqCst);
         }
-        self.await_signals(number & !HIGH_DESCRIPTORS);
+        self.await_signals(number & !(HIGH_DESCRIPTORS | OPENED_PIPE));
     }
 
     /// Waits until all signals up to `seq` have been sent into the body: a result must not overtake
@@ -327,6 +333,7 @@ impl Process {
     /// migrate.
     pub(crate) fn changed(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
+        self.shortcuts.disturb();
         self.wake();
     }
 
@@ -409,6 +416,9 @@ pub(crate) struct BegunCall {
 
 #[derive(Debug, Default)]
 pub(crate) struct CallState {
+    /// The call that it is making.
+    pub(crate) making: Option<(&'static Row, [u64; 6])>,
+    pub(crate) reads: Reads,
     /// Request that is waiting at home.
     pub(crate) request: Option<u64>,
     /// Signal mask in force until the guest's call has returned.

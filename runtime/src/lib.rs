@@ -7,6 +7,7 @@
 //! | `handlers/` | calls with a handler of their own |
 //! | `files/` | reads that are answered from what home has sent in advance; mapped files |
 //! | `coherence/` | memory that guests share with guests of other hosts |
+//! | `pipes/` | pipes between guests of this host |
 //! | `inside/` | calls that guests answer themselves |
 //! | `migration/` | pages on the wire, both directions |
 //! | `tracer/` | the one thread that traces all bodies |
@@ -35,6 +36,7 @@ mod home_messages;
 mod inside;
 mod lock_order;
 mod migration;
+mod pipes;
 mod procfs;
 mod signals;
 mod supervisor;

@@ -61,9 +61,12 @@ fn send(sender: &mut Sender, request: u64, answer: Answer, bytes: &[u8]) -> Resu
 
 fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer, Vec<u8>) {
     let thread = supervisor.threads.at_home(question.tid);
-    let waits_at_home = thread
-        .as_ref()
-        .is_some_and(|thread| lock(&thread.state).request.is_some());
+    let waits_at_home = thread.as_ref().is_some_and(|thread| {
+        // A thread that waits in a shortcut is shown asleep, as its deputy is.
+        let has_shortcut = !thread.process.shortcuts.all().is_empty();
+        let state = lock(&thread.state);
+        state.request.is_some() || has_shortcut && state.making.is_some()
+    });
     let done = match &thread {
         Some(thread) => carry_out(supervisor, thread, question, data),
         None => Err(io::Error::from_raw_os_error(libc::ESRCH)),

@@ -32,6 +32,7 @@ use crate::guest::{Process, Thread, Threads};
 use crate::home::Home;
 use crate::inside::library::Libraries;
 use crate::migration::home_clocks::HomeClocks;
+use crate::pipes::Shortcuts;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
 /// Longest time until the tracer has seen an order.
@@ -84,6 +85,8 @@ pub(crate) struct Supervisor {
     pub(crate) paths: Arc<PathCache>,
     /// Whether small writes may return before home has made them.
     pub(crate) writes_behind: bool,
+    /// Of all pipes between guests.
+    pub(crate) shortcuts: Shortcuts,
     /// Files that guests share.
     pub(crate) objects: Arc<SharedObjects>,
     /// Memory that guests share with other hosts, once there is some; or why there can be none.
@@ -168,6 +171,7 @@ impl Supervisor {
             libraries: Libraries::default(),
             paths: Arc::new(PathCache::new(answering)),
             writes_behind: setup.write_behind,
+            shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
             spare: Mutex::default(),
         };

@@ -8,6 +8,7 @@ pub mod hello;
 pub mod map_query;
 pub mod pages;
 pub mod path_cache;
+pub mod pipes;
 pub mod prefetch;
 pub mod procfs;
 pub mod readahead;

@@ -29,8 +29,7 @@ pub fn of(file: &File) -> io::Result<usize> {
     let kind = file.metadata()?.file_type();
     // The kernel's buffers may be half empty, or count their own size.
     Ok(if kind.is_fifo() {
-        (fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4)
-            .saturating_sub(queued(file, libc::FIONREAD)?)
+        (fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?)
     } else if kind.is_socket() && getsockopt(file, sockopt::SockType)? == SockType::Stream {
         (getsockopt(file, sockopt::SndBuf)? / 4).saturating_sub(queued(file, libc::TIOCOUTQ)?)
     } else if tcgetattr(file).is_ok_and(|modes| !modes.local_flags.contains(LocalFlags::TOSTOP)) {
@@ -38,6 +37,14 @@ pub fn of(file: &File) -> io::Result<usize> {
     } else {
         0
     })
+}
+
+/// Returns how many bytes are in a pipe.
+///
+/// # Errors
+/// The file does not tell.
+pub fn unread(file: &File) -> io::Result<usize> {
+    queued(file, libc::FIONREAD)
 }
 
 fn queued(file: &File, request: libc::Ioctl) -> io::Result<usize> {

@@ -7,6 +7,7 @@
 
 pub mod command;
 pub mod coverage;
+pub mod descriptor_use;
 pub mod descriptors;
 pub mod errno;
 pub mod filter;

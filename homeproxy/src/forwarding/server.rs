@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::deputy::GEOMETRY;
+use protocol::messages::control::OPENED_PIPE;
 use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
 use smallvec::smallvec;
 use sys::errno::ERESTARTNOINTR;
@@ -30,8 +31,8 @@ use sys::window::{Call, Slot};
 use syscalls::wire::WireCall;
 
 use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
-use crate::files::lease_breaks;
 use crate::files::readahead::Reading;
+use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
 use crate::forwarding::extras::Extras;
 use crate::forwarding::prefetch::{Batch, Willing};
@@ -199,7 +200,13 @@ impl Server<'_> {
     ) -> Result<(), End> {
         self.put_after_changes()?;
         let signals = self.job.deputies.last_signal(thread);
-        let signals = signals | high_descriptors::flag(&thread.deputy);
+        let mut signals = signals | high_descriptors::flag(&thread.deputy);
+        if result >= 0
+            && procfs::opens(call)
+            && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM)
+        {
+            signals |= OPENED_PIPE;
+        }
         let out = begin_answer(&mut self.sender, result, signals);
         let kind = extras.collect(call, result, &mut slot, out);
         // Unlock the slot before replying: the guest may start migrating as soon as it has the

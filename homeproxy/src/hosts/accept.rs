@@ -12,7 +12,7 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use super::host::{Abilities, Host};
 use super::open_lanes::Open;
-use crate::files::parts;
+use crate::files::{parts, pipes};
 use crate::forwarding::server;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -143,6 +143,15 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 .paths
                 .serve(host, (sender, receiver), job.lease_breaks.watcher());
             return tracing::debug!("a lane for the path cache has ended: {end:?}");
+        }
+        Ok(frame) if frame.kind == Kind::Pipe => {
+            let inode = frame
+                .payload
+                .first_chunk()
+                .map_or(0, |inode| u64::from_le_bytes(*inode));
+            let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+            let end = pipes::serve(inode, (sender, receiver), is_guest);
+            return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
         }
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);

@@ -168,13 +168,16 @@ fn decide(
         return Verdict::Answer(ERESTARTNOINTR);
     }
     let args = &notified.args;
-    let known = worker
-        .write_behind(thread, row.nr, args)
-        .or_else(|| worker.answer_cached(thread, row, args));
-    let verdict = known.map_or_else(
-        || route(worker, thread, listener, row, notified),
-        Verdict::Answer,
-    );
+    let verdict = worker
+        .through_pipe(thread, row, args)
+        .or_else(|| {
+            worker
+                .write_behind(thread, row.nr, args)
+                .map(Verdict::Answer)
+        })
+        .or_else(|| worker.answer_cached(thread, row, args).map(Verdict::Answer))
+        .unwrap_or_else(|| route(worker, thread, listener, row, notified));
+    lock(&thread.state).making = None;
     worker.follow(thread, row, args, &verdict);
     if let Verdict::Answer(..0) = verdict {
         // The writes after one that has failed may fail, too.

@@ -53,6 +53,7 @@ impl Worker {
             let streams = &self.supervisor.streams;
             readahead::learn(streams, &self.effects, thread, row, args, result);
             self.learn_absent(thread, row, args, result);
+            self.learn_pipe(thread, row, args, result);
         }
         verdict
     }

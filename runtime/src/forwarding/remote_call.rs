@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::control::ToHome;
+use protocol::messages::control::{OPENED_PIPE, ToHome};
 use protocol::messages::small_files::Look;
 use protocol::{Kind, LaneError};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
@@ -50,6 +50,8 @@ pub(crate) struct Worker {
     pub(crate) next_call: NextCall,
     /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
     pub(crate) has_waited: bool,
+    /// Data on their way into the shortcut of a pipe.
+    pub(super) piece: Vec<u8>,
 }
 
 impl Worker {
@@ -61,6 +63,7 @@ impl Worker {
             effects: CallEffects::default(),
             next_call: NextCall::default(),
             has_waited: false,
+            piece: Vec::new(),
         }
     }
 
@@ -156,6 +159,9 @@ impl Worker {
                 Err(error) => return self.lost(thread, &error),
             };
             thread.process.heed(answer.signals);
+            if answer.signals & OPENED_PIPE != 0 {
+                self.supervisor.shortcuts.end();
+            }
             self.supervisor.objects.has_arrived(told);
             if answer.result == GONE {
                 return Verdict::Gone;

@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(5);
 pub(crate) struct Burst {
     /// Number of the call.
     nr: u32,
-    fd: i32,
+    pub(super) fd: i32,
     last: Instant,
     /// Writes that home has made, and how many it makes before it is asked for room.
     count: u32,
@@ -67,11 +67,8 @@ impl Worker {
         let ended = burst.take_if(|burst| {
             !is_small || (burst.nr, burst.fd) != (nr, fd) || burst.last.elapsed() > PAUSE_MAX
         });
-        if let Some(ended) = ended {
-            if ended.is_ahead() {
-                self.ask_for_room(thread, -1);
-            }
-            lock(&thread.state).burst = None;
+        if ended.is_some() {
+            self.end_burst(thread);
         }
         is_small.then_some(())?;
         let last = Instant::now();
@@ -89,6 +86,17 @@ impl Worker {
         let result = self.defer(thread, &mut burst, args[1], bytes);
         lock(&thread.state).burst = Some(burst);
         result
+    }
+
+    /// Waits until home has made the thread's deferred writes.
+    pub(super) fn end_burst(&self, thread: &Thread) {
+        if lock(&thread.state)
+            .burst
+            .is_some_and(|burst| burst.is_ahead())
+        {
+            self.ask_for_room(thread, -1);
+        }
+        lock(&thread.state).burst = None;
     }
 
     fn defer(&self, thread: &Thread, burst: &mut Burst, at: u64, bytes: usize) -> Option<i64> {

@@ -62,6 +62,7 @@ impl Tracer {
         };
         let process = Arc::clone(&thread.process);
         process.pool.leave();
+        process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
         let mut link = thread.link.try_lock().and_then(|mut link| link.take());
         let is_ahead = lock(&thread.state)

@@ -16,6 +16,7 @@ use super::{Result, Tracer, fork_memory};
 use crate::clone::{Birth, Refusal};
 use crate::files::readahead;
 use crate::forwarding::client::{GONE, VFORKS_AT_HOME};
+use crate::forwarding::own_calls::CLONE;
 use crate::guest::{Process, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::migration::page_stage::Stage;
@@ -62,7 +63,11 @@ impl Tracer {
         self.births.insert(outer, birth);
         let supervisor = Arc::clone(&self.supervisor);
         let ask = move || {
+            // The child gets the pipes of its parent.
+            lock(&thread.state).making = Some((&CLONE, [0; 6]));
+            thread.process.shortcuts.end();
             let result = ask_home(&supervisor, &thread, &birth);
+            lock(&thread.state).making = None;
             supervisor.inbox.send(Order::Born { outer, result });
         };
         self.supervisor.helpers.run(Box::new(ask));

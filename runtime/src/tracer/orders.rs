@@ -136,6 +136,7 @@ impl Tracer {
         self.leave_not_with(pid);
         self.frozen.entry(pid).or_default();
         for thread in self.supervisor.threads.of(pid) {
+            thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
             let _ = ptrace::interrupt(thread.outer);
         }

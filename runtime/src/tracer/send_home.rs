@@ -271,6 +271,7 @@ fn send(
     if let Some(apart) = leader.process.apart() {
         apart.coherence.write_back();
     }
+    leader.process.shortcuts.end();
     readahead::before_leaving(&supervisor.home, &leader.process, leader.tid);
     for thread in threads {
         if let Some(link) = lock(&thread.link).as_mut() {

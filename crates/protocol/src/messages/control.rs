@@ -32,6 +32,8 @@ pub const MORE_SIGNALS: u64 = 1 << 63;
 /// Flag in the signal number of an answer or an image: the process has high descriptors, or may
 /// soon have some.
 pub const HIGH_DESCRIPTORS: u64 = 1 << 62;
+/// In the same number: the call has opened a pipe by a path, such as `/dev/stdout`.
+pub const OPENED_PIPE: u64 = 1 << 61;
 
 /// Signals that may wait at home until the body takes them, bit n-1 for signal n: not those that
 /// cannot be blocked, those that stop and continue a process, and faults, which are the body's.

@@ -159,6 +159,8 @@ pub enum Kind {
     Deferred = 42,
     /// Asks how many bytes a descriptor takes without waiting: the result. Four bytes.
     Room = 43,
+    /// All frames of the lane for the [shortcut of a pipe](crate::messages::pipes).
+    Pipe = 44,
 }
 
 impl Kind {
@@ -225,7 +227,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8];
-        let expected = (1..=43).filter(|number| !reserved.contains(number));
+        let expected = (1..=44).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

@@ -1,0 +1,178 @@
+//! Home's end of the shortcut of a pipe (`protocol::messages::pipes`).
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+
+use image::capture::status_field;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::unistd::{Pid, getpgid};
+use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
+use protocol::messages::with_data;
+use protocol::{Kind, LaneError, Receiver, Sender};
+use syscalls::descriptors::NEARLY_HIGH;
+
+/// `f_type` of pipes, statfs(2).
+pub(crate) const FILE_SYSTEM: u64 = 0x5049_5045;
+/// Flags with which a pipe is more than a stream of bytes that blocks.
+const UNUSUAL: i32 =
+    libc::O_NONBLOCK | libc::O_DIRECT | libc::O_ASYNC | libc::O_RDWR | libc::O_PATH;
+
+/// Serves the lane for pipe `inode` until it ends. `is_guest` tells the processes of its host.
+pub(crate) fn serve(
+    inode: u64,
+    (mut sender, mut receiver): (Sender, Receiver),
+    is_guest: impl Fn(i32) -> bool,
+) -> Result<(), LaneError> {
+    let ends = find_ends(inode, is_guest, |_| true).unwrap_or_default();
+    with_data::encode(&ends, &[], sender.begin())?;
+    sender.send(Kind::Pipe, 0)?;
+    let mut taken = None;
+    loop {
+        let (step, given) = with_data::decode(receiver.recv()?.payload)?;
+        let mut content = Vec::new();
+        let capacity = match step {
+            Step::Take => {
+                taken = Pipe::open(inode, &ends);
+                taken.as_ref().map(|pipe| {
+                    pipe.empty_into(&mut content);
+                    pipe.capacity
+                })
+            }
+            Step::Check => taken
+                .as_ref()
+                .filter(|pipe| pipe.is_empty())
+                .map(|pipe| pipe.capacity),
+            // Closed before the answer: the next reader may have to find that no writer is left.
+            Step::GiveBack => taken
+                .take()
+                .filter(|pipe| pipe.refill(given).is_ok())
+                .map(|pipe| pipe.capacity),
+        };
+        with_data::encode(&capacity.unwrap_or(0), &content, sender.begin())?;
+        sender.send(Kind::Pipe, 0)?;
+    }
+}
+
+/// Returns the ends of a pipe in the processes that are `meant`. `None`: reader or writer is missing, an end is
+/// unusual, or a process hides its descriptors and `may_have_one`.
+fn find_ends(
+    inode: u64,
+    meant: impl Fn(i32) -> bool,
+    may_have_one: impl Fn(i32) -> bool,
+) -> Option<Vec<End>> {
+    let (name, mut ends) = (format!("pipe:[{inode}]"), Vec::new());
+    let is_hidden = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    for pid in numbers_in("/proc".into()).ok()?.filter(|pid| meant(*pid)) {
+        let fds = match numbers_in(format!("/proc/{pid}/fd")) {
+            Ok(fds) => fds,
+            Err(error) if is_hidden(&error) && may_have_one(pid) => return None,
+            Err(_) => continue,
+        };
+        for fd in fds {
+            match fs::read_link(format!("/proc/{pid}/fd/{fd}")) {
+                Ok(link) if link.as_os_str() == name.as_str() => ends.push(usual_end(pid, fd)?),
+                Err(error) if is_hidden(&error) && may_have_one(pid) => return None,
+                _ => {}
+            }
+        }
+    }
+    let has = |writes| ends.iter().any(|end| end.writes == writes);
+    (has(true) && has(false)).then_some(ends)
+}
+
+fn numbers_in(directory: String) -> io::Result<impl Iterator<Item = i32>> {
+    Ok(fs::read_dir(directory)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
+}
+
+fn usual_end(pid: i32, fd: i32) -> Option<End> {
+    let shown = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
+    let flags = i32::from_str_radix(status_field(&shown, "flags:")?, 8).ok()?;
+    let writes = flags & libc::O_WRONLY != 0;
+    // Calls about high descriptors do not pass the host's workers.
+    (flags & UNUSUAL == 0 && fd < NEARLY_HIGH as i32).then_some(End { pid, fd, writes })
+}
+
+/// A pipe whose content is on a host.
+struct Pipe {
+    /// Reads and writes without waiting.
+    file: File,
+    capacity: usize,
+}
+
+impl Pipe {
+    /// Opens the pipe, if these are all its ends on this machine.
+    fn open(inode: u64, ends: &[End]) -> Option<Pipe> {
+        let End { pid, fd, .. } = *ends.first()?;
+        // sudo and its like hide their descriptors. In a pipeline they have the group of the others.
+        let group = |pid| getpgid(Some(Pid::from_raw(pid)));
+        (find_ends(inode, |_| true, |other| group(other) == group(pid))? == ends).then_some(())?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY)
+            .open(format!("/proc/{pid}/fd/{fd}"))
+            .ok()?;
+        let capacity = fcntl(&file, FcntlArg::F_GETPIPE_SZ).ok()? as usize;
+        (file.metadata().ok()?.ino() == inode && capacity <= CAPACITY_MAX)
+            .then_some(Pipe { file, capacity })
+    }
+
+    fn is_empty(&self) -> bool {
+        sys::room::unread(&self.file).is_ok_and(|bytes| bytes == 0)
+    }
+
+    fn empty_into(&self, content: &mut Vec<u8>) {
+        let from = content.len();
+        content.resize(from + self.capacity, 0);
+        // One read takes all, and so cuts no write in two. EAGAIN: there is nothing.
+        let bytes = (&self.file).read(&mut content[from..]).unwrap_or(0);
+        content.truncate(from + bytes);
+    }
+
+    /// Puts `given` in front of what a stranger has written meanwhile. The pipe grows if it has no room for both.
+    fn refill(&self, given: &[u8]) -> io::Result<()> {
+        let mut content = given.to_vec();
+        self.empty_into(&mut content);
+        let (mut rest, mut capacity) = (content.as_slice(), self.capacity as i32);
+        while !rest.is_empty() {
+            match (&self.file).write(rest) {
+                Ok(bytes) => rest = &rest[bytes..],
+                Err(_) => {
+                    capacity = fcntl(
+                        &self.file,
+                        FcntlArg::F_SETPIPE_SZ(capacity.saturating_mul(2)),
+                    )?
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::OwnedFd;
+
+    use super::*;
+
+    #[test]
+    fn a_host_gets_no_pipe_of_others_and_loses_nothing_to_a_stranger() -> io::Result<()> {
+        let (reader, mut writer) = io::pipe()?;
+        let mut reader = File::from(OwnedFd::from(reader));
+        let inode = reader.metadata()?.ino();
+        assert_eq!(find_ends(inode, |_| false, |_| true), None);
+        let ends =
+            find_ends(inode, |pid| pid as u32 == std::process::id(), |_| true).expect("both ends");
+        assert!(Pipe::open(inode, &[]).is_none() && Pipe::open(inode, &ends[..1]).is_none());
+        let pipe = Pipe::open(inode, &ends).expect("a pipe of our own");
+        writer.write_all(b"stranger")?;
+        assert!(!pipe.is_empty());
+        let (given, mut all) = (vec![7; pipe.capacity], Vec::new());
+        pipe.refill(&given)?;
+        drop((pipe, writer));
+        reader.read_to_end(&mut all)?;
+        assert!(all == [&given[..], b"stranger"].concat());
+        Ok(())
+    }
+}

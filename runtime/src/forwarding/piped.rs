@@ -1,0 +1,150 @@
+//! Finds pipes that are worth a [shortcut](crate::pipes), leads reads and writes through it, and ends it before other
+//! calls.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use protocol::messages::pipes::End;
+use sys::thread::lock;
+use syscalls::Row;
+use syscalls::descriptor_use::may_use;
+
+use super::own_calls::STATUS;
+use super::remote_call::{Verdict, Worker};
+use crate::guest::Thread;
+use crate::guest_memory::Scratch;
+use crate::pipes::keeper;
+use crate::pipes::shortcut::Shortcut;
+use crate::pipes::transfer::Transfer;
+
+/// Least and most reads at home between two attempts. They are odd, for threads that read two descriptors in turns.
+const READS_MIN: u32 = 31;
+const READS_MAX: u32 = 16_383;
+/// Calls that reach into other processes. Data must not overtake a signal that goes by way of home.
+const REACH_OTHERS: [i64; 7] = [
+    libc::SYS_kill,
+    libc::SYS_tkill,
+    libc::SYS_tgkill,
+    libc::SYS_rt_sigqueueinfo,
+    libc::SYS_rt_tgsigqueueinfo,
+    libc::SYS_pidfd_send_signal,
+    libc::SYS_pidfd_getfd,
+];
+
+/// Reads of a thread that have gone home.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    count: u32,
+    /// Doubled by each attempt at a shortcut, and lowered by each read through one.
+    count_min: u32,
+}
+
+impl Reads {
+    /// Counts one. Returns whether an attempt is due.
+    fn add(&mut self) -> bool {
+        self.count += 1;
+        let is_due = self.count >= self.count_min.max(READS_MIN);
+        if is_due {
+            (self.count, self.count_min) = (0, READS_MAX.min(self.count * 2 + 1));
+        }
+        is_due
+    }
+}
+
+impl Worker {
+    /// Makes a call through a shortcut. `None`: it is for others, and no shortcut is in its way.
+    pub(super) fn through_pipe(
+        &mut self,
+        thread: &Thread,
+        row: &'static Row,
+        args: &[u64; 6],
+    ) -> Option<Verdict> {
+        // Before the look at the shortcuts: one that is planned later waits for this call.
+        lock(&thread.state).making = Some((row, *args));
+        if REACH_OTHERS.contains(&row.nr.into()) {
+            self.supervisor.shortcuts.end();
+        }
+        let (process, memory) = (&thread.process, thread.memory());
+        for shortcut in process.shortcuts.all() {
+            let is_used = |end: &&End| end.pid == process.pid && may_use(row, args, end.fd);
+            let Some(end) = shortcut.ends.iter().find(is_used) else {
+                continue;
+            };
+            // A burst of small writes is faster as it is: it wakes the reader once for many.
+            let call = Transfer::of(row.nr, args, &memory)
+                .filter(|call| call.writes == end.writes && !is_ahead(thread, end));
+            let Some(call) = call else {
+                shortcut.end();
+                continue;
+            };
+            self.end_burst(thread);
+            if !shortcut.enter(thread.tid, |gathered| self.is_quiet(&shortcut, gathered)) {
+                continue;
+            }
+            let outcome = shortcut.make(&call, &mut self.piece);
+            // The process may have learned that answers which it has in advance are old.
+            process.next_step();
+            return match outcome {
+                Ok(bytes) => {
+                    let reads = &mut lock(&thread.state).reads;
+                    reads.count_min = reads.count_min.saturating_sub(1);
+                    Some(Verdict::Answer(bytes as i64))
+                }
+                Err(0) => None,
+                Err(done) => Some(self.more_pieces(thread, row, args, done as u64)),
+            };
+        }
+        None
+    }
+
+    /// Whether all processes with the pipe know of its shortcut, and only the `gathered` threads are using it.
+    fn is_quiet(&self, shortcut: &Arc<Shortcut>, gathered: &[i32]) -> bool {
+        let keeps_away = |thread: &Thread, end: &End| {
+            // First: a call that is over has left its marks on all that follows.
+            let making = lock(&thread.state).making;
+            let process = &thread.process;
+            (gathered.contains(&thread.tid)
+                || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
+                && !is_ahead(thread, end)
+                && !process.is_leaving()
+                && !process.silent.load(SeqCst)
+                && process
+                    .shortcuts
+                    .all()
+                    .iter()
+                    .any(|known| Arc::ptr_eq(known, shortcut))
+        };
+        shortcut.ends.iter().all(|end| {
+            let threads = self.supervisor.threads.of(end.pid);
+            !threads.is_empty() && threads.iter().all(|thread| keeps_away(thread, end))
+        })
+    }
+
+    /// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
+    pub(super) fn learn_pipe(&mut self, thread: &Thread, row: &Row, args: &[u64; 6], result: i64) {
+        /// Address of `struct stat` in the internal call.
+        const AT: u64 = 0x1000;
+        let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
+        if !reads
+            || !self.supervisor.writes_behind
+            || !self.supervisor.streams.is_on()
+            || !lock(&thread.state).reads.add()
+        {
+            return;
+        }
+        let status = Scratch::new(AT, [0; 144]);
+        self.internal_call(thread, &STATUS, &[args[0], AT, 0, 0, 0, 0], &status);
+        let [inode, mode] =
+            [1, 3].map(|word| u64::from_ne_bytes(status.bytes().as_chunks().0[word]));
+        if mode as u32 & libc::S_IFMT == libc::S_IFIFO {
+            keeper::start(&self.supervisor, inode);
+        }
+    }
+}
+
+/// Whether home may not have made all writes of a thread to this end yet.
+fn is_ahead(thread: &Thread, end: &End) -> bool {
+    lock(&thread.state)
+        .burst
+        .is_some_and(|burst| burst.is_ahead() && burst.fd == end.fd)
+}
