@@ -9,21 +9,16 @@ trap 'rm -rf "$work"' EXIT
 . bench/turns.sh
 cd "$work"
 
-in_turns '200,000 small writes to a pipe' '' python3 -Sc '
-import os
-for _ in range(200_000): os.write(3, b"a line\n")' 3> >(cat > /dev/null)
 inside() { "$top/target/release/mosexec" --embedded 2 --on 2 --path-cache all -- "$@"; }
-gcc -O2 -o looks -xc - <<< '#include <fcntl.h>
-#include <sys/stat.h>
-#include <unistd.h>
-int main(int count, char **words) {
-    struct stat found;
-    for (int i = 0, fd; i < 500000; i++)
-        count == 1 ? stat("/etc/passwd", &found) : (read(fd = open("/etc/passwd", 0), &found, 64), close(fd));
-}'
-in_turns '500,000 times stat of one file' inside ./looks
-in_turns '500,000 times open, read and close' '' ./looks read
-in_turns '256 MiB through a pipe between two guests' '' sh -c 'head -c 256M /dev/zero | cat > /dev/null'
+gcc -O2 -o loops "$top/bench/streams/loops.c"
+for kind in pipe socket terminal; do
+    in_turns "200,000 small writes to a $kind" inside ./loops $kind ./loops write
+done
+in_turns '500,000 times stat of one file' inside ./loops stat
+in_turns '500,000 times open, read and close' inside ./loops read
+in_turns '1 GiB through a pipe between two guests, by 64 KiB' '' ./loops pass 65536
+in_turns 'the same by 8 KiB' '' ./loops pass 8192
+in_turns '256 MiB from a device at home through such a pipe to another' '' sh -c 'head -c 256M /dev/zero | cat > /dev/null'
 
 head -c 2G /dev/urandom > large
 sync large

@@ -1,7 +1,7 @@
 //! A guest's system call, from the seccomp notification to the answer.
 
 mod absent;
-mod cached;
+pub(crate) mod cached;
 pub(crate) mod client;
 pub(crate) mod dispatch;
 mod forward;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use image::interrupted_calls::Unfinished;
@@ -17,7 +17,7 @@ use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
 use syscalls::Row;
-use syscalls::lowest_free::Lowest;
+use syscalls::known_descriptors::KnownDescriptors;
 
 use crate::coherence::spaces::{Apart, Change};
 use crate::files::readahead::streams::Descriptors;
@@ -28,6 +28,7 @@ use crate::forwarding::prefetch::Step;
 use crate::forwarding::workers::Pool;
 use crate::forwarding::write_behind::Burst;
 use crate::guest_memory::{BodyMemory, Common, MemoryFiles};
+use crate::inside::Equipment;
 use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
 use crate::pipes::Shortcuts;
@@ -172,8 +173,8 @@ pub(crate) struct Process {
     pub(crate) filters: Mutex<Vec<Filter>>,
     /// How many calls may have changed how its threads see files.
     pub(crate) view_changes: AtomicU64,
-    /// Whether it has the table mapped from which it answers calls itself ([`crate::inside`]).
-    pub(crate) has_table: bool,
+    /// With this it answers calls itself ([`crate::inside`]).
+    pub(crate) equipment: Option<Arc<Equipment>>,
     /// Shortcuts of the pipes that it has open.
     pub(crate) shortcuts: Shortcuts,
     /// Place of the program's vDSO.
@@ -243,7 +244,7 @@ impl Process {
             shortcuts: Shortcuts::default(),
             vdso: 0..0,
             view_changes: AtomicU64::new(0),
-            has_table: false,
+            equipment: None,
             rights: new_rights().into(),
         }
     }
@@ -419,6 +420,8 @@ pub(crate) struct CallState {
     /// The call that it is making.
     pub(crate) making: Option<(&'static Row, [u64; 6])>,
     pub(crate) reads: Reads,
+    /// How many of its last calls were small writes into a shortcut.
+    pub(crate) small_writes: u32,
     /// Request that is waiting at home.
     pub(crate) request: Option<u64>,
     /// Signal mask in force until the guest's call has returned.
@@ -443,8 +446,10 @@ pub(crate) struct CallState {
     pub(crate) remaps: Option<Change>,
     /// How it sees files, with [`Process::view_changes`] at that time.
     pub(crate) view: Option<(u64, Arc<View>)>,
-    /// Which descriptor its next open returns, if it is alone.
-    pub(crate) lowest: Lowest,
+    /// Holds if it is alone.
+    pub(crate) descriptors: KnownDescriptors,
+    /// The descriptor that the body has got for its last mapping, and the file. Holds if it is alone.
+    pub(crate) installed: Option<(i32, Weak<File>)>,
     /// Its last calls, if they were small writes.
     pub(crate) burst: Option<Burst>,
     /// Whether the object that it maps next may only be read.

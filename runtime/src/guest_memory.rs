@@ -4,6 +4,7 @@
 //! with a program's own calls: they do not let a stack grow, and do not read write-only memory. So
 //! accesses that they refuse are checked again.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd;
@@ -222,6 +223,53 @@ impl GuestMemory for BodyMemory<'_> {
             }
         }
         fits_to.min(end) - at
+    }
+}
+
+/// A guest's memory for one call that reads many short strings: the page of the last one is kept.
+pub(crate) struct ByPages<'a> {
+    memory: BodyMemory<'a>,
+    last: RefCell<(Option<u64>, Vec<u8>)>,
+}
+
+impl<'a> ByPages<'a> {
+    pub(crate) fn new(memory: BodyMemory<'a>) -> ByPages<'a> {
+        ByPages {
+            memory,
+            last: (None, vec![0; PAGE_BYTES as usize]).into(),
+        }
+    }
+}
+
+impl GuestMemory for ByPages<'_> {
+    fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
+        let ((kept, page), offset) = (&mut *self.last.borrow_mut(), at % PAGE_BYTES);
+        if offset + into.len() as u64 > PAGE_BYTES {
+            return self.memory.read_some(at, into);
+        }
+        if *kept != Some(at - offset) {
+            *kept = self
+                .memory
+                .read(at - offset, page)
+                .ok()
+                .map(|()| at - offset);
+        }
+        kept.map_or(0, |at_page| {
+            Literal {
+                at: at_page,
+                bytes: page,
+            }
+            .read_some(at, into)
+        })
+    }
+
+    fn write_some(&self, at: u64, from: &[u8]) -> usize {
+        self.last.borrow_mut().0 = None;
+        self.memory.write_some(at, from)
+    }
+
+    fn writable(&self, at: u64, bytes: u64) -> u64 {
+        self.memory.writable(at, bytes)
     }
 }
 

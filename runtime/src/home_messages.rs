@@ -8,6 +8,7 @@ use protocol::messages::control::{self, ToHome, ToHost};
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
+use crate::inside::equip::equip;
 use crate::migration::precopy;
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
@@ -58,7 +59,8 @@ fn place(supervisor: &Arc<Supervisor>, pid: i32) {
     let fetch = move || {
         let compared = own.compare_clocks(pid, CLOCKS_MAX);
         let arrived = compared.and_then(|(link, seen)| {
-            let arrival = own.arrival(link)?;
+            let mut arrival = own.arrival(link)?;
+            equip(&own, &mut arrival);
             Ok(Arrival { seen, ..arrival })
         });
         match arrived {

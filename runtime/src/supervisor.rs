@@ -180,7 +180,8 @@ impl Supervisor {
 
     /// Fetches the image of the process that `link` is bound to, and its files.
     pub(crate) fn arrival(&self, mut link: Link) -> Result<Arrival, LaneError> {
-        let (signals, image, pages) = link.fetch_image(self.userfaults.is_some())?;
+        let ([signals, free_descriptors], image, pages) =
+            link.fetch_image(self.userfaults.is_some())?;
         let files = image
             .files
             .iter()
@@ -196,6 +197,8 @@ impl Supervisor {
         }
         Ok(Arrival {
             view: None,
+            equipment: None,
+            free_descriptors,
             is_apart,
             signals: signals & !HIGH_DESCRIPTORS,
             has_high: signals & HIGH_DESCRIPTORS != 0,

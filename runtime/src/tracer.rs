@@ -303,7 +303,7 @@ impl Tracer {
             return Ok(());
         }
         if let Some(filter) = installs {
-            if thread.process.has_table {
+            if thread.process.equipment.is_some() {
                 // The filter has to see all calls.
                 self.supervisor.paths.table.turn_off();
             }

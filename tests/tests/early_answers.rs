@@ -1,4 +1,4 @@
-//! Calls that are answered without home: from the path cache, and small writes.
+//! Calls that are answered without home: from the path cache, small writes, seeks and pipes.
 
 use std::fs;
 
@@ -12,11 +12,22 @@ fn programs_that_answer_themselves_see_what_others_see() {
     }
 }
 
+#[test]
+fn files_and_small_writes_do_not_stop_a_guest_that_answers_itself() {
+    for name in ["files_inside", "files_inside_static"] {
+        check(
+            Way::Elsewhere,
+            &guest(name).option("--path-cache=all").env("INSIDE", "1"),
+        );
+    }
+}
+
 /// Runs `work` 20,000 times. Returns how many calls have reached home, and how many have stopped the guest.
 fn calls(work: &str, option: &str) -> (u64, u64) {
     let script = format!(
         "import os, resource, time\n\
          out = os.popen('cat > /dev/null', 'w')\n\
+         near, far = os.pipe(); file = os.open('file', os.O_CREAT | os.O_RDWR)\n\
          for _ in range(500): {work}; time.sleep(.002)\n\
          for _ in range(20000): {work}\n\
          print(resource.getrusage(0).ru_nvcsw, 'stops', flush=True)\n\
@@ -55,6 +66,32 @@ fn small_writes_do_not_wait_for_home() {
     let work = "os.write(out.fileno(), b'x')";
     assert!(calls(work, "--no-write-behind").0 >= 20_000);
     assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn a_pipe_between_guests_needs_no_way_home() {
+    let work = "os.write(far, b'x'); os.read(near, 1)";
+    assert!(calls(work, "--no-write-behind").0 >= 40_000);
+    assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn seeks_in_a_written_file_do_not_wait_for_home() {
+    assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn a_stranger_that_opens_a_busy_pipe_is_heard() {
+    let script = "import os, itertools\n\
+                  near, far = os.pipe(); os.dup2(far, 9)\n\
+                  for n in itertools.count():\n  \
+                    if n == 5000: print('ready', flush=True)\n  \
+                    os.write(far, b'x')\n  \
+                    if b'!' in os.read(near, 9): break";
+    let running = Running::start(&Case::script("python3", script), Way::Elsewhere);
+    running.await_output("ready");
+    fs::write(format!("/proc/{}/fd/9", running.pid()), "!").expect("a pipe of our own");
+    assert_eq!(running.finish().problems, Vec::<String>::new());
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub mod guard_pages;
 pub mod huge_pages;
 pub mod inherited;
 pub mod lease;
+pub mod ledger;
 pub mod limits;
 pub mod lookup_stub;
 pub mod maps;

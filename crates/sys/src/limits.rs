@@ -96,6 +96,14 @@ impl Drop for AsUserOf {
     }
 }
 
+/// Calls `change`, which sets several limits of process `pid`, as that process's user if we may. Otherwise each of them
+/// would be refused first.
+pub fn together<T>(pid: i32, change: impl FnOnce() -> T) -> T {
+    let is_others = prlimit_as_we_are(pid, RLIMIT_CORE, None).is_err();
+    let _guard = is_others.then(|| AsUserOf::process(pid));
+    change()
+}
+
 /// Of the calling thread alone: libc's functions would change all threads.
 fn set_real_ids([uid, gid]: [u32; 2]) -> io::Result<()> {
     const SAME: u32 = u32::MAX;

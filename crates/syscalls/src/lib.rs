@@ -11,7 +11,7 @@ pub mod descriptor_use;
 pub mod descriptors;
 pub mod errno;
 pub mod filter;
-pub mod lowest_free;
+pub mod known_descriptors;
 pub mod marshal;
 pub mod memory;
 pub mod path_looks;

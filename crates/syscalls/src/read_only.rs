@@ -55,6 +55,12 @@ pub fn opens_to_read(nr: u32, args: &[u64; 6]) -> bool {
     nr == OPENAT && args[2] as u32 & !ONLY_READS as u32 == 0
 }
 
+/// Whether a call opens a file to write it at its position.
+pub fn opens_to_write(nr: u32, args: &[u64; 6]) -> bool {
+    const APPEND_OR_PATH: u64 = 0o2000 | 0o10000000;
+    nr == OPENAT && matches!(args[2] & (3 | APPEND_OR_PATH), 1 | 2)
+}
+
 /// Turns an encoded call that [opens to read](opens_to_read) into one that only checks whether the
 /// file exists: if that fails because there is none, so would the open, in the same way.
 ///

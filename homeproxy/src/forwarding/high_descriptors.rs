@@ -5,6 +5,7 @@ use std::fs;
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::HIGH_DESCRIPTORS;
+use sys::limits;
 use sys::process::have_same_descriptors;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
@@ -26,20 +27,23 @@ pub(super) fn learn(deputy: &Deputy, probed: i64) {
     }
 }
 
-/// Checks the descriptors of a deputy whose calls were not watched until now.
-pub(crate) fn find(deputy: &Deputy) {
-    let is_high = |entry: fs::DirEntry| {
-        let number = entry.file_name().to_str()?.parse::<u32>().ok()?;
-        Some(number >= NEARLY_HIGH)
-    };
-    let has_high = match fs::read_dir(format!("/proc/{}/fd", deputy.pid)) {
-        Ok(entries) => entries.flatten().any(|entry| is_high(entry) == Some(true)),
+/// Checks the descriptors of a deputy whose calls were not watched until now. Returns the first ones that it could
+/// open, a bit each.
+pub(crate) fn find(deputy: &Deputy) -> u64 {
+    let Ok(entries) = fs::read_dir(format!("/proc/{}/fd", deputy.pid)) else {
         // The process hides them.
-        Err(_) => true,
-    };
-    if has_high {
         deputy.has_high.store(true, Ordering::SeqCst);
+        return 0;
+    };
+    let allowed = limits::get(deputy.pid, limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft);
+    let mut free = (1 << allowed.min(63)) - 1;
+    for fd in entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()) {
+        free &= !1u64.checked_shl(fd).unwrap_or(0);
+        deputy
+            .has_high
+            .fetch_or(fd >= NEARLY_HIGH, Ordering::SeqCst);
     }
+    free
 }
 
 /// Whether a process has its descriptors in common with one of these: those may make high ones for

@@ -43,9 +43,13 @@ pub(crate) fn send_image(
     ships(encoded.len() as u64 + page_bytes);
     // The host makes no body before it knows of the signals that are pending for it.
     let signals = deputy.signals.load(Ordering::SeqCst);
-    high_descriptors::find(deputy);
+    let free = high_descriptors::find(deputy);
+    // Right after an execve no other process has the same descriptors.
+    let free = if image.departure == 0 { free } else { 0 };
     let signals = signals | high_descriptors::flag(deputy);
-    sender.begin().extend_from_slice(&signals.to_le_bytes());
+    sender
+        .begin()
+        .extend_from_slice([signals, free].map(u64::to_le_bytes).as_flattened());
     sender.send_packed(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
     if let Contents::Bytes(pages) = &captured.contents {

@@ -11,6 +11,7 @@ use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
 
 use super::path_cache::Entry;
+use crate::inside::Equipment;
 use crate::lock_order::OWED;
 
 /// Home is told after this time, at most twice this time.
@@ -25,6 +26,25 @@ pub(crate) struct Debt {
     owed: Ranked<Untold>,
 }
 
+/// Writes that a guest may answer itself.
+#[derive(Clone, Copy)]
+pub(crate) struct Writes {
+    /// Number of the call.
+    pub(crate) nr: u32,
+    pub(crate) fd: i32,
+    /// Room for all of them.
+    pub(crate) bytes: usize,
+}
+
+/// Leave for a guest to run into debt by itself ([`crate::inside::offers`]).
+struct Offer {
+    to: Arc<Equipment>,
+    since: Instant,
+    /// The descriptor that it may open.
+    fd: Option<i32>,
+    writes: Option<Writes>,
+}
+
 /// In the order in which they have happened.
 #[derive(Default)]
 struct Untold {
@@ -36,6 +56,9 @@ struct Untold {
     unopened: Option<Unopened>,
     /// A descriptor, and what it has written to that.
     written: (i32, Vec<u8>),
+    offer: Option<Offer>,
+    /// The descriptor that it has opened by itself, until its worker knows.
+    opened: Option<i32>,
 }
 
 /// A cached file that the guest has open, and its deputy has not. Mostly it is closed before home needs to know.
@@ -71,9 +94,12 @@ impl Debt {
         untold.since.get_or_insert_with(Instant::now);
     }
 
-    /// Adds the open of a cached file. The guest has no other one open.
+    /// Adds the open of a cached file.
     pub(crate) fn open(&self, file: Unopened) {
         let mut untold = lock(&self.owed);
+        if untold.unopened.is_some() {
+            self.tell(&mut untold);
+        }
         untold.unopened = Some(file);
         untold.since.get_or_insert_with(Instant::now);
     }
@@ -95,7 +121,11 @@ impl Debt {
     pub(crate) fn close_unopened(&self, fd: i32) -> bool {
         let mut untold = lock(&self.owed);
         let is_closed = untold.unopened.take_if(|file| file.fd == fd).is_some();
-        if is_closed && untold.small.is_none() && untold.mapped.is_empty() {
+        if is_closed
+            && untold.small.is_none()
+            && untold.mapped.is_empty()
+            && untold.written.1.is_empty()
+        {
             untold.since = None;
         }
         is_closed
@@ -115,30 +145,89 @@ impl Debt {
 
     /// Adds a write of at most [`WRITE_BYTES_MAX`]. Earlier ones that are still here were to the same descriptor.
     pub(crate) fn write(&self, fd: i32, data: &[u8]) {
-        let mut untold = lock(&self.owed);
+        self.add_written(&mut lock(&self.owed), fd, data);
+    }
+
+    fn add_written(&self, untold: &mut Untold, fd: i32, data: &[u8]) {
         if untold.written.1.len() + data.len() > WRITE_BYTES_MAX {
-            self.tell(&mut untold);
+            self.tell(untold);
         }
         untold.written.0 = fd;
         untold.written.1.extend_from_slice(data);
         untold.since.get_or_insert_with(Instant::now);
     }
 
-    /// Tells home now.
-    pub(crate) fn pay(&self) {
-        self.tell(&mut lock(&self.owed));
+    /// Lets the guest open cached files as `fd`, and make `writes`. It is in a call, and has no other offer.
+    pub(crate) fn offer(&self, to: &Arc<Equipment>, fd: Option<i32>, writes: Option<Writes>) {
+        let mut untold = lock(&self.owed);
+        let fd = fd.filter(|_| untold.unopened.is_none());
+        if let Some(fd) = fd {
+            to.ledger.offer_descriptor(fd);
+        }
+        if let Some(Writes { nr, fd, bytes }) = writes {
+            to.ledger.offer_room(nr, fd, bytes);
+        }
+        untold.offer = Some(Offer {
+            to: Arc::clone(to),
+            since: Instant::now(),
+            fd,
+            writes,
+        });
     }
 
-    /// Tells home what is older than [`TELL_INTERVAL`]. Returns whether nothing is left.
+    /// Ends the offer. Returns the descriptor that the guest has opened by it and not closed.
+    pub(crate) fn take_back(&self) -> Option<i32> {
+        let mut untold = lock(&self.owed);
+        self.collect(&mut untold);
+        untold.opened.take()
+    }
+
+    /// Ends the offer, and adds what the guest has done by it.
+    fn collect(&self, untold: &mut Untold) {
+        let Some(Offer { to, fd, writes, .. }) = untold.offer.take() else {
+            return;
+        };
+        if let Some(writes) = writes {
+            self.add_written(untold, writes.fd, &to.ledger.take_written());
+        }
+        if let (Some(fd), Some(open)) = (fd, to.ledger.take_file())
+            && let Some(entry) = to.volume.entry(open.entry)
+            && let Some(Ok(file)) = entry.facts.open
+        {
+            untold.unopened = Some(Unopened {
+                entry,
+                file,
+                flags: open.flags,
+                fd,
+                position: open.position.into(),
+            });
+            untold.opened = Some(fd);
+            untold.since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Tells home now.
+    pub(crate) fn pay(&self) {
+        let mut untold = lock(&self.owed);
+        self.collect(&mut untold);
+        self.tell(&mut untold);
+    }
+
+    /// Tells home what may be older than [`TELL_INTERVAL`]. Returns whether nothing is left.
     pub(crate) fn pay_old(&self) -> bool {
         let mut untold = lock(&self.owed);
-        if untold
-            .since
-            .is_some_and(|since| since.elapsed() >= TELL_INTERVAL)
-        {
+        let is_old = |since: Instant| since.elapsed() >= TELL_INTERVAL;
+        let has_expired = untold
+            .offer
+            .as_ref()
+            .is_some_and(|offer| is_old(offer.since));
+        if has_expired {
+            self.collect(&mut untold);
+        }
+        if has_expired || untold.since.is_some_and(is_old) {
             self.tell(&mut untold);
         }
-        untold.since.is_none()
+        untold.since.is_none() && untold.offer.is_none()
     }
 
     /// Returns the descriptor that was closed, if its number is still free: the caller tells home.
@@ -157,16 +246,14 @@ impl Debt {
 
     /// Errors are ignored: the thread's next call reports a lost connection.
     fn tell(&self, untold: &mut Untold) {
-        let Untold {
-            since: Some(_),
-            small,
-            mapped,
-            unopened,
-            written: (fd, data),
-        } = std::mem::take(untold)
-        else {
+        if untold.since.take().is_none() {
             return;
-        };
+        }
+        let (small, unopened) = (untold.small.take(), untold.unopened.take());
+        let (mapped, (fd, data)) = (
+            std::mem::take(&mut untold.mapped),
+            std::mem::take(&mut untold.written),
+        );
         let mut sender = lock(&self.sender);
         if let Some(owed) = small {
             owed.encode(sender.begin());

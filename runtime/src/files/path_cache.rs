@@ -188,10 +188,11 @@ impl PathCache {
         self.advance(entry.facts.generation);
         let mut state = lock(&self.state);
         if entry.facts.generation == self.generation() {
-            self.table.insert(&entry.path, &entry.facts);
+            let entry = Arc::new(entry);
+            self.table.insert(&entry);
             state.bytes += entry.content.len();
             let seen = state.paths.entry(entry.path.clone()).or_default();
-            seen.entry = Some(Arc::new(entry));
+            seen.entry = Some(entry);
         }
     }
 }

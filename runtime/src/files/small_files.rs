@@ -113,12 +113,13 @@ impl Opened {
         self.fresh(fd, step).map(|last| last.position as i64)
     }
 
-    /// Sets the position of `fd`, of which home is told later; `None`: home must. Every file system allows
-    /// positions below 2 GiB.
-    pub(crate) fn seek(&mut self, fd: i32, to: u64) -> Option<i64> {
-        let to = i32::try_from(to)
-            .ok()
-            .filter(|_| self.plain.contains(&fd))?;
+    /// Whether `fd` is known to be a regular file of a local file system, which does not append.
+    pub(crate) fn is_regular(&self, fd: i32) -> bool {
+        self.plain.contains(&fd) || self.last.as_ref().is_some_and(|last| last.fd == fd)
+    }
+
+    /// Sets the position of `fd`, of which home is told later. Returns it.
+    pub(crate) fn seek(&mut self, fd: i32, to: i32) -> i64 {
         if let Some(last) = self.last.as_mut().filter(|last| last.fd == fd) {
             last.position = to as usize;
         }
@@ -128,7 +129,7 @@ impl Opened {
             consumed: 0,
             closes: false,
         });
-        Some(to.into())
+        to.into()
     }
 
     /// Reads from content that is here, for a process that is at `step`; `None`: home must.

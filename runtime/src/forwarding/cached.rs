@@ -9,14 +9,13 @@ use protocol::messages::path_cache::{Known, PATH_BYTES_MAX, Stat, View};
 use protocol::messages::small_files::Inside;
 use sys::thread::lock;
 use syscalls::GuestMemory;
-use syscalls::lowest_free::Lowest;
+use syscalls::known_descriptors;
 use syscalls::path_looks::{self, AT_FDCWD, CHANGE_VIEW, PathLook, Wants};
 use syscalls::row::Row;
 use syscalls::wire::USER_END;
 
 use crate::files::debt::Unopened;
 use crate::files::path_cache::Entry;
-use crate::files::readahead;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 
@@ -51,7 +50,7 @@ impl Worker {
         if let (Some(entry), Wants::Open(flags)) = (&entry, look.wants)
             && let Some(Ok(file)) = entry.facts.open
         {
-            return self.open(thread, (row, args), entry, file, flags);
+            return self.open(thread, entry, file, flags);
         }
         let result = entry.and_then(|entry| answer(&entry, look.wants, &thread.memory()));
         if result.is_none() {
@@ -103,8 +102,22 @@ impl Worker {
         } else {
             0
         };
+        let placed = match i64::from(row.nr) {
+            _ if result < 0 => None,
+            libc::SYS_openat => Some((result as i32, 0)),
+            libc::SYS_lseek => Some((args[0] as i32, result as u64)),
+            _ => None,
+        };
+        let placed = placed.filter(|(fd, _)| {
+            lock(&thread.link)
+                .as_ref()
+                .is_some_and(|link| link.opened.is_regular(*fd))
+        });
         let mut state = lock(&thread.state);
-        state.lowest = state.lowest.after(row, args, result);
+        state.descriptors.follow(row, args, result);
+        if let Some((fd, position)) = placed {
+            state.descriptors.set_position(fd, position);
+        }
         drop(state);
         let (paths, process) = (&self.supervisor.paths, &thread.process);
         if path_looks::hides_view(row, args) {
@@ -114,43 +127,26 @@ impl Worker {
             let is_usual = || {
                 row.name.ends_with("chdir") || self.view(thread).is_some_and(|view| view.is_usual)
             };
-            if process.has_table && !is_usual() {
+            if process.equipment.is_some() && !is_usual() {
                 paths.table.turn_off();
             }
         }
     }
 
     /// Opens a cached file without home, if it is known which descriptor that gives.
-    fn open(
-        &mut self,
-        thread: &Thread,
-        (row, args): (&Row, &[u64; 6]),
-        entry: &Arc<Entry>,
-        file: u64,
-        flags: i32,
-    ) -> Option<i64> {
-        let lowest = lock(&thread.state).lowest;
-        let (Lowest::Free(fd), true) = (lowest, self.supervisor.opens_alone(thread)) else {
-            return None;
-        };
-        let streams = &self.supervisor.streams;
-        self.effects
-            .begin((&self.supervisor.home, streams), thread, row, args);
-        self.effects.end(thread);
-        readahead::learn(streams, &self.effects, thread, row, args, fd.into());
-        let mut link = lock(&thread.link);
-        let opened = &mut link.as_mut()?.opened;
-        // Earlier answers about this descriptor are void.
-        opened.is(fd, Inside::Plain, thread.process.next_step());
-        opened.forget_content();
-        opened.debt.open(Unopened {
+    fn open(&self, thread: &Thread, entry: &Arc<Entry>, file: u64, flags: i32) -> Option<i64> {
+        let fd = next_descriptor(thread).filter(|_| self.supervisor.opens_alone(thread))?;
+        has_opened(thread, fd);
+        let link = lock(&thread.link);
+        let debt = &link.as_ref()?.opened.debt;
+        debt.open(Unopened {
             entry: Arc::clone(entry),
             file,
             flags,
             fd,
             position: 0,
         });
-        streams.owes(&opened.debt);
+        self.supervisor.streams.owes(debt);
         Some(fd.into())
     }
 
@@ -185,8 +181,10 @@ impl Worker {
                 "pread64" => read(&file.entry, args[3], args, &memory),
                 "read" => read(&file.entry, file.position, args, &memory)
                     .inspect(|bytes| file.position += *bytes as u64),
-                "lseek" if (args[1], args[2] as i32) == (0, libc::SEEK_CUR) => {
-                    Some(file.position as i64)
+                "lseek" => {
+                    let to = known_descriptors::sought(file.position, args)?;
+                    file.position = to as u64;
+                    Some(to.into())
                 }
                 "ioctl" if args[1] as u32 == libc::TCGETS as u32 => Some(-i64::from(libc::ENOTTY)),
                 _ => None,
@@ -212,6 +210,28 @@ impl Worker {
         debt.map(file);
         self.supervisor.streams.owes(debt);
         Some(identity)
+    }
+}
+
+/// Returns the descriptor that the next open of a thread returns, if that is known and the thread is alone.
+pub(crate) fn next_descriptor(thread: &Thread) -> Option<i32> {
+    // The copy of a high descriptor is made by the tracer, and is not followed.
+    lock(&thread.state)
+        .descriptors
+        .lowest_free()
+        .filter(|_| !thread.process.is_guarded.load(SeqCst))
+}
+
+/// Notes that a thread has opened a cached file as `fd`, at the position that its debt has.
+pub(crate) fn has_opened(thread: &Thread, fd: i32) {
+    lock(&thread.state).descriptors.opened(fd);
+    thread.process.ahead.opened_alone(fd);
+    if let Some(link) = lock(&thread.link).as_mut() {
+        link.reader.opened(fd);
+        // Earlier answers about this descriptor are void.
+        link.opened
+            .is(fd, Inside::Plain, thread.process.next_step());
+        link.opened.forget_content();
     }
 }
 

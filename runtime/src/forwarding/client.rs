@@ -339,37 +339,44 @@ impl Link {
         })
     }
 
-    /// Fetches the number of the last signal that home has sent for the bound process, the
-    /// process's image and the contents of its pages. `later`: pages may follow when the process
-    /// runs already.
-    pub(crate) fn fetch_image(&mut self, later: bool) -> Result<(u64, Image, Vec<u8>), LaneError> {
+    /// Fetches the number of the last signal that home has sent for the bound process and the set of its first free
+    /// descriptors, its image, and the contents of its pages. `later`: pages may follow when the process runs already.
+    pub(crate) fn fetch_image(
+        &mut self,
+        later: bool,
+    ) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
         self.absent = Absent::default();
         self.begin_request();
+        // execve may have closed any of them.
+        self.opened.leave();
         let mut sender = lock(&self.sender);
         sender.begin().push(u8::from(later));
         sender.send(Kind::FetchImage, self.request)?;
         drop(sender);
-        let signals = self.receive_number()?;
+        let front = self.receive_numbers()?;
         let encoded = self.receive_parts(IMAGE_BYTES_MAX as u64)?;
         let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;
         let pages = self.receive_parts(image.page_bytes())?;
-        Ok((signals, image, pages))
+        Ok((front, image, pages))
     }
 
-    /// Receives a number that is part of an image.
-    fn receive_number(&mut self) -> Result<u64, LaneError> {
+    /// Receives numbers that are part of an image.
+    fn receive_numbers<const N: usize>(&mut self) -> Result<[u64; N], LaneError> {
         let frame = self.receive()?;
-        let number = match frame.kind {
-            Kind::ImagePart => frame.payload.first_chunk::<8>(),
-            _ => None,
-        };
-        let number = number.ok_or(LaneError::Refused("no image to fetch"))?;
-        Ok(u64::from_le_bytes(*number))
+        let numbers = frame
+            .payload
+            .as_chunks()
+            .0
+            .first_chunk()
+            .filter(|_| frame.kind == Kind::ImagePart);
+        Ok(numbers
+            .ok_or(LaneError::Refused("no image to fetch"))?
+            .map(u64::from_le_bytes))
     }
 
     /// Receives a length, then that many bytes in parts.
     fn receive_parts(&mut self, bytes_max: u64) -> Result<Vec<u8>, LaneError> {
-        let length = self.receive_number()?;
+        let [length] = self.receive_numbers()?;
         if length > bytes_max {
             return Err(LaneError::Refused("an image larger than allowed"));
         }

@@ -24,6 +24,7 @@ use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
 use crate::guest::Thread;
 use crate::handlers;
+use crate::inside::offers;
 use crate::supervisor::Supervisor;
 
 const ENOSYS: i64 = -(libc::ENOSYS as i64);
@@ -43,13 +44,19 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         // The thread has ended, and the tracer has reaped it.
         return drop(listener.answer(notified.id, ENOSYS));
     };
-    if thread.process.captured.load(Ordering::SeqCst) {
+    let is_captured = thread.process.captured.load(Ordering::SeqCst);
+    if is_captured || notified.ip == NOWHERE {
+        // The tracer's calls may use any descriptor of the body.
+        lock(&thread.state).installed = None;
+    }
+    if is_captured {
         // An internal call, made by a thread that is stopped.
         return drop(listener.proceed(notified.id));
     }
     if notified.ip == NOWHERE {
         return pass_to_tracer(&thread, listener, notified);
     }
+    offers::take_back(&thread);
     worker.supervisor.objects.has_mapped(thread.tid);
     let begun = lock(&thread.state).begun.take();
     let (nr, args) = (notified.nr as u32, &notified.args);
@@ -83,6 +90,9 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         guard(worker, &thread);
     }
     let (nr, args) = (notified.nr as u32, &notified.args);
+    if !matches!(verdict, Verdict::Gone) {
+        offers::make(&worker.supervisor, &thread);
+    }
     hold(worker, listener, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {

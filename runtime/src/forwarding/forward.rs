@@ -76,15 +76,20 @@ impl Worker {
             libc::SYS_read => opened.read(step, &thread.memory(), args)?,
             libc::SYS_ioctl => return opened.position(fd, step).map(|_| -i64::from(libc::ENOTTY)),
             libc::SYS_lseek => {
-                let is_own = || {
-                    self.supervisor.opens_alone(thread)
-                        && !ahead.has_streams()
-                        && ahead.is_private(fd)
-                };
-                match (args[1], args[2] as i32) {
-                    (0, libc::SEEK_CUR) => return opened.position(fd, step),
-                    (to, libc::SEEK_SET) if is_own() => opened.seek(fd, to)?,
-                    _ => return None,
+                let is_own = self.supervisor.opens_alone(thread)
+                    && !ahead.has_streams()
+                    && ahead.is_private(fd);
+                let known = lock(&thread.state)
+                    .descriptors
+                    .seek(args)
+                    .filter(|_| is_own);
+                match known {
+                    Some((from, to)) if from == to as u64 => return Some(to.into()),
+                    Some((_, to)) => opened.seek(fd, to),
+                    None if (args[1], args[2] as i32) == (0, libc::SEEK_CUR) => {
+                        return opened.position(fd, step);
+                    }
+                    None => return None,
                 }
             }
             _ => {

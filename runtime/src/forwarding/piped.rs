@@ -11,6 +11,7 @@ use syscalls::descriptor_use::may_use;
 
 use super::own_calls::STATUS;
 use super::remote_call::{Verdict, Worker};
+use super::write_behind::SMALL_BYTES;
 use crate::guest::Thread;
 use crate::guest_memory::Scratch;
 use crate::pipes::keeper;
@@ -20,6 +21,8 @@ use crate::pipes::transfer::Transfer;
 /// Least and most reads at home between two attempts. They are odd, for threads that read two descriptors in turns.
 const READS_MIN: u32 = 31;
 const READS_MAX: u32 = 16_383;
+/// Small writes in a row that count as a burst.
+const BURST_MIN: u32 = 64;
 /// Calls that reach into other processes. Data must not overtake a signal that goes by way of home.
 const REACH_OTHERS: [i64; 7] = [
     libc::SYS_kill,
@@ -60,7 +63,10 @@ impl Worker {
         args: &[u64; 6],
     ) -> Option<Verdict> {
         // Before the look at the shortcuts: one that is planned later waits for this call.
-        lock(&thread.state).making = Some((row, *args));
+        let mut state = lock(&thread.state);
+        state.making = Some((row, *args));
+        let small_writes = std::mem::take(&mut state.small_writes);
+        drop(state);
         if REACH_OTHERS.contains(&row.nr.into()) {
             self.supervisor.shortcuts.end();
         }
@@ -70,9 +76,11 @@ impl Worker {
             let Some(end) = shortcut.ends.iter().find(is_used) else {
                 continue;
             };
-            // A burst of small writes is faster as it is: it wakes the reader once for many.
+            // Write-behind is faster for a burst of small writes, above all if the guest answers them itself.
+            let is_burst =
+                is_ahead(thread, end) || process.equipment.is_some() && small_writes >= BURST_MIN;
             let call = Transfer::of(row.nr, args, &memory)
-                .filter(|call| call.writes == end.writes && !is_ahead(thread, end));
+                .filter(|call| call.writes == end.writes && !is_burst);
             let Some(call) = call else {
                 shortcut.end();
                 continue;
@@ -86,8 +94,11 @@ impl Worker {
             process.next_step();
             return match outcome {
                 Ok(bytes) => {
-                    let reads = &mut lock(&thread.state).reads;
-                    reads.count_min = reads.count_min.saturating_sub(1);
+                    let mut state = lock(&thread.state);
+                    state.reads.count_min = state.reads.count_min.saturating_sub(1);
+                    if call.writes && call.bytes <= SMALL_BYTES {
+                        state.small_writes = small_writes.saturating_add(1);
+                    }
                     Some(Verdict::Answer(bytes as i64))
                 }
                 Err(0) => None,

@@ -176,6 +176,7 @@ pub(crate) struct NextCall {
     sent: Vec<u8>,
     /// For an open for reading: the encoded existence check on the same path. Otherwise empty.
     absence: Vec<u8>,
+    opens_to_write: bool,
     /// The thread's last call before this one.
     before: Last,
 }
@@ -203,6 +204,7 @@ impl NextCall {
         call.encode(&mut self.encoded);
         let looks = read_only::only_looks(row.nr, args);
         let before = *last;
+        self.opens_to_write = read_only::opens_to_write(row.nr, args);
         if read_only::opens_to_read(row.nr, args) {
             self.before = before;
             self.absence.extend_from_slice(&self.encoded);
@@ -252,6 +254,11 @@ impl NextCall {
     /// Whether the call that is being sent opens a file for reading.
     pub(crate) fn opens(&self) -> bool {
         !self.sent.is_empty() && !self.absence.is_empty()
+    }
+
+    /// Whether it opens a file for writing.
+    pub(crate) fn opens_to_write(&self) -> bool {
+        !self.sent.is_empty() && self.opens_to_write
     }
 
     /// Home has answered ENOENT: if the call was to open a file for reading, the existence check on

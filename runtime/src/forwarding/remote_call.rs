@@ -123,6 +123,9 @@ impl Worker {
         let table = &self.supervisor.guesses;
         let guesses = self.next_call.followers(&mut link.last, table);
         let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
+            false if self.next_call.opens_to_write() && self.supervisor.opens_alone(thread) => {
+                Look::Kind
+            }
             false => Look::No,
             true if self.supervisor.opens_alone(thread) => Look::Content,
             true => Look::Kind,

@@ -13,12 +13,13 @@ use image::capture::maps;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 
+use crate::files::debt::Writes;
 use crate::forwarding::prefetch::{FRESH, Step};
 use crate::forwarding::remote_call::Worker;
 use crate::guest::Thread;
 
 /// Longest write that is deferred.
-const SMALL_BYTES: usize = 1024;
+pub(super) const SMALL_BYTES: usize = 1024;
 /// Most bytes that are deferred before home is asked again. They fit into the buffers of a connection.
 const ROOM_BYTES_MAX: usize = 16 << 10;
 /// Writes in a row after which home is asked for room; it is asked half as often after each refusal.
@@ -48,6 +49,18 @@ struct Room {
 }
 
 impl Burst {
+    /// Takes up to `bytes_max` of the room, for writes that the guest answers itself.
+    pub(crate) fn take_room(&mut self, bytes_max: usize) -> Option<Writes> {
+        let room = self.room.as_mut()?;
+        let bytes = room.bytes.min(bytes_max);
+        room.bytes -= bytes;
+        Some(Writes {
+            nr: self.nr,
+            fd: self.fd,
+            bytes,
+        })
+    }
+
     /// Whether home may not have made some of the writes yet.
     pub(crate) fn is_ahead(&self) -> bool {
         self.room.is_some()

@@ -16,10 +16,11 @@ use crate::forwarding::own_calls::{QUEUE_SIGNAL, SET_MASK, TAKE_SIGNAL};
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
 use crate::guest::{Incoming, Thread};
-use crate::guest_memory::Literal;
+use crate::guest_memory::{ByPages, Literal};
 use crate::handlers::seccomp;
+use crate::inside::equip::equip;
 use crate::signals;
-use crate::tracer::inbox::{Arrival, Order};
+use crate::tracer::inbox::Order;
 
 /// Address in the internal calls at which the signal set appears.
 const LITERAL: u64 = 0x1000;
@@ -81,7 +82,7 @@ fn execute_at_home(
     if !seccomp::note(worker, thread) {
         return Verdict::Gone;
     }
-    let memory = thread.memory();
+    let memory = ByPages::new(thread.memory());
     let verdict = worker.forward_once(thread, Kind::Exec, row, args, &memory, None);
     let Verdict::Answer(result) = verdict else {
         return verdict;
@@ -98,16 +99,17 @@ fn execute_at_home(
                 return Verdict::Gone;
             };
             match worker.supervisor.arrival(link) {
-                Ok(arrival) => worker
-                    .supervisor
-                    .inbox
-                    .send(Order::Arrive(Box::new(Arrival {
-                        is_apart: process.apart().is_some(),
-                        view: thread
-                            .view()
-                            .filter(|view| view.outlasts_exec && process.ahead.is_alone()),
-                        ..arrival
-                    }))),
+                Ok(mut arrival) => {
+                    arrival.is_apart = process.apart().is_some();
+                    arrival.view = thread
+                        .view()
+                        .filter(|view| view.outlasts_exec && process.ahead.is_alone());
+                    equip(&worker.supervisor, &mut arrival);
+                    worker
+                        .supervisor
+                        .inbox
+                        .send(Order::Arrive(Box::new(arrival)));
+                }
                 Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {
                     pid: process.pid,
                     reason: error.to_string(),

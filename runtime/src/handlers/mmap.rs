@@ -110,13 +110,20 @@ pub(crate) fn map(
         args[3] &= !libc::MAP_POPULATE as u64;
         return segments::finish(worker, thread, Attachment::Map(file, args));
     }
-    if let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
+    // A library is mapped in four parts, and each install wakes the guest once more.
+    let last = lock(&thread.state).installed.take();
+    let now = (fd as i32, Arc::downgrade(&file));
+    let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
+        && now.0 < syscalls::descriptors::HIGH as i32
+        && worker.supervisor.opens_alone(thread);
+    if !is_there && let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
             thread.process.pid
         );
         return Verdict::Answer(-i64::from(error.raw_os_error().unwrap_or(libc::ENODEV)));
     }
+    lock(&thread.state).installed = Some(now);
     Verdict::Native
 }
 
@@ -180,8 +187,9 @@ fn prepared(
     identity: &FileIdentity,
     file: &File,
 ) -> Option<Arc<File>> {
-    let may =
-        thread.process.has_table && library::is_meant(identity) && worker.view(thread)?.is_usual;
+    let may = thread.process.equipment.is_some()
+        && library::is_meant(identity)
+        && worker.view(thread)?.is_usual;
     may.then(|| {
         worker
             .supervisor

@@ -11,7 +11,7 @@ const PART_BYTES_MAX: u64 = 128 << 20;
 pub(crate) struct Transfer<'a> {
     pub(crate) writes: bool,
     /// Length of all parts; not 0.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Address and length of each.
     parts: [[u64; 2]; PARTS_MAX],
     memory: &'a dyn GuestMemory,

@@ -19,6 +19,7 @@ use crate::forwarding::client::{GONE, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
 use crate::guest::{Process, Thread};
 use crate::guest_memory::BodyMemory;
+use crate::inside::offers;
 use crate::migration::page_stage::Stage;
 use crate::signals;
 use crate::supervisor::Supervisor;
@@ -202,7 +203,7 @@ impl Tracer {
             process.lock_right = thread.process.lock_right;
             process.has_high = thread.process.has_high.load(SeqCst).into();
             process.is_guarded = thread.process.is_guarded.load(SeqCst).into();
-            process.has_table = thread.process.has_table;
+            process.equipment.clone_from(&thread.process.equipment);
             process.vdso = thread.process.vdso.clone();
             // The child inherits the signalfds.
             process.held = thread.process.held.load(SeqCst).into();
@@ -291,8 +292,9 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         // One working directory belongs to several processes, or the other way round.
         supervisor.paths.turn_off();
     }
+    offers::take_back(thread);
     let mut state = lock(&thread.state);
-    (state.lowest, state.burst) = Default::default();
+    (state.descriptors, state.burst) = Default::default();
     drop(state);
     readahead::before_birth(&supervisor.home, &supervisor.streams, thread, birth.flags);
     let mut link = lock(&thread.link);

@@ -18,6 +18,7 @@ use sys::thread::lock;
 
 use crate::forwarding::client::Link;
 use crate::guest::Received;
+use crate::inside::Equipment;
 
 /// A program to run, fetched from home.
 pub(crate) struct Arrival {
@@ -36,6 +37,10 @@ pub(crate) struct Arrival {
     pub(crate) seen: Clocks,
     /// Whether the process has high descriptors, or may soon have some.
     pub(crate) has_high: bool,
+    /// Its first free descriptors, a bit each.
+    pub(crate) free_descriptors: u64,
+    /// With this it answers calls itself.
+    pub(crate) equipment: Option<Arc<Equipment>>,
 }
 
 /// Whether a process migrates home.

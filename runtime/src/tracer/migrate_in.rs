@@ -19,6 +19,7 @@ use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHome};
 use sys::ptrace;
 use sys::thread::lock;
+use syscalls::known_descriptors::KnownDescriptors;
 
 use super::filters::Kind;
 use super::inbox::Arrival;
@@ -28,7 +29,6 @@ use crate::forwarding::dispatch;
 use crate::forwarding::workers::Pool;
 use crate::guest::{Disposition, Dispositions, Process, Sent, Thread};
 use crate::guest_memory::Common;
-use crate::inside::table;
 use crate::migration::page_stage::Pages;
 use crate::migration::postcopy;
 
@@ -120,12 +120,6 @@ impl Tracer {
                 Some(vdso) => vdso.put_in(&mut arrival.image, &mut arrival.files),
                 None => Ok(()),
             };
-            let (table, known) = (&self.supervisor.paths.table, &self.supervisor.files);
-            if !arrival.is_apart
-                && let Err(error) = table.put_in(&mut arrival.image, &mut arrival.files, known)
-            {
-                tracing::debug!("no call is answered within a guest: {error}");
-            }
             if !self.supervisor.guard_pages.here {
                 guard_pages::replace(&mut arrival.image);
             }
@@ -220,6 +214,8 @@ impl Tracer {
             has_high,
             is_apart,
             view,
+            equipment,
+            free_descriptors,
             ..
         } = arrival;
         let pid = image.pid;
@@ -266,7 +262,7 @@ impl Tracer {
         process.spent = spent(image.spent);
         process.is_counted = counts;
         process.is_guarded = has_high.into();
-        process.has_table = table::is_in(&image);
+        process.equipment = equipment;
         process.vdso = vdso::place(&image);
         if image.departure != 0 {
             process.pages = Arc::new(Pages::coming());
@@ -282,6 +278,7 @@ impl Tracer {
             let unfinished = image.threads[index].unfinished;
             lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
             lock(&thread.state).view = view.clone().map(|view| (0, view));
+            lock(&thread.state).descriptors = KnownDescriptors::with_free(free_descriptors);
             lock(&thread.state).begun = begun_call(outer);
             self.supervisor.threads.add(&Arc::new(thread));
             pool.join();

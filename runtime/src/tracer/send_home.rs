@@ -197,20 +197,17 @@ impl Tracer {
         protocol::fault_injection::point("capture")
             .map_err(ImageError::step("look into the threads", process.pid))?;
         let step = || ImageError::step("restore its C library", process.pid);
-        for thread in threads.iter().filter(|_| process.has_table) {
+        for thread in threads.iter().filter(|_| process.equipment.is_some()) {
             inside::leave(thread.outer).map_err(step())?;
         }
         let mut image = capture::running(&stopped, &mut surroundings)?;
-        if process.has_table {
-            inside::table::take_out(&mut image);
-            if self
-                .supervisor
-                .libraries
-                .undo_in_written(process.outer, &image)
-                .map_err(step())?
-            {
-                image.sums.clear();
-            }
+        if process.equipment.is_some() {
+            let Supervisor {
+                libraries, files, ..
+            } = &*self.supervisor;
+            libraries
+                .undo_in_written(process.outer, files, &mut image)
+                .map_err(step())?;
         }
         vdso::as_at_home(&mut image);
         if !self.supervisor.guard_pages.here {

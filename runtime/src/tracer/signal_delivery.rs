@@ -39,7 +39,7 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return ptrace::resume(outer, signal);
         };
-        if thread.process.has_table && inside::leave(outer)? && is_fault(outer, signal)? {
+        if thread.process.equipment.is_some() && inside::leave(outer)? && is_fault(outer, signal)? {
             // The call itself reports the bad pointer.
             return ptrace::resume(outer, 0);
         }

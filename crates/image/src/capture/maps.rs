@@ -1,15 +1,18 @@
 //! The list of mappings, `/proc/PID/maps` and `/proc/PID/smaps`: proc_pid_maps(5).
 
+use std::ffi::CStr;
 use std::io;
 use std::os::fd::BorrowedFd;
 
+use sys::lookup_stub::{LEDGER, TABLE};
 use sys::maps::{MappedInode, SharedArea};
 
 use crate::proc_files::proc_file;
 use crate::schema::FileIdentity;
 
-/// Path of a file of the runtime whose mapping a guest is not shown.
-pub const HIDDEN: &str = "[homenode]";
+/// Name of the anonymous files from which a guest answers its own calls. Their mappings are no part of the process: no
+/// list of this module has them.
+pub const HIDDEN: &CStr = c"homenode-inside";
 
 /// One line of `/proc/PID/maps`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +48,12 @@ impl Line {
             device: self.device,
             inode: self.inode,
         }
+    }
+
+    fn is_hidden(&self) -> bool {
+        let name = self.name.strip_prefix("/memfd:").unwrap_or_default();
+        (LEDGER.start..TABLE.end).contains(&self.start)
+            && name.as_bytes().starts_with(HIDDEN.to_bytes())
     }
 
     /// Whether smaps shows this flag.
@@ -99,10 +108,9 @@ pub fn at_home(text: &[u8], home_of: impl Fn(u64, &str) -> Option<FileIdentity>)
             .ok()
             .map(str::trim_end)
             .and_then(parse_line);
-        is_hidden &= parsed.is_none();
+        is_hidden = parsed.as_ref().map_or(is_hidden, Line::is_hidden);
         let of_file = parsed.filter(|line| line.inode != 0);
         match of_file.and_then(|line| Some((home_of(line.inode, &line.name)?, line))) {
-            Some((home, _)) if home.path == HIDDEN => is_hidden = true,
             None if is_hidden => {}
             Some((home, parsed)) => write_line(&mut out, &parsed, &home),
             None if line.starts_with(b"VmFlags:") => write_flags(&mut out, line),
@@ -151,6 +159,7 @@ pub fn read(pid: i32) -> io::Result<Vec<Line>> {
     Ok(String::from_utf8_lossy(&text)
         .lines()
         .filter_map(parse_line)
+        .filter(|line| !line.is_hidden())
         .collect())
 }
 
@@ -186,6 +195,7 @@ pub fn read_with_flags(pid: i32) -> io::Result<Vec<Line>> {
             lines.push(line);
         }
     }
+    lines.retain(|line| !line.is_hidden());
     Ok(lines)
 }
 
@@ -197,7 +207,12 @@ pub fn shared_areas(pid: i32, file: BorrowedFd<'_>) -> io::Result<Vec<SharedArea
     match sys::maps::shared_areas(file) {
         // Before Linux 6.11 only the text tells.
         Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {}
-        areas => return areas,
+        areas => {
+            return Ok(areas?
+                .into_iter()
+                .filter(|area| (area.start..area.end) != LEDGER)
+                .collect());
+        }
     }
     let shared = read(pid)?
         .into_iter()

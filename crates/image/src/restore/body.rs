@@ -235,7 +235,7 @@ impl Builder {
         }
         let is_alone = self.threads.len() == 1;
         own_filters::restore(pid, &image.filters, is_alone, Some(&listener))?;
-        rlimits::apply(pid, image).map_err(step("set the limits"))?;
+        limits::together(pid, || rlimits::apply(pid, image)).map_err(step("set the limits"))?;
         page_sums::check(image, pid);
         Ok((listener, userfault))
     }
@@ -349,27 +349,28 @@ fn set_signal_stack(maker: &mut Maker<'_>, thread: &Thread) -> Result<(), ImageE
 }
 
 fn set_process_state(leader: &mut Maker<'_>, image: &Image) -> Result<(), ImageError> {
-    let at = leader.data_address();
-    let data = leader.slot.data();
-    data[..16].fill(0);
+    /// Offset of the name in the slot's data: behind the dispositions, which are set in the same batch.
+    const NAME_AT: usize = 2048;
+    let name = &mut leader.slot.data()[NAME_AT..][..16];
+    name.fill(0);
     let length = image.comm.len().min(15);
-    data[..length].copy_from_slice(&image.comm[..length]);
-    let args = [libc::PR_SET_NAME as u64, at];
+    name[..length].copy_from_slice(&image.comm[..length]);
+    let args = [
+        libc::PR_SET_NAME as u64,
+        leader.data_address() + NAME_AT as u64,
+    ];
     leader.add(libc::SYS_prctl, &args, "set the name");
-    leader.run()?;
-    // Init ignores SIGCHLD, and the body has inherited that.
-    leader.set_actions(&[SignalAction {
-        signal: libc::SIGCHLD,
-        action: [0; 4],
-    }])?;
-    leader.set_actions(&image.actions)?;
-    // Close all descriptors and prevent new privileges.
     let args = [0, u64::from(u32::MAX), 0];
     leader.add(libc::SYS_close_range, &args, "close descriptors");
-    image.settings.set(leader)?;
     let args = [libc::PR_SET_NO_NEW_PRIVS as u64, 1, 0, 0, 0];
     leader.add(libc::SYS_prctl, &args, "forbid new privileges");
-    leader.run()
+    // Init ignores SIGCHLD, and the body has inherited that. SIGKILL has no disposition, so there is room for one more.
+    let of_children = SignalAction {
+        signal: libc::SIGCHLD,
+        action: [0; 4],
+    };
+    leader.set_actions(&[&[of_children][..], &image.actions].concat())?;
+    image.settings.set(leader)
 }
 
 /// Drops the capabilities of one thread. The data of its slot must not change until the call is

@@ -448,6 +448,11 @@ impl Descriptors {
         }
     }
 
+    /// Descriptor `fd` was opened by a thread that is alone.
+    pub(crate) fn opened_alone(&self, fd: i32) {
+        lock(&self.private).open.insert(fd);
+    }
+
     /// The positions of these descriptors may be shared from now on.
     pub(crate) fn forget(&self, fds: &[i32]) {
         let mut private = lock(&self.private);

@@ -1,0 +1,53 @@
+//! What a thread that is alone may do by itself between two system calls, in its [`sys::ledger`].
+//!
+//! An offer is made at the end of a call. It is taken back at the beginning of the next, or after some milliseconds.
+//! What the guest has done by then becomes its [debt](crate::files::debt), as if the runtime had answered those calls.
+
+use std::sync::Arc;
+
+use sys::ledger::ROOM_BYTES;
+use sys::thread::lock;
+
+use crate::forwarding::cached;
+use crate::guest::Thread;
+use crate::supervisor::Supervisor;
+
+/// Makes an offer to a thread that is about to get the result of a call.
+pub(crate) fn make(supervisor: &Supervisor, thread: &Thread) {
+    let process = &thread.process;
+    // After a fork two processes have the same ledger.
+    let Some(equipment) = process
+        .equipment
+        .as_ref()
+        .filter(|own| Arc::strong_count(own) == 1)
+    else {
+        return;
+    };
+    if !supervisor.opens_alone(thread) || !lock(&process.filters).is_empty() {
+        return;
+    }
+    let fd = cached::next_descriptor(thread);
+    let room = lock(&thread.state)
+        .burst
+        .as_mut()
+        .and_then(|burst| burst.take_room(ROOM_BYTES));
+    if (fd.is_some() || room.is_some())
+        && let Some(link) = lock(&thread.link).as_ref()
+    {
+        link.opened.debt.offer(equipment, fd, room);
+        supervisor.streams.owes(&link.opened.debt);
+    }
+}
+
+/// Takes the offer back from a thread that is in a call, and learns of the file that it has opened meanwhile.
+pub(crate) fn take_back(thread: &Thread) {
+    if thread.process.equipment.is_none() {
+        return;
+    }
+    let opened = lock(&thread.link)
+        .as_ref()
+        .and_then(|link| link.opened.debt.take_back());
+    if let Some(fd) = opened {
+        cached::has_opened(thread, fd);
+    }
+}
