@@ -350,7 +350,7 @@ impl Supervisor {
     pub(crate) fn opens_alone(&self, thread: &Thread) -> bool {
         thread.process.ahead.is_alone()
             && self.streams.is_on()
-            && !self.objects.is_used()
+            && !self.objects.has_any()
             && thread.process.apart().is_none()
     }
 

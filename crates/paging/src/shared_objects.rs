@@ -58,6 +58,23 @@ impl Contents {
         }
     }
 
+    /// Writes the `parts` of `data`, which begins at offset `at`.
+    fn write_parts(&self, at: u64, data: &[u8], parts: &[Range<usize>]) -> io::Result<()> {
+        /// From so many parts on a mapping is faster than a call for each. A linker's output has thousands in a block.
+        const MANY: usize = 16;
+        match self {
+            Contents::File(file)
+                if parts.len() >= MANY && sys::scatter::write(file, at, data, parts).is_ok() =>
+            {
+                Ok(())
+            }
+            // After a failure of the mapping these calls tell the reason.
+            _ => parts.iter().try_for_each(|part| {
+                self.write_all_at(&data[part.clone()], at + part.start as u64)
+            }),
+        }
+    }
+
     /// Returns where the next data begin, from `at` on: what lies between was never written. `None`: there
     /// are none.
     fn next_data(&self, at: u64) -> Option<u64> {
@@ -262,57 +279,46 @@ impl ObjectCopy {
     ) -> io::Result<()> {
         // Bytes behind the end are lost, as in a mapping of a file that was cut.
         let end = self.contents.bytes()?.min(self.bytes());
-        for (at, piece) in changes.pieces().filter(|(at, _)| *at < end) {
-            let piece = &piece[..piece.len().min((end - at) as usize)];
-            let blocks = at as usize / BLOCK_BYTES..=(at as usize + piece.len()) / BLOCK_BYTES;
-            for is_filled in self
-                .is_filled
-                .iter_mut()
-                .skip(*blocks.start())
-                .take(blocks.count())
-            {
-                *is_filled = true;
-            }
-            let twin = &mut self.twin[at as usize..at as usize + piece.len()];
-            let mut now = vec![0; piece.len()];
-            let read = self.contents.read_block(&mut now, at)?;
-            if read < now.len() {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            let former = twin.to_vec();
-            let mut taken = 0..0;
-            let mut written = Ok(());
-            for index in 0..piece.len() {
-                let offset = at + index as u64;
-                if is_newer(offset) {
-                    continue;
-                }
-                if now[index] == twin[index] {
-                    if taken.end != index {
-                        written = written.and(write(&self.contents, piece, &taken, at));
-                        taken.start = index;
-                    }
-                    taken.end = index + 1;
-                }
-                twin[index] = piece[index];
-            }
-            written = written.and_then(|()| write(&self.contents, piece, &taken, at));
-            if written.is_err() {
-                // Otherwise what is still there would look as if it were written here, and replace
-                // what the other side has.
-                twin.copy_from_slice(&former);
-            }
-            written?;
+        let within = changes.pieces().filter(|(at, _)| *at < end);
+        let pieces: Vec<_> = within
+            .map(|(at, piece)| (at as usize, &piece[..piece.len().min((end - at) as usize)]))
+            .collect();
+        let spans = pieces.iter().map(|(at, piece)| (*at, at + piece.len()));
+        let Some((from, to)) = spans.reduce(|all, one| (all.0.min(one.0), all.1.max(one.1))) else {
+            return Ok(());
+        };
+        self.is_filled[from / BLOCK_BYTES..to.div_ceil(BLOCK_BYTES)].fill(true);
+        let mut now = vec![0; to - from];
+        if self.contents.read_block(&mut now, from as u64)? < now.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(())
-    }
-}
-
-/// Writes the part `taken` of `piece`, which lies at offset `at`.
-fn write(contents: &Contents, piece: &[u8], taken: &Range<usize>, at: u64) -> io::Result<()> {
-    match taken.is_empty() {
-        true => Ok(()),
-        false => contents.write_all_at(&piece[taken.clone()], at + taken.start as u64),
+        let twin = &mut self.twin[from..to];
+        let former = twin.to_vec();
+        let mut taken: Vec<Range<usize>> = Vec::new();
+        let bytes = pieces
+            .iter()
+            .flat_map(|(at, piece)| (at - from..).zip(*piece));
+        for (index, byte) in bytes.filter(|(index, _)| !is_newer((from + index) as u64)) {
+            twin[index] = *byte;
+            match taken.last_mut() {
+                _ if now[index] != former[index] => {}
+                Some(last) if last.end == index => last.end += 1,
+                _ => taken.push(index..index + 1),
+            }
+        }
+        let written = self.contents.write_parts(from as u64, twin, &taken);
+        if written.is_err() {
+            // Otherwise what is still there would look as if it were written here, and replace what the other side has.
+            let is_read = self.contents.read_block(&mut now, from as u64).is_ok();
+            for part in taken {
+                twin[part.clone()].copy_from_slice(if is_read {
+                    &now[part]
+                } else {
+                    &former[part]
+                });
+            }
+        }
+        written
     }
 }
 

@@ -32,6 +32,7 @@ pub mod ptrace;
 pub mod ready;
 pub mod refused_instruction;
 pub mod room;
+pub mod scatter;
 pub mod seccomp;
 pub mod segments;
 pub mod stub;

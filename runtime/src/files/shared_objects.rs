@@ -39,6 +39,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct SharedObjects {
     /// Whether there has been any: spares other jobs all of this.
     is_used: AtomicBool,
+    /// Whether there is any now.
+    has_any: AtomicBool,
     /// Whether a guest is to get a watch of its writes.
     is_watch_wanted: AtomicBool,
     /// All guests.
@@ -103,12 +105,18 @@ impl SharedObjects {
         };
         SharedObjects {
             is_used: false.into(),
+            has_any: false.into(),
             is_watch_wanted: false.into(),
             threads: Arc::clone(threads),
             state: Ranked::new(&OBJECTS, state),
             heard: Mutex::default(),
             heard_more: Condvar::new(),
         }
+    }
+
+    /// Whether there is any object: in a build, only while a linker runs.
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::SeqCst)
     }
 
     /// Whether there has been any object.
@@ -211,6 +219,8 @@ impl SharedObjects {
         if let Err(error) = state.hear(number, news, files) {
             tracing::warn!("shared memory {number:x}: {error}");
         }
+        self.has_any
+            .store(!state.objects.is_empty(), Ordering::SeqCst);
         if is_asked {
             self.tell(&mut state, home, |object| !object.is_private);
             state.send(home, number, FromHost::Current);
