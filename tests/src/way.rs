@@ -23,6 +23,10 @@ pub enum Way {
     Stirred,
     /// As [`Way::Shuffled`], once a second: for long jobs.
     EverySecond,
+    /// As [`Way::Elsewhere`], and all programs answer calls within themselves.
+    Inside,
+    /// As [`Way::Elsewhere`], without path cache, write-behind and shortcuts of pipes.
+    Plain,
     /// Under `mosexec`, on the second of three nodes.
     AmongThree,
     /// As [`Way::AmongThree`], and moved to one of the others all the time.
@@ -69,6 +73,15 @@ impl Way {
                 "2",
                 "--shuffle",
                 "1000",
+            ]),
+            Way::Inside => Some(&["--path-cache=all", "--embedded", "2", "--on", "2"]),
+            Way::Plain => Some(&[
+                "--path-cache=off",
+                "--no-write-behind",
+                "--embedded",
+                "2",
+                "--on",
+                "2",
             ]),
             Way::AmongThree => Some(&["--embedded", "3", "--on", "2"]),
             Way::Wandering => Some(&[

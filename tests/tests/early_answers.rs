@@ -8,18 +8,33 @@ use node::api::job::Client;
 #[test]
 fn programs_that_answer_themselves_see_what_others_see() {
     for name in ["paths_change", "paths_inside"] {
-        check(Way::Elsewhere, &guest(name).option("--path-cache=all"));
+        check(Way::Inside, &guest(name));
     }
 }
 
 #[test]
 fn files_and_small_writes_do_not_stop_a_guest_that_answers_itself() {
     for name in ["files_inside", "files_inside_static"] {
-        check(
-            Way::Elsewhere,
-            &guest(name).option("--path-cache=all").env("INSIDE", "1"),
-        );
+        check(Way::Inside, &guest(name).env("INSIDE", "1"));
     }
+}
+
+#[test]
+fn a_move_loses_nothing_that_a_guest_has_answered_itself() {
+    const WORK: &str = "import os, time
+whole, end, count = open('/etc/passwd', 'rb').read(), time.time() + .5, 0
+while time.time() < end:
+    fd = os.open('/etc/passwd', 0)
+    assert fd == 3 and os.read(fd, 9) + os.read(fd, 9) == whole[:18]
+    count += 1
+    os.write(1, b'%d\\n' % count)
+    os.close(fd)
+os.write(1, b'%d whole\\n' % (count + 1))";
+    let script = "for n in 1 2 3 4 5 6; do python3 -S work.py | awk '$1 != NR { exit } $2 { print $2 }'; done";
+    let case = Case::script("sh", script)
+        .file("work.py", WORK)
+        .says("whole");
+    check(Way::Stirred, &case.option("--path-cache=all"));
 }
 
 /// Runs `work` 20,000 times. Returns how many calls have reached home, and how many have stopped the guest.

@@ -9,6 +9,7 @@ use homenode_tests::corpus::{LISTS, Program};
 const USAGE: &str = "usage: corpus [OPTION] [WORD...]
 Runs the programs in whose name a WORD occurs natively and on node 2.
   --jobs      only the jobs that compute; each runs a third time, moved every second
+  --both      runs them with all early answers of the host, and with those turned off
   --shuffle   moves the programs every 250 ms
   --packages  prints the Debian packages that the jobs need";
 
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
             named.filter(|program| program.is_job()),
             &[Way::Elsewhere, Way::EverySecond],
         ),
+        "--both" => compare(named, &[Way::Inside, Way::Plain]),
         "--shuffle" => compare(named, &[Way::Stirred]),
         "--packages" => {
             let all: BTreeSet<_> = named
