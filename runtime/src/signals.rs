@@ -53,6 +53,11 @@ pub(crate) fn may_be_due(thread: &Thread, temporary: Option<TemporaryMask>) -> b
     looked != arrivals || temporary.is_some() && !lock(&thread.process.incoming).is_empty()
 }
 
+/// Has [`may_be_due`] say yes for the next piece of a call: the last one may have ended before its interruption.
+pub(crate) fn check_again(thread: &Thread) {
+    lock(&thread.state).looked = 0;
+}
+
 /// Interrupts the call of a thread that waits at home, if a signal is due for the thread.
 pub(crate) fn interrupt_if_due(home: &Home, thread: &Thread) {
     let state = lock(&thread.state);

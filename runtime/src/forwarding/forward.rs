@@ -7,7 +7,7 @@
 
 use image::interrupted_calls;
 use protocol::{Kind, LaneError};
-use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR};
+use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::read_only;
@@ -283,23 +283,31 @@ impl Worker {
                 other => return other,
             }
         }
+        // Files with a position never wait: nothing interrupts the rest.
+        let mut waits = waits_for_all
+            || pieces(row.nr) == Pieces::Write
+                && !matches!(
+                    i64::from(row.nr),
+                    libc::SYS_pwrite64 | libc::SYS_pwritev | libc::SYS_pwritev2
+                );
         loop {
             if self.call.marshal_rest(row, args, &memory, done).is_err() {
                 return Verdict::Answer(done as i64);
             }
             let cut = self.call.was_cut();
-            // Files with a position never wait: nothing interrupts the rest.
-            let waits = waits_for_all
-                || pieces(row.nr) == Pieces::Write
-                    && !matches!(
-                        i64::from(row.nr),
-                        libc::SYS_pwrite64 | libc::SYS_pwritev | libc::SYS_pwritev2
-                    );
+            signals::check_again(thread);
             let Verdict::Answer(bytes) = self.round_trip(thread, Kind::Call, &memory, None, waits)
             else {
                 return Verdict::Gone;
             };
             if bytes == REPEAT {
+                continue;
+            }
+            if waits
+                && RESTARTS.contains(&bytes)
+                && matches!(self.position(thread, args), Verdict::Answer(0..))
+            {
+                waits = false;
                 continue;
             }
             if bytes <= 0 {
