@@ -14,6 +14,7 @@ mod sites;
 pub(crate) mod table;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use sys::ledger::Ledger;
@@ -24,6 +25,8 @@ use sys::{ptrace, vm};
 pub(crate) struct Equipment {
     pub(crate) ledger: Ledger,
     pub(crate) volume: Arc<table::Volume>,
+    /// The code of its ld.so. Only that gets a prepared library: others who map one, as Valgrind does, read the code.
+    pub(crate) loader: Range<u64>,
 }
 
 /// Puts stopped thread `outer` before its `syscall` instruction if it is on its way to answering the call itself, or

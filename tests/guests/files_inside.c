@@ -79,7 +79,7 @@ static void seeks(int flags)
     ZERO(lseek(OKAY(open("/dev/null", O_WRONLY)), 5, SEEK_SET));
 }
 
-/* A debugger finds the code that is in the files. */
+/* A debugger finds the code that is in the files, and so does an emulator that maps them. */
 static int compare_code(struct dl_phdr_info *object, size_t size, void *unused)
 {
     (void)size, (void)unused;
@@ -92,6 +92,7 @@ static int compare_code(struct dl_phdr_info *object, size_t size, void *unused)
             EQUAL(pread(file, both[0], bytes, part->p_offset + at), bytes);
             EQUAL(pread(memory, both[1], bytes, object->dlpi_addr + part->p_vaddr + at), bytes);
             ZERO(memcmp(both[0], both[1], bytes));
+            ZERO(memcmp(both[0], (void *)OKAY(mmap(NULL, bytes, PROT_READ | PROT_EXEC, MAP_PRIVATE, file, part->p_offset + at)), bytes));
         }
     return 0;
 }

@@ -88,7 +88,8 @@ pub(crate) fn map(
     let found = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).map(|file| {
             let is_code = !shared && prot == libc::PROT_READ | libc::PROT_EXEC;
-            is_code
+            let equipment = thread.process.equipment.as_ref();
+            (is_code && equipment.is_some_and(|own| own.loader.contains(&notified.ip)))
                 .then(|| prepared(worker, thread, &identity, &file))
                 .flatten()
                 .unwrap_or(file)
@@ -187,9 +188,7 @@ fn prepared(
     identity: &FileIdentity,
     file: &File,
 ) -> Option<Arc<File>> {
-    let may = thread.process.equipment.is_some()
-        && library::is_meant(identity)
-        && worker.view(thread)?.is_usual;
+    let may = library::is_meant(identity) && worker.view(thread)?.is_usual;
     may.then(|| {
         worker
             .supervisor

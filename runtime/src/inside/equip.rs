@@ -71,7 +71,20 @@ fn add_all(supervisor: &Supervisor, arrival: &mut Arrival) -> io::Result<()> {
         return Ok(());
     }
     let file = sys::memfd::create(HIDDEN)?;
+    let is_loader = |mapping: &&Mapping| {
+        let is_its = |file: u32| {
+            arrival
+                .image
+                .files
+                .get(file as usize)
+                .is_some_and(library::is_meant)
+        };
+        mapping.prot & libc::PROT_EXEC != 0
+            && matches!(mapping.backing, Backing::File { file, .. } if is_its(file))
+    };
+    let loader = arrival.image.mappings.iter().find(is_loader);
     let equipment = Equipment {
+        loader: loader.map_or(0..0, |code| code.start..code.end),
         ledger: Ledger::new(&file)?,
         volume: supervisor.paths.table.volume()?,
     };

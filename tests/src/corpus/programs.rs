@@ -120,7 +120,7 @@ pub(super) const PROGRAMS: &[Program] = &[
         "git over a tree",
         &["git"],
         r#"export GIT_AUTHOR_DATE='2020-01-01T00:00:00Z' GIT_COMMITTER_DATE='2020-01-01T00:00:00Z' GIT_CONFIG_GLOBAL=/dev/null
-            git init -q -b main r; cd r; git config user.email a@b; git config user.name n; cp -r /usr/share/perl/5.36.0/{Test,File,IO,Net} . 2>/dev/null; cp -r /usr/lib/python3/dist-packages . 2>/dev/null
+            git init -q -b main r; cd r; git config user.email a@b; git config user.name n; cp -r /usr/share/perl/5.36.0/{Test,File,IO,Net} . 2>/dev/null; cp -r /usr/lib/python3.11/{asyncio,email,encodings,unittest,xml} . 2>/dev/null
             git add -A; git commit -qm one; git rev-parse HEAD; find . -name '*.p[my]' | sort | head -40 | xargs sed -i '1i # changed'; git diff --stat | tail -1; git commit -qam two; git log --oneline; git gc -q; git fsck 2>&1
             git checkout -qb side HEAD~1; echo x > new; git add new; git commit -qm side; git merge -q -m merge main; git rev-parse HEAD; git grep -c 'sub new' | wc -l; git blame -s Test/More.pm 2>/dev/null | tail -2
             git archive HEAD | tar t | wc -l; git worktree add -q ../w main; git -C ../w status -s; git clone -q . ../c; git -C ../c log -1 --format=%s; git stash list; git rebase -q main; git bisect start -q HEAD HEAD~1 >/dev/null; git bisect reset -q 2>/dev/null; git count-objects | cut -d' ' -f2"#,
