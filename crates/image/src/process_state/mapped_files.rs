@@ -168,10 +168,13 @@ impl Digests {
 fn digest_of_content(file: &File) -> io::Result<[u8; 32]> {
     // Open the file again: reading must not move the position of `file`.
     let reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-    Ok(blake3::Hasher::new()
-        .update_reader(reader)?
-        .finalize()
-        .into())
+    // The hasher's own buffer for readers would take half the stack of a lane's thread.
+    let mut hasher = blake3::Hasher::new();
+    io::copy(
+        &mut io::BufReader::with_capacity(64 << 10, reader),
+        &mut hasher,
+    )?;
+    Ok(hasher.finalize().into())
 }
 
 /// Open files of this node that stand for files at home. Each file at home has its own, so that a
