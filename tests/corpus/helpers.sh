@@ -14,6 +14,7 @@ tally() { awk '{ c[$NF]++ } END { for (e in c) print c[e], e }' | sort; }
 
 # gnu_tests TREE TESTS TOOLS TOOL...: runs each shell test of TESTS of a GNU source tree, which finds the
 # installed TOOLs in the tree's directory TOOLS; prints how each ends. $ONLY: a pattern of names.
+# $SRCDIR: the srcdir that the tests expect, if that is not TESTS.
 gnu_tests() {
     local tests=$2 tools=$3 name
     cp -r "$1" tree; cd tree || return
@@ -21,7 +22,7 @@ gnu_tests() {
     for name; do rm -f "$tools/$name"; ln -s "/usr/bin/$name" "$tools/$name"; done
     touch config.h
     for name in $(cd "$tests" && grep -lE '^#! */bin/(ba)?sh' -- * | grep -E "${ONLY:-.}"); do
-        srcdir=$tests abs_srcdir=$PWD/$tests abs_top_srcdir=$PWD top_srcdir=. abs_top_builddir=$PWD built_programs=$* \
+        srcdir=${SRCDIR:-$tests} abs_srcdir=$PWD/$tests abs_top_srcdir=$PWD top_srcdir=. abs_top_builddir=$PWD built_programs=$* \
             VERSION=none LC_ALL=C timeout 60 bash "$tests/$name" > log 2>&1 < /dev/null
         echo "$name $?"
     done

@@ -23,7 +23,7 @@ pub(super) const SUITES: &[Program] = &[
         "suite of sed",
         "sed",
         &["sed"],
-        ". ./helpers.sh; gnu_tests $SOURCE testsuite sed sed > out; cat ../out; tally < ../out",
+        ". ./helpers.sh; SRCDIR=. gnu_tests $SOURCE testsuite sed sed > out; cat ../out; tally < ../out",
     ),
     suite(
         "suite of grep",
