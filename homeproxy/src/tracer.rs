@@ -46,9 +46,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cluster::random::Random;
-use image::interrupted_calls;
 use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::short_reads;
+use image::interrupted_calls::{self, Unfinished, wait_start};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
@@ -63,7 +63,7 @@ use crate::job::Job;
 use crate::placement::program_usage::Needs;
 use crate::user_message;
 use process::Processes;
-use tracee::{Held, Signals, Tracee};
+use tracee::{Held, PassingStop, Signals, Tracee};
 
 const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
 
@@ -101,7 +101,7 @@ pub(crate) struct Tracer {
     /// Programs that begin at home and then migrate, by pid.
     beginnings: HashMap<i32, beginning::Beginning>,
     /// Threads at home that wait until guests are.
-    attachers: Vec<attachers::Attacher>,
+    attachers: attachers::Attachers,
     /// When the processes that run apart were last looked at; `None`: there are none.
     apart_look: Option<Instant>,
 }
@@ -140,7 +140,7 @@ impl Tracer {
             streams: Streams::of(setup.target),
             has_placed: false,
             beginnings: HashMap::new(),
-            attachers: Vec::new(),
+            attachers: attachers::Attachers::default(),
             apart_look: None,
         };
         if setup.shuffle_ms.is_some() {
@@ -173,6 +173,7 @@ impl Tracer {
             own_mask: None,
             relax: false,
             watched: None,
+            passing_stop: None,
             asks_cpu_time: false,
             parent: None,
         };
@@ -192,6 +193,7 @@ impl Tracer {
             for order in self.job.inbox.take() {
                 self.handle_order(order);
             }
+            self.let_attach();
             if self.tracees.is_empty() {
                 for host in self.job.hosts.all_ready() {
                     host.tell(&ToHost::Shutdown);
@@ -212,7 +214,6 @@ impl Tracer {
         self.look_after_orphans();
         self.send_back();
         self.send_begun();
-        self.let_attach();
         self.look_at_sharers();
         let now = Instant::now();
         let Some((interval, next)) = self.shuffle else {
@@ -239,7 +240,7 @@ impl Tracer {
             self.orphans_until(),
             self.bound_until(),
             self.beginnings_until(),
-            self.attachers_until(),
+            self.attachers.until(),
             self.sharers_until(),
             shuffle,
         ];
@@ -330,6 +331,7 @@ impl Tracer {
         let has_orders = tracee.signals != Signals::Leave
             || tracee.interrupt.is_some()
             || tracee.ending.is_some()
+            || tracee.passing_stop.is_some()
             || self.is_detaching(tid);
         if is_to_stop || has_orders {
             // ESRCH: it has ended.
@@ -341,6 +343,7 @@ impl Tracer {
     fn ended(&mut self, tid: i32, status: i32) {
         self.early.remove(&tid);
         self.shortenings.forget(tid);
+        self.attachers.forget(tid);
         let Some(tracee) = self.tracees.remove(&tid) else {
             return;
         };
@@ -398,6 +401,7 @@ impl Tracer {
                 }
                 return ptrace::listen(tid);
             }
+            tracee.passing_stop = None;
             interrupted_calls::keep_endless(tid)?;
             ptrace::listen(tid)?;
             // Whoever is to continue it may be waiting for it, as processes that share memory do.
@@ -427,6 +431,7 @@ impl Tracer {
         self.change_mask(tid)?;
         self.relax(tid)?;
         let unfinished = self.shortenings.end(tid)?;
+        let unfinished = self.rest_after_passing_stop(tid, unfinished)?;
         if self.keep_stopped(tid, unfinished)? {
             return Ok(());
         }
@@ -457,6 +462,21 @@ impl Tracer {
             }
         }
         ptrace::resume(tid, 0)
+    }
+
+    /// Returns the rest of the call in which a thread has stopped. One that a [`PassingStop`] has ended is made
+    /// again: the program would see EINTR, or a part of its result.
+    fn rest_after_passing_stop(
+        &mut self,
+        tid: i32,
+        known: Option<Unfinished>,
+    ) -> Result<Option<Unfinished>> {
+        let tracee = self.tracees.get_mut(&tid);
+        let Some(PassingStop(seen)) = tracee.and_then(|tracee| tracee.passing_stop.take()) else {
+            return Ok(known);
+        };
+        let known = self.shortenings.interrupted(tid)?.or(known);
+        interrupted_calls::with_mask(tid, known.or_else(|| wait_start::of_stopped(tid, seen)))
     }
 
     /// Ends the call of a deputy's stopped thread without effect, if that is possible: its result

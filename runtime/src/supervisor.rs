@@ -356,7 +356,8 @@ impl Supervisor {
 
     /// Tells home which shared files no guest here has mapped any more. Returns whether there are any.
     pub(crate) fn tell_unused_objects(&self) -> bool {
-        let bodies = self.threads.leaders().into_iter();
+        // List the bodies as late as possible: one may arrive meanwhile.
+        let bodies = std::iter::once_with(|| self.threads.leaders()).flatten();
         self.objects.tell_unused(&self.home, bodies)
     }
 

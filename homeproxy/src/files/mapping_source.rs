@@ -68,6 +68,11 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
         .ok_or_else(|| "it has no name any more".to_owned())
 }
 
+/// Whether process `pid` may have a System V segment attached.
+pub(crate) fn has_segments(pid: i32) -> bool {
+    sys::proc_text::read(format!("/proc/{pid}/maps")).is_ok_and(|maps| maps.contains(SYSTEM_V))
+}
+
 /// Opens the mapped file by another name in the same directory: sem_open(3) makes a semaphore under
 /// a name that it removes at once.
 fn other_name(line: &Line) -> Option<File> {

@@ -103,8 +103,11 @@ impl Wanted<'_> {
 pub(crate) struct SharedFiles {
     /// Whether there has been any: spares other jobs all of this.
     is_used: AtomicBool,
-    /// Has a second owner while processes become guests: meanwhile they would count as company at home.
-    pub(crate) departing: Arc<()>,
+    /// Has a second owner while processes at home have objects mapped and do not run: they become guests, or
+    /// wait for guests. Meanwhile they would count as company.
+    pub(crate) settling: Arc<()>,
+    /// Has a second owner while a guest is about to attach a segment.
+    attaching: Arc<()>,
     /// Locked while a file is added, and while those are checked who open one.
     adding: Ranked<()>,
     /// Locked while a host is notified: its messages have the order of their numbers.
@@ -130,7 +133,8 @@ impl SharedFiles {
     pub(crate) fn new(deputies: &Arc<Deputies>, inbox: &Arc<Inbox>) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
-            departing: Arc::default(),
+            settling: Arc::default(),
+            attaching: Arc::default(),
             adding: Ranked::new(&ADDING, ()),
             telling: Ranked::new(&TELLING, ()),
             state: Mutex::default(),

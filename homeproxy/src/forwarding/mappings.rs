@@ -37,13 +37,8 @@ pub(super) fn describe(
     if flags & DESCRIBES_SEGMENT != 0 {
         let is_read_only = flags & 2 == 0;
         attach_once(job, thread, fd, is_read_only)?;
-        let found = job.mapped.share(&by, Wanted::Segment(fd), is_read_only);
-        if let Mappable::Shared { .. } = found {
-            let is_watched = job.mapped.shared.watch_attachers();
-            // Longer only if the tracer is busy.
-            let _ = is_watched.recv_timeout(Duration::from_secs(1));
-        }
-        return Ok(found);
+        let _attaching = job.mapped.shared.watch_attachers();
+        return Ok(job.mapped.share(&by, Wanted::Segment(fd), is_read_only));
     }
     let file = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)
         .map_err(|error| error.raw_os_error().unwrap_or(libc::ENODEV))?;

@@ -1,71 +1,124 @@
-//! Processes of the job at home that attach a System V segment which guests use on a host. Atomic operations
-//! work on one node only: so the calls of threads at home are checked while guests have segments attached,
-//! and such a thread waits at its shmat(2) until the guests are home.
+//! Threads of the job at home that get memory which guests use on a host. Atomic operations work on one node
+//! only, so such a thread waits until the guests are home.
+//!
+//! * It has attached a System V segment. The calls of threads at home are checked while guests have segments.
+//!   The check comes behind shmat(2): a guest that attaches the segment later then finds the thread's mapping.
+//! * It has come home with an object that another guest has mapped while it was on its way.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sys::ptrace::{self, Registers};
+use image::interrupted_calls::{Unfinished, wait_start};
+use sys::ptrace;
 
-use super::tracee::Watched;
-use super::{Result, Tracer};
+use super::Tracer;
+use super::process::Phase;
+use super::tracee::{PassingStop, Watched};
 
 /// Longest time that a thread waits: guests that cannot come home continue with their own copy.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Interval at which it is checked whether the guests are home.
-const INTERVAL: Duration = Duration::from_millis(2);
+/// Interval at which guests are recalled again: a move may be refused, and more of them may map the object.
+const INTERVAL: Duration = Duration::from_millis(10);
 
-/// A thread that is stopped before it attaches a segment.
-pub(super) struct Attacher {
-    tid: i32,
-    segment: i32,
+/// The threads that wait, by id.
+#[derive(Default)]
+pub(super) struct Attachers {
+    waiting: HashMap<i32, Attacher>,
+}
+
+/// A thread that is stopped until guests are home.
+struct Attacher {
+    /// Numbers of the objects that it shares with them.
+    objects: Vec<u64>,
+    /// The call that it continues then.
+    rest: Option<Unfinished>,
+    next_recall: Instant,
     until: Instant,
+    _settling: Arc<()>,
+}
+
+impl Attachers {
+    /// Removes a thread that has ended.
+    pub(super) fn forget(&mut self, tid: i32) {
+        self.waiting.remove(&tid);
+    }
+
+    /// When waiting threads are to be checked.
+    pub(super) fn until(&self) -> Option<Instant> {
+        self.waiting.values().map(|of| of.next_recall).min()
+    }
 }
 
 impl Tracer {
     /// Checks the calls of all threads at home from now on: a guest is about to attach a segment.
     pub(super) fn watch_attachers(&mut self) {
         for (tid, tracee) in &mut self.tracees {
-            if tracee.thread.is_none() && tracee.watched.is_none() {
-                tracee.watched = Some(Watched::anew());
+            if tracee.thread.is_some() || tracee.watched.replace(Watched::anew()).is_some() {
+                continue;
+            }
+            let phase = self
+                .processes
+                .get(tracee.pid)
+                .map(|process| process.phase());
+            if !tracee.stopped && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped)) {
+                tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(*tid)));
                 // ESRCH: it has ended.
                 let _ = ptrace::interrupt(*tid);
             }
         }
     }
 
-    /// Whether thread `tid`, stopped before a call, has to wait for guests. If so, they are recalled.
-    pub(super) fn awaits_guests(&mut self, tid: i32, regs: &Registers) -> bool {
-        let shared = &self.job.mapped.shared;
-        let segment = regs.rdi as i32;
-        if regs.orig_rax as i64 != libc::SYS_shmat || !shared.is_attached(segment) {
-            return false;
+    /// Checks the calls of a new thread, or a new program, if guests have segments.
+    pub(super) fn watch_attacher(&mut self, tid: i32) {
+        if self.job.mapped.shared.has_segments() {
+            self.watch_calls(tid);
         }
-        let why = format!("process {tid} at home attaches its shared memory, too");
-        shared.recall_segment(segment, &why);
-        let until = Instant::now() + WAIT_MAX;
-        self.attachers.push(Attacher {
-            tid,
-            segment,
-            until,
-        });
-        true
     }
 
-    /// When waiting threads are to be checked.
-    pub(super) fn attachers_until(&self) -> Option<Instant> {
-        (!self.attachers.is_empty()).then(|| Instant::now() + INTERVAL)
+    /// Returns the object that stopped thread `tid` has just attached, if guests use it.
+    pub(super) fn just_attached(&self, tid: i32) -> Option<u64> {
+        let shared = &self.job.mapped.shared;
+        if !self.is_watched(tid) || !shared.has_segments() {
+            return None;
+        }
+        let regs = ptrace::registers(tid).ok()?;
+        let has_attached = regs.orig_rax as i64 == libc::SYS_shmat && regs.rax as i64 >= 0;
+        has_attached.then(|| shared.segment_in_use(regs.rdi as i32))?
     }
 
-    /// Resumes threads whose segment no guest uses any more.
+    /// Leaves thread `tid` stopped until no guest has any of these objects mapped.
+    pub(super) fn await_guests(&mut self, tid: i32, objects: Vec<u64>, rest: Option<Unfinished>) {
+        let now = Instant::now();
+        let attacher = Attacher {
+            objects,
+            rest,
+            next_recall: now,
+            until: now + WAIT_MAX,
+            _settling: Arc::clone(&self.job.mapped.shared.settling),
+        };
+        self.attachers.waiting.insert(tid, attacher);
+    }
+
+    /// Resumes threads whose objects no guest uses any more, and recalls the guests of the others.
     pub(super) fn let_attach(&mut self) {
         let (shared, now) = (&self.job.mapped.shared, Instant::now());
-        let is_free = |a: &mut Attacher| a.until <= now || !shared.is_attached(a.segment);
-        let free: Vec<Attacher> = self.attachers.extract_if(.., is_free).collect();
-        for attacher in free {
-            let resumed: Result<()> = self.resume_at_home(attacher.tid, None);
-            if let Err(error) = resumed {
+        let is_free = |tid: &i32, attacher: &mut Attacher| {
+            attacher.objects.retain(|number| shared.is_in_use(*number));
+            if attacher.next_recall <= now {
+                attacher.next_recall = now + INTERVAL;
+                let why = format!("process {tid} at home attaches its shared memory, too");
+                for number in &attacher.objects {
+                    shared.recall(*number, &why);
+                }
+            }
+            attacher.objects.is_empty() || attacher.until <= now
+        };
+        let free: Vec<_> = self.attachers.waiting.extract_if(is_free).collect();
+        for (tid, attacher) in free {
+            if let Err(error) = self.resume_now(tid, attacher.rest) {
                 // ESRCH: killed meanwhile.
-                tracing::debug!("thread {}: {error}", attacher.tid);
+                tracing::debug!("thread {tid}: {error}");
             }
         }
     }

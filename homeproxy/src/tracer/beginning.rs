@@ -47,7 +47,7 @@ impl Tracer {
         }
         ptrace::stop_nowhere(tid, Breakpoint::Entry)?;
         self.go_to_host(tid);
-        ptrace::resume(tid, 0)?;
+        self.receive_at_home(tid, 0)?;
         Ok(true)
     }
 

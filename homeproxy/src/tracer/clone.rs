@@ -22,7 +22,7 @@ impl Tracer {
         let child = ptrace::event_message(parent)? as i32;
         if self.tracees.contains_key(&child) {
             // The event is so late that it was taken for lost.
-            return ptrace::resume(parent, 0);
+            return self.receive_at_home(parent, 0);
         }
         let thread = self.tracees.get(&parent).and_then(|t| t.thread.clone());
         match thread {
@@ -46,6 +46,8 @@ impl Tracer {
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);
                     self.journal_birth(child, parent, HOME_NODE);
+                } else {
+                    self.watch_attacher(child);
                 }
             }
         }
@@ -54,7 +56,7 @@ impl Tracer {
         } else if let Some(tracee) = self.tracees.get_mut(&child) {
             tracee.newborn = true;
         }
-        ptrace::resume(parent, 0)
+        self.receive_at_home(parent, 0)
     }
 
     fn born_deputy(&mut self, child: i32, parent: &Arc<DeputyThread>) -> Result<()> {

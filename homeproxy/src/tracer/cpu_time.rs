@@ -18,7 +18,7 @@ impl Tracer {
             regs.orig_rax = u64::MAX;
             regs.rax = -i64::from(libc::ENOSYS) as u64;
             ptrace::set_registers(tid, &regs)?;
-            return ptrace::resume(tid, 0);
+            return self.receive_at_home(tid, 0);
         }
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return ptrace::resume(tid, 0);
@@ -46,6 +46,6 @@ impl Tracer {
                 .inspect_err(|error| tracing::debug!("CPU time of thread {tid}: {error}"))
                 .ok();
         }
-        ptrace::resume(tid, 0)
+        self.receive_at_home(tid, 0)
     }
 }

@@ -137,15 +137,22 @@ impl Tracer {
         }
     }
 
-    /// Resumes a thread at home with the rest of a call, or up to its next call if that is checked.
+    /// Resumes a thread at home, as soon as no guest uses a segment that it has just attached.
     pub(super) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
-        match self.is_watched(tid) && rest.is_none() {
-            true => ptrace::resume_to_call_end(tid, 0),
-            false => self.shortenings.resume(tid, rest),
-        }
+        let Some(object) = self.just_attached(tid) else {
+            return self.resume_now(tid, rest);
+        };
+        self.await_guests(tid, vec![object], rest);
+        Ok(())
     }
 
-    /// Delivers a signal to a thread at home, whose calls stay checked.
+    /// Resumes a thread at home with the rest of a call, or up to its next call if that is checked.
+    pub(super) fn resume_now(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
+        self.shortenings
+            .resume_watched(tid, rest, self.is_watched(tid))
+    }
+
+    /// Resumes a thread with a signal, or with 0 without one. At home its calls stay checked.
     pub(super) fn receive_at_home(&self, tid: i32, signal: i32) -> Result<()> {
         match self.is_watched(tid) {
             true => ptrace::resume_to_call_end(tid, signal),
@@ -155,7 +162,7 @@ impl Tracer {
 
     pub(super) fn is_watched(&self, tid: i32) -> bool {
         let tracee = self.tracees.get(&tid);
-        tracee.is_some_and(|tracee| tracee.watched.is_some())
+        tracee.is_some_and(|tracee| tracee.thread.is_none() && tracee.watched.is_some())
     }
 
     /// Handles a stop before or after a checked call, and returns whether it is one. If the thread
@@ -188,9 +195,6 @@ impl Tracer {
         watched.stops_left -= 1;
         if watched.stops_left == 0 {
             tracee.watched = self.job.mapped.shared.has_segments().then(Watched::anew);
-        }
-        if is_before && self.awaits_guests(tid, &regs) {
-            return Ok(true);
         }
         if is_to_trace {
             if regs.rdi == libc::PTRACE_TRACEME as u64 {

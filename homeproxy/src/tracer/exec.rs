@@ -114,7 +114,8 @@ impl Tracer {
                 if let Some(host) = better {
                     self.begins(pid, host);
                 }
-                ptrace::resume(pid, 0)
+                self.watch_attacher(pid);
+                self.receive_at_home(pid, 0)
             }
         }
     }
@@ -123,6 +124,7 @@ impl Tracer {
     /// left, with the leader's id.
     pub(super) fn forget_threads_of(&mut self, pid: i32, former: i32) {
         for tid in self.processes.threads_of(pid) {
+            self.attachers.forget(tid);
             if let Some(thread) = self.tracees.remove(&tid).and_then(|t| t.thread) {
                 self.job.deputies.remove(tid);
                 if tid != former {

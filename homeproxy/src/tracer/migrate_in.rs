@@ -109,6 +109,8 @@ impl Tracer {
         // Other shared memory than paged objects has to be mapped at home in between.
         if let (Some(to), [only]) = (to, &all[..])
             && only.image.before.is_empty()
+            // On one host the new body replaces the old one, which has the pages that follow.
+            && (only.image.later.is_empty() || !only.deputy.is_at(&to))
             && self
                 .job
                 .mapped
@@ -175,6 +177,7 @@ impl Tracer {
         threads: &[Vec<Arc<DeputyThread>>],
         mut slots: Vec<Vec<RankedGuard<'_, Slot>>>,
     ) -> Result<()> {
+        let _settling = Arc::clone(&self.job.mapped.shared.settling);
         let images = all.iter().map(|returned| &returned.image);
         let host = &all[0].deputy.host;
         let at_home = |number| self.job.mapped.shared.file(host, number);
@@ -309,6 +312,7 @@ impl Tracer {
             }
         }
         self.job.mapped.release_of(pid);
+        let joined = self.job.mapped.shared.joined(&image.shared);
         self.job.mapped.shared.runs_at_home(pid);
         let journal = &self.job.journal;
         journal.came_home(pid, &recall.reason, page_bytes, recall.asked);
@@ -339,7 +343,10 @@ impl Tracer {
             // ESRCH: killed meanwhile.
             let _ = ptrace::set_options(thread.tid, options);
             self.watch_calls(thread.tid);
-            let _ = self.resume_at_home(thread.tid, thread.unfinished);
+            match joined.is_empty() {
+                true => drop(self.resume_now(thread.tid, thread.unfinished)),
+                false => self.await_guests(thread.tid, joined.clone(), thread.unfinished),
+            }
         }
     }
 

@@ -30,7 +30,7 @@ use sys::{pidfd, process};
 use super::detach::BEGINS_TO_TRACE;
 use super::phases::{Goal, Stopping};
 use super::process::{Phase, Process};
-use super::tracee::Signals;
+use super::tracee::{PassingStop, Signals};
 use super::{Tracer, home_options};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread, Place};
 use crate::files::mapping_source::{self, Source};
@@ -196,7 +196,7 @@ impl Tracer {
 
     /// Does what the threads of a process were stopped for, if all of them are.
     pub(super) fn act_if_stopped(&mut self, pid: i32) {
-        let _departing = Arc::clone(&self.job.mapped.shared.departing);
+        let _settling = Arc::clone(&self.job.mapped.shared.settling);
         if !self.is_stopped(pid) || self.waits_for_group(pid) {
             return;
         }
@@ -315,9 +315,17 @@ impl Tracer {
     /// Resumes a process whose threads are being stopped.
     pub(super) fn cancel_stop(&mut self, pid: i32, reason: &str) {
         let stopping = self.processes.end_stopping(pid, Phase::Home, reason);
-        let Some(stopping) = stopping else {
+        let Some(mut stopping) = stopping else {
             return;
         };
+        for tid in self.processes.threads_of(pid) {
+            if let Some(tracee) = self.tracees.get_mut(&tid)
+                && !tracee.stopped
+                && !stopping.held.contains(&tid)
+            {
+                tracee.passing_stop = Some(PassingStop(stopping.waits.remove(&tid)));
+            }
+        }
         let held: Vec<i32> = stopping.held.into_iter().collect();
         self.job.precopies.end(pid);
         match &stopping.goal {
@@ -486,6 +494,9 @@ impl Tracer {
                 reason: format!("it has the memory of process {other}"),
             });
         }
+        if stays_mapped && !others.is_empty() && mapping_source::has_segments(pid) {
+            self.watch_attachers();
+        }
         let (pids, memory) = group.unzip();
         let pids = pids.unwrap_or_default();
         let precopy = stopping.precopy();
@@ -554,11 +565,7 @@ impl Tracer {
         let found = mapping_source::find(pid, along, line).and_then(|source| match source {
             Source::Memory => Ok(Behind::Memory),
             Source::File(file) => share(Wanted::File(&file)),
-            Source::Segment(id) => {
-                // This thread does that before the process can run elsewhere.
-                drop(self.job.mapped.shared.watch_attachers());
-                share(Wanted::Segment(id))
-            }
+            Source::Segment(id) => share(Wanted::Segment(id)),
         });
         found.unwrap_or_else(Behind::Stays)
     }

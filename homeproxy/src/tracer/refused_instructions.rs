@@ -76,7 +76,7 @@ impl Tracer {
             }
             // It tries again until that is over.
             Some(Phase::Stopping(_) | Phase::PrecopyOut(_)) => {
-                ptrace::resume(tid, 0)?;
+                self.receive_at_home(tid, 0)?;
                 return Ok(true);
             }
             _ => {}

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use image::interrupted_calls::wait_start::Seen;
+
 use crate::deputy::DeputyThread;
 
 /// A traced thread.
@@ -29,6 +31,8 @@ pub(super) struct Tracee {
     pub(super) own_mask: Option<u64>,
     /// Whether its next stop restores the tracing options of a process at home.
     pub(super) relax: bool,
+    /// Set while an interruption is under way after which the thread continues at home.
+    pub(super) passing_stop: Option<PassingStop>,
     /// System calls of the thread that are still checked for ptrace(2) and shmat(2).
     pub(super) watched: Option<Watched>,
     /// Whether it is in a call, at home, that returns CPU time.
@@ -69,6 +73,9 @@ impl Watched {
         Watched { stops_left: STOPS }
     }
 }
+
+/// An interruption that the program must not notice, with the wait that its thread was in.
+pub(super) struct PassingStop(pub(super) Option<Seen>);
 
 /// A thread that is stopped at its end.
 pub(super) struct Held {

@@ -15,6 +15,7 @@ use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Attachment, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
+use crate::migration::page_stage::Stage;
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 /// Attached segments begin at a multiple of this.
@@ -88,6 +89,8 @@ pub(crate) fn attach(
 
 /// shmdt(2).
 pub(crate) fn detach(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
+    // The deputy of a process that has just left home has the segment attached until it drops its memory.
+    thread.process.pages.wait_for(Stage::Alone);
     let attached = attachments(worker, thread.process.outer, None);
     let ranges: Vec<_> = attached
         .into_iter()

@@ -71,7 +71,10 @@ impl Tracer {
         if let Some(link) = link.take_if(|_| !is_ahead) {
             self.supervisor.recycle(link);
         }
-        self.supervisor.objects.has_mapped(thread.tid);
+        // A process that has left may be on its way back, with objects that its next body is about to map.
+        if !process.captured.load(Ordering::SeqCst) {
+            self.supervisor.objects.has_mapped(thread.tid);
+        }
         if outer != process.outer {
             if !process.silent.load(Ordering::SeqCst) {
                 self.supervisor.home.tell(&ToHome::ThreadExited {

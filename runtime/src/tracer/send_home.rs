@@ -146,6 +146,9 @@ impl Tracer {
         process.captured.store(true, Ordering::SeqCst);
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
+        for thread in threads {
+            self.supervisor.objects.has_mapped(thread.tid);
+        }
         let held = self.leaving.get(&process.pid).map(|leaving| &leaving.held);
         let stopped: Vec<StoppedThread> = threads
             .iter()

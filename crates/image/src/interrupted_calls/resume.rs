@@ -91,6 +91,14 @@ pub fn rest_after_ignored(tid: i32, signal: i32) -> io::Result<Option<Unfinished
     Ok(rest)
 }
 
+/// Resumes a thread; one that `is_watched` only up to its next call.
+fn resume(tid: i32, is_watched: bool) -> io::Result<()> {
+    match is_watched {
+        true => ptrace::resume_to_call_end(tid, 0),
+        false => ptrace::resume(tid, 0),
+    }
+}
+
 /// A call with its original arguments.
 fn whole(args: [u64; 6]) -> Shortened {
     Shortened {
@@ -142,16 +150,26 @@ impl Shortenings {
 
     /// Resumes stopped thread `tid`, which is about to make the rest of this call, if there is one.
     pub fn resume(&mut self, tid: i32, unfinished: Option<Unfinished>) -> io::Result<()> {
+        self.resume_watched(tid, unfinished, false)
+    }
+
+    /// As [`Self::resume`]. `is_watched`: the thread is to stop at its next calls.
+    pub fn resume_watched(
+        &mut self,
+        tid: i32,
+        unfinished: Option<Unfinished>,
+        is_watched: bool,
+    ) -> io::Result<()> {
         let Some(unfinished) = unfinished else {
             keep_endless(tid)?;
-            return ptrace::resume(tid, 0);
+            return resume(tid, is_watched);
         };
         let mut regs = ptrace::registers(tid)?;
         let own = arguments(&regs);
         let is_here = (self.is_made_here)(unfinished.nr);
         let is_changed = is_here || unfinished.mask.is_some();
         if !is_changed || !is_about_to_call(&regs, unfinished.nr) {
-            return ptrace::resume(tid, 0);
+            return resume(tid, is_watched);
         }
         let limited = limit_socket(tid, &unfinished, &own).filter(|_| is_here);
         let shortened = match unfinished.rest {
@@ -170,7 +188,7 @@ impl Shortenings {
                 return_from_call(&mut regs, done);
                 ptrace::set_registers(tid, &regs)?;
             }
-            return ptrace::resume(tid, 0);
+            return resume(tid, is_watched);
         };
         set_arguments(&mut regs, &shortened.args);
         from_its_arguments(&mut regs);
@@ -218,10 +236,6 @@ impl Shortenings {
     /// Handles a stop of thread `tid` by SIGTRAP. Returns whether it belongs to a shortened call:
     /// then the thread runs again. `is_watched`: it is to stop at its next calls, too.
     pub fn stopped(&mut self, tid: i32, is_watched: bool) -> io::Result<bool> {
-        let resume = |tid| match is_watched {
-            true => ptrace::resume_to_call_end(tid, 0),
-            false => ptrace::resume(tid, 0),
-        };
         let info = ptrace::signal_info(tid)?;
         let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
         if code != libc::SIGTRAP {
@@ -229,7 +243,7 @@ impl Shortenings {
         }
         let Some(running) = self.running.get_mut(&tid) else {
             // A stop at a call that is not shortened any more; no signal has this code.
-            resume(tid)?;
+            resume(tid, is_watched)?;
             return Ok(true);
         };
         if !std::mem::replace(&mut running.inside, true) {
@@ -275,7 +289,7 @@ impl Shortenings {
         self.end(tid)?;
         let seen = Seen::until_now(tid, wait);
         self.interrupted.extend(seen.map(|seen| (tid, seen)));
-        resume(tid)?;
+        resume(tid, is_watched)?;
         Ok(true)
     }
 

@@ -48,6 +48,9 @@ impl SharedFiles {
                     object.copy.reopen(wanted.open(true)?);
                     object.is_written = true;
                 }
+                // Keep the object if its last user leaves before the host is notified.
+                object.by.insert(by.pid);
+                object.shared_at = u64::MAX;
                 drop(state);
                 self.admit(number, by);
                 return Ok(number);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
+use image::schema::{READ_ONLY, segment_of};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use protocol::messages::shared_objects::FromHome;
 use sys::lease;
@@ -73,11 +74,11 @@ impl SharedFiles {
         Watch::new(inotify, link)
     }
 
-    /// Waits until no process is leaving home. No object is added as long as the result lives.
-    pub(super) fn await_departures(&self) -> RankedGuard<'_, ()> {
+    /// Waits until no process leaves home, or waits there. No object is added as long as the result lives.
+    pub(super) fn await_settled(&self) -> RankedGuard<'_, ()> {
         loop {
             let adding = lock(&self.adding);
-            if Arc::strong_count(&self.departing) == 1 {
+            if Arc::strong_count(&self.settling) == 1 {
                 return adding;
             }
             drop(adding);
@@ -101,13 +102,16 @@ impl SharedFiles {
         let since = Instant::now();
         for after in CHECKS {
             std::thread::sleep(after.saturating_sub(since.elapsed()));
-            let _adding = self.await_departures();
+            let _adding = self.await_settled();
             let mapped = lock(&self.state).mapped();
             for (number, object) in mapped.iter().filter(|(_, object)| is_meant(object, after)) {
                 let is_guest = |pid| self.is_guest(object.host.as_ref(), pid);
                 if let Some(pid) = object.identity.writer(is_guest) {
                     let path = &object.path;
-                    self.recall(*number, &format!("process {pid} at home has {path} open"));
+                    self.recall_for_company(
+                        *number,
+                        &format!("process {pid} at home has {path} open"),
+                    );
                 }
             }
         }
@@ -154,7 +158,10 @@ impl SharedFiles {
         for (number, object) in mapped {
             if object.identity.is_written_by(pid) {
                 let path = &object.path;
-                self.recall(number, &format!("process {pid} may have passed {path} on"));
+                self.recall_for_company(
+                    number,
+                    &format!("process {pid} may have passed {path} on"),
+                );
             }
         }
     }
@@ -232,7 +239,7 @@ impl SharedFiles {
         }
         for (number, host, path) in awaited {
             if self.opening.load(Ordering::SeqCst) == 0 {
-                self.recall(number, &format!("a process at home opens {path}"));
+                self.recall_for_company(number, &format!("a process at home opens {path}"));
                 continue;
             }
             if let Some(object) = lock(&self.state).objects.get_mut(&number) {
@@ -281,8 +288,9 @@ impl SharedFiles {
         }
         let mapped = lock(&self.state).mapped();
         for (number, object) in mapped {
-            if object.identity.is_written_by(pid) {
-                self.recall(
+            // No descriptor stands for a segment.
+            if segment_of(number).is_none() && object.identity.is_written_by(pid) {
+                self.recall_for_company(
                     number,
                     &format!("process {pid} at home has {} open", object.path),
                 );
@@ -290,12 +298,40 @@ impl SharedFiles {
         }
     }
 
+    /// Whether a guest may have an object mapped.
+    pub(crate) fn is_in_use(&self, number: u64) -> bool {
+        let state = lock(&self.state);
+        state
+            .objects
+            .get(&number)
+            .is_some_and(|object| !object.by.is_empty())
+    }
+
+    /// Returns those objects of a process that has come home which other guests may have mapped since it was
+    /// captured. `numbers` are those of its image.
+    pub(crate) fn joined(&self, numbers: &[u64]) -> Vec<u64> {
+        let state = lock(&self.state);
+        let is_joined =
+            |o: &Object| o.host().is_some() && o.reach != Reach::Gone && !o.by.is_empty();
+        let numbers = numbers.iter().map(|number| number & !READ_ONLY);
+        numbers
+            .filter(|number| state.objects.get(number).is_some_and(is_joined))
+            .collect()
+    }
+
+    /// Recalls the guests of an object in which a process at home may go to sleep before they are there.
+    pub(super) fn recall_for_company(&self, number: u64, why: &str) {
+        if let Some(object) = lock(&self.state).objects.get_mut(&number) {
+            object.has_company = true;
+        }
+        self.recall(number, why);
+    }
+
     /// Recalls the guests that have an object mapped.
-    pub(super) fn recall(&self, number: u64, why: &str) {
+    pub(crate) fn recall(&self, number: u64, why: &str) {
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
         let by = object.map(|object| {
-            object.has_company = true;
             if let Some(paged) = object.paged() {
                 paged.close(why);
             }

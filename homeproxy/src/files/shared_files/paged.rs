@@ -131,7 +131,11 @@ impl SharedFiles {
         if !by.is_apart || object.paged().is_some_and(|paged| paged.closed.is_some()) {
             let why = format!("process {} maps {} at home", by.pid, object.origin.path);
             drop(state);
-            self.recall(number, &why);
+            match wanted {
+                Wanted::File(_) => self.recall_for_company(number, &why),
+                // The process waits behind its shmat(2).
+                Wanted::Segment(_) => self.recall(number, &why),
+            }
             return Err(GATHERING.to_owned());
         }
         if is_written && !object.is_written {

@@ -14,7 +14,7 @@ use sys::segments::Attached;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::object::Origin;
-use super::{Mapper, SharedFiles, Wanted};
+use super::{Mapper, SharedFiles, WAIT_MAX, Wanted};
 use crate::files::writers::Identity;
 use crate::inbox::Order;
 
@@ -29,33 +29,28 @@ pub(super) fn attach(id: i32, is_written: bool) -> Result<Contents, String> {
 }
 
 impl SharedFiles {
-    /// Whether guests may have segments attached.
+    /// Whether guests may have segments attached, or are about to.
     pub(crate) fn has_segments(&self) -> bool {
-        self.are_segments_watched.load(Ordering::SeqCst)
+        Arc::strong_count(&self.attaching) > 1 || self.are_segments_watched.load(Ordering::SeqCst)
     }
 
-    /// Whether guests have segment `id` attached.
-    pub(crate) fn is_attached(&self, id: i32) -> bool {
-        let state = lock(&self.state);
-        let object = state
-            .number_of(Wanted::Segment(id))
-            .map(|n| &state.objects[&n]);
-        object.is_some_and(|object| !object.by.is_empty())
+    /// Returns the number of segment `id` as an object, if guests have it attached.
+    pub(crate) fn segment_in_use(&self, id: i32) -> Option<u64> {
+        // Wait for a thread that has found no user at home and is about to add it.
+        let _adding = lock(&self.adding);
+        let number = lock(&self.state).number_of(Wanted::Segment(id));
+        number.filter(|number| self.is_in_use(*number))
     }
 
-    /// Has the tracer notice who attaches a segment at home from now on. The result tells when it does.
-    pub(crate) fn watch_attachers(&self) -> mpsc::Receiver<()> {
+    /// Has the tracer notice who attaches a segment at home: as long as the result lives, and then as long as
+    /// guests have any.
+    pub(crate) fn watch_attachers(&self) -> Arc<()> {
+        let attaching = Arc::clone(&self.attaching);
         let (done, is_done) = mpsc::channel();
         self.inbox.order(Order::WatchAttachers { done });
-        is_done
-    }
-
-    /// Recalls the guests that have segment `id` attached.
-    pub(crate) fn recall_segment(&self, id: i32, why: &str) {
-        let number = lock(&self.state).number_of(Wanted::Segment(id));
-        if let Some(number) = number {
-            self.recall(number, why);
-        }
+        // Longer only if the tracer is busy.
+        let _ = is_done.recv_timeout(WAIT_MAX);
+        attaching
     }
 
     /// Prepares a segment that is not shared yet.
@@ -121,7 +116,7 @@ impl SharedFiles {
     /// Recalls the guests of segments that a process at home has attached. `harmless` has how many
     /// times each was attached when nobody was found. Returns whether there is any segment.
     fn check_attachers(&self, harmless: &mut BTreeMap<u64, u64>) -> bool {
-        let _adding = self.await_departures();
+        let _adding = self.await_settled();
         let state = lock(&self.state);
         let segments = state.objects.iter().filter_map(|(number, object)| {
             let Contents::Segment(segment) = object.copy.contents() else {
@@ -150,7 +145,7 @@ impl SharedFiles {
             match identity.writer(|pid| by.contains(&pid)) {
                 Some(pid) => {
                     let why = format!("process {pid} at home has its shared memory attached, too");
-                    self.recall(number, &why);
+                    self.recall_for_company(number, &why);
                 }
                 None => drop(harmless.insert(number, count)),
             }
