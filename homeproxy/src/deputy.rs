@@ -146,6 +146,8 @@ pub(crate) struct DeputyThread {
     /// Whether the thread no longer belongs to the deputy: the process has migrated home, or to
     /// another host.
     pub(crate) is_over: AtomicBool,
+    /// Messages about calls that its host has answered, as far as they are made here.
+    pub(crate) settled: MessageCount,
 }
 
 impl Deputy {
@@ -246,6 +248,7 @@ impl DeputyThread {
             is_forking: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             is_over: AtomicBool::new(false),
+            settled: MessageCount::default(),
         }
     }
 

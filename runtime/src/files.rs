@@ -8,3 +8,4 @@ pub(crate) mod readahead;
 pub(crate) mod shared_objects;
 pub(crate) mod small_files;
 pub(crate) mod transfer;
+pub(crate) mod turn;

@@ -21,6 +21,7 @@ use syscalls::known_descriptors::KnownDescriptors;
 
 use crate::coherence::spaces::{Apart, Change};
 use crate::files::readahead::streams::Descriptors;
+use crate::files::turn::{Turn, UnderWay};
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
 use crate::forwarding::piped::Reads;
@@ -155,6 +156,8 @@ pub(crate) struct Process {
     pub(crate) pages: Arc<Pages>,
     /// Descriptors, as far as read-ahead needs them.
     pub(crate) ahead: Arc<Descriptors>,
+    /// Which of its threads may use files without home.
+    pub(crate) turn: Arc<Turn>,
     /// CPU time that the process had used before it arrived.
     pub(crate) spent: CpuTime,
     /// Reads of CPU time are traced. Otherwise the process may read clocks without the tracer.
@@ -233,6 +236,7 @@ impl Process {
             calls: stats.then(Mutex::default),
             pages: Arc::default(),
             ahead: Arc::default(),
+            turn: Arc::default(),
             spent: CpuTime::default(),
             is_counted: false,
             asks_cpu_time: AtomicBool::new(false),
@@ -446,7 +450,7 @@ pub(crate) struct CallState {
     pub(crate) remaps: Option<Change>,
     /// How it sees files, with [`Process::view_changes`] at that time.
     pub(crate) view: Option<(u64, Arc<View>)>,
-    /// Holds if it is alone.
+    /// Holds while it has the turn.
     pub(crate) descriptors: KnownDescriptors,
     /// The descriptor that the body has got for its last mapping, and the file. Holds if it is alone.
     pub(crate) installed: Option<(i32, Weak<File>)>,
@@ -485,6 +489,8 @@ pub(crate) struct Thread {
     pub(crate) state: Mutex<CallState>,
     /// Signals that came between the deputy's fork and the body's.
     pub(crate) held_back: Mutex<Vec<Sent>>,
+    /// Its call of the clone family, until the child exists.
+    pub(crate) forking: Mutex<Option<UnderWay>>,
     /// CPU time that the thread had used before it arrived.
     pub(crate) spent: CpuTime,
     memory_files: MemoryFiles,
@@ -499,6 +505,7 @@ impl Thread {
             link: Ranked::new(&LINK, link),
             state: Mutex::new(CallState::default()),
             held_back: Mutex::new(Vec::new()),
+            forking: Mutex::default(),
             spent: CpuTime::default(),
             memory_files: MemoryFiles::default(),
         }

@@ -25,6 +25,7 @@ use crate::files::large::LargeFiles;
 use crate::files::path_cache::PathCache;
 use crate::files::readahead::streams::Streams;
 use crate::files::shared_objects::SharedObjects;
+use crate::files::turn;
 use crate::forwarding::client::Link;
 use crate::forwarding::prefetch;
 use crate::forwarding::trace;
@@ -345,13 +346,24 @@ impl Supervisor {
         }
     }
 
-    /// Whether all calls of the process use the lane of `thread`: then files that it opens may be
-    /// read and closed here.
-    pub(crate) fn opens_alone(&self, thread: &Thread) -> bool {
-        thread.process.ahead.is_alone()
-            && self.streams.is_on()
-            && !self.objects.has_any()
-            && thread.process.apart().is_none()
+    /// Whether home may learn late what the process of `thread` does with its descriptors.
+    fn may_owe(&self, thread: &Thread) -> bool {
+        self.streams.is_on() && !self.objects.has_any() && thread.process.apart().is_none()
+    }
+
+    /// Whether that is so, and all calls of the process use the lane of `thread`.
+    pub(crate) fn is_alone(&self, thread: &Thread) -> bool {
+        thread.process.ahead.is_alone() && self.may_owe(thread)
+    }
+
+    /// Whether files that `thread` opens can probably be read and closed here.
+    pub(crate) fn has_turn(&self, thread: &Thread) -> bool {
+        turn::has(thread) && self.may_owe(thread)
+    }
+
+    /// Lets `thread` use files here, as long as the result lives.
+    pub(crate) fn hold_turn<'a>(&self, thread: &'a Thread) -> Option<turn::Held<'a>> {
+        self.has_turn(thread).then(|| turn::hold(thread))?
     }
 
     /// Tells home which shared files no guest here has mapped any more. Returns whether there are any.

@@ -14,7 +14,7 @@ fn programs_that_answer_themselves_see_what_others_see() {
 
 #[test]
 fn files_and_small_writes_do_not_stop_a_guest_that_answers_itself() {
-    for name in ["files_inside", "files_inside_static"] {
+    for name in ["files_inside", "files_inside_static", "files_threads"] {
         check(Way::Inside, &guest(name).env("INSIDE", "1"));
     }
 }

@@ -19,16 +19,21 @@ pub const BYTES: usize = 4096;
 pub const ROOM_BYTES: usize = BYTES - DATA * 8;
 
 // Indices of its words.
-/// 0: no offer. [`MAY_OPEN`]. Otherwise the open file's entry in the upper half, and its position in the lower.
+/// 0: no offer. Otherwise from the top: the descriptor, the open file's entry, whether it has O_CLOEXEC and
+/// O_NONBLOCK, and its position; or the descriptor and [`MAY_OPEN`]. This is all its state, so any thread may use it.
 pub(crate) const FILE: usize = 0;
-pub(crate) const FILE_FD: usize = 1;
-pub(crate) const FILE_FLAGS: usize = 2;
 /// The offered room in the upper half, and the written bytes in the lower.
-pub(crate) const WRITES: usize = 3;
-pub(crate) const WRITES_FD: usize = 4;
-pub(crate) const WRITES_CALL: usize = 5;
-pub(crate) const DATA: usize = 6;
+pub(crate) const WRITES: usize = 1;
+pub(crate) const WRITES_FD: usize = 2;
+pub(crate) const WRITES_CALL: usize = 3;
+pub(crate) const DATA: usize = 4;
 
+// Parts of the word of the file. The entry begins with the upper half.
+pub(crate) const FD_SHIFT: u32 = 57;
+pub(crate) const ENTRY_MASK: u32 = (1 << (FD_SHIFT - 32)) - 1;
+pub(crate) const CLOEXEC_BIT: u32 = 31;
+pub(crate) const NONBLOCK_BIT: u32 = 30;
+pub(crate) const POSITION_MASK: u32 = (1 << NONBLOCK_BIT) - 1;
 pub(crate) const MAY_OPEN: u64 = 1;
 
 /// The runtime's mapping of a ledger.
@@ -60,20 +65,22 @@ impl Ledger {
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), BYTES / 8) }
     }
 
-    /// Lets the guest, which is in a call, open files as descriptor `fd`, one at a time.
+    /// Lets the guest open files as descriptor `fd`, one at a time. No effect from 128 on.
     pub fn offer_descriptor(&self, fd: i32) {
-        self.words()[FILE_FD].store(fd as u64, Relaxed);
-        self.words()[FILE].store(MAY_OPEN, SeqCst);
+        if let Some(offer) = (fd as u64).checked_mul(1 << FD_SHIFT) {
+            self.words()[FILE].store(offer | MAY_OPEN, SeqCst);
+        }
     }
 
     /// Takes that offer back. Returns the file that is open.
     pub fn take_file(&self) -> Option<OpenFile> {
         let state = self.words()[FILE].swap(0, SeqCst);
-        let flags = self.words()[FILE_FLAGS].load(Relaxed) as i32;
-        (state >> 32 != 0).then_some(OpenFile {
-            entry: (state >> 32) as u32,
-            position: state as u32,
-            flags,
+        let entry = (state >> 32) as u32 & ENTRY_MASK;
+        let flag = |bit: u32, flag| if state >> bit & 1 == 1 { flag } else { 0 };
+        (entry != 0).then_some(OpenFile {
+            entry,
+            position: state as u32 & POSITION_MASK,
+            flags: flag(CLOEXEC_BIT, libc::O_CLOEXEC) | flag(NONBLOCK_BIT, libc::O_NONBLOCK),
         })
     }
 

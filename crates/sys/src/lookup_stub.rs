@@ -18,6 +18,7 @@ use crate::ledger;
 /// Where guests have the table, which begins with the code: below what the kernel hands out, within what sanitizers
 /// leave to the program.
 pub const TABLE: Range<u64> = 0x7e9d_3c01_0000..0x7e9d_3e01_0000;
+const _: () = assert!(TABLE.end - TABLE.start <= ledger::ENTRY_MASK as u64 + 1);
 /// Where they have their ledger.
 pub const LEDGER: Range<u64> = TABLE.start - ledger::BYTES as u64..TABLE.start;
 /// Offset of the buckets in the table, and their number. Each has the offset of an entry in four bytes, or 0.
@@ -103,8 +104,13 @@ global_asm!(
     path = const size_of::<Head>(),
     may_open = const ledger::MAY_OPEN,
     file = const below(ledger::FILE),
-    file_fd = const below(ledger::FILE_FD),
-    file_flags = const below(ledger::FILE_FLAGS),
+    fd_shift = const ledger::FD_SHIFT,
+    entry_mask = const ledger::ENTRY_MASK,
+    position_mask = const ledger::POSITION_MASK,
+    cloexec = const libc::O_CLOEXEC,
+    cloexec_shift = const ledger::CLOEXEC_BIT - libc::O_CLOEXEC.ilog2(),
+    nonblock = const libc::O_NONBLOCK,
+    nonblock_shift = const ledger::NONBLOCK_BIT - libc::O_NONBLOCK.ilog2(),
     writes = const below(ledger::WRITES),
     writes_fd = const below(ledger::WRITES_FD),
     writes_call = const below(ledger::WRITES_CALL),

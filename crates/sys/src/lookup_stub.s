@@ -136,15 +136,22 @@ homenode_lookup_saved:
     jmp .Lanswered
 
 .Lopen:
-    mov eax, {may_open}
-    cmp rax, [rip + .Ltable - {file}]
-    jne .Lcall
-    mov [rip + .Ltable - {file_flags}], rdx
-    lea rdx, [rip + .Ltable]
-    neg rdx
-    add rdx, r11
-    shl rdx, 32
-    mov r8d, [rip + .Ltable - {file_fd}]
+    mov r8, [rip + .Ltable - {file}]
+    shr r8, {fd_shift}
+    mov ecx, edx
+    and ecx, {nonblock}
+    shl ecx, {nonblock_shift}
+    and edx, {cloexec}
+    shl edx, {cloexec_shift}
+    or edx, ecx
+    lea rcx, [rip + .Ltable]
+    sub r11, rcx
+    shl r11, 32
+    or rdx, r11
+    mov rax, r8
+    shl rax, {fd_shift}
+    or rdx, rax
+    or rax, {may_open}
     jmp .Lnote_file
 
 // A call with a descriptor. ecx becomes its number, rax the state of the open file, and r11 the entry of that.
@@ -152,10 +159,13 @@ homenode_lookup_saved:
     mov ecx, eax
     mov rax, [rip + .Ltable - {file}]
     mov r11, rax
-    shr r11, 32
-    jz .Lcall
-    cmp edi, [rip + .Ltable - {file_fd}]
+    shr r11, {fd_shift}
+    cmp edi, r11d
     jne .Lcall
+    mov r11, rax
+    shr r11, 32
+    and r11d, {entry_mask}
+    jz .Lcall
     cmp ecx, 3
     je .Lclose
 // An entry is valid while its bucket points to it.
@@ -183,11 +193,14 @@ homenode_lookup_saved:
     jmp .Lcopy
 .Lclose:
     xor r8d, r8d
-    mov edx, {may_open}
+    mov edx, edi
+    shl rdx, {fd_shift}
+    or rdx, {may_open}
     jmp .Lnote_file
 // rdi becomes the position, and r8 the number of bytes. The kernel refuses a buffer that ends beyond user space.
 .Lread:
     mov edi, eax
+    and edi, {position_mask}
     test ecx, ecx
     cmovnz rdi, r10
     mov r8, [r11 + {stat} + 48]

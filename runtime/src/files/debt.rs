@@ -48,6 +48,8 @@ struct Offer {
 /// In the order in which they have happened.
 #[derive(Default)]
 struct Untold {
+    /// Number of messages about earlier deeds.
+    told: u64,
     since: Option<Instant>,
     /// What it has done to its last descriptor.
     small: Option<Owed>,
@@ -239,9 +241,15 @@ impl Debt {
         closed.map(|owed| owed.fd)
     }
 
-    /// Forgets all: the thread has ended.
-    pub(crate) fn forget(&self) {
+    /// How many messages home has been sent.
+    pub(crate) fn told(&self) -> u64 {
+        lock(&self.owed).told
+    }
+
+    /// Forgets all: the thread has ended. Returns the debt of the lane's next thread.
+    pub(crate) fn begin_anew(&self) -> Debt {
         *lock(&self.owed) = Untold::default();
+        Debt::new(&self.sender)
     }
 
     /// Errors are ignored: the thread's next call reports a lost connection.
@@ -256,10 +264,12 @@ impl Debt {
         );
         let mut sender = lock(&self.sender);
         if let Some(owed) = small {
+            untold.told += 1;
             owed.encode(sender.begin());
             let _ = sender.send(Kind::Owed, 0);
         }
         let mut send = |call: Deferred, data: &[u8]| {
+            untold.told += 1;
             let _ = with_data::encode(&call, data, sender.begin())
                 .and_then(|()| sender.send(Kind::Deferred, 0));
         };

@@ -6,8 +6,7 @@
 //! until the process sends another call home, receives a signal, or a short time has passed. The
 //! program sees what it would have read a moment earlier. Home is told what was read and closed
 //! with the next call on the lane, or within [some milliseconds](super::debt). So only the thread that
-//! opened a file may use the content, and only while it is alone: calls of other threads use other
-//! lanes.
+//! opened a file may use the content, and only while it has the [turn](super::turn).
 //!
 //! Two more answers are known for any thread as long: the position of the file that it has just opened,
 //! and that this is no terminal. Python asks for both with each module.
@@ -72,9 +71,14 @@ impl Opened {
 
     /// Forgets all: the lane gets another thread.
     pub(crate) fn leave(&mut self) {
+        self.forget_files();
+        self.debt = Arc::new(self.debt.begin_anew());
+    }
+
+    /// Forgets what the descriptors are.
+    pub(crate) fn forget_files(&mut self) {
         self.plain.clear();
         self.forget_content();
-        self.debt.forget();
     }
 
     /// Descriptor `fd` was opened by a process that was at `step`. `inside` is home's description
@@ -90,7 +94,7 @@ impl Opened {
         }
     }
 
-    /// As [`is`](Self::is), for a thread that is not alone: it reads and closes the file at home.
+    /// As [`is`](Self::is), for a thread without the turn: it reads and closes the file at home.
     pub(crate) fn is_new(&mut self, fd: i32, inside: Inside<'_>, step: Step) {
         self.last = (inside != Inside::Unknown).then(|| Last {
             fd,

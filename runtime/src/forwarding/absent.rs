@@ -30,7 +30,7 @@ impl Supervisor {
         // Nobody else uses the lane during a call of the thread, and the tracer must not wait.
         let link = thread.link.try_lock()?;
         let (open, step) = link.as_ref()?.absent.open.as_ref()?;
-        let is_known = self.opens_alone(thread) && *step == thread.process.step();
+        let is_known = self.is_alone(thread) && *step == thread.process.step();
         (is_known && !open.contains(&(args[0] as i32))).then_some(EBADF)
     }
 }
@@ -44,7 +44,7 @@ impl Worker {
         args: &[u64; 6],
         result: i64,
     ) {
-        if !asks_first_for_descriptor(row.nr) || !self.supervisor.opens_alone(thread) {
+        if !asks_first_for_descriptor(row.nr) || !self.supervisor.is_alone(thread) {
             return;
         }
         let now = thread.process.step();

@@ -1,5 +1,5 @@
 //! Answers calls from the [path cache](crate::files::path_cache): looks at paths for any thread, and for a thread
-//! that is alone also the open of a file, its reads, mappings and close.
+//! that has the [`turn`] also the open of a file, its reads, mappings and close.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,6 +16,7 @@ use syscalls::wire::USER_END;
 
 use crate::files::debt::Unopened;
 use crate::files::path_cache::Entry;
+use crate::files::turn;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 
@@ -55,7 +56,7 @@ impl Worker {
         let result = entry.and_then(|entry| answer(&entry, look.wants, &thread.memory()));
         if result.is_none() {
             let supervisor = &self.supervisor;
-            let is_read = matches!(look.wants, Wants::Open(_)) && supervisor.opens_alone(thread);
+            let is_read = matches!(look.wants, Wants::Open(_)) && supervisor.has_turn(thread);
             supervisor.paths.miss(path, is_read);
             if !paths.has_started() && self.view(thread).is_some_and(|view| view.is_usual) {
                 paths.start(supervisor.home.opener());
@@ -135,7 +136,8 @@ impl Worker {
 
     /// Opens a cached file without home, if it is known which descriptor that gives.
     fn open(&self, thread: &Thread, entry: &Arc<Entry>, file: u64, flags: i32) -> Option<i64> {
-        let fd = next_descriptor(thread).filter(|_| self.supervisor.opens_alone(thread))?;
+        let _turn = self.supervisor.hold_turn(thread)?;
+        let fd = next_descriptor(thread)?;
         has_opened(thread, fd);
         let link = lock(&thread.link);
         let debt = &link.as_ref()?.opened.debt;
@@ -194,6 +196,7 @@ impl Worker {
 
     /// Returns the content for a mapping of such a file, of which home is told later.
     pub(crate) fn map_unopened(&self, thread: &Thread, fd: i32) -> Option<FileIdentity> {
+        let _turn = turn::hold(thread)?;
         let (link, paths) = (lock(&thread.link), &self.supervisor.paths);
         let debt = &link.as_ref()?.opened.debt;
         let (entry, file) =
@@ -213,7 +216,7 @@ impl Worker {
     }
 }
 
-/// Returns the descriptor that the next open of a thread returns, if that is known and the thread is alone.
+/// Returns the descriptor that the next open of a thread returns, if that is known and the thread has the turn.
 pub(crate) fn next_descriptor(thread: &Thread) -> Option<i32> {
     // The copy of a high descriptor is made by the tracer, and is not followed.
     lock(&thread.state)

@@ -160,6 +160,12 @@ impl Link {
         self.ask(Kind::Room, &fd.to_le_bytes())
     }
 
+    /// Waits until home has done what the first `count` messages of the debt of thread `tid` say.
+    pub(crate) fn await_settled(&mut self, tid: i32, count: u64) -> Result<(), LaneError> {
+        let payload = [tid as u64, count].map(u64::to_le_bytes);
+        self.ask(Kind::Settled, payload.as_flattened()).map(drop)
+    }
+
     fn ask(&mut self, kind: Kind, payload: &[u8]) -> Result<Answer<'_>, LaneError> {
         self.begin_request();
         let mut sender = lock(&self.sender);
@@ -248,9 +254,13 @@ impl Link {
         call: &[u8],
         guesses: &[Arc<Guess>],
         look: Look,
+        is_only_thread: bool,
     ) -> Result<(), LaneError> {
+        // Another thread may wait for the close, and must not wait for the call that takes it along.
         let front = Front {
-            closes: self.opened.debt.take_closed(),
+            closes: is_only_thread
+                .then(|| self.opened.debt.take_closed())
+                .flatten(),
             look,
         };
         self.begin_request();

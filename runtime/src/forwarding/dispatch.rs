@@ -17,6 +17,7 @@ use syscalls::read_only;
 use syscalls::row;
 use syscalls::row::{Route, Row};
 
+use crate::files::turn;
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -56,6 +57,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     if notified.ip == NOWHERE {
         return pass_to_tracer(&thread, listener, notified);
     }
+    let under_way = turn::begin_call(&thread, notified.nr.into());
     offers::take_back(&thread);
     worker.supervisor.objects.has_mapped(thread.tid);
     let begun = lock(&thread.state).begun.take();
@@ -93,6 +95,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     if !matches!(verdict, Verdict::Gone) {
         offers::make(&worker.supervisor, &thread);
     }
+    drop(under_way);
     hold(worker, listener, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {

@@ -69,16 +69,16 @@ impl Worker {
         if !is_known {
             return None;
         }
+        let turn = self.supervisor.hold_turn(thread);
         let (step, ahead) = (thread.process.step(), &thread.process.ahead);
         let mut link = lock(&thread.link);
         let opened = &mut link.as_mut()?.opened;
         let result = match nr {
+            libc::SYS_read if turn.is_none() => return None,
             libc::SYS_read => opened.read(step, &thread.memory(), args)?,
             libc::SYS_ioctl => return opened.position(fd, step).map(|_| -i64::from(libc::ENOTTY)),
             libc::SYS_lseek => {
-                let is_own = self.supervisor.opens_alone(thread)
-                    && !ahead.has_streams()
-                    && ahead.is_private(fd);
+                let is_own = turn.is_some() && !ahead.has_streams() && ahead.is_private(fd);
                 let known = lock(&thread.state)
                     .descriptors
                     .seek(args)
@@ -93,7 +93,7 @@ impl Worker {
                 }
             }
             _ => {
-                if !self.supervisor.opens_alone(thread) || !opened.takes(fd) {
+                if turn.is_none() || !opened.takes(fd) {
                     return None;
                 }
                 let files = (&self.supervisor.home, &*self.supervisor.streams);

@@ -123,11 +123,11 @@ impl Worker {
         let table = &self.supervisor.guesses;
         let guesses = self.next_call.followers(&mut link.last, table);
         let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
-            false if self.next_call.opens_to_write() && self.supervisor.opens_alone(thread) => {
+            false if self.next_call.opens_to_write() && self.supervisor.has_turn(thread) => {
                 Look::Kind
             }
             false => Look::No,
-            true if self.supervisor.opens_alone(thread) => Look::Content,
+            true if self.supervisor.has_turn(thread) => Look::Content,
             true => Look::Kind,
         };
         let is_alone = guesses.is_empty() && look == Look::No;
@@ -144,7 +144,12 @@ impl Worker {
             }
             let sent = match is_alone {
                 true => link.send_call(kind, &self.call),
-                false => link.send_guessing(self.next_call.sent(), &guesses, look),
+                false => link.send_guessing(
+                    self.next_call.sent(),
+                    &guesses,
+                    look,
+                    thread.process.ahead.is_alone(),
+                ),
             };
             if let Err(error) = sent {
                 return self.lost(thread, &error);
@@ -162,6 +167,10 @@ impl Worker {
                 Err(error) => return self.lost(thread, &error),
             };
             thread.process.heed(answer.signals);
+            if thread.process.step().0 != step.0 {
+                // This result may tell of a change that is newer than what another thread has got in advance.
+                thread.process.next_step();
+            }
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();
             }

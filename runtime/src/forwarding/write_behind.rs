@@ -152,7 +152,7 @@ impl Worker {
             )
         };
         let is_copy = |area: &sys::maps::SharedArea| self.supervisor.files.is_copy(area.inode);
-        self.supervisor.opens_alone(thread)
+        self.supervisor.is_alone(thread)
             && Arc::strong_count(&thread.process.memory_shared) == 1
             && shared().is_ok_and(|areas| areas.iter().all(is_copy))
     }

@@ -116,7 +116,7 @@ pub(crate) fn map(
     let now = (fd as i32, Arc::downgrade(&file));
     let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
         && now.0 < syscalls::descriptors::HIGH as i32
-        && worker.supervisor.opens_alone(thread);
+        && worker.supervisor.is_alone(thread);
     if !is_there && let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
@@ -151,7 +151,7 @@ fn describe(
     {
         return Ok(Ok(Mappable::Copied(identity)));
     }
-    let is_plain = !shared && !anyway && worker.supervisor.opens_alone(thread);
+    let is_plain = !shared && !anyway && worker.supervisor.has_turn(thread);
     let step = thread.process.step();
     ask(worker, thread, |link| {
         if is_plain && let Some(identity) = link.opened.maps_again(fd, prot, step) {

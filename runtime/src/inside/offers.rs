@@ -1,4 +1,4 @@
-//! What a thread that is alone may do by itself between two system calls, in its [`sys::ledger`].
+//! What a guest may do by itself in its [`sys::ledger`], between two system calls of the thread with the [`turn`].
 //!
 //! An offer is made at the end of a call. It is taken back at the beginning of the next, or after some milliseconds.
 //! What the guest has done by then becomes its [debt](crate::files::debt), as if the runtime had answered those calls.
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use sys::ledger::ROOM_BYTES;
 use sys::thread::lock;
 
+use crate::files::turn;
 use crate::forwarding::cached;
 use crate::guest::Thread;
 use crate::supervisor::Supervisor;
@@ -15,6 +16,10 @@ use crate::supervisor::Supervisor;
 /// Makes an offer to a thread that is about to get the result of a call.
 pub(crate) fn make(supervisor: &Supervisor, thread: &Thread) {
     let process = &thread.process;
+    // First: no other thread forks meanwhile.
+    let Some(_turn) = supervisor.hold_turn(thread) else {
+        return;
+    };
     // After a fork two processes have the same ledger.
     let Some(equipment) = process
         .equipment
@@ -23,7 +28,7 @@ pub(crate) fn make(supervisor: &Supervisor, thread: &Thread) {
     else {
         return;
     };
-    if !supervisor.opens_alone(thread) || !lock(&process.filters).is_empty() {
+    if !lock(&process.filters).is_empty() {
         return;
     }
     let fd = cached::next_descriptor(thread);
@@ -44,6 +49,10 @@ pub(crate) fn take_back(thread: &Thread) {
     if thread.process.equipment.is_none() {
         return;
     }
+    // Who has ended its turn has taken the offer back.
+    let Some(_turn) = turn::hold(thread) else {
+        return;
+    };
     let opened = lock(&thread.link)
         .as_ref()
         .and_then(|link| link.opened.debt.take_back());

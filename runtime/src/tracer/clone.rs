@@ -15,6 +15,7 @@ use super::stopped_call::repeat;
 use super::{Result, Tracer, fork_memory};
 use crate::clone::{Birth, Refusal};
 use crate::files::readahead;
+use crate::files::turn;
 use crate::forwarding::client::{GONE, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
 use crate::guest::{Process, Thread};
@@ -212,6 +213,7 @@ impl Tracer {
             self.leaders.insert(child, Arc::clone(&process));
             process
         };
+        *lock(&thread.forking) = None;
         let link = match self.supervisor.link(birth.pid) {
             Ok(link) => link,
             Err(error) => {
@@ -292,6 +294,8 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         // One working directory belongs to several processes, or the other way round.
         supervisor.paths.turn_off();
     }
+    let under_way = turn::begin_call(thread, libc::SYS_clone);
+    *lock(&thread.forking) = under_way;
     offers::take_back(thread);
     let mut state = lock(&thread.state);
     (state.descriptors, state.burst) = Default::default();

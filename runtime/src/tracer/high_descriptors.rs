@@ -22,6 +22,7 @@ use super::filters::HIGH_DESCRIPTORS;
 use super::inbox::Checked;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
+use crate::files::turn;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 
@@ -33,6 +34,7 @@ pub(super) fn is_about_them(nr: u64) -> bool {
 
 /// Executes the call at which a thread is stopped. `None`: the thread is gone.
 fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Option<Checked> {
+    let _under_way = turn::begin_call(thread, nr as i64);
     match worker.forward(thread, row(nr as u32)?, args) {
         // The process is about to migrate.
         Verdict::Answer(result) if RESTARTS.contains(&result) => {

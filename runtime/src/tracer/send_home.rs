@@ -21,6 +21,7 @@ use sys::thread::lock;
 use super::Tracer;
 use super::inbox::Order;
 use crate::files::readahead;
+use crate::files::turn;
 use crate::forwarding::latency;
 use crate::guest::{Process, Thread};
 use crate::supervisor::Supervisor;
@@ -271,6 +272,7 @@ fn send(
     if let Some(apart) = leader.process.apart() {
         apart.coherence.write_back();
     }
+    turn::end(leader);
     leader.process.shortcuts.end();
     readahead::before_leaving(&supervisor.home, &leader.process, leader.tid);
     for thread in threads {

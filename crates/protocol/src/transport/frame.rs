@@ -161,6 +161,9 @@ pub enum Kind {
     Room = 43,
     /// All frames of the lane for the [shortcut of a pipe](crate::messages::pipes).
     Pipe = 44,
+    /// Is answered when home has handled so many frames [`Owed`](Kind::Owed) and [`Deferred`](Kind::Deferred) of a
+    /// thread, or that has ended. Its id and the number, eight bytes each.
+    Settled = 45,
 }
 
 impl Kind {

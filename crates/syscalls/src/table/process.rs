@@ -23,7 +23,7 @@ pub(super) const ROWS: &[Row] = &[
     special(57, "fork", &[], ""),
     special(58, "vfork", &[], ""),
     special(59, "execve", &[Path, Strv, Strv], ""),
-    here(60, "exit", &[Int32], ""),
+    special(60, "exit", &[Int32], ""),
     home(
         61,
         "wait4",

@@ -106,6 +106,7 @@ impl Server<'_> {
                 protocol::messages::control::encode(&view, out)?;
                 Ok(self.sender.send(Kind::Result, frame.request)?)
             }
+            Kind::Settled => self.await_settled(frame, &thread),
             Kind::After => self.after_others(frame, &thread),
             Kind::Owed => {
                 deferred::settle(&thread, Owed::decode(frame.payload)?);
@@ -113,6 +114,9 @@ impl Server<'_> {
             }
             _ => Err(End::Malformed("a frame that home does not take")),
         };
+        if let Kind::Owed | Kind::Deferred = frame.kind {
+            thread.settled.add_one();
+        }
         // Check after releasing the slot: the thread that schedules the drop skips busy threads, so
         // this thread has to do it.
         if thread.deputy.kept.is_due() {
@@ -173,6 +177,20 @@ impl Server<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Answers when the deputy has made the calls that the host has answered for another of its threads.
+    fn await_settled(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
+        let words = frame.payload.as_chunks().0.first_chunk();
+        let [tid, count] = words
+            .ok_or(End::Malformed("no thread to wait for"))?
+            .map(u64::from_le_bytes);
+        // While its process is stopped this may take any time.
+        while let Some(debtor) = self.job.deputies.thread(tid as i32)
+            && Arc::ptr_eq(&debtor.deputy, &thread.deputy)
+            && !debtor.settled.wait(count)
+        {}
+        self.answer(frame, 0, None)
     }
 
     /// Sends a result without data.
