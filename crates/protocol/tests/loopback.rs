@@ -317,3 +317,21 @@ fn packed_frames_are_what_was_sent_whether_they_pack_or_not() {
     }
     sending.join().unwrap();
 }
+
+#[test]
+fn queued_frames_leave_with_the_next_one_and_in_order() {
+    let (near, far) = lanes();
+    let ((mut sender, _answers), (_back, mut receiver)) =
+        (near.split().unwrap(), far.split().unwrap());
+    let lengths = [0, 9, 5000, 1];
+    for bytes in lengths {
+        sender.begin().extend_from_slice(&pattern(bytes));
+        sender.queue(Kind::Owed, 0).unwrap();
+    }
+    assert!(!receiver.is_ready());
+    sender.send(Kind::Call, 1).unwrap();
+    for bytes in lengths {
+        assert_eq!(receiver.recv().unwrap().payload, pattern(bytes));
+    }
+    assert_eq!(receiver.recv().unwrap().kind, Kind::Call);
+}

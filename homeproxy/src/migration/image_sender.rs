@@ -50,7 +50,7 @@ pub(crate) fn send_image(
     sender
         .begin()
         .extend_from_slice([signals, free].map(u64::to_le_bytes).as_flattened());
-    sender.send_packed(Kind::ImagePart, frame.request)?;
+    sender.queue(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
     if let Contents::Bytes(pages) = &captured.contents {
         send_parts(pages, frame, sender)?;
@@ -74,9 +74,11 @@ pub(crate) fn send_image(
 /// A length, then so many bytes.
 fn send_parts(bytes: &[u8], frame: &Frame<'_>, sender: &mut Sender) -> Result<(), PagesError> {
     let length = (bytes.len() as u64).to_le_bytes();
-    for part in std::iter::once(&length[..]).chain(bytes.chunks(CONTENT_BYTES_MAX)) {
+    sender.begin().extend_from_slice(&length);
+    sender.queue(Kind::ImagePart, frame.request)?;
+    for part in bytes.chunks(CONTENT_BYTES_MAX) {
         sender.begin().extend_from_slice(part);
         sender.send_packed(Kind::ImagePart, frame.request)?;
     }
-    Ok(())
+    Ok(sender.flush()?)
 }

@@ -215,6 +215,13 @@ impl Debt {
         self.tell(&mut untold);
     }
 
+    /// Tells home together with a request that is about to be sent.
+    pub(crate) fn pay_with_request(&self) {
+        let mut untold = lock(&self.owed);
+        self.collect(&mut untold);
+        self.queue(&mut untold);
+    }
+
     /// Tells home what may be older than [`TELL_INTERVAL`]. Returns whether nothing is left.
     pub(crate) fn pay_old(&self) -> bool {
         let mut untold = lock(&self.owed);
@@ -254,6 +261,13 @@ impl Debt {
 
     /// Errors are ignored: the thread's next call reports a lost connection.
     fn tell(&self, untold: &mut Untold) {
+        if untold.since.is_some() {
+            self.queue(untold);
+            let _ = lock(&self.sender).flush();
+        }
+    }
+
+    fn queue(&self, untold: &mut Untold) {
         if untold.since.take().is_none() {
             return;
         }
@@ -266,12 +280,12 @@ impl Debt {
         if let Some(owed) = small {
             untold.told += 1;
             owed.encode(sender.begin());
-            let _ = sender.send(Kind::Owed, 0);
+            let _ = sender.queue(Kind::Owed, 0);
         }
         let mut send = |call: Deferred, data: &[u8]| {
             untold.told += 1;
             let _ = with_data::encode(&call, data, sender.begin())
-                .and_then(|()| sender.send(Kind::Deferred, 0));
+                .and_then(|()| sender.queue(Kind::Deferred, 0));
         };
         if !mapped.is_empty() {
             send(Deferred::Map(mapped), &[]);

@@ -241,7 +241,7 @@ impl Link {
     /// Begins a request: discards answers that came in advance with the last one, and first tells
     /// home what it is owed.
     fn begin_request(&mut self) {
-        self.opened.debt.pay();
+        self.opened.debt.pay_with_request();
         self.request += 1;
         self.foretold.clear();
         self.opened.forget_content();

@@ -222,6 +222,11 @@ impl Connection {
         self.flush(outgoing, record, may_wait)
     }
 
+    /// Adds a record to the rest that is sent with the next one.
+    pub(crate) fn queue(&self, record: &mut Vec<u8>) {
+        lock(&self.outgoing).push(record, self.acknowledged.load(Ordering::Relaxed));
+    }
+
     /// Sends the rest of earlier records.
     pub(crate) fn send_rest(&self, room: &mut Vec<u8>, may_wait: bool) -> io::Result<bool> {
         self.flush(lock(&self.outgoing), room, may_wait)

@@ -29,6 +29,8 @@ pub struct Sender {
     buffer: Vec<u8>,
     /// `buffer` holds a payload that has not been sent.
     begun: bool,
+    /// Records wait for the next one, to be written with it.
+    has_queued: bool,
     failed: bool,
     small_frames: u32,
     /// Made when it is first of use.
@@ -42,6 +44,7 @@ impl Sender {
             key,
             buffer: Vec::with_capacity(INITIAL_BYTES),
             begun: false,
+            has_queued: false,
             failed: false,
             small_frames: 0,
             packer: None,
@@ -89,6 +92,20 @@ impl Sender {
     /// [`Closed`](LaneError::Closed); frames that have already come in can still be received.
     pub fn send(&mut self, kind: Kind, request: u64) -> Result<(), LaneError> {
         self.send_number(kind.number(), request)
+    }
+
+    /// As [`send`](Self::send), for a frame that another one follows at once. It leaves with the next that is
+    /// sent, so that the other side is woken once.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub fn queue(&mut self, kind: Kind, request: u64) -> Result<(), LaneError> {
+        let sealed = self.seal_begun(kind.number(), request);
+        self.settle(sealed, |sender| {
+            sender.connection.queue(&mut sender.buffer);
+            sender.has_queued = true;
+            Ok(())
+        })
     }
 
     /// As [`send`](Self::send), compressed where what was appended is sooner at the other side that way:
@@ -164,6 +181,9 @@ impl Sender {
 
     /// Sends the rest of an earlier record; if that fails, the next send reports it.
     fn finish(&mut self) {
+        if self.has_queued {
+            return;
+        }
         let sent = self.connection.send_rest(&mut self.buffer, true);
         if !self.failed && sent.is_err() {
             self.failed = true;
@@ -181,6 +201,7 @@ impl Sender {
         if self.failed {
             return Err(LaneError::Closed);
         }
+        self.has_queued = false;
         let sent = sealed.and_then(|()| write(self));
         match &sent {
             Ok(_) | Err(LaneError::TooLarge { .. } | LaneError::Misuse(_)) => {}
