@@ -106,32 +106,32 @@ pub const TARGETS: &[Target] = &[
     target(
         "forwarded getppid / raw TCP, across cores",
         TimeToRaw("getppid", Across),
-        AtMost(1.4),
+        AtMost(1.0),
     ),
     target(
         "forwarded getppid / raw TCP, one core",
         TimeToRaw("getppid", OneCore),
-        AtMost(2.0),
+        AtMost(1.4),
     ),
     target(
         "sequential read / raw TCP stream, speed",
         SpeedToRaw("read-sequential", Across),
-        AtLeast(0.5),
+        AtLeast(0.8),
     ),
     target(
         "mosexec … -- true, whole command, ms",
         Milliseconds("start-true", Free),
-        AtMost(150.0),
+        AtMost(8.0),
     ),
     target(
         "forwarded open+close / raw TCP, across cores",
         TimeToRaw("open-close", Across),
-        AtMost(3.0),
+        AtMost(1.5),
     ),
     target(
         "forwarded open+close / raw TCP, free too",
         TimeToRaw("open-close", Free),
-        AtMost(3.0),
+        AtMost(1.5),
     ),
     target(
         "forwarded stat / raw TCP, across cores",

@@ -1,5 +1,6 @@
 /* Loops of calls for streams.sh, chosen by the first argument. */
 #include <fcntl.h>
+#include <pthread.h>
 #include <pty.h>
 #include <stdlib.h>
 #include <string.h>
@@ -40,10 +41,18 @@ static int drained(const char *kind, long bytes)
     exit(status != 0);
 }
 
+static void *idle(void *unused)
+{
+    pause();
+    return unused;
+}
+
 int main(int count, char **words)
 {
     struct stat found;
     must(count > 1);
+    if (!strcmp(words[count - 1], "threaded"))
+        must(!pthread_create(&(pthread_t){0}, NULL, idle, NULL));
     if (!strcmp(words[1], "stat"))
         for (int i = 0; i < 500000; i++)
             must(!stat("/etc/passwd", &found));

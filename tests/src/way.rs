@@ -97,7 +97,7 @@ impl Way {
         }
     }
 
-    /// The command line that runs `command` in this way.
+    /// The command line that runs `command` in this way. `$SHUFFLE_MS` replaces the time between moves.
     ///
     /// # Panics
     /// If it needs `mosexec` and there is none.
@@ -108,6 +108,11 @@ impl Way {
         };
         let mut line: Vec<OsString> = vec![mosexec().into()];
         line.extend(options.iter().map(Into::into));
+        if let Some(interval) = std::env::var_os("SHUFFLE_MS")
+            && let Some(at) = line.iter().position(|word| word == "--shuffle")
+        {
+            line[at + 1] = interval;
+        }
         line.push("--".into());
         line.extend_from_slice(command);
         line

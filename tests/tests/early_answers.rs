@@ -122,3 +122,17 @@ fn a_guest_that_only_looks_sees_a_change_by_a_stranger() {
     fs::write(running.work().join("new"), "").expect("a file of our own");
     assert_eq!(running.finish().problems, Vec::<String>::new());
 }
+
+#[test]
+fn no_guest_goes_on_without_the_lost_data_of_its_pipe() {
+    let script = "import os, select
+near, far = os.pipe(); os.write(far, b'x')
+while select.select([near], [], [], 0)[0]:
+    for _ in range(20000): os.write(far, b'x'); os.read(near, 1)";
+    let case = Case::script("python3", script).env("HOMENODE_FAULT", "pipe");
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert_eq!(outcome.status.as_shell(), 137, "{said}");
+    assert!(said.contains("data in its pipe are lost"), "{said}");
+}

@@ -66,6 +66,9 @@ pub const POINTS: &[&str] = &[
     //
     // The host has the vDSO of home: a copy of home's stands in its place.
     "same-vdso",
+    //
+    // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
+    "pipe",
 ];
 
 static WANTED: LazyLock<HashSet<String>> = LazyLock::new(|| {

@@ -84,7 +84,9 @@ fn keep(shortcut: &Shortcut, lane: &mut Lane) -> Result<(), LaneError> {
         && shortcut.was_read()
         && ask(lane, Step::Check, &[])?.is_some()
     {}
-    let taken = ask(lane, Step::GiveBack, &shortcut.close())?;
+    let content = shortcut.close();
+    protocol::fault_injection::point("pipe").map_err(|_| LaneError::Closed)?;
+    let taken = ask(lane, Step::GiveBack, &content)?;
     taken
         .map(drop)
         .ok_or(LaneError::Refused("another process has filled it"))
