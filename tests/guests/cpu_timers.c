@@ -50,6 +50,12 @@ static void check_limit(void)
     CHECK(at_ns < 8000 * MS);
     OKAY(getrlimit(RLIMIT_CPU, &shown));
     EQUAL(shown.rlim_max, 30);
+    /* The signal comes again with each second, not with each move. */
+    for (int i = 0; i < 40; i++) {
+        use(10 * MS);
+        pause_ms(5);
+    }
+    CHECK(limited <= 2 + used_ns(CLOCK_PROCESS_CPUTIME_ID) / (1000 * MS));
 }
 
 int main(void)

@@ -70,6 +70,9 @@ impl Tracer {
             return self.refuse(returned, "it was not recalled".to_owned());
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
+        if let Err(error) = image::process_state::rlimits::follow_body(pid, &returned.image) {
+            tracing::debug!("limit of CPU time of process {pid}: {error}");
+        }
         let mut all = self.gather(returned)?;
         if all.is_empty() {
             return Ok(());

@@ -76,6 +76,24 @@ pub fn make_whole(limits: &mut [MemoryLimit], spent: CpuTime) {
     }
 }
 
+/// Gives a deputy the soft limit of CPU time that its body has reached. A kernel adds a second with each SIGXCPU:
+/// with the former limit the process would get that signal again after each move.
+///
+/// # Errors
+/// The process has ended, or belongs to another user.
+pub fn follow_body(pid: i32, image: &Image) -> io::Result<()> {
+    // A higher one was never reached, so somebody has lowered that of the deputy. The kernel counts in ticks.
+    let reached_max = image.spent.total_ns() / SECOND_NS + 2;
+    let is_reached =
+        |of: &&MemoryLimit| of.resource == limits::RLIMIT_CPU && of.soft <= reached_max;
+    let Some(of_body) = image.limits.iter().find(is_reached) else {
+        return Ok(());
+    };
+    let Limit { soft, hard } = limits::get(pid, limits::RLIMIT_CPU)?;
+    let soft = soft.max(of_body.soft).min(hard);
+    limits::set(pid, limits::RLIMIT_CPU, Limit { soft, hard })
+}
+
 /// Raises the limits that apply at home as far as this node permits, for process `pid`, from which
 /// all bodies are forked.
 pub(crate) fn lift_those_of_home(pid: i32) -> io::Result<()> {
