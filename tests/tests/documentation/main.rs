@@ -24,6 +24,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "SEED=7 cargo ",
         "builds, and needs root's network namespaces",
     ),
+    ("SHUFFLE_MS=10 cargo ", "builds, and tests for minutes"),
     (
         "target/release/homenode-bench",
         "takes minutes, and the machine for itself",

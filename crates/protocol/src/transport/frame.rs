@@ -230,7 +230,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8];
-        let expected = (1..=44).filter(|number| !reserved.contains(number));
+        let expected = (1..=45).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known
