@@ -21,8 +21,8 @@ use crate::procfs::open_files::OpenFiles;
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
 const LOWEST_RESULT: i64 = -4095;
-/// Result of a call that did not return: the process has executed another program, whose image can
-/// be fetched.
+/// Result of a call that did not return: the process has executed another program, whose image
+/// follows.
 pub(crate) const EXECUTED: i64 = i64::MIN + 1;
 /// Result of a call that did not return: the deputy's thread is gone.
 pub(crate) const GONE: i64 = i64::MIN + 2;

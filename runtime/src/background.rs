@@ -1,55 +1,97 @@
-//! Threads that wait for home on behalf of the tracer, which must not block.
+//! Threads that are kept for their next task: to start and end one costs more than most tasks take.
 
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::collections::VecDeque;
+use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
 
 use sys::thread::lock;
 
 /// Stack of the runtime's background threads, in bytes.
 pub(crate) const STACK_BYTES: usize = 128 * 1024;
+/// Most threads of one kind that wait for a task.
+const IDLE_MAX: usize = 8;
 
 type Task = Box<dyn FnOnce() + Send>;
 
-/// A few threads that take tasks in turn. Another one is started when all are busy.
+/// Threads of one kind. Another one is started when all are busy.
+#[derive(Clone)]
 pub(crate) struct Helpers {
-    tasks: Sender<Task>,
-    queue: Arc<Mutex<Receiver<Task>>>,
-    /// Number of tasks under way or queued, and of threads.
-    load: Arc<Mutex<(usize, usize)>>,
+    name: &'static str,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    tasks: VecDeque<Task>,
+    /// Each wakes one idle thread.
+    idle: Vec<Sender<()>>,
 }
 
 impl Helpers {
-    pub(crate) fn new() -> Helpers {
-        let (tasks, queue) = mpsc::channel();
+    /// `name` is that of the threads.
+    pub(crate) fn new(name: &'static str) -> Helpers {
         Helpers {
-            tasks,
-            queue: Arc::new(Mutex::new(queue)),
-            load: Arc::default(),
+            name,
+            state: Arc::default(),
         }
     }
 
-    /// Runs `task` on another thread, at once.
+    /// Runs `task` on another thread, at once. If no thread can be started, it waits for a busy one.
     pub(crate) fn run(&self, task: Task) {
-        let mut load = lock(&self.load);
-        load.0 += 1;
-        let start = load.0 > load.1;
-        load.1 += usize::from(start);
-        drop(load);
-        // Sending cannot fail: the queue lives as long as `self`.
-        let _ = self.tasks.send(task);
-        if start {
-            let (queue, load) = (Arc::clone(&self.queue), Arc::clone(&self.load));
-            let started = sys::thread::spawn("helper", STACK_BYTES, move || {
-                loop {
-                    let task = lock(&queue).recv();
-                    let Ok(task) = task else { return };
-                    task();
-                    lock(&load).0 -= 1;
-                }
-            });
-            if let Err(error) = started {
-                tracing::error!("cannot start a thread that waits for home: {error}");
+        let mut state = lock(&self.state);
+        state.tasks.push_back(task);
+        let idle = state.idle.pop();
+        drop(state);
+        if idle.is_some_and(|thread| thread.send(()).is_ok()) {
+            return;
+        }
+        let own = self.clone();
+        if let Err(error) = sys::thread::spawn(self.name, STACK_BYTES, move || own.work()) {
+            tracing::error!("cannot start another thread ({}): {error}", self.name);
+        }
+    }
+
+    fn work(&self) {
+        let (wake, woken) = mpsc::channel();
+        loop {
+            let mut state = lock(&self.state);
+            if let Some(task) = state.tasks.pop_front() {
+                drop(state);
+                task();
+            } else if state.idle.len() < IDLE_MAX {
+                state.idle.push(wake.clone());
+                drop(state);
+                // Cannot fail: this thread has a sender.
+                let _ = woken.recv();
+            } else {
+                return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn tasks_that_wait_for_each_other_all_run_and_few_threads_stay() {
+        const TASKS: usize = 3 * IDLE_MAX;
+        let helpers = Helpers::new("test");
+        for _ in 0..20 {
+            let all = Arc::new(Barrier::new(TASKS + 1));
+            for _ in 0..TASKS {
+                let all = Arc::clone(&all);
+                helpers.run(Box::new(move || _ = all.wait()));
+            }
+            all.wait();
+        }
+        // Each thread has a reference.
+        while Arc::strong_count(&helpers.state) > IDLE_MAX + 1 {
+            std::thread::yield_now();
+        }
+        assert_eq!(lock(&helpers.state).idle.len(), IDLE_MAX);
     }
 }

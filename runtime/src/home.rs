@@ -27,6 +27,8 @@ const DIRECT_WITHIN: Duration = Duration::from_millis(300);
 pub(crate) struct Home {
     ways: Arc<Ways>,
     control: Mutex<Sender>,
+    /// A message may wait in it for the next one.
+    has_queued: AtomicBool,
     /// The control lane has failed.
     is_lost: AtomicBool,
 }
@@ -132,6 +134,7 @@ impl Home {
         let home = Home {
             ways,
             control: Mutex::new(sender),
+            has_queued: false.into(),
             is_lost: false.into(),
         };
         Ok((home, receiver))
@@ -149,6 +152,23 @@ impl Home {
     pub(crate) fn tell(&self, message: &ToHome) {
         if let Err(error) = self.send(message) {
             tracing::debug!("send {message:?} to home: {error}");
+        }
+    }
+
+    /// As [`tell`](Self::tell), for a message that another one follows soon: both wake home once. The caller
+    /// has to [`flush`](Self::flush) before it waits.
+    pub(crate) fn tell_with_next(&self, message: &ToHome) {
+        let mut control = lock(&self.control);
+        // An error means that home is lost, which ends the runtime.
+        let _ = control::encode(message, control.begin())
+            .and_then(|()| control.queue(Kind::Control, 0));
+        self.has_queued.store(true, Ordering::SeqCst);
+    }
+
+    /// Sends such messages, if no other one has followed them.
+    pub(crate) fn flush(&self) {
+        if self.has_queued.swap(false, Ordering::SeqCst) {
+            let _ = lock(&self.control).flush();
         }
     }
 

@@ -58,7 +58,8 @@ fn place(supervisor: &Arc<Supervisor>, pid: i32) {
     let own = Arc::clone(supervisor);
     let fetch = move || {
         let compared = own.compare_clocks(pid, CLOCKS_MAX);
-        let arrived = compared.and_then(|(link, seen)| {
+        let arrived = compared.and_then(|(mut link, seen)| {
+            link.ask_for_image(own.userfaults.is_some())?;
             let mut arrival = own.arrival(link)?;
             equip(&own, &mut arrival);
             Ok(Arrival { seen, ..arrival })

@@ -56,7 +56,10 @@ pub(crate) struct Supervisor {
     /// Of the tracer.
     pub(crate) inbox: Inbox,
     pub(crate) threads: Arc<Threads>,
+    /// Wait for home on behalf of the tracer, which must not block.
     pub(crate) helpers: Helpers,
+    /// Threads for the workers of all listeners.
+    pub(crate) workers: Helpers,
     pub(crate) clocks: Mutex<HomeClocks>,
     /// User id that guests see.
     pub(crate) uid: u32,
@@ -149,7 +152,8 @@ impl Supervisor {
             inbox: Inbox::new(bell),
             objects: Arc::new(SharedObjects::new(&threads)),
             threads,
-            helpers: Helpers::new(),
+            helpers: Helpers::new("helper"),
+            workers: Helpers::new("worker"),
             clocks: Mutex::default(),
             uid: setup.uid,
             ids_changed: false.into(),
@@ -179,10 +183,9 @@ impl Supervisor {
         Ok((supervisor, receiver))
     }
 
-    /// Fetches the image of the process that `link` is bound to, and its files.
+    /// Receives the image that home sends on `link`, and finds or fetches its files.
     pub(crate) fn arrival(&self, mut link: Link) -> Result<Arrival, LaneError> {
-        let ([signals, free_descriptors], image, pages) =
-            link.fetch_image(self.userfaults.is_some())?;
+        let ([signals, free_descriptors], image, pages) = link.receive_image()?;
         let files = image
             .files
             .iter()

@@ -144,6 +144,7 @@ impl Tracer {
                     self.has_used(outer, usage);
                 }
                 self.handle(outer, change);
+                self.supervisor.home.flush();
             }
             for order in self.supervisor.inbox.take() {
                 if let Order::Over | Order::Home(ToHost::Shutdown) = order {

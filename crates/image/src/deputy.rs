@@ -298,7 +298,7 @@ fn forget_process(
         return Ok(pending);
     };
     let mut maker = Maker::new(image.pid, windows[*window].address, slot);
-    maker.set_actions(&default)?;
+    maker.set_actions(&default);
     maker.run()?;
     image.cpu_timers.disarm(&mut maker)?;
     for (thread, (window, slot)) in image.threads.iter().zip(slots) {

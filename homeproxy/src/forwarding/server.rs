@@ -143,11 +143,15 @@ impl Server<'_> {
         extras.close_rest(&mut slot);
 
         self.answer_call(frame, thread, (&call, &extras), result, slot)?;
-        if result == EXECUTED {
-            // The process has a new thread object, window and slot.
-            self.thread = self.job.deputies.thread_at(self.host, thread.deputy.pid);
+        if result != EXECUTED {
+            return Ok(());
         }
-        Ok(())
+        // The process has a new thread object, window and slot.
+        self.thread = self.job.deputies.thread_at(self.host, thread.deputy.pid);
+        match self.thread.clone() {
+            Some(thread) => self.image(frame, &thread),
+            None => self.answer(frame, GONE, None),
+        }
     }
 
     /// Puts `call` into the slot and has the deputy execute it. Returns its result, or one of the
@@ -212,7 +216,11 @@ impl Server<'_> {
         // Unlock the slot before replying: the guest may start migrating as soon as it has the
         // result.
         drop(slot);
-        Ok(self.sender.send(kind, frame.request)?)
+        Ok(match result {
+            // The image of the new program follows.
+            EXECUTED => self.sender.queue(kind, frame.request)?,
+            _ => self.sender.send(kind, frame.request)?,
+        })
     }
 
     /// Has the host receive what was written in shared files before the next frame.
@@ -222,7 +230,7 @@ impl Server<'_> {
         if told != std::mem::replace(&mut self.objects_told, told) {
             let out = self.sender.begin();
             out.extend_from_slice(&told.to_le_bytes());
-            self.sender.send(Kind::Objects, 0)?;
+            self.sender.queue(Kind::Objects, 0)?;
         }
         self.tell_generation()
     }
@@ -234,7 +242,7 @@ impl Server<'_> {
             self.sender
                 .begin()
                 .extend_from_slice(&generation.to_le_bytes());
-            self.sender.send(Kind::Generation, 0)?;
+            self.sender.queue(Kind::Generation, 0)?;
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ pub(crate) struct Answer<'a> {
     pub(crate) data: &'a [u8],
 }
 
-/// The process has executed another program, whose image can be fetched.
+/// The process has executed another program, whose image follows.
 pub(crate) const EXECUTED: i64 = i64::MIN + 1;
 /// The deputy's thread is gone.
 pub(crate) const GONE: i64 = i64::MIN + 2;
@@ -349,20 +349,20 @@ impl Link {
         })
     }
 
-    /// Fetches the number of the last signal that home has sent for the bound process and the set of its first free
-    /// descriptors, its image, and the contents of its pages. `later`: pages may follow when the process runs already.
-    pub(crate) fn fetch_image(
-        &mut self,
-        later: bool,
-    ) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
-        self.absent = Absent::default();
+    /// Asks for the image of the bound process. `later`: pages may follow when the process runs already.
+    pub(crate) fn ask_for_image(&mut self, later: bool) -> Result<(), LaneError> {
         self.begin_request();
-        // execve may have closed any of them.
-        self.opened.leave();
         let mut sender = lock(&self.sender);
         sender.begin().push(u8::from(later));
-        sender.send(Kind::FetchImage, self.request)?;
-        drop(sender);
+        sender.send(Kind::FetchImage, self.request)
+    }
+
+    /// Receives the number of the last signal that home has sent for the bound process and the set of its first free
+    /// descriptors, its image, and the contents of its pages.
+    pub(crate) fn receive_image(&mut self) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
+        self.absent = Absent::default();
+        // execve may have closed any of them.
+        self.opened.leave();
         let front = self.receive_numbers()?;
         let encoded = self.receive_parts(IMAGE_BYTES_MAX as u64)?;
         let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;

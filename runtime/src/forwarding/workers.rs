@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use sys::seccomp::{Listener, Notification};
 
-/// Stack of a worker in bytes: buffers are on the heap.
-const WORKER_STACK_BYTES: usize = 128 * 1024;
+use crate::background::Helpers;
+
 /// Most workers that stay without anything to do.
 const IDLE_WORKERS_MAX: usize = 4;
 
@@ -20,6 +20,7 @@ pub(crate) type Serve = Box<dyn FnMut(&Listener, &Notification)>;
 /// Workers of one listener.
 pub(crate) struct Pool {
     pub(crate) listener: Listener,
+    threads: Helpers,
     new_worker: Box<dyn Fn() -> Serve + Send + Sync>,
     /// Threads under the filter.
     users: AtomicUsize,
@@ -30,10 +31,12 @@ pub(crate) struct Pool {
 impl Pool {
     pub(crate) fn new(
         listener: Listener,
+        threads: &Helpers,
         new_worker: Box<dyn Fn() -> Serve + Send + Sync>,
     ) -> Arc<Pool> {
         Arc::new(Pool {
             listener,
+            threads: threads.clone(),
             new_worker,
             users: 0.into(),
             workers: 0.into(),
@@ -62,12 +65,7 @@ impl Pool {
         self.workers.fetch_add(1, Ordering::SeqCst);
         self.idle.fetch_add(1, Ordering::SeqCst);
         let pool = Arc::clone(self);
-        let started = sys::thread::spawn("worker", WORKER_STACK_BYTES, move || pool.work());
-        if let Err(error) = started {
-            self.idle.fetch_sub(1, Ordering::SeqCst);
-            self.workers.fetch_sub(1, Ordering::SeqCst);
-            tracing::error!("cannot start a thread for calls of guests: {error}");
-        }
+        self.threads.run(Box::new(move || pool.work()));
     }
 
     fn work(self: &Arc<Self>) {

@@ -1,5 +1,5 @@
 //! execve(2), execveat(2): the deputy executes the program at home, whose kernel handles scripts,
-//! permissions and the auxiliary vector. The new image is then fetched from home, or the program
+//! permissions and the auxiliary vector. Home then sends the new image, or the program
 //! stays there.
 
 use std::sync::atomic::Ordering;

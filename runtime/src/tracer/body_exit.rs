@@ -41,7 +41,7 @@ impl Tracer {
             // The process has migrated, and its image included the usage.
             return;
         }
-        self.supervisor.home.tell(&ToHome::Used {
+        self.supervisor.home.tell_with_next(&ToHome::Used {
             pid,
             user_ns: used.user_ns,
             system_ns: used.system_ns,

@@ -225,7 +225,11 @@ impl Tracer {
         // Wait until the clocks show what the process has seen: they may be early in a body that was made
         // before the process stopped.
         std::thread::sleep((Clocks::now() + ahead).behind(seen).min(EARLY_MAX));
-        let pool = Pool::new(body.listener, dispatch::workers(&self.supervisor));
+        let pool = Pool::new(
+            body.listener,
+            &self.supervisor.workers,
+            dispatch::workers(&self.supervisor),
+        );
         let mut process = Process::new(
             pid,
             body.pid,

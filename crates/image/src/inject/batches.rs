@@ -14,6 +14,9 @@ pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two checks whether the thread has stopped.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Offset in a slot's data of the bytes that are [lent](Maker::lend). Results of calls lie before it.
+const LENT_AT: usize = 16 * 1024;
+
 /// Collects and makes the calls of one thread that serves a slot.
 pub(crate) struct Maker<'a> {
     /// Thread on this node, for errors and for writing its memory.
@@ -22,6 +25,8 @@ pub(crate) struct Maker<'a> {
     pub(crate) place: u64,
     pub(crate) slot: &'a mut Slot,
     calls: Vec<(Call, &'static str)>,
+    /// Bytes that are lent to those calls.
+    lent_bytes: usize,
     /// Signals that arrived meanwhile, because they cannot be blocked or were not.
     taken: Vec<i32>,
 }
@@ -33,6 +38,7 @@ impl<'a> Maker<'a> {
             place,
             slot,
             calls: Vec::new(),
+            lent_bytes: 0,
             taken: Vec::new(),
         }
     }
@@ -45,19 +51,26 @@ impl<'a> Maker<'a> {
     /// Makes the collected calls. The error is that of the first failed call. Signals that arrived
     /// meanwhile are sent again.
     pub(crate) fn run(&mut self) -> Result<(), ImageError> {
+        self.run_for_result().map(drop)
+    }
+
+    /// As [`run`](Self::run). Returns the result of the last call.
+    pub(crate) fn run_for_result(&mut self) -> Result<i64, ImageError> {
         let done = self.run_all();
+        self.lent_bytes = 0;
         // ESRCH: the process has ended, which the next wait reports.
         let _ = resend(self.tid, &std::mem::take(&mut self.taken));
         done
     }
 
-    fn run_all(&mut self) -> Result<(), ImageError> {
+    fn run_all(&mut self) -> Result<i64, ImageError> {
+        let mut result = 0;
         for batch in std::mem::take(&mut self.calls).chunks(BATCH_CALLS_MAX) {
             let calls: Vec<Call> = batch.iter().map(|(call, _)| *call).collect();
             self.slot.post(&calls);
             self.await_batch(batch[0].1)?;
             for (index, (call, doing)) in batch.iter().enumerate() {
-                let result = self.slot.result(index);
+                result = self.slot.result(index);
                 if (-4095..0).contains(&result) {
                     return Err(ImageError::step(doing, self.tid)(
                         io::Error::from_raw_os_error(-result as i32),
@@ -75,7 +88,7 @@ impl<'a> Maker<'a> {
                 }
             }
         }
-        Ok(())
+        Ok(result)
     }
 
     /// Waits until the batch is over. Resumes the thread if it stops meanwhile because of an
@@ -120,12 +133,17 @@ impl<'a> Maker<'a> {
         self.place + self.slot.data_offset()
     }
 
-    /// Writes words to the start of the slot's data.
-    pub(crate) fn put_words(&mut self, words: &[u64]) -> u64 {
-        let data = self.slot.data();
-        for (index, word) in words.iter().enumerate() {
-            data[index * 8..index * 8 + 8].copy_from_slice(&word.to_ne_bytes());
-        }
-        self.data_address()
+    /// Copies `bytes` into the slot, where they stay until the collected calls are made. Returns their address.
+    pub(crate) fn lend(&mut self, bytes: &[u8]) -> u64 {
+        let offset = LENT_AT + self.lent_bytes;
+        self.slot.data()[offset..][..bytes.len()].copy_from_slice(bytes);
+        self.lent_bytes += bytes.len().next_multiple_of(8);
+        self.data_address() + offset as u64
+    }
+
+    /// As [`lend`](Self::lend), for words.
+    pub(crate) fn lend_words(&mut self, words: &[u64]) -> u64 {
+        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
+        self.lend(&bytes)
     }
 }

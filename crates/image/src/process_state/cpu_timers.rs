@@ -70,7 +70,7 @@ impl CpuTimers {
         to: impl Fn([u64; ITIMER_WORDS]) -> [u64; ITIMER_WORDS],
     ) -> Result<(), ImageError> {
         for (kind, timer) in self.armed() {
-            let at = maker.put_words(&to(timer));
+            let at = maker.lend_words(&to(timer));
             maker.add(
                 libc::SYS_setitimer,
                 &[kind, at, 0],

@@ -122,7 +122,7 @@ impl Policy {
     ) -> Result<(), ImageError> {
         let refuse = || ImageError::Refused("its memory policy names too many nodes".into());
         let (mode, nodes) = self.arguments(place).ok_or_else(refuse)?;
-        let at = maker.put_words(&[nodes]);
+        let at = maker.lend_words(&[nodes]);
         let bytes = mapping.end - mapping.start;
         let args = [mapping.start, bytes, u64::from(mode), at, 65, 0];
         maker.add(libc::SYS_mbind, &args, "set a memory policy");

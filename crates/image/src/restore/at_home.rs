@@ -179,9 +179,8 @@ impl Returning<'_> {
         let mut made = Ok(());
         if let Some(leader) = self.threads.first_mut() {
             let mut maker = Maker::new(pid, leader.place, leader.slot);
-            made = maker
-                .set_actions(&image.actions)
-                .and_then(|()| image.cpu_timers.arm(&mut maker));
+            maker.set_actions(&image.actions);
+            made = maker.run().and_then(|()| image.cpu_timers.arm(&mut maker));
         }
         let made = made.and_then(|()| self.make_threads(image));
         let own = image.pending.iter().filter(|_| made.is_ok());
@@ -194,7 +193,7 @@ impl Returning<'_> {
     fn hold_signals(&mut self) -> Result<(), ImageError> {
         for own in &mut self.threads {
             let mut maker = Maker::new(own.tid, own.place, own.slot);
-            let at = maker.put_words(&[HELD_SIGNALS]);
+            let at = maker.lend_words(&[HELD_SIGNALS]);
             let args = [libc::SIG_SETMASK as u64, at, 0, 8];
             maker.add(libc::SYS_rt_sigprocmask, &args, "block the signals");
             maker.run()?;
@@ -261,8 +260,9 @@ impl Returning<'_> {
     fn make_threads(&mut self, image: &Image) -> Result<(), ImageError> {
         for (own, thread) in self.threads.iter_mut().zip(&image.threads) {
             let mut maker = Maker::new(own.tid, own.place, own.slot);
-            maker.set_signal_stack(thread)?;
-            maker.set_thread_state(thread)?;
+            maker.set_signal_stack(thread);
+            maker.set_thread_state(thread);
+            maker.run()?;
         }
         Ok(())
     }
@@ -308,7 +308,8 @@ impl Returning<'_> {
         if let Some(leader) = self.threads.first_mut() {
             let mut maker = Maker::new(leader.tid, leader.place, leader.slot);
             note_end(&mut end, image.cpu_timers.disarm(&mut maker));
-            note_end(&mut end, maker.set_actions(&default));
+            maker.set_actions(&default);
+            note_end(&mut end, maker.run());
             maker.unmap_all_but(&kept);
             note_end(&mut end, maker.run());
             note_end(&mut end, memory_locks::release(&mut maker, image));

@@ -31,7 +31,7 @@ use crate::restore::init::{
 use crate::restore::precopy_target::{Prepared, place_beside};
 use crate::restore::remove_window::{borrowed_instruction, unmap_from_outside};
 use crate::restore::state::{Device, load_registers};
-use crate::schema::{Image, PageRun, SignalAction, Thread};
+use crate::schema::{Image, MemorySettings, PageRun, SignalAction, Thread};
 
 const SECCOMP_FLAGS: u64 = 8 | 32; // NEW_LISTENER | WAIT_KILLABLE_RECV
 const SECCOMP_ALL_THREADS: u64 = 1 | 16; // TSYNC | TSYNC_ESRCH
@@ -141,9 +141,12 @@ pub fn rebuild(
         threads: vec![(pid, image.pid)],
     };
     let made = match slot {
-        Some(mut slot) => builder
-            .begin(&mut slot, image, areas.as_deref(), &came)
-            .and_then(|kept| builder.build(init, &mut slot, shipment, ground, &kept)),
+        Some(mut slot) => {
+            let mut leader = Maker::new(pid, place, &mut slot);
+            builder
+                .begin(&mut leader, image, areas.as_deref(), &came)
+                .and_then(|kept| builder.build(init, &mut leader, shipment, ground, &kept))
+        }
         None => Err(ImageError::Refused("no free slot in the window".into())),
     };
     let threads = builder.threads;
@@ -174,25 +177,24 @@ impl Builder {
     /// arrived. Those are returned: the pages `came` in `areas`.
     fn begin(
         &self,
-        slot: &mut Slot,
+        leader: &mut Maker<'_>,
         image: &Image,
         areas: Option<&[(u64, u64)]>,
         came: &[PageRun],
     ) -> Result<Vec<PageRun>, ImageError> {
         if let Some(areas) = areas {
-            return Maker::new(self.pid, self.place, slot).fit(image, areas, came);
+            return leader.fit(image, areas, came);
         }
-        start_stub(self.pid, self.place, slot)?;
-        let mut leader = Maker::new(self.pid, self.place, slot);
+        start_stub(self.pid, self.place, leader.slot)?;
         leader.unmap_all_but(&[window_at(self.place)]);
-        leader.run()?;
         Ok(Vec::new())
     }
 
+    /// Calls are collected as long as none needs a result of another: each batch wakes the body and the tracer.
     fn build(
         &mut self,
         init: &Init,
-        slot: &mut Slot,
+        leader: &mut Maker<'_>,
         shipment: Shipment<'_>,
         ground: Ground<'_>,
         kept: &[PageRun],
@@ -204,7 +206,6 @@ impl Builder {
             pages,
             files,
         } = shipment;
-        let mut leader = Maker::new(pid, self.place, slot);
         let device = ground.userfaults.filter(|_| !image.later.is_empty());
         let all: Vec<Arc<File>> = files.iter().chain(device).cloned().collect();
         let numbers = leader.receive_files(init.socket.as_fd(), SOCKET, &all)?;
@@ -215,19 +216,17 @@ impl Builder {
         });
         let userfault = leader.make_memory(image, pages, &numbers, device, kept, Place::Host)?;
         if image.has_locks() {
+            leader.run()?;
             // The final limit is set at the end.
             limits::raise(pid, limits::RLIMIT_MEMLOCK, UNLIMITED)
                 .map_err(step("raise the limits"))?;
-            memory_locks::restore(&mut leader, image, ground.locks)?;
+            memory_locks::restore(leader, image, ground.locks)?;
         }
-        set_process_state(&mut leader, image)?;
-        set_signal_stack(&mut leader, &image.threads[0])?;
-        leader.set_thread_state(&image.threads[0])?;
-        self.make_threads(init, &mut leader, &image.threads[1..])?;
-        image.cpu_timers.arm(&mut leader)?;
-        give_up_capabilities(&mut leader)?;
-        leader.run()?;
-        let listener = self.install_filter(leader.slot, ground.filter)?;
+        set_process_state(leader, image)?;
+        self.make_threads(init, leader, &image.threads[1..])?;
+        image.cpu_timers.arm(leader)?;
+        finish_thread(leader, &image.threads[0]);
+        let listener = self.install_filter(leader, ground.filter)?;
         self.close_listener(leader.slot, &listener)?;
         self.remove_window(image)?;
         for (thread, (tid, _)) in image.threads.iter().zip(&self.threads) {
@@ -248,6 +247,7 @@ impl Builder {
         threads: &[Thread],
     ) -> Result<(), ImageError> {
         for thread in threads {
+            leader.run()?;
             let tid = give_birth(
                 self.pid,
                 self.place,
@@ -261,9 +261,7 @@ impl Builder {
             let mut slot = init.window.take_slot().ok_or_else(no_slot)?;
             start_stub(tid, self.place, &slot)?;
             let mut maker = Maker::new(tid, self.place, &mut slot);
-            set_signal_stack(&mut maker, thread)?;
-            maker.set_thread_state(thread)?;
-            give_up_capabilities(&mut maker)?;
+            finish_thread(&mut maker, thread);
             maker.run()?;
             ptrace::interrupt(tid).map_err(ImageError::step("stop a thread", tid))?;
             wait_stopped(tid)?;
@@ -271,30 +269,22 @@ impl Builder {
         Ok(())
     }
 
-    fn install_filter(&self, slot: &mut Slot, filter: &[[u8; 8]]) -> Result<Listener, ImageError> {
+    /// Installs the filter, behind the calls that have been collected.
+    fn install_filter(
+        &self,
+        leader: &mut Maker<'_>,
+        filter: &[[u8; 8]],
+    ) -> Result<Listener, ImageError> {
         let step = |doing| ImageError::step(doing, self.pid);
-        let at = self.place + slot.data_offset();
-        let data = slot.data();
-        // struct sock_fprog at 0, the program at 64.
-        data[..8].copy_from_slice(&(filter.len() as u64).to_ne_bytes());
-        data[8..16].copy_from_slice(&(at + 64).to_ne_bytes());
-        for (index, instruction) in filter.iter().enumerate() {
-            data[64 + index * 8..72 + index * 8].copy_from_slice(instruction);
-        }
+        let program = leader.lend(filter.as_flattened());
+        // struct sock_fprog.
+        let at = leader.lend_words(&[filter.len() as u64, program]);
         let mut flags = SECCOMP_FLAGS;
         if self.threads.len() > 1 {
             flags |= SECCOMP_ALL_THREADS;
         }
-        slot.post(&[Call::new(libc::SYS_seccomp, &[1, flags, at])]);
-        if !slot.wait(Some(BATCH_TIMEOUT)) {
-            return Err(step("install the filter")(io::ErrorKind::TimedOut.into()));
-        }
-        let fd = slot.result(0);
-        if fd < 0 {
-            return Err(step("install the filter")(io::Error::from_raw_os_error(
-                -fd as i32,
-            )));
-        }
+        leader.add(libc::SYS_seccomp, &[1, flags, at], "install the filter");
+        let fd = leader.run_for_result()?;
         let process = pidfd::open(self.pid).map_err(step("open the body"))?;
         let listener =
             pidfd::getfd(process.as_fd(), fd as i32).map_err(step("fetch the listener"))?;
@@ -339,26 +329,24 @@ impl Builder {
     }
 }
 
-/// Sets the signal stack if there is one. A new thread has none, and for the kernel that differs
-/// from a disabled one.
-fn set_signal_stack(maker: &mut Maker<'_>, thread: &Thread) -> Result<(), ImageError> {
-    if thread.altstack[2] == 0 {
-        return Ok(());
+/// Adds the last calls of a thread: it restores its state, and drops its capabilities.
+fn finish_thread(maker: &mut Maker<'_>, thread: &Thread) {
+    /// _LINUX_CAPABILITY_VERSION_3 of capset(2).
+    const VERSION: u64 = 0x2008_0522;
+    // A new thread has no signal stack, and for the kernel that differs from a disabled one.
+    if thread.altstack[2] != 0 {
+        maker.set_signal_stack(thread);
     }
-    maker.set_signal_stack(thread)
+    maker.set_thread_state(thread);
+    let at = maker.lend_words(&[VERSION, 0, 0, 0]);
+    maker.add(libc::SYS_capset, &[at, at + 8], "drop capabilities");
 }
 
 fn set_process_state(leader: &mut Maker<'_>, image: &Image) -> Result<(), ImageError> {
-    /// Offset of the name in the slot's data: behind the dispositions, which are set in the same batch.
-    const NAME_AT: usize = 2048;
-    let name = &mut leader.slot.data()[NAME_AT..][..16];
-    name.fill(0);
+    let mut name = [0; 16];
     let length = image.comm.len().min(15);
     name[..length].copy_from_slice(&image.comm[..length]);
-    let args = [
-        libc::PR_SET_NAME as u64,
-        leader.data_address() + NAME_AT as u64,
-    ];
+    let args = [libc::PR_SET_NAME as u64, leader.lend(&name)];
     leader.add(libc::SYS_prctl, &args, "set the name");
     let args = [0, u64::from(u32::MAX), 0];
     leader.add(libc::SYS_close_range, &args, "close descriptors");
@@ -369,17 +357,11 @@ fn set_process_state(leader: &mut Maker<'_>, image: &Image) -> Result<(), ImageE
         signal: libc::SIGCHLD,
         action: [0; 4],
     };
-    leader.set_actions(&[&[of_children][..], &image.actions].concat())?;
+    leader.set_actions(&[&[of_children][..], &image.actions].concat());
+    if image.settings == MemorySettings::default() {
+        return Ok(());
+    }
+    // Errors of these settings are ignored, those of the calls before must not be.
+    leader.run()?;
     image.settings.set(leader)
-}
-
-/// Drops the capabilities of one thread. The data of its slot must not change until the call is
-/// made.
-fn give_up_capabilities(maker: &mut Maker<'_>) -> Result<(), ImageError> {
-    let at = maker.data_address();
-    let data = maker.slot.data();
-    data[..8].copy_from_slice(&[0x22, 0x05, 0x08, 0x20, 0, 0, 0, 0]);
-    data[8..32].fill(0);
-    maker.add(libc::SYS_capset, &[at, at + 8], "drop capabilities");
-    Ok(())
 }

@@ -84,26 +84,25 @@ pub(crate) fn unmap_from_outside(
     regs.rsi = bytes;
     regs.rdx = sys::stub::OWN_CALL;
     ptrace::set_registers(tid, &regs).map_err(step)?;
-    // Resume to the start of the call, then to its end. A single step would end by a SIGTRAP; if
-    // the program blocks SIGTRAP, that would reset its disposition.
-    for _ in 0..2 {
-        loop {
-            ptrace::resume_to_call_end(tid, 0).map_err(step)?;
-            match ptrace::wait(tid, false).map_err(step)? {
-                Some((_, Change::Signal(libc::SIGTRAP))) => break,
-                Some((_, Change::Signal(signal))) => stops.push(signal),
-                Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                    return Err(ImageError::Ended { pid, change });
-                }
-                Some((_, Change::Event { .. })) | None => {}
+    // Resume to the start of the call. A single step would end by a SIGTRAP; if the program blocks
+    // SIGTRAP, that would reset its disposition.
+    loop {
+        ptrace::resume_to_call_end(tid, 0).map_err(step)?;
+        match ptrace::wait(tid, false).map_err(step)? {
+            Some((_, Change::Signal(libc::SIGTRAP))) => break,
+            Some((_, Change::Signal(signal))) => stops.push(signal),
+            Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
+                return Err(ImageError::Ended { pid, change });
             }
+            Some((_, Change::Event { .. })) | None => {}
         }
     }
-    let after = ptrace::registers(tid).map_err(step)?;
-    // A thread can repeat the call in its registers only from a stop of this kind.
+    // The call is not interruptible, so the thread stops behind it. Only from a stop of this kind
+    // can a thread repeat the call in its registers.
     ptrace::interrupt(tid).map_err(step)?;
     ptrace::resume(tid, 0).map_err(step)?;
     while !stands(tid, ptrace::wait(tid, false).map_err(step)?, stops)? {}
+    let after = ptrace::registers(tid).map_err(step)?;
     if after.rip == at + 2 && after.rax == 0 {
         return Ok(());
     }

@@ -71,7 +71,8 @@ impl Maker<'_> {
             let at = self.data_address();
             // struct msghdr at 0, iovec at 64, one byte at 96, control at 128.
             let control_bytes = (16 + part.len() as u64 * 4).next_multiple_of(8);
-            self.put_words(&[0, 0, at + 64, 1, at + 128, control_bytes, 0, 0, at + 96, 1]);
+            let header = [0, 0, at + 64, 1, at + 128, control_bytes, 0, 0, at + 96, 1];
+            self.slot.data()[..80].copy_from_slice(header.map(u64::to_ne_bytes).as_flattened());
             let flags = libc::MSG_CMSG_CLOEXEC as u64;
             self.add(libc::SYS_recvmsg, &[theirs, at, flags], "take over files");
             self.run()?;
@@ -136,7 +137,7 @@ impl Maker<'_> {
     /// Makes the image's mappings except the memory that is `kept`, fills and protects them.
     /// `numbers` are the descriptors of the image's files, followed by those of its shared memory.
     /// `device` serves pages that arrive later. `place` is where the process is. Returns the
-    /// descriptor for those pages.
+    /// descriptor for those pages. The last calls are left for the caller's next batch.
     pub(crate) fn make_memory(
         &mut self,
         image: &Image,
@@ -147,6 +148,7 @@ impl Maker<'_> {
         place: Place,
     ) -> Result<Option<Userfault>, ImageError> {
         if !image.keys.are_none() || place == Place::Home {
+            self.run()?;
             image.keys.set(self)?;
         }
         self.map(image, numbers, kept, place);
@@ -162,7 +164,7 @@ impl Maker<'_> {
         };
         self.fill(image, pages, userfault.as_ref())?;
         self.protect(image);
-        self.set_memory_layout(image)?;
+        self.set_memory_layout(image);
         Ok(userfault)
     }
 
@@ -362,7 +364,7 @@ impl Maker<'_> {
     }
 
     /// prctl(2) PR_SET_MM_MAP: where heap, stack, arguments are.
-    fn set_memory_layout(&mut self, image: &Image) -> Result<(), ImageError> {
+    fn set_memory_layout(&mut self, image: &Image) {
         let mm = image.mm;
         let words = [
             mm.start_code,
@@ -379,33 +381,30 @@ impl Maker<'_> {
             0,
             u64::from(u32::MAX) << 32,
         ];
-        let at = self.put_words(&words);
+        let at = self.lend_words(&words);
         let args = [PR_SET_MM, PR_SET_MM_MAP, at, words.len() as u64 * 8, 0];
         self.add(libc::SYS_prctl, &args, "set the memory layout");
-        self.run()
     }
 
-    /// Sets dispositions of signals, at most 64.
-    pub(crate) fn set_actions(&mut self, actions: &[SignalAction]) -> Result<(), ImageError> {
+    /// Adds calls that set dispositions of signals, at most 64.
+    pub(crate) fn set_actions(&mut self, actions: &[SignalAction]) {
         let words: Vec<u64> = actions.iter().take(64).flat_map(|a| a.action).collect();
-        let at = self.put_words(&words);
+        let at = self.lend_words(&words);
         for (index, action) in actions.iter().take(64).enumerate() {
             let args = [action.signal as u64, at + index as u64 * 32, 0, 8];
             self.add(libc::SYS_rt_sigaction, &args, "set a signal disposition");
         }
-        self.run()
     }
 
-    /// Sets or disables the thread's signal stack.
-    pub(crate) fn set_signal_stack(&mut self, thread: &Thread) -> Result<(), ImageError> {
-        let at = self.put_words(&thread.altstack);
+    /// Adds a call that sets or disables the thread's signal stack.
+    pub(crate) fn set_signal_stack(&mut self, thread: &Thread) {
+        let at = self.lend_words(&thread.altstack);
         self.add(libc::SYS_sigaltstack, &[at, 0], "set the signal stack");
-        self.run()
     }
 
-    /// Restores the state that the kernel keeps for a thread; the thread makes the calls itself.
+    /// Adds calls that restore the state that the kernel keeps for a thread, which makes them itself.
     /// Its memory must be in place: the kernel writes to the thread's `rseq`.
-    pub(crate) fn set_thread_state(&mut self, thread: &Thread) -> Result<(), ImageError> {
+    pub(crate) fn set_thread_state(&mut self, thread: &Thread) {
         let (head, bytes) = thread.robust_list;
         if bytes != 0 {
             let args = [head, bytes];
@@ -423,7 +422,6 @@ impl Maker<'_> {
             self.add(libc::SYS_rseq, &args, "register restartable sequences");
         }
         thread.settings.add_to(self);
-        self.run()
     }
 
     /// Unregisters restartable sequences, before memory is dropped.

@@ -73,7 +73,7 @@ pub enum Kind {
     Result = 4,
     /// Host to home: create a process or thread.
     Fork = 5,
-    /// Host to home: execute a program.
+    /// Host to home: execute a program. If it is to run on this host, its image follows the result.
     Exec = 7,
     /// Ask for an image.
     FetchImage = 9,

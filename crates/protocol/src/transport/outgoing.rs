@@ -2,15 +2,17 @@
 //! other end has them.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, IoSlice};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use nix::sys::socket::{MsgFlags, send};
+use nix::sys::socket::{MsgFlags, send, sendmsg};
 
 /// Small records are kept together, in parts of at most so many bytes.
 const JOINED_BYTES: usize = 4096;
+/// Most parts in one write; the kernel takes 1024 (`IOV_MAX`).
+const PARTS_MAX: usize = 64;
 /// Most bytes that are kept. The kernels at both ends hold less by default (`tcp_wmem`), and what
 /// the other one has acknowledged is not needed again.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
@@ -115,15 +117,7 @@ impl Outgoing {
     /// that was all.
     pub(crate) fn flush(&mut self, may_wait: bool) -> io::Result<bool> {
         while self.has_rest() {
-            let rest = self.rest();
-            let written = match may_wait {
-                true => (&*self.stream).write(rest),
-                false => {
-                    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-                    send(self.stream.as_raw_fd(), rest, flags).map_err(io::Error::from)
-                }
-            };
-            match written {
+            match self.write(may_wait) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(bytes) => self.written += bytes as u64,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -139,17 +133,25 @@ impl Outgoing {
         Ok(true)
     }
 
-    /// The part that is written next, from the next byte on.
-    fn rest(&self) -> &[u8] {
-        let mut left = (self.end - self.written) as usize;
-        // Mostly it is the last one, behind many that are kept.
-        for part in self.parts.iter().rev() {
-            match part.len().checked_sub(left) {
-                Some(from) => return &part[from..],
-                None => left -= part.len(),
-            }
+    /// Writes from the next byte on. Several parts leave with one call, so that the other end is woken once.
+    fn write(&self, may_wait: bool) -> io::Result<usize> {
+        // Search from the end: mostly only the last part is left, behind many that are kept.
+        let (mut first, mut place) = (self.parts.len(), self.end);
+        while place > self.written {
+            first -= 1;
+            place -= self.parts[first].len() as u64;
         }
-        &[]
+        let rest = &self.parts[first][(self.written - place) as usize..];
+        let mut flags = MsgFlags::MSG_NOSIGNAL;
+        flags.set(MsgFlags::MSG_DONTWAIT, !may_wait);
+        let fd = self.stream.as_raw_fd();
+        if first + 1 == self.parts.len() {
+            return Ok(send(fd, rest, flags)?);
+        }
+        let others = self.parts.range(first + 1..).map(Vec::as_slice);
+        let all = [rest].into_iter().chain(others).take(PARTS_MAX);
+        let all: Vec<IoSlice<'_>> = all.map(IoSlice::new).collect();
+        Ok(sendmsg::<()>(fd, &all, &[], flags, None)?)
     }
 
     /// Continues on another TCP connection, whose other end [has](Self::has) all before `place`.

@@ -6,6 +6,7 @@ use crate::wire::read_u64;
 
 /// Read first of a string: most paths are shorter.
 const STRING_STEP_BYTES: usize = 256;
+const PAGE_BYTES: usize = 4096;
 /// Longest string execve takes, with its NUL (`MAX_ARG_STRLEN`).
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 /// Pointers of an argument list that are read at a time.
@@ -29,8 +30,10 @@ impl Gather<'_> {
                 self.call.input[end] = 0;
                 return Ok(Some(place));
             }
+            // Stop at the end of the page: often nothing is mapped behind it, as for the environment.
+            let in_page = PAGE_BYTES - (at as usize).wrapping_add(have) % PAGE_BYTES;
+            let mut want = step.min(max - have).min(in_page);
             // Near the limit a short string may still fit.
-            let mut want = step.min(max - have);
             while want > 1 && !self.call.has_room(want as u64) {
                 want /= 2;
             }
@@ -48,7 +51,7 @@ impl Gather<'_> {
                 self.call.input_bytes = place;
                 return Ok(None);
             }
-            step *= 4;
+            step = PAGE_BYTES.min(step * 4);
         }
     }
 

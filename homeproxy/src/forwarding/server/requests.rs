@@ -247,7 +247,7 @@ impl Server<'_> {
     }
 
     /// Sends the image of a process that has just executed a program, then its pages.
-    fn image(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
+    pub(super) fn image(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         self.job.signal_watch.watch(thread, &mut thread.own_slot());
         let Some(captured) = lock(&thread.deputy.image).clone() else {
             return self.answer(frame, GONE, Some(thread));
