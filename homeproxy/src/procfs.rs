@@ -87,8 +87,12 @@ fn family(call: &WireCall<'_>) -> Family {
 /// Returns the call that must follow `call` in its batch for [`note`]: fstatfs of the file that it
 /// opens.
 pub(crate) fn probe(call: &WireCall<'_>, base: u64) -> Option<Call> {
-    let probe = Call::new(libc::SYS_fstatfs, &[0, base + STATFS_AT as u64]);
-    opens(call).then_some(probe.on_result())
+    opens(call).then_some(probe_of(0, base).on_result())
+}
+
+/// Returns the same call for descriptor `fd`.
+pub(crate) fn probe_of(fd: u64, base: u64) -> Call {
+    Call::new(libc::SYS_fstatfs, &[fd, base + STATFS_AT as u64])
 }
 
 /// Whether `call` opens a file, and so has a [`probe`].

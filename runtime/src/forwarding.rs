@@ -12,6 +12,7 @@ pub(crate) mod piped;
 pub(crate) mod prefetch;
 mod receive_all;
 pub(crate) mod remote_call;
+mod small_files;
 mod socket_timeout;
 pub(crate) mod terminal_signals;
 pub(crate) mod trace;

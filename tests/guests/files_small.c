@@ -38,6 +38,27 @@ static void pieces(void)
     FAILS(read(fd, text, 1), EBADF);
 }
 
+/* Answers that have come in advance end with the descriptor. */
+static void closed(void)
+{
+    struct stat status;
+    char link[32];
+    for (int round = 0; round < 30; round++) {
+        int fd = opened("header");
+        sprintf(link, "/proc/self/fd/%d", fd);
+        OKAY(fstat(fd, &status));
+        OKAY(fcntl(fd, F_GETFL));
+        OKAY(readlink(link, text, PATH_MAX));
+        OKAY(close(fd));
+        if (round < 10)
+            FAILS(fstat(fd, &status), EBADF);
+        else if (round < 20)
+            FAILS(fcntl(fd, F_GETFL), EBADF);
+        else
+            FAILS(readlink(link, text, PATH_MAX), ENOENT);
+    }
+}
+
 static void faults(char *two_pages)
 {
     int fd = opened("header");
@@ -250,6 +271,7 @@ int main(void)
         OKAY(close(ask[1]));
         changer(ask[0], answer[1]);
     });
+    closed();
     for (int round = 0; round < ROUNDS; round++) {
         pieces();
         faults(two_pages);

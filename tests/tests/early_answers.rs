@@ -136,3 +136,23 @@ while select.select([near], [], [], 0)[0]:
     assert_eq!(outcome.status.as_shell(), 137, "{said}");
     assert!(said.contains("data in its pipe are lost"), "{said}");
 }
+
+#[test]
+fn a_signal_that_is_ignored_for_a_moment_is_no_news_for_home() {
+    let work = "import signal; signal.signal(1, signal.SIG_IGN); signal.signal(1, print)";
+    assert!(calls(work, "--no-read-ahead").0 >= 40_000);
+    assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn a_read_after_a_write_of_a_small_file_does_not_wait_for_home() {
+    let work = "os.write(file, b'x'); os.lseek(file, 0, 0); os.read(file, 1); os.lseek(file, 0, 0)";
+    assert!(calls(work, "--path-cache=off").0 < 30_000);
+}
+
+#[test]
+fn status_and_flag_of_a_new_file_come_with_its_open() {
+    let work =
+        "import fcntl; fd = os.open('file', 0); fcntl.fcntl(fd, 2, 0); os.fstat(fd); os.close(fd)";
+    assert!(calls(work, "--path-cache=off").0 < 30_000);
+}

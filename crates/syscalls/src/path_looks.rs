@@ -1,5 +1,6 @@
 //! Calls whose result depends only on a path, and on who asks.
 
+use crate::memory::GuestMemory;
 use crate::read_only::opens_to_read;
 use crate::row::Row;
 
@@ -7,6 +8,7 @@ use crate::row::Row;
 pub const AT_FDCWD: i32 = -100;
 const AT_SYMLINK_NOFOLLOW: u32 = 0x100;
 const AT_EACCESS: u32 = 0x200;
+const AT_EMPTY_PATH: u32 = 0x1000;
 
 /// Calls after which the same path may give a thread another result.
 pub const CHANGE_VIEW: [&str; 14] = [
@@ -41,6 +43,18 @@ const DROP_CAPABILITIES: [u32; 3] = [24, 28, 47];
 pub fn hides_view(row: &Row, args: &[u64; 6]) -> bool {
     HIDE_VIEW.contains(&row.name)
         || row.name == "prctl" && DROP_CAPABILITIES.contains(&(args[0] as u32))
+}
+
+/// Returns the address for the status, if a call asks for that of the descriptor in its first argument.
+pub fn status_place(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<u64> {
+    let mut first = [1];
+    match row.name {
+        "fstat" => Some(args[1]),
+        "newfstatat" if args[3] as u32 == AT_EMPTY_PATH => {
+            (memory.read(args[1], &mut first).is_ok() && first == [0]).then_some(args[2])
+        }
+        _ => None,
+    }
 }
 
 /// What a call wants to know of its path.

@@ -2,6 +2,8 @@
 
 use zerocopy::FromBytes;
 
+use crate::row::Arg;
+use crate::table::row;
 use crate::wire::CallHeader;
 
 /// Calls that have no visible effect and never block, whatever their arguments.
@@ -27,6 +29,9 @@ const LOOKS: &[u32] = &[
 const FCNTL: u32 = 72;
 /// F_GETFD and F_GETFL.
 const FCNTL_LOOKS: [u64; 2] = [1, 3];
+const IOCTL: u32 = 16;
+/// The command by which isatty(3) asks.
+pub const TCGETS: u32 = 0x5401;
 /// open, close, openat.
 const OPENS_OR_CLOSES: [u32; 3] = [2, 3, 257];
 const OPENAT: u32 = 257;
@@ -42,7 +47,22 @@ const AT_EACCESS: u64 = 0x200;
 /// Whether a call with these arguments has no visible effect and never blocks: it may be made
 /// before the program asks for it, and its answer discarded.
 pub fn only_looks(nr: u32, args: &[u64; 6]) -> bool {
-    LOOKS.contains(&nr) || nr == FCNTL && FCNTL_LOOKS.contains(&args[1])
+    match nr {
+        FCNTL => FCNTL_LOOKS.contains(&args[1]),
+        // Only of the standard streams: to any other device the command may mean something else.
+        IOCTL => args[0] <= 2 && args[1] == TCGETS.into(),
+        _ => LOOKS.contains(&nr),
+    }
+}
+
+/// Whether the answer to an encoded call that only looks may depend on descriptor `fd`: the call names it, or a path
+/// such as `/proc/self/fd/3`.
+pub fn looks_at_descriptor(encoded: &[u8], fd: i32) -> bool {
+    let Ok((header, rest)) = CallHeader::ref_from_prefix(encoded) else {
+        return true;
+    };
+    let takes_one = row(header.nr.get()).is_some_and(|row| row.arg(0) == Arg::Fd);
+    takes_one && header.args[0].get() as i32 == fd || rest.windows(3).any(|part| part == b"/fd")
 }
 
 /// Whether calls that only look often follow one with these arguments.

@@ -25,10 +25,17 @@ use crate::user_message;
 /// Time between two attempts to write to a full descriptor that another process has made nonblocking.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// Closes a small file, or moves its position, as the guest has done.
+/// Closes a small file, or changes its descriptor, as the guest has done.
 pub(super) fn settle(thread: &DeputyThread, owed: Owed) {
     if owed.closes {
         return close(&mut thread.own_slot(), owed.fd);
+    }
+    if let Some(flag) = owed.closes_on_exec {
+        let args = [owed.fd as u64, libc::F_SETFD as u64, flag.into()];
+        call(thread, libc::SYS_fcntl, &[], |_| args);
+    }
+    if owed.seeks.is_none() && owed.consumed == 0 {
+        return;
     }
     let from = owed.seeks.map_or(Whence::SeekCur, |_| Whence::SeekSet);
     let bytes = owed.seeks.unwrap_or(0) as u64 + u64::from(owed.consumed);
@@ -55,6 +62,7 @@ pub(super) fn make(job: &Job, thread: &DeputyThread, payload: &[u8]) -> Result<(
             .into_iter()
             .for_each(|file| map(job, thread.deputy.pid, file)),
         (Deferred::Write(fd), data) if data.len() <= WRITE_BYTES_MAX => write(thread, fd, data),
+        (Deferred::Ignore { changed, ignored }, _) => ignore(thread, changed, ignored),
         (Deferred::Write(_), _) => return Err(End::Malformed("a deferred write that is too long")),
     }
     Ok(())
@@ -69,13 +77,18 @@ pub(super) fn room(thread: &DeputyThread, fd: i32) -> usize {
     if is_regular { 0 } else { room().unwrap_or(0) }
 }
 
-/// Has the deputy make a call whose second argument points to `data`, until nothing interrupts it.
-fn call(thread: &DeputyThread, nr: i64, first: i32, data: &[u8], third: u64) -> i64 {
+/// Has the deputy make a call until nothing interrupts it. `args` gets the address of `data`.
+fn call<const N: usize>(
+    thread: &DeputyThread,
+    nr: i64,
+    data: &[u8],
+    args: impl Fn(u64) -> [u64; N],
+) -> i64 {
     let mut slot = thread.own_slot();
     while !thread.is_over.load(Ordering::SeqCst) {
         slot.data()[..data.len()].copy_from_slice(data);
         let at = thread.place.address + slot.data_offset();
-        let result = slot.call(Call::new(nr, &[first as u64, at, third]));
+        let result = slot.call(Call::new(nr, &args(at)));
         if !RESTARTS.contains(&result) && result != -i64::from(libc::EINTR) {
             return result;
         }
@@ -94,13 +107,8 @@ fn open(job: &Job, thread: &DeputyThread, file: u64, flags: i32, (fd, position):
                 std::process::id(),
                 kept.file.as_raw_fd()
             );
-            call(
-                thread,
-                libc::SYS_openat,
-                libc::AT_FDCWD,
-                link.as_bytes(),
-                flags as u64 & ONLY_READS,
-            )
+            let args = |path| [libc::AT_FDCWD as u64, path, flags as u64 & ONLY_READS];
+            call(thread, libc::SYS_openat, link.as_bytes(), args)
         });
     if result == i64::from(fd) {
         if position > 0 {
@@ -132,11 +140,26 @@ fn map(job: &Job, pid: i32, file: u64) {
     }
 }
 
+fn ignore(thread: &DeputyThread, changed: u64, ignored: u64) {
+    for bit in (0..64).filter(|bit| changed >> bit & 1 == 1) {
+        // SIG_DFL is 0, and SIG_IGN is 1.
+        let action = [ignored >> bit & 1, 0, 0, 0].map(u64::to_ne_bytes);
+        call(
+            thread,
+            libc::SYS_rt_sigaction,
+            action.as_flattened(),
+            |at| [bit + 1, at, 0, 8],
+        );
+    }
+}
+
 /// After an error the data are lost, as they are natively when the reader ends before it has read them. The guest
 /// gets the error from a later write.
 fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) {
     while !data.is_empty() {
-        match call(thread, libc::SYS_write, fd, data, data.len() as u64) {
+        match call(thread, libc::SYS_write, data, |at| {
+            [fd as u64, at, data.len() as u64]
+        }) {
             written @ 1.. => data = data.get(written as usize..).unwrap_or_default(),
             full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),
             _ => return,

@@ -1,11 +1,11 @@
 //! Additions to a system call in its frame, which the deputy makes in the same batch: a descriptor
-//! is closed before the call, an opened file is examined after it, then prefetched calls are made.
+//! is closed before the call, its file is examined after it, then prefetched calls are made.
 
 use std::time::Instant;
 
 use protocol::Kind;
 use protocol::messages::prefetch;
-use protocol::messages::small_files::{Front, Inside, Look};
+use protocol::messages::small_files::{Front, Look, Plain};
 use smallvec::smallvec;
 use sys::errno::ERESTARTNOINTR;
 use sys::window::{CLOSED_MAX, Call, Slot};
@@ -22,11 +22,11 @@ use crate::procfs;
 pub(crate) struct Extras<'a> {
     /// Descriptor that the guest has closed already, and the deputy has not.
     closes: Option<i32>,
-    /// How much the host wants to know of the file that the call opens.
+    /// How much the host wants to know of the call's file.
     look: Look,
     guesses: Guesses<'a>,
-    /// Position in the batch of the calls that look at the opened file.
-    probes_at: Option<usize>,
+    /// Whether the batch has examined that file.
+    has_probed: bool,
 }
 
 impl<'a> Extras<'a> {
@@ -46,7 +46,7 @@ impl<'a> Extras<'a> {
             closes: front.closes,
             look: front.look,
             guesses,
-            probes_at: None,
+            has_probed: false,
         };
         Ok((calls[0], extras))
     }
@@ -70,12 +70,8 @@ impl<'a> Extras<'a> {
         // Once, also if the call is made again.
         let closes = self.closes.take_if(|fd| *fd <= CLOSED_MAX);
         let mut batch: Batch = smallvec![closes.map_or(made, |fd| made.after_closing(fd))];
-        let opens = procfs::probe(call, base);
-        batch.extend(opens);
-        self.probes_at = (opens.is_some() && self.look != Look::No).then_some(batch.len());
-        if self.probes_at.is_some() {
-            batch.extend(small_files::probes(slot, base, self.look));
-        }
+        batch.extend(procfs::probe(call, base));
+        self.has_probed = small_files::probe(&mut batch, slot, base, self.look);
         let guesses_at = batch.len();
         self.guesses
             .place(call.space_bytes(), slot.data(), base, &mut batch);
@@ -111,16 +107,16 @@ impl<'a> Extras<'a> {
         slot: &mut Slot,
         out: &mut Vec<u8>,
     ) -> Kind {
-        let probes_at = self.probes_at.filter(|_| result >= 0);
-        if !self.guesses.are_made() && probes_at.is_none() {
+        let has_found = self.has_probed && result >= 0;
+        if !self.guesses.are_made() && !has_found {
             if !call.wants_own_mapping() {
                 call.collect(result, slot.data(), out);
             }
             return Kind::Result;
         }
         prefetch::push_data(out, |out| call.collect(result, slot.data(), out));
-        let inside = probes_at.map(|at| small_files::found(slot, at));
-        inside.unwrap_or(Inside::Unknown).push(out);
+        let plain = has_found.then(|| small_files::found(slot, self.look));
+        Plain::push(plain.flatten(), out);
         self.guesses.collect(slot.data(), out);
         Kind::Results
     }

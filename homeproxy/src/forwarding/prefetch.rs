@@ -14,8 +14,8 @@ use syscalls::wire::{Malformed, WireCall};
 const ALL_BYTES_MAX: usize = 256 << 10;
 const CALL_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(CALL_BYTES_MAX + ALL_BYTES_MAX < GEOMETRY.data_bytes / 2);
-/// Calls that may precede them in the batch: the call, and three that look at its result.
-const BEFORE_MAX: usize = 4;
+/// Calls that may precede them in the batch: the call, and four that look at its file.
+const BEFORE_MAX: usize = 5;
 const _: () = assert!(prefetch::GUESSES_MAX + BEFORE_MAX <= BATCH_CALLS_MAX);
 /// If guesses take longer than [`SLOW`] this many times in a row, none are made for a while: the
 /// file system is slow. A single delay may have another cause.

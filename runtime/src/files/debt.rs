@@ -58,6 +58,8 @@ struct Untold {
     unopened: Option<Unopened>,
     /// A descriptor, and what it has written to that.
     written: (i32, Vec<u8>),
+    /// Signals that it has begun or ceased to ignore, and those of them that it ignores; a bit each.
+    signals: (u64, u64),
     offer: Option<Offer>,
     /// The descriptor that it has opened by itself, until its worker knows.
     opened: Option<i32>,
@@ -81,16 +83,19 @@ impl Debt {
         }
     }
 
-    /// Adds a read, a seek or the close of a small file.
+    /// Adds a read, a seek, a flag or the close of a small file.
     pub(crate) fn owe(&self, mut more: Owed) {
         let mut untold = lock(&self.owed);
         match untold.small {
             _ if untold.unopened.is_some() => self.tell(&mut untold),
             Some(before) if before.fd != more.fd || before.closes => self.tell(&mut untold),
-            Some(before) if more.seeks.is_none() => {
-                (more.seeks, more.consumed) = (before.seeks, before.consumed + more.consumed)
+            Some(before) => {
+                more.closes_on_exec = more.closes_on_exec.or(before.closes_on_exec);
+                if more.seeks.is_none() {
+                    (more.seeks, more.consumed) = (before.seeks, before.consumed + more.consumed);
+                }
             }
-            _ => {}
+            None => {}
         }
         untold.small = Some(more);
         untold.since.get_or_insert_with(Instant::now);
@@ -127,6 +132,7 @@ impl Debt {
             && untold.small.is_none()
             && untold.mapped.is_empty()
             && untold.written.1.is_empty()
+            && untold.signals.0 == 0
         {
             untold.since = None;
         }
@@ -142,6 +148,15 @@ impl Debt {
         if !untold.mapped.contains(&file) {
             untold.mapped.push(file);
         }
+        untold.since.get_or_insert_with(Instant::now);
+    }
+
+    /// Adds that `signal` is ignored now and was not, or the reverse. Two such changes cancel out.
+    pub(crate) fn toggle_ignored(&self, signal: i32, is_ignored: bool) {
+        let (mut untold, bit) = (lock(&self.owed), 1 << (signal - 1));
+        let (changed, ignored) = &mut untold.signals;
+        *changed ^= bit;
+        *ignored = *ignored & !bit | if is_ignored { *changed & bit } else { 0 };
         untold.since.get_or_insert_with(Instant::now);
     }
 
@@ -276,6 +291,7 @@ impl Debt {
             std::mem::take(&mut untold.mapped),
             std::mem::take(&mut untold.written),
         );
+        let (changed, ignored) = std::mem::take(&mut untold.signals);
         let mut sender = lock(&self.sender);
         if let Some(owed) = small {
             untold.told += 1;
@@ -287,6 +303,9 @@ impl Debt {
             let _ = with_data::encode(&call, data, sender.begin())
                 .and_then(|()| sender.queue(Kind::Deferred, 0));
         };
+        if changed != 0 {
+            send(Deferred::Ignore { changed, ignored }, &[]);
+        }
         if !mapped.is_empty() {
             send(Deferred::Map(mapped), &[]);
         }

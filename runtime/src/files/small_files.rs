@@ -8,16 +8,19 @@
 //! with the next call on the lane, or within [some milliseconds](super::debt). So only the thread that
 //! opened a file may use the content, and only while it has the [turn](super::turn).
 //!
-//! Two more answers are known for any thread as long: the position of the file that it has just opened,
-//! and that this is no terminal. Python asks for both with each module.
+//! More answers are known for any thread as long: the status and the position of the file that it has just opened,
+//! and that this is no terminal. Python asks for them with each module.
+//!
+//! Assemblers and linkers jump about in small files, with other calls in between. So the content comes again with a read
+//! or a write that goes home, as long as that spares further reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use image::process_state::mapped_files::FileIdentity;
 use protocol::Sender;
-use protocol::messages::small_files::{Inside, Owed};
+use protocol::messages::small_files::{CONTENT_BYTES_MAX, Look, Owed, Plain, STATUS_BYTES};
 use sys::thread::Ranked;
 use sys::window::CLOSED_MAX;
 use syscalls::memory::GuestMemory;
@@ -27,11 +30,21 @@ use syscalls::wire::USER_END;
 use crate::files::debt::Debt;
 use crate::forwarding::prefetch::{FRESH, Step};
 
+/// How often in a row the content of a file may come again without being read.
+const IN_VAIN_MAX: u8 = 3;
+/// Longest write that brings the content again: such a call has to be short
+/// ([`GUESS_BYTES_MAX`](protocol::messages::prefetch::GUESS_BYTES_MAX)).
+const WRITE_BYTES_MAX: u64 = 4096;
+
 /// Files that the thread of a lane has opened.
 pub(crate) struct Opened {
     /// Descriptors that were opened for reading and used for nothing else.
     plain: BTreeSet<i32>,
-    /// The plain file that the last request has opened.
+    /// Descriptors of files whose content may come again.
+    small: BTreeMap<i32, Small>,
+    /// The call that is being forwarded.
+    call: (i64, [u64; 6]),
+    /// The plain file that the answer to the last request has described.
     last: Option<Last>,
     /// Home's answer to the last request, if that was for a private mapping.
     mapped: Option<Mapped>,
@@ -49,9 +62,20 @@ struct Mapped {
     since: Instant,
 }
 
-/// A plain file that has just been opened.
+/// How the thread has used a small file.
+#[derive(Default)]
+struct Small {
+    is_read: bool,
+    /// How often its content was asked for since a read was answered here.
+    in_vain: u8,
+}
+
+/// A plain file that home has just described.
 struct Last {
     fd: i32,
+    status: [u8; STATUS_BYTES],
+    /// The descriptor's flag, if it is known.
+    closes_on_exec: Option<bool>,
     /// All of it, if home has sent that.
     content: Option<Vec<u8>>,
     position: usize,
@@ -63,6 +87,8 @@ impl Opened {
     pub(crate) fn new(sender: &Arc<Ranked<Sender>>) -> Opened {
         Opened {
             plain: BTreeSet::new(),
+            small: BTreeMap::new(),
+            call: Default::default(),
             last: None,
             mapped: None,
             debt: Arc::new(Debt::new(sender)),
@@ -78,31 +104,71 @@ impl Opened {
     /// Forgets what the descriptors are.
     pub(crate) fn forget_files(&mut self) {
         self.plain.clear();
+        self.small.clear();
         self.forget_content();
     }
 
-    /// Descriptor `fd` was opened by a process that was at `step`. `inside` is home's description
-    /// of the file.
-    pub(crate) fn is(&mut self, fd: i32, inside: Inside<'_>, step: Step) {
-        self.plain.remove(&fd);
-        if inside != Inside::Unknown && fd <= CLOSED_MAX {
+    /// Descriptor `fd` was opened for reading, and is that of a plain file.
+    pub(crate) fn is_plain(&mut self, fd: i32) {
+        if fd <= CLOSED_MAX {
             self.plain.insert(fd);
-        }
-        self.is_new(fd, inside, step);
-        if let (Some(last), Inside::Whole(content)) = (&mut self.last, inside) {
-            last.content = Some(content.to_vec());
         }
     }
 
-    /// As [`is`](Self::is), for a thread without the turn: it reads and closes the file at home.
-    pub(crate) fn is_new(&mut self, fd: i32, inside: Inside<'_>, step: Step) {
-        self.last = (inside != Inside::Unknown).then(|| Last {
+    /// Learns from home's answer to a call with `look`, which has succeeded for a process that was at `step`.
+    pub(crate) fn learn(&mut self, look: Look, result: i64, plain: Option<Plain<'_>>, step: Step) {
+        let (_, [used, _, flags, ..]) = self.call;
+        let fd = match look {
+            Look::No => return,
+            Look::Again => used as i32,
+            Look::Kind | Look::Content => result as i32,
+        };
+        let is_opened = look != Look::Again;
+        if is_opened {
+            self.plain.remove(&fd);
+            self.small.insert(fd, Small::default());
+        }
+        // A file that is opened for writing has no content yet.
+        let is_small = |plain: Plain<'_>| match look {
+            Look::Kind => plain.bytes() < CONTENT_BYTES_MAX as u64,
+            _ => plain.content.is_some(),
+        };
+        if !plain.is_some_and(is_small) {
+            self.small.remove(&fd);
+        }
+        if plain.is_some() && look == Look::Content {
+            self.is_plain(fd);
+        }
+        self.last = plain.map(|plain| Last {
             fd,
-            content: None,
-            position: 0,
+            status: *plain.status,
+            closes_on_exec: is_opened.then_some(flags as i32 & libc::O_CLOEXEC != 0),
+            content: plain
+                .content
+                .filter(|_| look != Look::Kind)
+                .map(<[u8]>::to_vec),
+            position: plain.position as usize,
             step,
             since: Instant::now(),
         });
+    }
+
+    /// Whether the call that is being forwarded is to bring the content of its file again. `is_own` tells whether only
+    /// the thread moves the position of a descriptor.
+    pub(crate) fn wants_again(&mut self, is_own: impl FnOnce(i32) -> bool) -> bool {
+        let (nr, [fd, _, bytes, ..]) = self.call;
+        let is_short = match nr {
+            libc::SYS_read => bytes <= CONTENT_BYTES_MAX as u64,
+            libc::SYS_write => bytes <= WRITE_BYTES_MAX,
+            _ => false,
+        };
+        let Some(file) = self.small.get_mut(&(fd as i32)).filter(|_| is_short) else {
+            return false;
+        };
+        file.is_read |= nr == libc::SYS_read;
+        let wants = file.is_read && file.in_vain < IN_VAIN_MAX && is_own(fd as i32);
+        file.in_vain += u8::from(wants);
+        wants
     }
 
     /// Returns the last file if it is `fd`, and still valid for a process that is at `step`.
@@ -112,9 +178,43 @@ impl Opened {
         self.last.as_mut().filter(is_good)
     }
 
-    /// Returns the position of `fd` if that is a plain file that has just been opened.
+    /// Returns the position of `fd` if home has just described that file.
     pub(crate) fn position(&mut self, fd: i32, step: Step) -> Option<i64> {
         self.fresh(fd, step).map(|last| last.position as i64)
+    }
+
+    /// Answers fstat(2) of such a file, into address `at`.
+    pub(crate) fn status(
+        &mut self,
+        fd: i32,
+        step: Step,
+        memory: &dyn GuestMemory,
+        at: u64,
+    ) -> Option<i64> {
+        memory
+            .write(at, &self.fresh(fd, step)?.status)
+            .ok()
+            .map(|()| 0)
+    }
+
+    /// Answers `F_GETFD` and `F_SETFD` of fcntl(2) for such a file. Home is told later.
+    pub(crate) fn flag(&mut self, step: Step, &[fd, command, flag, ..]: &[u64; 6]) -> Option<i64> {
+        let last = self.fresh(fd as i32, step)?;
+        match command as i32 {
+            libc::F_GETFD => last.closes_on_exec.map(i64::from),
+            libc::F_SETFD => {
+                let closes_on_exec = Some(flag as i32 & libc::FD_CLOEXEC != 0);
+                if std::mem::replace(&mut last.closes_on_exec, closes_on_exec) != closes_on_exec {
+                    self.debt.owe(Owed {
+                        fd: fd as i32,
+                        closes_on_exec,
+                        ..Owed::default()
+                    });
+                }
+                Some(0)
+            }
+            _ => None,
+        }
     }
 
     /// Whether `fd` is known to be a regular file of a local file system, which does not append.
@@ -130,8 +230,7 @@ impl Opened {
         self.debt.owe(Owed {
             fd,
             seeks: Some(to),
-            consumed: 0,
-            closes: false,
+            ..Owed::default()
         });
         to.into()
     }
@@ -148,18 +247,24 @@ impl Opened {
         if wanted == 0 || at.checked_add(wanted)? > USER_END {
             return None;
         }
-        let rest = whole.content.as_ref()?.get(whole.position..)?;
+        let rest = whole
+            .content
+            .as_ref()?
+            .get(whole.position..)
+            .unwrap_or_default();
         let rest = &rest[..rest.len().min(wanted as usize)];
         let wrote = memory.write_some(at, rest);
         if wrote == 0 && !rest.is_empty() {
             return Some(-i64::from(libc::EFAULT));
         }
         whole.position += wrote;
+        if let Some(file) = self.small.get_mut(&fd) {
+            file.in_vain = 0;
+        }
         self.debt.owe(Owed {
             fd,
-            seeks: None,
             consumed: wrote as u32,
-            closes: false,
+            ..Owed::default()
         });
         Some(wrote as i64)
     }
@@ -167,6 +272,7 @@ impl Opened {
     /// Whether a close of `fd` needs no answer from home. The descriptor counts as used from now
     /// on.
     pub(crate) fn takes(&mut self, fd: i32) -> bool {
+        self.small.remove(&fd);
         self.plain.remove(&fd)
     }
 
@@ -176,9 +282,8 @@ impl Opened {
         self.mapped = None;
         self.debt.owe(Owed {
             fd,
-            seeks: None,
-            consumed: 0,
             closes: true,
+            ..Owed::default()
         });
     }
 
@@ -210,16 +315,16 @@ impl Opened {
     /// The thread makes a call: a descriptor that is used for more than reading must be closed at
     /// home, where others may see the effect.
     pub(crate) fn mind(&mut self, row: &Row, args: &[u64; 6]) {
+        self.call = (row.nr.into(), *args);
         match i64::from(row.nr) {
             libc::SYS_fcntl
                 if matches!(
                     args[1] as i32,
                     libc::F_GETFD | libc::F_SETFD | libc::F_GETFL
                 ) => {}
-            libc::SYS_close_range => self.plain.clear(),
-            libc::SYS_dup2 | libc::SYS_dup3 => {
-                self.plain.remove(&(args[1] as i32));
-            }
+            libc::SYS_close => _ = self.takes(args[0] as i32),
+            libc::SYS_close_range => self.forget_files(),
+            libc::SYS_dup2 | libc::SYS_dup3 => _ = self.takes(args[1] as i32),
             libc::SYS_read
             | libc::SYS_pread64
             | libc::SYS_lseek
@@ -268,9 +373,9 @@ mod tests {
         let (opened, mut home) = opened();
         let owed = |fd, consumed, closes| Owed {
             fd,
-            seeks: None,
             consumed,
             closes,
+            ..Owed::default()
         };
         opened.debt.owe(owed(3, 10, false));
         opened.debt.owe(owed(3, 5, false));
@@ -288,14 +393,33 @@ mod tests {
     }
 
     #[test]
+    fn content_comes_again_only_while_it_is_read() {
+        let (mut opened, _home) = opened();
+        let plain = Plain {
+            status: &[0; STATUS_BYTES],
+            position: 0,
+            content: None,
+        };
+        opened.learn(Look::Kind, 3, Some(plain), (1, 1));
+        let mut wants = |nr: i64, fd| {
+            opened.mind(syscalls::row(nr as u32).unwrap(), &[fd, 0, 9, 0, 0, 0]);
+            opened.wants_again(|_| true)
+        };
+        assert!(!wants(libc::SYS_write, 3) && !wants(libc::SYS_read, 4));
+        assert!(wants(libc::SYS_read, 3));
+        let again = (0..9).filter(|_| wants(libc::SYS_write, 3)).count();
+        assert_eq!(again + 1, IN_VAIN_MAX.into());
+    }
+
+    #[test]
     fn a_file_is_plain_until_something_else_is_done_with_it() {
         let (mut opened, _home) = opened();
         let row = |nr: i64| syscalls::row(nr as u32).unwrap();
         for fd in 3..8 {
-            opened.is(fd, Inside::Plain, (1, 1));
+            opened.is_plain(fd);
         }
-        opened.is(8, Inside::Unknown, (1, 1));
-        opened.is(CLOSED_MAX + 1, Inside::Plain, (1, 1));
+        opened.learn(Look::Content, 8, None, (1, 1));
+        opened.is_plain(CLOSED_MAX + 1);
         opened.mind(row(libc::SYS_pread64), &[3, 0, 0, 0, 0, 0]);
         opened.mind(row(libc::SYS_fcntl), &[4, 0, 0, 0, 0, 0]);
         opened.mind(row(libc::SYS_dup2), &[3, 5, 0, 0, 0, 0]);

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use image::process_state::mapped_files::FileIdentity;
 use protocol::messages::path_cache::{Known, PATH_BYTES_MAX, Stat, View};
-use protocol::messages::small_files::Inside;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::known_descriptors;
@@ -157,7 +156,7 @@ impl Worker {
         let (fd, memory) = (args[0] as i32, thread.memory());
         if !matches!(
             row.name,
-            "read" | "pread64" | "fstat" | "newfstatat" | "lseek" | "close" | "ioctl"
+            "read" | "pread64" | "fstat" | "newfstatat" | "lseek" | "close" | "ioctl" | "fcntl"
         ) {
             return None;
         }
@@ -171,14 +170,19 @@ impl Worker {
         opened.debt.with_unopened(fd, |file| {
             let facts = Some(&file.entry.facts)
                 .filter(|facts| facts.generation == self.supervisor.paths.generation())?;
-            let is_empty = |at| {
-                let mut first = [1];
-                memory.read(at, &mut first).is_ok() && first == [0]
-            };
             match row.name {
-                "fstat" => put_stat(&facts.stat, args[1], &memory),
-                "newfstatat" if args[3] as i32 == libc::AT_EMPTY_PATH && is_empty(args[1]) => {
-                    put_stat(&facts.stat, args[2], &memory)
+                "fstat" | "newfstatat" => put_stat(
+                    &facts.stat,
+                    path_looks::status_place(row, args, &memory)?,
+                    &memory,
+                ),
+                "fcntl" if args[1] as i32 == libc::F_GETFD => {
+                    Some((file.flags & libc::O_CLOEXEC != 0).into())
+                }
+                "fcntl" if args[1] as i32 == libc::F_SETFD => {
+                    file.flags &= !libc::O_CLOEXEC;
+                    file.flags |= (args[2] as i32 & libc::FD_CLOEXEC) * libc::O_CLOEXEC;
+                    Some(0)
                 }
                 "pread64" => read(&file.entry, args[3], args, &memory),
                 "read" => read(&file.entry, file.position, args, &memory)
@@ -232,8 +236,8 @@ pub(crate) fn has_opened(thread: &Thread, fd: i32) {
     if let Some(link) = lock(&thread.link).as_mut() {
         link.reader.opened(fd);
         // Earlier answers about this descriptor are void.
-        link.opened
-            .is(fd, Inside::Plain, thread.process.next_step());
+        thread.process.next_step();
+        link.opened.is_plain(fd);
         link.opened.forget_content();
     }
 }

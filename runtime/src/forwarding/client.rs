@@ -11,7 +11,7 @@ use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
 use protocol::messages::path_cache::View;
-use protocol::messages::small_files::{Front, Inside, Look};
+use protocol::messages::small_files::{Front, Look, Plain};
 use protocol::{
     DESCRIBES_APART, DESCRIBES_SEGMENT, Frame, Kind, Lane, LaneError, Receiver, Sender,
 };
@@ -183,7 +183,7 @@ impl Link {
         };
         let mut sender = lock(&self.sender);
         sender.begin().extend_from_slice(&count.to_le_bytes());
-        sender.send(Kind::After, 0)
+        sender.queue(Kind::After, 0)
     }
 
     /// Has home receive `told` messages about shared objects before the next frame on this lane.
@@ -193,7 +193,7 @@ impl Link {
         }
         let mut sender = lock(&self.sender);
         sender.begin().extend_from_slice(&told.to_le_bytes());
-        sender.send(Kind::Objects, 0)
+        sender.queue(Kind::Objects, 0)
     }
 
     /// Waits for the next frame that is not content of a file that is read ahead.
@@ -247,11 +247,10 @@ impl Link {
         self.opened.forget_content();
     }
 
-    /// Sends an encoded call together with predicted ones. `look`: how much home is to tell of a
-    /// file that the call opens for reading.
+    /// Sends a short call together with predicted ones. `look`: how much home is to tell of its file.
     pub(crate) fn send_guessing(
         &mut self,
-        call: &[u8],
+        call: &Marshalled,
         guesses: &[Arc<Guess>],
         look: Look,
         is_only_thread: bool,
@@ -267,7 +266,7 @@ impl Link {
         let mut sender = lock(&self.sender);
         let out = sender.begin();
         front.encode(out);
-        protocol::messages::prefetch::push(call, out);
+        protocol::messages::prefetch::push_data(out, |out| call.encode(out));
         for guess in guesses {
             protocol::messages::prefetch::push(guess.bytes(), out);
         }
@@ -294,11 +293,9 @@ impl Link {
             return Err(LaneError::Refused("an answer to another request"));
         }
         let (data, rest) = protocol::messages::prefetch::piece(rest, CALL_BYTES_MAX)?;
-        let (inside, rest) = Inside::decode(rest)?;
-        match (look, result) {
-            (Look::Content, 0..) => self.opened.is(result as i32, inside, step),
-            (Look::Kind, 0..) => self.opened.is_new(result as i32, inside, step),
-            _ => {}
+        let (plain, rest) = Plain::decode(rest)?;
+        if result >= 0 {
+            self.opened.learn(look, result, plain, step);
         }
         self.foretold.keep(guesses, rest, step)?;
         Ok(Answer {

@@ -58,54 +58,6 @@ impl Worker {
         verdict
     }
 
-    /// Answers a call about a file by what came with the answer to its open.
-    fn answer_small_file(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Option<i64> {
-        const TCGETS: u32 = 0x5401;
-        let (nr, fd) = (i64::from(row.nr), args[0] as i32);
-        let is_known = match nr {
-            libc::SYS_ioctl => args[1] as u32 == TCGETS,
-            _ => matches!(nr, libc::SYS_read | libc::SYS_lseek | libc::SYS_close),
-        };
-        if !is_known {
-            return None;
-        }
-        let turn = self.supervisor.hold_turn(thread);
-        let (step, ahead) = (thread.process.step(), &thread.process.ahead);
-        let mut link = lock(&thread.link);
-        let opened = &mut link.as_mut()?.opened;
-        let result = match nr {
-            libc::SYS_read if turn.is_none() => return None,
-            libc::SYS_read => opened.read(step, &thread.memory(), args)?,
-            libc::SYS_ioctl => return opened.position(fd, step).map(|_| -i64::from(libc::ENOTTY)),
-            libc::SYS_lseek => {
-                let is_own = turn.is_some() && !ahead.has_streams() && ahead.is_private(fd);
-                let known = lock(&thread.state)
-                    .descriptors
-                    .seek(args)
-                    .filter(|_| is_own);
-                match known {
-                    Some((from, to)) if from == to as u64 => return Some(to.into()),
-                    Some((_, to)) => opened.seek(fd, to),
-                    None if (args[1], args[2] as i32) == (0, libc::SEEK_CUR) => {
-                        return opened.position(fd, step);
-                    }
-                    None => return None,
-                }
-            }
-            _ => {
-                if turn.is_none() || !opened.takes(fd) {
-                    return None;
-                }
-                let files = (&self.supervisor.home, &*self.supervisor.streams);
-                self.effects.begin(files, thread, row, args);
-                opened.close(fd);
-                0
-            }
-        };
-        self.supervisor.streams.owes(&opened.debt);
-        Some(result)
-    }
-
     /// Forwards a call in pieces if it is a large read or write.
     fn forward_in_pieces(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
         let memory = thread.memory();
@@ -163,6 +115,9 @@ impl Worker {
         }
         if let Some(link) = lock(&thread.link).as_mut() {
             link.opened.mind(row, args);
+            let is_own =
+                |fd| self.supervisor.has_turn(thread) && thread.process.ahead.is_private(fd);
+            self.rereads = link.opened.wants_again(is_own);
         }
         let began_ns = interrupted_calls::now_ns();
         self.has_waited = false;

@@ -246,11 +246,6 @@ impl NextCall {
         lock(table).after(*last)
     }
 
-    /// The call that is being sent, encoded; empty if read-only calls do not follow it.
-    pub(crate) fn sent(&self) -> &[u8] {
-        &self.sent
-    }
-
     /// Whether the call that is being sent opens a file for reading.
     pub(crate) fn opens(&self) -> bool {
         !self.sent.is_empty() && !self.absence.is_empty()
@@ -286,6 +281,12 @@ impl Foretold {
     pub(crate) fn clear(&mut self) {
         self.answers.clear();
         self.data.clear();
+    }
+
+    /// Discards the answers about descriptor `fd`, which the guest has changed without home.
+    pub(crate) fn forget_descriptor(&mut self, fd: i32) {
+        self.answers
+            .retain(|(guess, ..)| !read_only::looks_at_descriptor(&guess.bytes, fd));
     }
 
     /// Keeps the answers to `guesses`, as many as there are in `bytes`, for a process that was at

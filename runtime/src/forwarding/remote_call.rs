@@ -50,6 +50,8 @@ pub(crate) struct Worker {
     pub(crate) next_call: NextCall,
     /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
     pub(crate) has_waited: bool,
+    /// The next round trip is to bring the content of the call's file.
+    pub(super) rereads: bool,
     /// Data on their way into the shortcut of a pipe.
     pub(super) piece: Vec<u8>,
 }
@@ -63,6 +65,7 @@ impl Worker {
             effects: CallEffects::default(),
             next_call: NextCall::default(),
             has_waited: false,
+            rereads: false,
             piece: Vec::new(),
         }
     }
@@ -111,6 +114,7 @@ impl Worker {
         temporary: Option<TemporaryMask>,
         interruptible: bool,
     ) -> Verdict {
+        let rereads = std::mem::take(&mut self.rereads);
         let mut link = lock(&thread.link);
         let Some(link) = link.as_mut() else {
             return Verdict::Gone;
@@ -123,6 +127,7 @@ impl Worker {
         let table = &self.supervisor.guesses;
         let guesses = self.next_call.followers(&mut link.last, table);
         let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
+            _ if rereads => Look::Again,
             false if self.next_call.opens_to_write() && self.supervisor.has_turn(thread) => {
                 Look::Kind
             }
@@ -144,12 +149,9 @@ impl Worker {
             }
             let sent = match is_alone {
                 true => link.send_call(kind, &self.call),
-                false => link.send_guessing(
-                    self.next_call.sent(),
-                    &guesses,
-                    look,
-                    thread.process.ahead.is_alone(),
-                ),
+                false => {
+                    link.send_guessing(&self.call, &guesses, look, thread.process.ahead.is_alone())
+                }
             };
             if let Err(error) = sent {
                 return self.lost(thread, &error);

@@ -12,6 +12,9 @@ use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Disposition, Thread};
 use crate::guest_memory::Literal;
 
+/// Signals whose disposition has an effect at home at any time. Any other one stops the deputy even if that ignores it,
+/// ptrace(2), and is passed on: home needs its disposition only for children and for the next program.
+const ACT_AT_HOME: [i32; 4] = [libc::SIGCHLD, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
 /// Address in the internal call at which the structure appears.
 const LITERAL: u64 = 0x1000;
 
@@ -49,6 +52,9 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
         differs |= std::mem::replace(&mut all.child_flags, child_flags) != child_flags;
     }
     drop(all);
+    if differs && defer(worker, thread, signal as i32, ignored) {
+        return Verdict::Native;
+    }
     // The kernel drops pending signals when they become ignored: home must do so with those that
     // are pending there.
     differs |= thread.process.holds(signal as i32) && now != Disposition::Handled;
@@ -73,4 +79,19 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
     }
     // Another thread may change the memory meanwhile: that concerns only this guest.
     Verdict::Native
+}
+
+/// Lets home learn later that `signal` is ignored, or is no longer. Returns whether that is early enough. Many programs
+/// ignore a signal for a moment, only to find out whether it was ignored before.
+fn defer(worker: &Worker, thread: &Thread, signal: i32, is_ignored: bool) -> bool {
+    let link = lock(&thread.link);
+    let may = worker.supervisor.is_alone(thread)
+        && !ACT_AT_HOME.contains(&signal)
+        && !thread.process.holds(signal);
+    let Some(link) = link.as_ref().filter(|_| may) else {
+        return false;
+    };
+    link.opened.debt.toggle_ignored(signal, is_ignored);
+    worker.supervisor.streams.owes(&link.opened.debt);
+    true
 }

@@ -24,4 +24,11 @@ pub enum Deferred {
     Map(Vec<u64>),
     /// The guest has written the data to this descriptor, which had room for them.
     Write(i32),
+    /// The guest has changed which signals it ignores. Sets have bit n-1 for signal n.
+    Ignore {
+        /// The signals that it has begun or ceased to ignore.
+        changed: u64,
+        /// Those of them that it ignores now.
+        ignored: u64,
+    },
 }

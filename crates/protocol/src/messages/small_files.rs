@@ -1,9 +1,9 @@
-//! Files that are opened to be read, most of them small: a compiler's headers.
+//! Files that are opened to be read, most of them small: a compiler's headers, a linker's objects.
 //!
 //! Home describes such a file in the answer to the call that opens it: whether it is *plain*, so
-//! that closing it has no effect on other processes, and all of its content if that is short. So
-//! the guest reads it without asking, and closes it without waiting: home is notified of both with
-//! the next call ([`Front`]), or a moment later ([`Owed`]).
+//! that closing it has no effect on other processes, its status, and all of its content if that is
+//! short. So the guest reads it without asking, and closes it without waiting: home is notified of
+//! both with the next call ([`Front`]), or a moment later ([`Owed`]).
 
 use zerocopy::little_endian::{I32, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -13,10 +13,13 @@ use crate::messages::prefetch::piece;
 
 /// Longest content that is sent unasked, in bytes.
 pub const CONTENT_BYTES_MAX: usize = 32 << 10;
+/// Length of `struct stat` on x86-64.
+pub const STATUS_BYTES: usize = 144;
 
 const CLOSES: u32 = 1;
 const LOOKS_AT_KIND: u32 = 2;
 const LOOKS_INSIDE: u32 = 4;
+const LOOKS_AGAIN: u32 = 8;
 
 /// How much home is to tell of the file that a call opens.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,10 +27,12 @@ pub enum Look {
     /// Nothing.
     #[default]
     No,
-    /// Whether it is plain.
+    /// Whether it is plain, and its status.
     Kind,
     /// That, and its content if it is short.
     Content,
+    /// The same, of the file that the call reads or writes, as it is afterwards.
+    Again,
 }
 
 /// Front of a payload of kind [`Calls`](crate::Kind::Calls).
@@ -35,7 +40,7 @@ pub enum Look {
 pub struct Front {
     /// Descriptor that is to be closed before the call, 0 or more.
     pub closes: Option<i32>,
-    /// For a call that opens a file.
+    /// What home is to tell of the call's file.
     pub look: Look,
 }
 
@@ -54,6 +59,7 @@ impl Front {
             Look::No => 0,
             Look::Kind => LOOKS_AT_KIND,
             Look::Content => LOOKS_INSIDE,
+            Look::Again => LOOKS_AGAIN,
         };
         let bytes = FrontBytes {
             fd: self.closes.unwrap_or(0).into(),
@@ -74,6 +80,7 @@ impl Front {
             (0, 0..) => Look::No,
             (LOOKS_AT_KIND, 0..) => Look::Kind,
             (LOOKS_INSIDE, 0..) => Look::Content,
+            (LOOKS_AGAIN, 0..) => Look::Again,
             _ => return Err(LaneError::Refused("a malformed front of calls")),
         };
         let front = Front {
@@ -85,7 +92,7 @@ impl Front {
 }
 
 /// Payload of a frame of kind [`Owed`](crate::Kind::Owed): what the guest has done to a descriptor.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Owed {
     /// The descriptor, 0 or more.
     pub fd: i32,
@@ -93,6 +100,8 @@ pub struct Owed {
     pub seeks: Option<i32>,
     /// Bytes that the guest has read: the position moves by this number.
     pub consumed: u32,
+    /// Value that the guest has given the descriptor's flag `FD_CLOEXEC`.
+    pub closes_on_exec: Option<bool>,
     /// Whether the guest has closed the file.
     pub closes: bool,
 }
@@ -105,6 +114,8 @@ struct OwedBytes {
     closes: U32,
     /// Negative: none.
     seeks: I32,
+    /// Negative: none.
+    closes_on_exec: I32,
 }
 
 impl Owed {
@@ -115,6 +126,7 @@ impl Owed {
             consumed: self.consumed.into(),
             closes: u32::from(self.closes).into(),
             seeks: self.seeks.unwrap_or(-1).into(),
+            closes_on_exec: self.closes_on_exec.map_or(-1, i32::from).into(),
         };
         out.extend_from_slice(bytes.as_bytes());
     }
@@ -135,32 +147,34 @@ impl Owed {
             consumed: bytes.consumed.get(),
             closes: closes == 1,
             seeks: Some(bytes.seeks.get()).filter(|at| *at >= 0),
+            closes_on_exec: u32::try_from(bytes.closes_on_exec.get())
+                .ok()
+                .map(|flag| flag != 0),
         })
     }
 }
 
-/// Home's description of an opened file.
+/// Home's description of a plain file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Inside<'a> {
-    /// Nothing: it may be anything.
-    Unknown,
-    /// The file is plain.
-    Plain,
-    /// The file is plain, and this is its whole content.
-    Whole(&'a [u8]),
+pub struct Plain<'a> {
+    /// Its `struct stat`.
+    pub status: &'a [u8; STATUS_BYTES],
+    /// Position of the descriptor.
+    pub position: u32,
+    /// Its whole content, if that is short and in memory.
+    pub content: Option<&'a [u8]>,
 }
 
-impl<'a> Inside<'a> {
-    /// Appends it with its length, as a part of [`Results`](crate::Kind::Results).
-    pub fn push(self, out: &mut Vec<u8>) {
-        let (kind, content) = match self {
-            Inside::Unknown => (None, &[][..]),
-            Inside::Plain => (Some(0), &[][..]),
-            Inside::Whole(content) => (Some(1), content),
-        };
+impl<'a> Plain<'a> {
+    /// Appends the description with its length, as a part of [`Results`](crate::Kind::Results). `None`: the file may
+    /// be anything.
+    pub fn push(plain: Option<Plain<'_>>, out: &mut Vec<u8>) {
         crate::messages::prefetch::push_data(out, |out| {
-            out.extend(kind);
-            out.extend_from_slice(content);
+            let Some(plain) = plain else { return };
+            out.extend_from_slice(plain.status);
+            out.extend_from_slice(&plain.position.to_le_bytes());
+            out.push(plain.content.is_some().into());
+            out.extend_from_slice(plain.content.unwrap_or_default());
         });
     }
 
@@ -168,15 +182,31 @@ impl<'a> Inside<'a> {
     ///
     /// # Errors
     /// [`Refused`](LaneError::Refused): drop the lane it came on.
-    pub fn decode(bytes: &'a [u8]) -> Result<(Inside<'a>, &'a [u8]), LaneError> {
-        let (piece, rest) = piece(bytes, 1 + CONTENT_BYTES_MAX)?;
-        let inside = match piece {
-            [] => Inside::Unknown,
-            [0] => Inside::Plain,
-            [1, content @ ..] => Inside::Whole(content),
-            _ => return Err(LaneError::Refused("malformed words about a file")),
+    pub fn decode(bytes: &'a [u8]) -> Result<(Option<Plain<'a>>, &'a [u8]), LaneError> {
+        let (piece, rest) = piece(bytes, STATUS_BYTES + 5 + CONTENT_BYTES_MAX)?;
+        let parts = || {
+            let (status, piece) = piece.split_first_chunk()?;
+            let (position, piece) = piece.split_first_chunk()?;
+            let content = match piece {
+                [0] => None,
+                [1, content @ ..] => Some(content),
+                _ => return None,
+            };
+            Some(Plain {
+                status,
+                position: u32::from_le_bytes(*position),
+                content,
+            })
         };
-        Ok((inside, rest))
+        match parts() {
+            None if !piece.is_empty() => Err(LaneError::Refused("malformed words about a file")),
+            plain => Ok((plain, rest)),
+        }
+    }
+
+    /// Length of the file in bytes.
+    pub fn bytes(&self) -> u64 {
+        u64::from_le_bytes(self.status.as_chunks().0[6])
     }
 }
 
@@ -190,6 +220,7 @@ mod tests {
         for (closes, look) in [
             (None, Look::Kind),
             (Some(0), Look::No),
+            (None, Look::Again),
             (Some(i32::MAX), Look::Content),
         ] {
             let front = Front { closes, look };
@@ -203,6 +234,7 @@ mod tests {
                 fd: 9,
                 seeks: closes.then_some(i32::MAX),
                 consumed,
+                closes_on_exec: (!closes).then_some(false),
                 closes,
             };
             let mut bytes = Vec::new();
@@ -211,27 +243,30 @@ mod tests {
             assert!(Owed::decode(&bytes[1..]).is_err());
         }
         let long = vec![5; CONTENT_BYTES_MAX];
-        for inside in [
-            Inside::Unknown,
-            Inside::Plain,
-            Inside::Whole(b""),
-            Inside::Whole(&long),
-        ] {
+        for plain in [None, plain(None), plain(Some(b"")), plain(Some(&long))] {
             let mut bytes = Vec::new();
-            inside.push(&mut bytes);
+            Plain::push(plain, &mut bytes);
             bytes.push(7);
-            assert_eq!(Inside::decode(&bytes).unwrap(), (inside, &[7][..]));
+            assert_eq!(Plain::decode(&bytes).unwrap(), (plain, &[7][..]));
         }
+    }
+
+    fn plain(content: Option<&[u8]>) -> Option<Plain<'_>> {
+        Some(Plain {
+            status: &[3; STATUS_BYTES],
+            position: 77,
+            content,
+        })
     }
 
     #[test]
     fn nonsense_is_refused() {
         assert!(Front::decode(&[0; 7]).is_err());
         assert!(Front::decode(&[0xff; 8]).is_err());
-        assert!(Owed::decode(&[0xff; 16]).is_err());
+        assert!(Owed::decode(&[0xff; 20]).is_err());
         let mut bytes = Vec::new();
-        Inside::Whole(&vec![0; CONTENT_BYTES_MAX + 1]).push(&mut bytes);
-        assert!(Inside::decode(&bytes).is_err());
-        assert!(Inside::decode(&[2, 0, 0, 0, 0, 0]).is_err());
+        Plain::push(plain(Some(&vec![0; CONTENT_BYTES_MAX + 1])), &mut bytes);
+        assert!(Plain::decode(&bytes).is_err());
+        assert!(Plain::decode(&[2, 0, 0, 0, 0, 0]).is_err());
     }
 }

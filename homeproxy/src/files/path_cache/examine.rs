@@ -60,9 +60,12 @@ impl PathCache {
         let path = Path::new(OsStr::from_bytes(&asked.path));
         let end = self.walk(path)?;
         facts.link = known(fs::read_link(path).map(|target| target.into_os_string().into_vec()));
-        for (mode, result) in (0..).zip(&mut facts.access) {
-            *result = known(access(path, AccessFlags::from_bits_retain(mode)).map_err(Into::into));
-        }
+        let may =
+            |mode| known(access(path, AccessFlags::from_bits_retain(mode)).map_err(Into::into));
+        facts.access = match may(libc::F_OK) {
+            Some(Ok(())) => std::array::from_fn(|mode| may(mode as i32)),
+            failed => [failed; 8],
+        };
         let file = match end {
             End::Absent => None,
             End::At(real) => self.watch_whole(&real)?,
@@ -101,14 +104,18 @@ impl PathCache {
                 at = name.into();
                 continue;
             }
-            is_local(&at).then_some(())?;
             let next = at.join(&name);
+            if lock(&self.state).watches.as_ref()?.is_directory(&next) {
+                at = next;
+                continue;
+            }
+            is_local(&at).then_some(())?;
             // Look first: a watch of a temporary file would end the generation for nothing.
             let is_settled = match fs::symlink_metadata(&next) {
                 Ok(meta) => meta.is_dir() || has_settled(&meta),
                 Err(_) => has_settled(&fs::metadata(&at).ok()?),
             };
-            is_settled.then(|| self.watch(&at, Need::Entry(&name)))??;
+            let watch = is_settled.then(|| self.watch(&at, Need::Entry(&name)))??;
             match fs::symlink_metadata(&next) {
                 // Where names have no case, any new entry may be this one.
                 Err(_) => return self.watch(&at, Need::Entries).map(|_| End::Absent),
@@ -117,6 +124,14 @@ impl PathCache {
                     self.watch(&next, Need::Rights)?;
                     rest.extend(names(&fs::read_link(&next).ok()?));
                     links += 1;
+                }
+                // Paths that differ only in "." count as equal.
+                Ok(meta) if meta.is_dir() && name != "." => {
+                    lock(&self.state)
+                        .watches
+                        .as_mut()?
+                        .note_directory(watch, &next);
+                    at = next;
                 }
                 Ok(meta) if meta.is_dir() || meta.is_file() => at = next,
                 Ok(_) => return None,

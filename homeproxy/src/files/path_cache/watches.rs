@@ -44,6 +44,8 @@ pub(super) struct Watches {
     bell: Arc<EventFd>,
     watched: HashMap<WatchDescriptor, Watched>,
     watches_max: usize,
+    /// Paths that are known to be directories, and whose entries in their parents are watched.
+    directories: HashSet<PathBuf>,
     /// Paths that have changed before: they would end one generation after another.
     restless: HashSet<PathBuf>,
     /// The thread that hears of broken leases.
@@ -116,6 +118,7 @@ impl Watches {
             bell: EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?.into(),
             watched: HashMap::new(),
             watches_max: WATCHES_MAX.min(allowed.trim().parse().unwrap_or(0) / (2 * JOBS_MAX)),
+            directories: HashSet::new(),
             restless: HashSet::new(),
             watcher,
             _seat: seat,
@@ -163,6 +166,19 @@ impl Watches {
         Some(number)
     }
 
+    /// Notes that `path` is a directory. Watch `number` of its parent has begun before that was found.
+    pub(super) fn note_directory(&mut self, number: WatchDescriptor, path: &Path) {
+        // Otherwise the generation has ended meanwhile.
+        if self.watched.contains_key(&number) {
+            self.directories.insert(path.to_owned());
+        }
+    }
+
+    /// Whether `path` has been noted so in this generation.
+    pub(super) fn is_directory(&self, path: &Path) -> bool {
+        self.directories.contains(path)
+    }
+
     /// Checks now, and whenever it is opened, that nobody can write a watched file: the kernel does not report what
     /// is written through a mapping. Returns whether that is so.
     pub(super) fn guard(&mut self, number: WatchDescriptor, file: &Arc<File>) -> bool {
@@ -177,6 +193,7 @@ impl Watches {
 
     /// Ends all watches.
     pub(super) fn clear(&mut self) {
+        self.directories.clear();
         for (number, _) in self.watched.drain() {
             // EINVAL: the file is gone.
             let _ = self.inotify.rm_watch(number);

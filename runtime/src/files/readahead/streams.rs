@@ -424,9 +424,10 @@ impl Descriptors {
         self.is_alone.store(is_alone, Ordering::SeqCst);
     }
 
-    /// Whether no other descriptor shares the position of `fd`.
+    /// Whether neither another descriptor nor a stream moves the position of `fd`.
     pub(crate) fn is_private(&self, fd: i32) -> bool {
-        lock(&self.private).open.contains(&fd)
+        let is_private = lock(&self.private).open.contains(&fd);
+        is_private && !lock(&self.streams).iter().any(|stream| stream.fd == fd)
     }
 
     /// Whether a file is read ahead for a thread of the process.
