@@ -98,11 +98,15 @@ impl PathCache {
         self.generation.load(SeqCst)
     }
 
-    /// Forgets all that is older than `generation`.
+    /// Forgets all answers that are older than `generation`.
     pub(crate) fn advance(&self, generation: u64) {
         let mut state = lock(&self.state);
         if generation > self.generation() {
-            *state = State::default();
+            // A path that was asked for twice is examined again at its next miss.
+            state
+                .paths
+                .retain(|_, seen| std::mem::take(seen).asked.is_some());
+            state.bytes = 0;
             self.table.clear();
             self.generation.store(generation, SeqCst);
         }

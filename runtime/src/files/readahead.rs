@@ -90,7 +90,7 @@ pub(crate) fn learn(
         let fd = result as i32;
         effects.opened(&thread.process.ahead, fd);
         if let Some(link) = lock(&thread.link).as_mut() {
-            link.reader.opened(fd);
+            link.reader.begins_anew(fd);
         }
     } else if i64::from(row.nr) == libc::SYS_read && streams.is_on() {
         let mut link = lock(&thread.link);

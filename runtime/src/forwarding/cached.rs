@@ -234,7 +234,7 @@ pub(crate) fn has_opened(thread: &Thread, fd: i32) {
     lock(&thread.state).descriptors.opened(fd);
     thread.process.ahead.opened_alone(fd);
     if let Some(link) = lock(&thread.link).as_mut() {
-        link.reader.opened(fd);
+        link.reader.begins_anew(fd);
         // Earlier answers about this descriptor are void.
         thread.process.next_step();
         link.opened.is_plain(fd);

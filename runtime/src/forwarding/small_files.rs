@@ -48,7 +48,10 @@ impl Worker {
         let step = thread.process.step();
         let mut link = lock(&thread.link);
         let Link {
-            opened, foretold, ..
+            opened,
+            foretold,
+            reader,
+            ..
         } = link.as_mut()?;
         let result = match i64::from(row.nr) {
             libc::SYS_lseek => {
@@ -56,7 +59,10 @@ impl Worker {
                 let known = lock(&thread.state).descriptors.seek(args);
                 match known.filter(|_| is_own) {
                     Some((from, to)) if from == to as u64 => return Some(to.into()),
-                    Some((_, to)) => opened.seek(fd, to),
+                    Some((_, to)) => {
+                        reader.begins_anew(fd);
+                        opened.seek(fd, to)
+                    }
                     None if (args[1], args[2] as i32) == (0, libc::SEEK_CUR) => {
                         return opened.position(fd, step);
                     }

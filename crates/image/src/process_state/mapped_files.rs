@@ -1,6 +1,8 @@
 //! Identifies files by their content: the same bytes are the same file on every node. Large
 //! files, which would take too long to read, are identified by their inode and its times.
 
+mod digest;
+
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -149,7 +151,7 @@ impl Digests {
         }
         let digest = match version.bytes > FILE_BYTES_MAX {
             true => version.digest(),
-            false => digest_of_content(file)?,
+            false => digest::of_content(file, version.bytes)?,
         };
         if Version::of(&file.metadata()?) != version {
             return Err(io::Error::other("the file changes while it is read"));
@@ -162,19 +164,6 @@ impl Digests {
         *entry = Some(known);
         Ok(known)
     }
-}
-
-/// Returns BLAKE3 of the bytes of `file`.
-fn digest_of_content(file: &File) -> io::Result<[u8; 32]> {
-    // Open the file again: reading must not move the position of `file`.
-    let reader = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-    // The hasher's own buffer for readers would take half the stack of a lane's thread.
-    let mut hasher = blake3::Hasher::new();
-    io::copy(
-        &mut io::BufReader::with_capacity(64 << 10, reader),
-        &mut hasher,
-    )?;
-    Ok(hasher.finalize().into())
 }
 
 /// Open files of this node that stand for files at home. Each file at home has its own, so that a

@@ -208,8 +208,8 @@ impl Reader {
         Arc::clone(&self.lane_told)
     }
 
-    /// The thread has opened a file as `fd`: what it read from an earlier one says nothing.
-    pub(crate) fn opened(&mut self, fd: i32) {
+    /// The thread has opened a file as `fd`, or set its position: earlier reads say nothing of the next.
+    pub(crate) fn begins_anew(&mut self, fd: i32) {
         if self.pattern.fd == fd {
             self.pattern = Pattern::default();
         }
