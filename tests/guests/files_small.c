@@ -59,6 +59,18 @@ static void closed(void)
     }
 }
 
+/* A file that is opened after many descriptors were found closed is open, also if the next answer came in advance. */
+static void after_misses(void)
+{
+    for (int round = 0; round < 10; round++) {
+        for (int fd = 90; fd < 96; fd++)
+            FAILS(close(fd), EBADF);
+        int fd = (int)OKAY(open("header", O_RDWR));
+        OKAY(fcntl(fd, F_GETFL));
+        OKAY(close(fd));
+    }
+}
+
 static void faults(char *two_pages)
 {
     int fd = opened("header");
@@ -272,6 +284,7 @@ int main(void)
         changer(ask[0], answer[1]);
     });
     closed();
+    after_misses();
     for (int round = 0; round < ROUNDS; round++) {
         pieces();
         faults(two_pages);

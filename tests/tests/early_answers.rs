@@ -13,6 +13,25 @@ fn programs_that_answer_themselves_see_what_others_see() {
 }
 
 #[test]
+fn habits_of_programs_give_the_native_results() {
+    let case = || guest("files_habits").env("SEQUENCES", "400");
+    check(Way::Inside, &case().env("SEED", "2"));
+    check(Way::Inside, &case().env("SEED", "3").env("THREADS", "1"));
+}
+
+/// A build looks for its tools before it has made them.
+#[test]
+fn a_program_that_was_missing_is_found_as_soon_as_it_is_built() {
+    let script = "mkdir 1 2 3; echo 'int main() {}' > tool.c; sleep 1.1
+for n in 1 2 3; do
+    (for _ in $(seq 40); do env PATH=$PWD/$n:/a:/b:/c:/d tool 2> /dev/null; done
+     cc -o $n/tool tool.c && env PATH=$PWD/$n tool && touch $n/ran) &
+done; wait; echo */ran";
+    let case = Case::script("sh", script).says("1/ran 2/ran 3/ran");
+    check(Way::Inside, &case);
+}
+
+#[test]
 fn files_and_small_writes_do_not_stop_a_guest_that_answers_itself() {
     for name in ["files_inside", "files_inside_static", "files_threads"] {
         check(Way::Inside, &guest(name).env("INSIDE", "1"));
@@ -68,6 +87,12 @@ fn calls(work: &str, option: &str) -> (u64, u64) {
 fn a_small_file_is_read_without_home() {
     let work = "fd = os.open('/etc/passwd', 0); os.read(fd, 99); os.close(fd)";
     assert!(calls(work, "--path-cache=off").0 >= 20_000);
+    assert!(calls(work, "--path-cache=host").0 < 10_000);
+}
+
+#[test]
+fn marking_all_descriptors_for_exec_ends_no_early_answers() {
+    let work = "import ctypes; _ or ctypes.CDLL(None).syscall(436, 3, 99, 4); os.close(os.open('/etc/passwd', 0))";
     assert!(calls(work, "--path-cache=host").0 < 10_000);
 }
 

@@ -74,7 +74,7 @@ guests! {
         clocks_by_vdso clocks_deadlines clocks_interrupted clone_raw clone_shared core_file cpu_time cpu_timers daemon debugger descriptors epoll_wait event_fds errors_descriptor errors_length
         errors_number errors_order errors_partial errors_path errors_pointer exec_arguments exec_errors
         exec_keeps exec_scripts exec_ways families files_at files_basic files_big files_copy files_directory
-        files_names files_rewritten files_seeks files_small files_special files_stat files_vectors files_xattr fork_memory fork_refused fresh_looks fork_tree
+        files_habits files_names files_rewritten files_seeks files_small files_special files_stat files_vectors files_xattr fork_memory fork_refused fresh_looks fork_tree
         fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inherited inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_forks memory_lock_limits memory_locked memory_policy guard_pages
         mmap_anonymous mmap_errors mmap_file mmap_large moving_target names_of_bytes orphans own_filter pipe_basic pipe_large pipe_splice proc_maps proc_self
         process_state protection_keys registers restart_codes rlimits rows_attributes rows_data rows_devices rows_gone rows_host rows_ids rows_ioctl rows_ipc

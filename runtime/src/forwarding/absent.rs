@@ -7,6 +7,7 @@ use syscalls::row::Row;
 
 use crate::files::absent::{asks_first_for_descriptor, numbers};
 use crate::forwarding::own_calls::{CLOSE, LIST_DIRECTORY, OPEN_DIRECTORY};
+use crate::forwarding::prefetch::Step;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, Scratch};
@@ -36,13 +37,14 @@ impl Supervisor {
 }
 
 impl Worker {
-    /// Learns from the result of a call that home has executed.
+    /// Learns from the result of a forwarded call, which the process has begun at step `before`.
     pub(crate) fn learn_absent(
         &mut self,
         thread: &Thread,
         row: &Row,
         args: &[u64; 6],
         result: i64,
+        before: Step,
     ) {
         if !asks_first_for_descriptor(row.nr) || !self.supervisor.is_alone(thread) {
             return;
@@ -54,7 +56,9 @@ impl Worker {
                 return;
             };
             if let Some((open, step)) = &mut absent.open
-                && (step.0 + 1, step.1) == now
+                && *step == before
+                && now.0 - before.0 <= 1
+                && now.1 == before.1
             {
                 // Nothing has happened but this call, which opens a descriptor at most.
                 match i64::from(row.nr) {

@@ -47,12 +47,13 @@ impl Worker {
             Some(Begun::Part(bytes)) => return self.more_pieces(thread, row, args, bytes),
             Some(Begun::Lost(error)) => return self.lost(thread, &error),
         }
+        let before = thread.process.step();
         let verdict = self.forward_in_pieces(thread, row, args);
         self.effects.end(thread);
         if let Verdict::Answer(result) = verdict {
             let streams = &self.supervisor.streams;
             readahead::learn(streams, &self.effects, thread, row, args, result);
-            self.learn_absent(thread, row, args, result);
+            self.learn_absent(thread, row, args, result, before);
             self.learn_pipe(thread, row, args, result);
         }
         verdict

@@ -45,7 +45,8 @@ impl CallEffects {
             | libc::SYS_sendmmsg => {
                 ahead.forget_all();
                 ahead.settle(home, thread.tid, |_| true);
-                if i64::from(row.nr) == libc::SYS_close_range && args[2] != 0 {
+                let unshares = args[2] as u32 & libc::CLOSE_RANGE_UNSHARE != 0;
+                if i64::from(row.nr) == libc::SYS_close_range && unshares {
                     streams.turn_off(home);
                 }
             }
