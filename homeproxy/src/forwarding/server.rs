@@ -216,11 +216,12 @@ impl Server<'_> {
         // Unlock the slot before replying: the guest may start migrating as soon as it has the
         // result.
         drop(slot);
-        Ok(match result {
+        match result {
             // The image of the new program follows.
             EXECUTED => self.sender.queue(kind, frame.request)?,
             _ => self.sender.send(kind, frame.request)?,
-        })
+        }
+        Ok(())
     }
 
     /// Has the host receive what was written in shared files before the next frame.

@@ -408,7 +408,7 @@ mod tests {
         assert!(!wants(libc::SYS_write, 3) && !wants(libc::SYS_read, 4));
         assert!(wants(libc::SYS_read, 3));
         let again = (0..9).filter(|_| wants(libc::SYS_write, 3)).count();
-        assert_eq!(again + 1, IN_VAIN_MAX.into());
+        assert_eq!(again + 1, usize::from(IN_VAIN_MAX));
     }
 
     #[test]
