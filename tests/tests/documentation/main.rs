@@ -201,7 +201,11 @@ fn commands_that_are_not_run_exist() {
             else {
                 continue;
             };
-            let unknown: Vec<String> = options(&words[at + 1..].join(" "))
+            let rest = &words[at + 1..];
+            let rest = rest.strip_prefix(&["--"]).unwrap_or(rest);
+            // Behind a further `--` stands the command of a job.
+            let own = rest.split(|word| *word == "--").next().unwrap_or_default();
+            let unknown: Vec<String> = options(&own.join(" "))
                 .difference(&options(&help(program)))
                 .cloned()
                 .collect();
