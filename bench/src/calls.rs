@@ -72,3 +72,11 @@ pub(crate) fn filtered_futex(meter: Meter, stage: &Stage) -> Result<Sample> {
     raw_calls::allow_everything()?;
     futex_wake(meter, stage)
 }
+
+/// umask(), which only the deputy can answer.
+pub(crate) fn umask(meter: Meter, _: &Stage) -> Result<Sample> {
+    meter.repeat(|| {
+        nix::sys::stat::umask(nix::sys::stat::Mode::S_IWOTH);
+        Ok(())
+    })
+}

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bench::cable_latency;
 use bench::child::{Nursery, RunError};
 use bench::footprint::{self, Footprint};
 use bench::meter::Meter;
@@ -22,6 +23,8 @@ use clap::Parser;
 
 /// Selects the memory of runtime and home proxy, which is no row.
 const FOOTPRINT: &str = "footprint";
+/// Selects the forwarded call over cables, which needs root.
+const CABLE: &str = "cable";
 /// A load average above this says that somebody else uses the machine.
 const QUIET_LOAD_MAX: f64 = 0.5;
 
@@ -32,7 +35,7 @@ struct Options {
     /// Shorter measurements and a smaller sequential file
     #[arg(long)]
     quick: bool,
-    /// Measure only rows whose name starts with NAME (may be repeated; `footprint` is the memory)
+    /// Measure only rows whose name starts with NAME (may be repeated; `footprint` is the memory, `cable` a call at 0.3, 2 and 20 ms)
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Write the figures here [default: bench.json beside the target directory]
@@ -85,6 +88,14 @@ fn bench(options: &Options) -> Result<()> {
         progress(&format!("{run}/{} {row}", plan.runs))
     })?;
     let footprint = weigh(options, &lab, &mut results)?;
+    let mut cables = Vec::new();
+    if options.only.is_empty() || options.only.iter().any(|name| name == CABLE) {
+        progress(CABLE);
+        match cable_latency::measure(&product, plan.runs) {
+            Ok(rows) => cables = rows,
+            Err(error) => results.notes.push(format!("{CABLE}: {error:#}")),
+        }
+    }
     if circumstances.load > QUIET_LOAD_MAX {
         results.notes.push(format!(
             "the load was {} before the first measurement: run it on a quiet machine",
@@ -92,21 +103,31 @@ fn bench(options: &Options) -> Result<()> {
         ));
     }
     progress("");
-    show(options, &circumstances, &results, footprint.as_ref())
+    show(
+        options,
+        &circumstances,
+        &results,
+        footprint.as_ref(),
+        &cables,
+    )
 }
 
 fn plan(options: &Options) -> Result<Plan> {
     let wanted: Vec<String> = options
         .only
         .iter()
-        .filter(|name| *name != FOOTPRINT)
+        .filter(|name| ![FOOTPRINT, CABLE].contains(&name.as_str()))
         .cloned()
         .collect();
     let rows = if wanted.is_empty() && !options.only.is_empty() {
         Vec::new()
     } else {
         rows::selected(&wanted).map_err(|stranger| {
-            let names: Vec<&str> = ROWS.iter().map(|row| row.name).chain([FOOTPRINT]).collect();
+            let names: Vec<&str> = ROWS
+                .iter()
+                .map(|row| row.name)
+                .chain([FOOTPRINT, CABLE])
+                .collect();
             anyhow::anyhow!(
                 "no row is called {stranger}; there are {}",
                 names.join(", ")
@@ -148,12 +169,14 @@ fn show(
     circumstances: &Circumstances,
     results: &Results,
     footprint: Option<&Footprint>,
+    cables: &[cable_latency::Row],
 ) -> Result<()> {
     let judged = targets::judge(&results.lines, footprint);
     let report = Report {
         circumstances,
         rows: results.lines.iter().map(RowReport::of).collect(),
         footprint,
+        cables,
         targets: &judged,
         notes: &results.notes,
     };
@@ -167,6 +190,7 @@ fn show(
         text += &report::rows_table(&results.lines);
         text.push('\n');
     }
+    text += &cable_latency::table(cables);
     text += &report::targets_table(&judged);
     for note in &results.notes {
         text += &format!("note: {note}\n");

@@ -13,9 +13,9 @@ use crate::raw_calls;
 use crate::rows::Stage;
 
 /// Bytes of a request.
-const REQUEST_BYTES: usize = 64;
+pub(crate) const REQUEST_BYTES: usize = 64;
 /// Bytes of its reply.
-const REPLY_BYTES: usize = 32;
+pub(crate) const REPLY_BYTES: usize = 32;
 
 /// One request and its reply, TCP_NODELAY at both ends.
 pub(crate) fn ping_pong(meter: Meter, stage: &Stage) -> Result<Sample> {

@@ -42,6 +42,8 @@ pub struct Report<'a> {
     pub rows: Vec<RowReport<'a>>,
     /// Memory of runtime and home proxy.
     pub footprint: Option<&'a Footprint>,
+    /// A forwarded call over cables.
+    pub cables: &'a [crate::cable_latency::Row],
     /// The limits.
     pub targets: &'a [Judged],
     /// Failures.

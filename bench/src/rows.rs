@@ -218,6 +218,7 @@ impl Yardstick {
 pub fn operation(name: &str) -> Option<Operation> {
     match name {
         "tcp-ping-pong" => return Some(raw::ping_pong),
+        "umask" => return Some(calls::umask),
         "tcp-stream" => return Some(raw::stream),
         "filtered-getpid" => return Some(calls::filtered_getpid),
         "filtered-clock-syscall" => return Some(calls::filtered_clock),

@@ -38,6 +38,7 @@ pub mod segments;
 pub mod stub;
 pub mod tcp;
 pub mod thread;
+pub mod tun;
 pub mod userfault;
 pub mod vm;
 pub mod window;
