@@ -1,6 +1,7 @@
 //! State that all threads of the runtime share.
 
 use std::fs::File;
+use std::os::fd::AsFd;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -320,7 +321,10 @@ impl Supervisor {
             // On a busy node an answer may take a second. A clock that is wrong by half of that is worse than a
             // longer pause.
             let worth = (doubt * 4).min(WORTH_MAX).max(patience);
-            if doubt < DOUBT_MAX || since.elapsed() > worth {
+            // No answer can be more precise than the link's round trip.
+            let least =
+                sys::tcp::min_round_trip(lock(&link.sender).stream().as_fd()).unwrap_or_default();
+            if doubt < DOUBT_MAX + least * 5 / 4 || since.elapsed() > worth {
                 return Ok(trip.home);
             }
         }

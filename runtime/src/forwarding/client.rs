@@ -32,6 +32,9 @@ use crate::migration::home_clocks::RoundTrip;
 
 /// Most bytes for which memory is reserved before they arrive.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
+/// Parts of a file that are requested before they are needed. That is more than TCP's window, which therefore sets the pace,
+/// and the requests fit the smallest socket buffer.
+const PARTS_AHEAD: u64 = 32;
 /// Bytes of an image in one frame.
 const PART_BYTES: usize = 512 * 1024;
 
@@ -533,25 +536,33 @@ impl Link {
             source,
         };
         let mut copy = sys::memfd::create(c"homenode-file").map_err(io)?;
-        let mut offset = 0u64;
+        let (mut offset, mut asked, mut written) = (0u64, 0u64, Ok(()));
         while offset < wanted.bytes {
-            self.begin_request();
-            let mut sender = lock(&self.sender);
-            let part = Part {
-                digest: wanted.digest,
-                offset,
-                bytes: PART_BYTES_MAX,
-            };
-            part.encode(sender.begin());
-            sender.send(Kind::FetchFile, self.request)?;
-            drop(sender);
+            while asked
+                < wanted
+                    .bytes
+                    .min(offset + PARTS_AHEAD * u64::from(PART_BYTES_MAX))
+            {
+                self.begin_request();
+                let mut sender = lock(&self.sender);
+                let part = Part {
+                    digest: wanted.digest,
+                    offset: asked,
+                    bytes: PART_BYTES_MAX,
+                };
+                part.encode(sender.begin());
+                sender.send(Kind::FetchFile, self.request)?;
+                asked += u64::from(PART_BYTES_MAX);
+            }
             let frame = self.receive()?;
-            if frame.kind != Kind::FilePart || frame.payload.is_empty() {
+            if frame.kind != Kind::FilePart {
                 return Err(LaneError::Refused("an incomplete file"));
             }
-            copy.write_all(frame.payload).map_err(io)?;
-            offset += frame.payload.len() as u64;
+            // Read all answers even after a failure: the lane serves further calls. `adopt` notices a short part.
+            written = written.and_then(|()| copy.write_all(frame.payload));
+            offset += u64::from(PART_BYTES_MAX);
         }
+        written.map_err(io)?;
         files.adopt(wanted, copy).map_err(io)
     }
 }
