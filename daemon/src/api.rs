@@ -268,9 +268,16 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             executable,
             arguments,
             nodes,
+            context,
         } => {
             let allowed = node_permissions::nodes(daemon, user, nodes.as_deref());
-            Ok(placement::place(daemon, &executable, &arguments, allowed))
+            Ok(placement::place(
+                daemon,
+                &executable,
+                &arguments,
+                allowed,
+                &context,
+            ))
         }
         Request::Why { pid } => Ok(Reply::Why(balancer::explain(daemon, pid))),
         Request::Ran { runs } => {
@@ -360,6 +367,7 @@ fn tell_others(daemon: &Daemon) {
 /// The state of the cluster, as this node knows it.
 pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
     let view = lock(&daemon.view).clone();
+    let links = lock(&daemon.links).clone();
     let members = lock(&daemon.members).clone();
     let own = members
         .by_key(&daemon.me)
@@ -384,6 +392,7 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
                     known.map(|(load, _)| *load)
                 },
                 age: if is_own { Some(0.0) } else { age },
+                link: links.measurement(id),
                 guests_of: guests_of.map(|running| running.home.clone()).collect(),
             }
         })

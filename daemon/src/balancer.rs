@@ -14,7 +14,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use cluster::distance::Route;
 use cluster::explanation::Action;
+use cluster::link::{Links, Traffic};
+use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
 use cluster::memory_in_transit::{Footprints, Seen};
 use cluster::migration::{self, Order, Running, Step};
@@ -24,6 +27,7 @@ use node::api::job::{self, Client, HOME_NODE, Listing, Process};
 use rand::seq::SliceRandom;
 use sys::thread::lock;
 
+use crate::core_demand::Demand;
 use crate::node_permissions;
 use crate::placement;
 use crate::process_samples::{self, Forwarded, Look, Looked, Looks};
@@ -38,6 +42,8 @@ const STEP_OF_LOOK: u32 = 20;
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// A process that arrived within this time may not have been sampled twice.
 const FRESH: Duration = Duration::from_secs(2);
+/// Least demand for a core of a guest that is not idle.
+const DEMAND_MIN: f64 = 0.02;
 /// Longest wait for a job's list of processes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most time that one sample spends on jobs that do not answer: the others are asked in the next.
@@ -116,6 +122,7 @@ pub(crate) fn explain(daemon: &Daemon, pid: i32) -> Option<String> {
         here: &here,
         processes: &[],
         known: &known,
+        links: &surroundings.links,
         nodes: surroundings.nodes,
         in_flight: &[],
         leaving: 0,
@@ -134,6 +141,7 @@ struct Surroundings {
     /// Processes that want a core here, damped for what leaves.
     wanting: f32,
     known: Vec<Known>,
+    links: SharedLinks,
     nodes: usize,
     now: Duration,
 }
@@ -142,12 +150,14 @@ impl Surroundings {
     /// `None`: this node's load has not been measured yet.
     fn of(daemon: &Daemon) -> Option<Surroundings> {
         let known = placement::known(daemon);
+        let links = placement::links(daemon, &known);
         let view = lock(&daemon.view);
         let own = view.own?;
         Some(Surroundings {
             own,
             wanting: view.wanting as f32,
             known,
+            links,
             nodes: view.alive.len() + 1,
             now: daemon.began.elapsed(),
         })
@@ -194,6 +204,7 @@ impl Surroundings {
             need: looked.need,
             used: looked.used,
             came: looked.came,
+            moves: looked.moves,
             home_load: (!at_home).then_some(Known {
                 load: self.own,
                 taken: self.now,
@@ -228,17 +239,19 @@ impl Mover {
         let lives = |process| i32::try_from(process).is_ok_and(|pid| looked.contains_key(&pid));
         self.prints.looked(lives, now);
         lock(&self.daemon.looked).clone_from(&looked);
-        let me = surroundings.own.node;
-        // Of one that has just come it is not known whether it wants a core.
-        let is_fresh = |process: &Looked| process.came.is_some_and(|came| now < came + FRESH);
-        let wants = |process: &Looked| process.need.cpu > 0.0 || is_fresh(process);
-        let wanting = looked.iter().filter(|(_, process)| wants(process));
-        // Processes in transit count on their new node.
-        let places = wanting.map(|(pid, process)| {
-            let flight = self.flights.get(pid);
-            flight.map_or(process.here, |flight| flight.to)
-        });
-        lock(&self.daemon.abroad).looked(places.filter(|place| *place != me));
+        for (pid, process) in &looked {
+            // Processes in transit count on their new node.
+            let node = self
+                .flights
+                .get(pid)
+                .map_or(process.here, |flight| flight.to);
+            // Of one that has just come it is not known whether it wants a core.
+            let is_fresh = process.came.is_some_and(|came| now < came + FRESH);
+            if process.is_sampled || process.moves > 0 {
+                let wants = process.need.cpu > 0.0 || is_fresh || process.leaving;
+                self.record_demand(*pid, process, node, wants, &surroundings.links);
+            }
+        }
         if !self.daemon.config.balance.migrate {
             return cost;
         }
@@ -257,10 +270,36 @@ impl Mover {
         for (node, mut pids) in by_node {
             pids.sort_unstable();
             for order in self.decide(node, &pids, &looked, &settings) {
-                self.carry_out(node, &order, &looked);
+                self.carry_out(node, &order, &looked, &surroundings.links);
             }
         }
         cost
+    }
+
+    /// Records that a process runs on `node`, or is about to.
+    fn record_demand(
+        &self,
+        pid: i32,
+        process: &Looked,
+        node: NodeId,
+        wants: bool,
+        links: &SharedLinks,
+    ) {
+        let computing = placement::computing(&process.need, self.daemon.me.node_id(), node, links);
+        let demand = Demand {
+            proxy: process.proxy,
+            node,
+            // Some demand is left of any active guest, so that its link is watched.
+            cores: if wants {
+                computing.max(DEMAND_MIN)
+            } else {
+                0.0
+            },
+            traffic: process.need.traffic,
+            is_sampled: true,
+            at: self.daemon.began.elapsed(),
+        };
+        lock(&self.daemon.demand).set(pid, demand);
     }
 
     /// Decides which processes leave this node now.
@@ -305,6 +344,7 @@ impl Mover {
             here: &here,
             processes: &processes,
             known: &known,
+            links: &surroundings.links,
             nodes: surroundings.nodes,
             in_flight: &in_flight,
             leaving: self.prints.leaving(node, taken),
@@ -377,6 +417,15 @@ impl Mover {
     ) -> Vec<(i32, Looked)> {
         let mut all = Vec::new();
         let allowed = node_permissions::nodes(&self.daemon, uid, listing.nodes.as_deref());
+        let me = surroundings.own.node;
+        for (name, rate) in listing.transfers.iter().take(surroundings.nodes) {
+            let node = lock(&self.daemon.members)
+                .by_name(name)
+                .map(|member| member.key.node_id());
+            if let Some(node) = node {
+                lock(&self.daemon.links).add_throughput(node, Some(*rate), None);
+            }
+        }
         // A job can say anything: it has a say over its user's processes only.
         let may = |process: &&Process| uid == 0 || owner(process.pid) == Some(uid);
         for process in listing.processes.iter().filter(may) {
@@ -388,10 +437,14 @@ impl Mover {
                 kept: listing.kept,
                 allowed: allowed.as_ref(),
                 here: &here,
-                calls: match process.node {
-                    HOME_NODE => node::resources::io_calls::at_home(process.pid),
-                    _ => process.calls,
+                traffic: match (process.node, process.traffic) {
+                    (HOME_NODE, _) => node::resources::io_calls::at_home(process.pid),
+                    (_, Some(traffic)) if traffic.is_sane() => traffic,
+                    // A job of an earlier release counts only calls.
+                    _ => Traffic::of_round_trips(process.calls as f64),
                 },
+                route: (here.node != me)
+                    .then(|| Route::new(surroundings.links.between(me, here.node))),
                 expected: self.expected(process, settings),
                 now: self.daemon.began.elapsed(),
             };
@@ -432,7 +485,13 @@ impl Mover {
     }
 
     /// Starts a movement, and has a thread wait for it.
-    fn carry_out(&mut self, from: NodeId, order: &Order, looked: &HashMap<i32, Looked>) {
+    fn carry_out(
+        &mut self,
+        from: NodeId,
+        order: &Order,
+        looked: &HashMap<i32, Looked>,
+        links: &SharedLinks,
+    ) {
         let (Action::Go(to), Ok(pid)) = (order.decision.action, i32::try_from(order.process))
         else {
             return;
@@ -452,9 +511,7 @@ impl Mover {
         else {
             return;
         };
-        // Its memory counts as in transit, however often the new node reports its load meanwhile.
-        placement::comes(&daemon, to, 0);
-        lock(&daemon.abroad).ended(from);
+        self.record_demand(pid, process, to, true, links);
         self.prints
             .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;

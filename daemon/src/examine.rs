@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cluster::link::Measurement;
 use node::api::daemon::Link;
 use protocol::LaneError;
 use sys::thread::lock;
@@ -55,6 +56,7 @@ fn one(daemon: &Daemon, member: &Member) -> Link {
         udp_from: false,
         clock_ahead_ms: None,
         version: None,
+        measured: Measurement::default(),
     };
     match peers::who(daemon, member) {
         Ok((who, took)) => {
@@ -62,6 +64,7 @@ fn one(daemon: &Daemon, member: &Member) -> Link {
             let then_ms = now_ms - took.as_millis() as i64 / 2;
             link.clock_ahead_ms = Some(who.clock_ms as i64 - then_ms);
             link.version = Some(who.version);
+            lock(&daemon.links).add_round_trip(member.key.node_id(), took);
             match peers::ask(daemon, member, &Question::Reach) {
                 Ok(Answer::Reached { tcp, udp }) => {
                     link.tcp_from = Some(tcp);
@@ -78,6 +81,7 @@ fn one(daemon: &Daemon, member: &Member) -> Link {
         Err(error) => link.tcp_to = Err(format!("{error:#}")),
     }
     link.udp_from = await_datagram(daemon, member, began);
+    link.measured = lock(&daemon.links).measurement(member.key.node_id());
     link
 }
 

@@ -29,7 +29,7 @@ use crate::identity::PublicKey;
 use crate::measure::Meter;
 use crate::members::Member;
 use crate::placement;
-use crate::{Daemon, STACK_BYTES, own_address, peers, unix_seconds};
+use crate::{Daemon, STACK_BYTES, link_probes, own_address, peers, unix_seconds};
 
 /// Load vectors in a message; they fit three datagrams.
 const WINDOW: usize = 32;
@@ -39,6 +39,8 @@ const TOLD: usize = 2;
 const MEASURED_EACH: u32 = 10;
 /// Load measurements for each measurement of memory.
 const MEMORY_EACH: u32 = 2;
+/// Load measurements for each echo request to a node that this node's jobs use.
+const ECHO_EACH: u32 = 3;
 /// Shortest time between two requests for a member list to one node.
 const EXCHANGE_EVERY: Duration = Duration::from_secs(2);
 /// Nodes that do not answer are greeted again so often: they may have come back.
@@ -202,6 +204,9 @@ impl Gossip {
                     let own = self.measure();
                     self.knock(own).await;
                     measured = measured.wrapping_add(1);
+                    if measured.is_multiple_of(ECHO_EACH) {
+                        self.echo(&link_probes::used(&daemon)).await;
+                    }
                     if measured.is_multiple_of(MEASURED_EACH) {
                         self.step(own).await;
                     }
@@ -235,6 +240,7 @@ impl Gossip {
         for member in &others {
             self.add_keys(member);
         }
+        lock(&self.daemon.links).retain(|node| self.keys.contains_key(&node));
         let Some(address) = own.first().and_then(|me| me.address) else {
             return;
         };
@@ -336,7 +342,31 @@ impl Gossip {
             Ok(Datagram::Loads(vectors)) => {
                 self.board.hear(&vectors, now);
             }
+            Ok(Datagram::EchoRequest(token)) => {
+                self.send(sender, from, &wire::echo_reply(token)).await
+            }
+            Ok(Datagram::EchoReply(token)) => {
+                let time = now.checked_sub(Duration::from_nanos(token));
+                // A datagram can be replayed.
+                if let Some(time) = time.filter(|time| *time < HEARD_LATELY) {
+                    lock(&self.daemon.links).add_round_trip(sender, time);
+                }
+            }
             Err(error) => tracing::debug!("from {from}: {error}"),
+        }
+    }
+
+    /// Sends an echo request to one of these nodes. The token is the present time.
+    async fn echo(&self, nodes: &[NodeId]) {
+        let node = lock(&self.daemon.links).next_echo(nodes, self.now());
+        let address = node.and_then(|node| lock(&self.daemon.members).by_id(node)?.address);
+        if let (Some(node), Some(address)) = (node, address) {
+            self.send(
+                node,
+                address,
+                &wire::echo_request(self.now().as_nanos() as u64),
+            )
+            .await;
         }
     }
 
@@ -422,7 +452,7 @@ impl Gossip {
         };
         let wanting = self.meter.sample(&runtimes);
         let at = self.daemon.began.elapsed();
-        lock(&self.daemon.abroad).measure(at);
+        placement::demand(&self.daemon).measure(at);
         self.damped.measure(wanting.all);
         let own = self.vector(wanting.all - wanting.guests);
         let mut view = lock(&self.daemon.view);
@@ -452,7 +482,7 @@ impl Gossip {
         self.memory = self.memory_meter.measure(&counted);
     }
 
-    /// Once a second: sends load vectors to some other nodes.
+    /// Once a second: sends load vectors to some other nodes, and an echo request to one.
     async fn step(&mut self, own: Load) {
         let mut vectors: Vec<Aged> = Vec::new();
         self.board.tell(own, self.now(), &mut vectors);
@@ -464,6 +494,8 @@ impl Gossip {
             }
         }
         self.show();
+        let alive = lock(&self.daemon.view).alive.clone();
+        self.echo(&alive).await;
     }
 
     /// Sends this node's load to those that are to receive datagrams now.

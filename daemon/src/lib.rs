@@ -11,10 +11,11 @@
 //! | `port.rs`, `own_address.rs` | where this node listens, and where others see it |
 //! | `wire.rs`, `peers.rs` | messages and connections between daemons |
 //! | `gossip.rs`, `measure.rs`, `fast_clocks.rs` | datagrams between daemons; this node's load; clocks that differ |
+//! | `link_probes.rs` | throughput of the links to other nodes |
 //! | `examine.rs` | tests of connections, for `mosctl doctor` |
 //! | `runtimes.rs`, `guests.rs` | runtimes for jobs of other nodes, and the guests that they run |
 //! | `placement.rs`, `program_profiles.rs` | where a program starts; what programs have needed |
-//! | `balancer.rs`, `process_samples.rs`, `remote_processes.rs` | which process moves, and the samples that the decision needs |
+//! | `balancer.rs`, `process_samples.rs`, `core_demand.rs` | which process moves, and the samples that the decision needs |
 //! | `node_permissions.rs` | nodes that a user's processes may run on |
 //! | `api.rs` | requests of this node's tools and jobs |
 //! | `metrics.rs`, `web.rs`, `http.rs` | figures for monitoring systems; the web page; the server of both |
@@ -26,6 +27,7 @@
 mod api;
 mod balancer;
 pub mod config;
+mod core_demand;
 mod discovery;
 mod examine;
 mod fast_clocks;
@@ -33,6 +35,7 @@ mod gossip;
 mod guests;
 mod http;
 pub mod identity;
+mod link_probes;
 mod measure;
 pub mod members;
 mod metrics;
@@ -43,7 +46,6 @@ mod placement;
 mod port;
 mod process_samples;
 mod program_profiles;
-mod remote_processes;
 mod runtimes;
 pub mod shared_secret;
 pub mod slurm;
@@ -60,6 +62,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
+use cluster::link_table::LinkTable;
 use cluster::load::NodeId;
 use cluster::program::Learned;
 use cluster::random::Random;
@@ -143,8 +146,10 @@ struct Daemon {
     names: node_permissions::Names,
     /// Latest samples of this node's processes.
     looked: Mutex<HashMap<i32, Looked>>,
-    /// Load of this node's processes on other nodes.
-    abroad: Mutex<remote_processes::Abroad>,
+    /// Demand of this node's processes for cores, here and on other nodes.
+    demand: Mutex<core_demand::CoreDemand>,
+    /// Measurements of the links to other nodes.
+    links: Mutex<LinkTable>,
     /// The beginning of time for decisions.
     began: Instant,
     /// The list of members is another one.
@@ -329,7 +334,8 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
         web: config.web.map(web::Page::new).transpose()?,
         names: Mutex::default(),
         looked: Mutex::default(),
-        abroad: Mutex::default(),
+        demand: Mutex::default(),
+        links: Mutex::default(),
         began: Instant::now(),
         list_changed: Notify::new(),
         job,
@@ -391,6 +397,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     if daemon.config.balance.migrate || looks {
         spawn("moving", Box::new(|daemon| balancer::run(&daemon)))?;
     }
+    spawn("link-probes", Box::new(|daemon| link_probes::run(&daemon)))?;
     spawn(
         "learning",
         Box::new(|daemon| program_profiles::run(&daemon)),

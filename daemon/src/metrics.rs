@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use cluster::explanation::Why;
+use cluster::link::Measurement;
 use cluster::load::{Load, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
@@ -89,6 +90,8 @@ struct Seen<'a> {
     members: BTreeMap<&'static str, u64>,
     /// Programs of which it is remembered what they needed.
     programs: usize,
+    /// Links to other nodes, by name.
+    links: Vec<(String, Measurement)>,
 }
 
 impl Seen<'_> {
@@ -104,7 +107,11 @@ impl Seen<'_> {
         let guest_jobs = lock(&daemon.runtimes).len();
         let programs = lock(&daemon.learned).programs();
         let members = by_state(&lock(&daemon.members), &view, me);
+        let table = lock(&daemon.links).clone();
+        let link = |member: &Member| (member.name.clone(), table.measurement(member.key.node_id()));
+        let links = lock(&daemon.members).present().map(link).collect();
         Seen {
+            links,
             counters: &daemon.counters,
             own: view.own,
             is_closed: daemon.is_closed(),
@@ -164,6 +171,12 @@ fn plain(value: impl Into<Option<f64>>) -> Vec<Sample> {
 
 fn of_load(seen: &Seen<'_>, value: fn(&Load) -> f64) -> Vec<Sample> {
     plain(seen.own.as_ref().map(value))
+}
+
+/// A value for each link of which it has been measured.
+fn of_links(seen: &Seen<'_>, value: fn(&Measurement) -> Option<f64>) -> Vec<Sample> {
+    let sample = |(name, link): &(String, _)| Some((vec![("node", name.clone())], value(link)?));
+    seen.links.iter().filter_map(sample).collect()
 }
 
 const fn gauge(
@@ -282,6 +295,21 @@ const FIGURES: &[Figure] = &[
             states.map(sample).collect()
         },
     ),
+    gauge(
+        "link_round_trip_seconds",
+        "Round-trip time to another node",
+        |seen| of_links(seen, |link| link.round_trip),
+    ),
+    gauge(
+        "link_outbound_bytes_per_second",
+        "Throughput to another node",
+        |seen| of_links(seen, |link| link.outbound),
+    ),
+    gauge(
+        "link_inbound_bytes_per_second",
+        "Throughput from another node",
+        |seen| of_links(seen, |link| link.inbound),
+    ),
     counter(
         "datagrams_sent",
         "Datagrams to other nodes' daemons",
@@ -381,6 +409,14 @@ mod tests {
     impl Collector for Fixed {
         fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
             let seen = Seen {
+                links: vec![(
+                    "far".to_owned(),
+                    Measurement {
+                        round_trip: Some(0.002),
+                        outbound: Some(1e8),
+                        inbound: Some(1e7),
+                    },
+                )],
                 counters: &self.0,
                 own: None,
                 is_closed: true,

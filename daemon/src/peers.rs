@@ -16,7 +16,7 @@ use crate::gossip::HEARD_LATELY;
 use crate::identity::PublicKey;
 use crate::members::{MEMBERS_MAX, Member, Members, Membership, check_name};
 use crate::wire::{self, Answer, Join, Joined, Question, Unreachable, Who};
-use crate::{Daemon, STACK_BYTES, examine, runtimes, unix_milliseconds, unix_seconds};
+use crate::{Daemon, STACK_BYTES, examine, link_probes, runtimes, unix_milliseconds, unix_seconds};
 
 /// Connections that are served at once. Another node has one for each of its jobs that has guests here,
 /// as long as they are; a stranger is served for [`protocol::HANDSHAKE_TIMEOUT`]. Jobs that run are not affected.
@@ -227,6 +227,7 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
     match wire::recv(&mut receiver)? {
         Question::Who => wire::send(&mut sender, &Answer::Who(examine::who(daemon, from))),
         Question::Reach => wire::send(&mut sender, &examine::reach(daemon, member)),
+        Question::Throughput => link_probes::answer(&mut sender, &mut receiver),
         Question::Exchange { members, clock_ms } => {
             daemon.compare_clock(&member.name, clock_ms);
             daemon.take_in(members);
@@ -312,7 +313,8 @@ pub(crate) fn start(
     }
 }
 
-fn connect(daemon: &Daemon, member: &Member) -> anyhow::Result<Lane> {
+/// Opens a connection to a member.
+pub(crate) fn connect(daemon: &Daemon, member: &Member) -> anyhow::Result<Lane> {
     let name = &member.name;
     let address = member
         .address

@@ -1,19 +1,30 @@
 //! Chooses where a program of this node starts: the cluster's policy applied to this node's
 //! knowledge.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use cluster::candidates::Rules;
+use cluster::distance::Route;
 use cluster::explanation::{Action, Decision};
-use cluster::load::{Known, NodeId};
-use cluster::placement::{Start, place as decide};
-use cluster::program::Program;
+use cluster::link::Links;
+use cluster::link_table::SharedLinks;
+use cluster::load::{Known, Load, NodeId};
+use cluster::placement::{Job, Start, place as decide};
+use cluster::program::{Need, Program};
 use cluster::random::Random;
 use cluster::settings::Settings;
-use node::api::daemon::Reply;
+use nix::errno::Errno;
+use nix::unistd::Pid;
+use node::api::daemon::{Reply, StartContext};
 use sys::thread::lock;
 
-use crate::Daemon;
+use crate::core_demand::{CoreDemand, Demand};
+use crate::{Daemon, measure, process_samples};
+
+/// CPU time in seconds from which a program counts fully: shorter ones are over before they could be in another's way.
+const LONG_SECONDS: f64 = 0.1;
+/// Most processes at home whose state is read for one decision. Further ones count as running.
+const EXAMINED_MAX: usize = 256;
 
 /// Settings of the policy as configured.
 pub(crate) fn settings(daemon: &Daemon) -> Settings {
@@ -23,21 +34,78 @@ pub(crate) fn settings(daemon: &Daemon) -> Settings {
     }
 }
 
+/// Returns the demand of this node's processes, without those that have ended.
+pub(crate) fn demand(daemon: &Daemon) -> MutexGuard<'_, CoreDemand> {
+    let mut demand = lock(&daemon.demand);
+    let lives = |pid| nix::sys::signal::kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
+    demand.retain(lives, daemon.began.elapsed());
+    demand
+}
+
 /// Other nodes that live, as the policy wants them: with this node's own processes there as they are now.
 pub(crate) fn known(daemon: &Daemon) -> Vec<Known> {
     let view = lock(&daemon.view);
-    let abroad = lock(&daemon.abroad);
-    let now = daemon.began.elapsed();
+    let demand = demand(daemon);
+    let (ours, now) = (demand.by_node(), daemon.began.elapsed());
     let alive = view.loads.iter().filter(|(id, _)| view.alive.contains(id));
     alive
-        .map(|(_, (load, taken))| {
+        .map(|(id, (load, taken))| {
             let taken = now.saturating_sub(taken.elapsed());
-            let mut load = *load;
-            load.runnable = abroad.runnable(&load, taken);
-            load.runnable_own = load.runnable_own.min(load.runnable);
+            let (mut load, others) = (*load, demand.of_others(load, taken));
+            load.runnable = others + ours.get(id).map_or(0.0, |ours| *ours as f32);
+            load.runnable_own = load.runnable_own.min(others);
             Known { load, taken }
         })
         .collect()
+}
+
+/// The links to these nodes, as this node's guests share them now.
+pub(crate) fn links(daemon: &Daemon, known: &[Known]) -> SharedLinks {
+    let demand = lock(&daemon.demand);
+    let guests: Vec<_> = demand.all().map(|(_, of)| (of.node, of.traffic)).collect();
+    drop(demand);
+    lock(&daemon.links).shared(known.iter().map(|known| known.load.node), &guests)
+}
+
+/// Demand for home's cores at this moment, without the program that starts.
+#[derive(Debug, Default)]
+struct AtHome {
+    /// Of the program's own job.
+    of_job: f64,
+    /// Of all jobs.
+    of_jobs: f64,
+    /// What the same processes would demand if all of them ran.
+    recorded: f64,
+}
+
+fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
+    let parent = context
+        .pid
+        .and_then(measure::runs_and_parent)
+        .map(|(_, parent)| parent);
+    let me = daemon.me.node_id();
+    let here: Vec<(i32, Demand)> = {
+        let demand = demand(daemon);
+        let here = demand.all().filter(|(_, demand)| demand.node == me);
+        here.map(|(pid, demand)| (pid, *demand)).collect()
+    };
+    let mut sums = AtHome::default();
+    for (index, (pid, demand)) in here.into_iter().enumerate() {
+        sums.recorded += demand.cores;
+        // A parent that has just forked mostly is about to wait.
+        let is_passing = Some(pid) == context.pid || Some(pid) == parent && !demand.is_sampled;
+        let runs =
+            || index >= EXAMINED_MAX || measure::runs_and_parent(pid).is_some_and(|(runs, _)| runs);
+        if !is_passing && runs() {
+            sums.of_jobs += demand.cores;
+            sums.of_job += if demand.proxy == context.proxy {
+                demand.cores
+            } else {
+                0.0
+            };
+        }
+    }
+    sums
 }
 
 /// Answers [`Request::Place`](node::api::daemon::Request::Place); the program may run on the nodes `allowed`, all if `None`.
@@ -46,81 +114,115 @@ pub(crate) fn place(
     executable: &str,
     arguments: &[String],
     allowed: Option<Arc<[NodeId]>>,
+    context: &StartContext,
 ) -> Reply {
     let settings = settings(daemon);
     let program = Program::new(executable.as_bytes(), arguments);
     let need = lock(&daemon.learned).expect_or_guess(program, &settings);
     let known = known(daemon);
-    let (own, nodes) = {
+    let links = links(daemon, &known);
+    let (own, wanting, nodes) = {
         let view = lock(&daemon.view);
-        (view.own, view.alive.len() + 1)
+        (view.own, view.wanting, view.alive.len() + 1)
     };
-    let Some(home) = own else {
+    let Some(own) = own else {
         return Reply::Place {
             node: None,
             why: "this node's load has not been measured yet".to_owned(),
         };
     };
+    let at_home = at_home(daemon, context);
+    // One runnable thread of a sample may be any that passes: a shell, or the home proxy.
+    let runnable = (at_home.of_jobs + (wanting - at_home.recorded - 1.0).max(0.0)) as f32;
+    let guests = own
+        .runnable_guests()
+        .min(f64::from(runnable) - at_home.of_jobs) as f32;
+    let home = Load {
+        runnable,
+        runnable_own: runnable - guests.max(0.0),
+        ..own
+    };
+    let (hosts, lacking) = hosts(daemon, context, &known);
     let start = Start {
         need: &need,
+        job: Job {
+            age: process_samples::seconds(context.age).as_secs_f64(),
+            at_home: at_home.of_job,
+            hosts: &hosts,
+            lacking: &lacking,
+        },
         rules: &Rules {
             allowed,
             ..Rules::default()
         },
         home: &home,
-        lately: f64::from(home.runnable),
+        lately: f64::from(own.runnable),
         known: &known,
+        links: &links,
         nodes,
         now: daemon.began.elapsed(),
     };
-    let decision = {
-        let mut random = lock(&daemon.random);
-        decide(&start, &settings, &mut *random)
+    let decision = decide(&start, &settings, &mut *lock(&daemon.random));
+    let place = match decision.action {
+        Action::Stay => own.node,
+        Action::Go(id) => id,
     };
-    let node = match decision.action {
-        Action::Stay => None,
-        Action::Go(id) => name(daemon, id),
-    };
-    match decision.action {
-        Action::Go(id) => comes(daemon, id, need.memory),
-        Action::Stay => begins(daemon, need.cpu),
+    if let Some(pid) = context.pid.filter(|pid| *pid > 0) {
+        let demand = Demand {
+            proxy: context.proxy,
+            node: place,
+            cores: (need.cpu / LONG_SECONDS).min(1.0) * computing(&need, own.node, place, &links),
+            traffic: need.traffic,
+            is_sampled: false,
+            at: start.now,
+        };
+        lock(&daemon.demand).set(pid, demand);
     }
+    // Its memory counts there until that node's next vector.
+    if let Some((load, _)) = lock(&daemon.view).loads.get_mut(&place) {
+        load.memory_free = load.memory_free.saturating_sub(need.memory);
+    }
+    let why = words(daemon, &decision);
+    tracing::debug!("{executable} {why}");
     Reply::Place {
-        node,
-        why: words(daemon, &decision),
+        node: (place != own.node).then(|| name(daemon, place)).flatten(),
+        why,
     }
 }
 
-/// Notes that a process of this node goes to another node, where its memory counts until that
-/// node's next vector.
-pub(crate) fn comes(daemon: &Daemon, id: NodeId, memory: u64) {
-    if let Some((load, _)) = lock(&daemon.view).loads.get_mut(&id) {
-        load.memory_free = load.memory_free.saturating_sub(memory);
-    }
-    lock(&daemon.abroad).begins(id);
+/// Returns the nodes on which a job has a runtime, and the share of a program's files that each known node lacks.
+fn hosts(
+    daemon: &Daemon,
+    context: &StartContext,
+    known: &[Known],
+) -> (Vec<NodeId>, Vec<(NodeId, f64)>) {
+    let hosts: Vec<(NodeId, bool)> = {
+        let members = lock(&daemon.members);
+        let named = context.hosts.iter().take(known.len());
+        named
+            .filter_map(|(name, has)| Some((members.by_name(name)?.key.node_id(), *has)))
+            .collect()
+    };
+    let links = lock(&daemon.links);
+    let lacks = |node| {
+        if hosts.contains(&(node, true)) {
+            0.0
+        } else {
+            links.lacks(node)
+        }
+    };
+    let lacking = known
+        .iter()
+        .map(|known| (known.load.node, lacks(known.load.node)));
+    let lacking = lacking.filter(|(_, share)| *share < 1.0).collect();
+    (hosts.iter().map(|(node, _)| *node).collect(), lacking)
 }
 
-/// A process of this node has ended at node `name`. Its memory counts until that node's next vector: too much
-/// is better there than too little.
-pub(crate) fn ended(daemon: &Daemon, name: &str) {
-    let member = lock(&daemon.members)
-        .by_name(name)
-        .map(|member| member.key.node_id());
-    if let Some(id) = member {
-        lock(&daemon.abroad).ended(id);
-    }
-}
-
-/// Until its load is measured again, this node counts as one that has another process, which needs so
-/// much CPU time: of many that begin at the same moment not all are to think that it is idle.
-fn begins(daemon: &Daemon, cpu: f64) {
-    /// Shortest CPU time of a program that counts: shorter ones are over before they could be in
-    /// another's way.
-    const LONG_SECONDS: f64 = 0.1;
-    if let Some(own) = &mut lock(&daemon.view).own {
-        let another = (cpu / LONG_SECONDS).min(1.0) as f32;
-        own.runnable += another;
-        own.runnable_own += another;
+/// Returns the share of its time in which a process of `home` computes on `node`, rather than waits for home.
+pub(crate) fn computing(need: &Need, home: NodeId, node: NodeId, links: &SharedLinks) -> f64 {
+    match node == home {
+        true => 1.0,
+        false => 1.0 / (1.0 + Route::new(links.between(home, node)).waiting(&need.traffic)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Samples of this node's processes: the resources that they use and how often they forward a call,
+//! Samples of this node's processes: the resources that they use and their traffic as guests,
 //! from the differences between samples. Values in, values out.
 
 use std::collections::{HashMap, HashSet};
@@ -6,17 +6,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::candidates::Rules;
-use cluster::load::{Features, Load, NodeId};
-use cluster::program::Need;
+use cluster::distance::Route;
+use cluster::link::Traffic;
+use cluster::load::{Load, NodeId};
+use cluster::program::{Basis, Need};
 use node::api::job::{self, Kept, Process};
 
 /// A process wants a core if it has used this share of what each of those gets that want one.
 const WANTS_SHARE: f64 = 0.2;
-/// Least CPU time, in seconds, from which a process's rate of calls is estimated.
+/// Least time, in seconds, of computing or of waiting for home from which a process's traffic is estimated.
 const TELLING_SECONDS: f64 = 0.05;
-/// Calls a second that are assumed of a process whose shared pages would go to and fro: it leaves home only if
-/// it must.
-const TIED_CALLS: f64 = 1e6;
+/// Ages at which the whole life of a process serves as its first sample.
+const YOUNG: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(2);
+/// Resolution of CPU times in seconds.
+const TICK: f64 = 0.01;
+/// A process that stays within this factor of its program's measured CPU time and round trips is expected to end as usual.
+const USUAL: f64 = 2.0;
+/// Traffic that is assumed of a process whose shared pages would go to and fro: it leaves home only if it must.
+const TIED: Traffic = Traffic::of_round_trips(1e6);
 /// Time until it is tried again to move a process that could not; twice as long after each failure.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// No longer than RETRY_AFTER so often doubled: some four minutes.
@@ -37,6 +44,10 @@ pub(crate) struct Looked {
     pub(crate) used: f64,
     /// When the process arrived there; `None`: it began there, and has never left.
     pub(crate) came: Option<Duration>,
+    /// Number of its moves.
+    pub(crate) moves: u32,
+    /// Whether samples have shown if it wants a core.
+    pub(crate) is_sampled: bool,
     /// Restrictions by the user.
     pub(crate) rules: Rules,
     /// Whether the process is in transit.
@@ -56,8 +67,10 @@ pub(crate) struct Look<'a> {
     pub(crate) allowed: Option<&'a Arc<[NodeId]>>,
     /// Load of the node where it runs.
     pub(crate) here: &'a Load,
-    /// Calls that would be forwarded if it were elsewhere, or are, since it began or came.
-    pub(crate) calls: u64,
+    /// Traffic since it began or came: measured on a host, estimated at home.
+    pub(crate) traffic: Traffic,
+    /// Route between there and home; `None` at home.
+    pub(crate) route: Option<Route>,
     /// Needs of earlier runs of the program.
     pub(crate) expected: Need,
     /// The present.
@@ -72,13 +85,16 @@ struct Record {
     at: Duration,
     here: NodeId,
     cpu: f64,
-    /// CPU time and calls when the rate of calls was last estimated.
-    told: (f64, u64),
+    /// Traffic at the last sample.
+    traffic: Traffic,
+    /// CPU time and traffic when the rate of traffic was last estimated.
+    told: (f64, Traffic),
     /// CPU time in seconds at reference speed.
     used: f64,
-    /// Calls for each of those.
-    calls_each: Option<f64>,
-    wants: bool,
+    /// Traffic for each of those.
+    rate: Option<Traffic>,
+    /// Whether it wants a core; `None`: it has just begun or come.
+    wants: Option<bool>,
     failures: u32,
     not_before: Duration,
 }
@@ -116,10 +132,11 @@ impl Looks {
             *record = Record::first(look);
         }
         record.add(look);
-        let needed = match record.wants {
-            true => look.expected.cpu,
-            false => 0.0,
-        };
+        let (wants, expected) = (record.wants == Some(true), look.expected);
+        // Programs read their inputs first: early samples overstate the traffic of the rest.
+        let is_usual = expected.basis == Basis::Measurement
+            && record.used <= USUAL * expected.cpu
+            && look.traffic.round_trips <= USUAL * expected.cpu * expected.traffic.round_trips;
         // One that has stayed when its sharers left rests, too: parting makes its node look busy for a moment.
         let has_moved =
             process.sharing.is_some() || process.moves > 0 || process.node != job::HOME_NODE;
@@ -128,15 +145,20 @@ impl Looks {
             name: name(&process.command),
             here: look.here.node,
             need: Need {
-                cpu: needed,
-                memory: process.memory.unwrap_or(look.expected.memory),
-                calls: match process.tied {
-                    true => TIED_CALLS,
-                    false => record.calls_each.unwrap_or(look.expected.calls),
+                cpu: if wants { expected.cpu } else { 0.0 },
+                memory: process.memory.unwrap_or(expected.memory),
+                traffic: match process.tied {
+                    true => TIED,
+                    false => record
+                        .rate
+                        .filter(|_| !is_usual)
+                        .unwrap_or(expected.traffic),
                 },
-                features: Features::default(),
+                ..expected
             },
-            used: if record.wants { record.used } else { 0.0 },
+            used: if wants { record.used } else { 0.0 },
+            moves: process.moves,
+            is_sampled: record.wants.is_some(),
             came: has_moved.then(|| look.now.saturating_sub(seconds(process.stay))),
             rules: Rules {
                 locked: look.kept == Kept::Locked || process.bound || look.now < record.not_before,
@@ -170,17 +192,29 @@ impl Forwarded {
 }
 
 impl Record {
+    /// The record before the first sample. A young process has used nothing at its start, so that one sample tells.
     fn first(look: &Look<'_>) -> Record {
         let process = look.process;
+        let (age, cpu) = (seconds(process.age), process.cpu_there.map_or(0.0, sane));
+        let is_young = process.moves == 0 && YOUNG.contains(&age);
+        let (at, cpu, traffic) = match is_young {
+            true => (look.now.saturating_sub(age), 0.0, Traffic::default()),
+            false => (look.now, cpu, look.traffic),
+        };
         Record {
             began: process.began,
-            at: look.now,
+            at,
             here: look.here.node,
-            cpu: process.cpu_there.unwrap_or(0.0),
-            told: (process.cpu_there.unwrap_or(0.0), look.calls),
-            used: sane(process.cpu) * f64::from(look.here.speed),
-            calls_each: None,
-            wants: false,
+            cpu,
+            traffic,
+            told: (cpu, traffic),
+            used: if is_young {
+                0.0
+            } else {
+                sane(process.cpu) * f64::from(look.here.speed)
+            },
+            rate: None,
+            wants: None,
             failures: 0,
             not_before: Duration::ZERO,
         }
@@ -189,27 +223,48 @@ impl Record {
     fn add(&mut self, look: &Look<'_>) {
         // A host that does not answer: as if there had been no look.
         let Some(cpu) = look.process.cpu_there.map(sane) else {
-            self.wants = false;
+            self.wants = None;
             return;
         };
         let speed = f64::from(look.here.speed);
         let passed = look.now.saturating_sub(self.at).as_secs_f64();
         let has_moved = self.here != look.here.node || cpu < self.cpu;
+        let since = |before: Traffic| {
+            look.traffic
+                .zip(before, |now, before| (now - before).max(0.0))
+        };
+        let waited = |before| {
+            look.route
+                .map_or(0.0, |route| route.waiting(&since(before)))
+        };
         if !has_moved && passed > 0.0 {
             let more = cpu - self.cpu;
             self.used += more * speed;
-            self.wants = more / passed >= WANTS_SHARE * each(look.here);
-            let since = cpu - self.told.0;
-            if since >= TELLING_SECONDS {
-                let calls = look.calls.saturating_sub(self.told.1) as f64;
-                let now = calls / (since * speed);
-                self.calls_each = Some(self.calls_each.map_or(now, |old| (old + now) / 2.0));
-                self.told = (cpu, look.calls);
+            // A guest that waits for the network would use a core at home.
+            let busy = more + waited(self.traffic);
+            self.wants = Some(busy / passed >= WANTS_SHARE * each(look.here));
+            let computed = cpu - self.told.0;
+            if computed + waited(self.told.1) >= TELLING_SECONDS {
+                let now = since(self.told.1).per(computed.max(TICK) * speed);
+                // A program that turns to computing is not held to its start for long.
+                let mix = |old: f64, now: f64| {
+                    if now < old {
+                        (old + 3.0 * now) / 4.0
+                    } else {
+                        old.midpoint(now)
+                    }
+                };
+                self.rate = Some(self.rate.map_or(now, |old| old.zip(now, mix)));
+                self.told = (cpu, look.traffic);
+            }
+            if self.wants == Some(true) {
+                self.used = self.used.max(TICK);
             }
         } else {
-            self.told = (cpu, look.calls);
+            (self.told, self.wants) = ((cpu, look.traffic), None);
         }
-        (self.at, self.here, self.cpu) = (look.now, look.here.node, cpu);
+        (self.at, self.here, self.cpu, self.traffic) =
+            (look.now, look.here.node, cpu, look.traffic);
     }
 }
 
@@ -244,9 +299,13 @@ fn name(command: &str) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use cluster::link::Link;
+    use cluster::load::Features;
+
     use super::*;
 
     const NODE: NodeId = NodeId(1);
+    const FAR: NodeId = NodeId(9);
 
     /// A node on which `runnable` processes want a core.
     pub(crate) fn load(node: NodeId, runnable: f32) -> Load {
@@ -288,12 +347,13 @@ pub(crate) mod tests {
             kept: Kept::Free,
             allowed: None,
             here,
-            calls,
+            traffic: Traffic::of_round_trips(calls as f64),
+            route: (here.node == FAR).then(|| Route::new(Link::new(20.0, 100.0))),
             expected: Need {
                 cpu: 1.0,
                 memory: 1,
-                calls: 5.0,
-                features: Features(0),
+                traffic: Traffic::of_round_trips(5.0),
+                ..Need::default()
             },
             now: Duration::from_secs(now),
         };
@@ -309,7 +369,10 @@ pub(crate) mod tests {
         assert_eq!(first.name, "si?m");
         let then = look(&mut looks, &process(10.25), &here, 100, 101);
         assert_eq!((then.need.cpu, then.used), (1.0, 20.5));
-        assert_eq!((then.need.calls, then.need.memory), (200.0, 4096));
+        assert_eq!(
+            (then.need.traffic.round_trips, then.need.memory),
+            (200.0, 4096)
+        );
         assert_eq!(then.came, Some(Duration::from_secs(98)));
         let never_left = Process {
             node: job::HOME_NODE,
@@ -318,7 +381,29 @@ pub(crate) mod tests {
         assert_eq!(look(&mut looks, &never_left, &here, 100, 101).came, None);
         let idle = look(&mut looks, &process(10.26), &here, 100, 102);
         assert_eq!((idle.need.cpu, idle.used), (0.0, 0.0));
-        assert_eq!(idle.need.calls, 200.0, "remembered");
+        assert_eq!(idle.need.traffic.round_trips, 200.0, "remembered");
+    }
+
+    #[test]
+    fn a_guest_that_only_waits_for_a_slow_link_wants_a_core() {
+        let (mut looks, far) = (Looks::default(), load(FAR, 0.0));
+        let _ = look(&mut looks, &process(0.0), &far, 0, 100);
+        let then = look(&mut looks, &process(0.0), &far, 48, 101);
+        assert!(then.need.cpu > 0.0 && then.used > 0.0);
+        assert_eq!(then.need.traffic.round_trips, 2400.0);
+    }
+
+    #[test]
+    fn one_sample_of_a_young_process_tells() {
+        let young = Process {
+            age: 0.5,
+            ..process(0.25)
+        };
+        let first = look(&mut Looks::default(), &young, &load(NODE, 4.0), 10, 100);
+        assert_eq!(
+            (first.is_sampled, first.used, first.need.traffic.round_trips),
+            (true, 0.5, 20.0)
+        );
     }
 
     #[test]
@@ -329,13 +414,13 @@ pub(crate) mod tests {
         let moved = look(&mut looks, &process(0.5), &there, 3, 101);
         assert_eq!(moved.need.cpu, 0.0);
         let then = look(&mut looks, &process(1.5), &there, 3, 102);
-        assert_eq!((then.used, then.need.calls), (22.0, 0.0));
+        assert_eq!((then.used, then.need.traffic.round_trips), (22.0, 0.0));
         let another = Process {
             began: 2,
             ..process(0.0)
         };
         let another = look(&mut looks, &another, &there, 0, 103);
-        assert_eq!(another.need.calls, 5.0, "as programs like it");
+        assert_eq!(another.need.traffic.round_trips, 5.0, "as programs like it");
     }
 
     #[test]
@@ -370,7 +455,7 @@ pub(crate) mod tests {
             let mut odd = process(cpu);
             odd.stay = cpu;
             let looked = look(&mut looks, &odd, &here, u64::MAX, 100);
-            assert!(looked.used.is_finite() && looked.need.calls.is_finite());
+            assert!(looked.used.is_finite() && looked.need.traffic.round_trips.is_finite());
         }
     }
 

@@ -8,21 +8,20 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster::load::{Features, NodeId};
-use cluster::program::{Entry, Learned, Need, Program};
+use cluster::program::{Basis, Entry, Learned, Need, Program};
 use node::api::daemon::Run;
 use serde::{Deserialize, Serialize};
 use sys::thread::lock;
 
 use crate::Daemon;
 use crate::members::Member;
-use crate::placement;
 use crate::state::State;
 
 /// Version of the file. A file of another version is replaced.
 const VERSION: u32 = 1;
 /// Interval at which new knowledge is written.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
-/// Least CPU time in seconds from which a program's rate of calls is learned.
+/// Least CPU time in seconds from which a program's traffic is learned.
 const CPU_MIN: f64 = 0.001;
 
 /// Storage of the learned needs in a file.
@@ -92,8 +91,14 @@ pub(crate) fn learn(daemon: &Daemon, runs: &[Run]) {
         .own
         .map_or(1.0, |own| f64::from(own.speed));
     let speed = |name: &str| speeds.get(name).copied().unwrap_or(own);
-    for node in runs.iter().filter_map(|run| run.ended_at.as_deref()) {
-        placement::ended(daemon, node);
+    for run in runs {
+        let node = run
+            .ended_at
+            .as_ref()
+            .and_then(|name| Some(lock(&daemon.members).by_name(name)?.key.node_id()));
+        if let (Some(node), Some(copied)) = (node, run.copied) {
+            lock(&daemon.links).add_lacked(node, copied as f64 / run.files as f64);
+        }
     }
     let mut learned = lock(&daemon.learned);
     for run in runs {
@@ -109,7 +114,13 @@ fn need(run: &Run, own: f64, speed: impl Fn(&str) -> f64) -> Need {
     Need {
         cpu,
         memory: run.memory,
-        calls: run.calls as f64 / cpu.max(CPU_MIN),
+        traffic: run.traffic.per(cpu.max(CPU_MIN)),
+        files: run.files,
+        // The first run on a host has filled its caches for the later ones.
+        basis: match run.away.is_empty() || run.copied.is_some() {
+            true => Basis::Estimate,
+            false => Basis::Measurement,
+        },
         features: Features::default(),
     }
 }
@@ -194,6 +205,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Mutex;
 
+    use cluster::link::Traffic;
     use proptest::prelude::*;
 
     use super::*;
@@ -207,8 +219,8 @@ mod tests {
                 Need {
                     cpu: f64::from(number) / 3.0,
                     memory: u64::from(number) << 20,
-                    calls: 0.1,
-                    features: Features::default(),
+                    traffic: Traffic::of_round_trips(0.1),
+                    ..Need::default()
                 },
             );
         }
@@ -313,12 +325,17 @@ mod tests {
             cpu: 1.0,
             away: vec![("fast".to_owned(), 2.0), ("gone".to_owned(), 1.0)],
             memory: 5,
-            calls: 30,
+            traffic: Traffic::of_round_trips(30.0),
+            files: 0,
+            copied: None,
             ended_at: None,
         };
         let speed = |name: &str| if name == "fast" { 4.0 } else { 2.0 };
         let need = need(&run, 2.0, speed);
-        assert_eq!((need.cpu, need.memory, need.calls), (12.0, 5, 2.5));
+        assert_eq!(
+            (need.cpu, need.memory, need.traffic.round_trips),
+            (12.0, 5, 2.5)
+        );
     }
 
     proptest! {

@@ -52,6 +52,8 @@ pub(crate) enum Question {
     Who,
     /// Connect to the asking node, and wait for its datagrams.
     Reach,
+    /// Probe the [throughput](crate::link_probes) both ways.
+    Throughput,
 }
 
 /// Facts about a daemon.
@@ -259,17 +261,28 @@ pub(crate) fn ask_and_listen<Q: Serialize, A: DeserializeOwned + Send + 'static>
     question: &Q,
     limit: Duration,
 ) -> anyhow::Result<(A, protocol::Receiver)> {
+    let question = serde_json::to_value(question)?;
+    within(lane, limit, move |mut sender, mut receiver| {
+        send(&mut sender, &question)?;
+        Ok((recv(&mut receiver)?, receiver))
+    })
+}
+
+/// Runs an exchange on a lane, which is closed if that takes longer than `limit`.
+pub(crate) fn within<T: Send + 'static>(
+    lane: Lane,
+    limit: Duration,
+    exchange: impl FnOnce(protocol::Sender, protocol::Receiver) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
     let closer = lane.shutdown_handle()?;
-    let (mut sender, mut receiver) = lane.split()?;
-    send(&mut sender, question)?;
+    let (sender, receiver) = lane.split()?;
     let (done, answered) = std::sync::mpsc::channel();
     sys::thread::spawn("await-answer", crate::STACK_BYTES, move || {
-        let answer = recv(&mut receiver);
         // Fails if the caller has given up waiting.
-        let _ = done.send((answer, receiver));
+        let _ = done.send(exchange(sender, receiver));
     })?;
     match answered.recv_timeout(limit) {
-        Ok((answer, receiver)) => Ok((answer?, receiver)),
+        Ok(answer) => answer,
         Err(_) => {
             closer.close();
             bail!(

@@ -17,6 +17,7 @@ use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
 use crate::migration::retained_memory::Kept;
 use crate::pending_signals::set::{Waiting, has_due_signal};
+use crate::placement::traffic::GuestTraffic;
 use crate::procfs::open_files::OpenFiles;
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
@@ -114,6 +115,8 @@ pub(crate) struct Deputy {
     pub(crate) calls: AtomicU64,
     /// The same by name; the process takes them along when it executes another program.
     pub(crate) call_counts: Arc<CallCounts>,
+    /// Traffic of its present program on its present host.
+    pub(crate) traffic: GuestTraffic,
 }
 
 /// One thread of a deputy.
@@ -178,6 +181,7 @@ impl Deputy {
             filters: Mutex::default(),
             calls: 0.into(),
             call_counts: Arc::default(),
+            traffic: GuestTraffic::default(),
         }
     }
 

@@ -78,6 +78,16 @@ impl Hosts {
         hosts
     }
 
+    /// Returns the hosts on other nodes that take guests, or are about to.
+    pub(crate) fn others_started(&self) -> Vec<Arc<Host>> {
+        let known = lock(&self.known);
+        let started = known
+            .by_node
+            .values()
+            .filter(|host| !host.is_lost() && !host.is_near());
+        started.cloned().collect()
+    }
+
     /// Waits for the last log lines of all hosts.
     pub(crate) fn finish_logs(&self) {
         let logs = std::mem::take(&mut lock(&self.known).logs);

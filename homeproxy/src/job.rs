@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use image::postcopy::working_set::LATER_BYTES_MIN;
 use image::process_state::mapped_files::Digests;
@@ -38,6 +39,8 @@ use crate::tracer::debuggers;
 pub(crate) struct Job {
     /// Setup from mosexec.
     pub(crate) setup: Setup,
+    /// Time of its start.
+    pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
     pub(crate) hosts: Hosts,
     /// Orders to the tracer.
@@ -103,6 +106,7 @@ impl Job {
         let leases = Arc::new(Leases::default());
         let lease_breaks = Arc::new(LeaseBreaks::new(&leases, &mapped));
         Job {
+            began: Instant::now(),
             hosts: Hosts::of(&setup, refusal),
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),

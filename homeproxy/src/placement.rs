@@ -3,4 +3,5 @@
 pub(crate) mod ask_daemon;
 pub(crate) mod program_usage;
 pub(crate) mod sharing;
+pub(crate) mod traffic;
 pub(crate) mod ushering;

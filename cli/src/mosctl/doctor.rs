@@ -277,6 +277,9 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
             link.udp_from.then_some(()).ok_or_else(blocked),
         );
     }
+    if let Some(summary) = link.measured.summary() {
+        findings.add(format!("link to {node}: {summary}"), Ok(()));
+    }
     if let Some(ahead_ms) = link.clock_ahead_ms {
         let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
         let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -341,6 +344,7 @@ mod tests {
             udp_from: true,
             clock_ahead_ms: Some(1000),
             version: Some(daemon::version()),
+            measured: Default::default(),
         };
         let said = |link: &Link| {
             let mut findings = Findings::default();

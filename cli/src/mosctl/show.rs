@@ -75,15 +75,25 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
         return print_json(&status.nodes);
     }
     println!(
-        "{:<20} {:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>6}",
-        "NODE", "ADDRESS", "STATE", "CORES", "SPEED", "LOAD", "MEM", "FREE", "GUESTS"
+        "{:<20} {:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>6} {:>7} {:>11}",
+        "NODE",
+        "ADDRESS",
+        "STATE",
+        "CORES",
+        "SPEED",
+        "LOAD",
+        "MEM",
+        "FREE",
+        "GUESTS",
+        "RTT",
+        "MBIT/S"
     );
     for node in &status.nodes {
         let address = node.address;
         let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
         print!("{:<20} {address:<22} {:<8}", node.name, node.state());
         match &node.load {
-            Some(load) => println!(
+            Some(load) => print!(
                 " {:>5} {:>6.2} {:>6.2} {:>9} {:>9} {:>6}",
                 load.cores,
                 load.speed,
@@ -92,11 +102,16 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
                 mebibytes(load.memory_free),
                 load.guests
             ),
-            None => println!(
+            None => print!(
                 " {:>5} {:>6} {:>6} {:>9} {:>9} {:>6}",
                 "-", "-", "-", "-", "-", "-"
             ),
         }
+        println!(
+            " {:>7} {:>11}",
+            node.link.round_trip_text(),
+            node.link.throughput_text()
+        );
     }
     Ok(())
 }

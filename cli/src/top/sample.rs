@@ -84,6 +84,8 @@ pub(super) struct Node {
     pub(super) memory_used: u64,
     /// Whether its load has been reported.
     pub(super) is_known: bool,
+    /// Round-trip time and throughput from this node, if they have been measured.
+    pub(super) link: Option<String>,
 }
 
 impl Node {
@@ -282,6 +284,13 @@ fn of_cluster(node: daemon::Node) -> Node {
             runnable_own: f64::from(load.runnable_own),
             memory: load.memory,
             memory_used: load.memory_used(),
+            link: node.link.round_trip.map(|_| {
+                format!(
+                    "{} {}M",
+                    node.link.round_trip_text(),
+                    node.link.throughput_text()
+                )
+            }),
             is_known: true,
         },
     }

@@ -8,9 +8,12 @@ use std::time::Duration;
 use rand::Rng;
 
 use crate::cost::Scale;
+use crate::distance::{self, Route};
 use crate::explanation::{Figures, Why};
+use crate::link::Links;
 use crate::load::{JOBS_VERSION, Known, Load, NodeId, shares};
-use crate::program::Need;
+use crate::placement::Job;
+use crate::program::{Basis, Need};
 use crate::random::below;
 use crate::settings::Settings;
 
@@ -44,12 +47,12 @@ pub(crate) struct Query<'a> {
     pub(crate) cpu: f64,
     pub(crate) rules: &'a Rules,
     pub(crate) home: NodeId,
+    /// Load of its home, if that is known.
+    pub(crate) home_load: Option<&'a Load>,
+    pub(crate) links: &'a dyn Links,
     /// Nodes that are barred because a process is in transit to them.
     pub(crate) in_flight: &'a [NodeId],
-    /// Duration of the migration in seconds.
-    pub(crate) moving: f64,
-    /// Whether the program is about to start.
-    pub(crate) start: bool,
+    pub(crate) origin: Origin<'a>,
     pub(crate) now: Duration,
     pub(crate) settings: &'a Settings,
     pub(crate) scale: Scale,
@@ -58,12 +61,39 @@ pub(crate) struct Query<'a> {
     pub(crate) growth: Option<f64>,
 }
 
+/// Where a process comes from.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Origin<'a> {
+    /// It is a program of this job that is about to start.
+    Start(&'a Job<'a>),
+    /// It runs on this node.
+    Node(NodeId),
+}
+
 /// One node that the process could go to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
+    /// Seconds until the process is done there.
     pub(crate) seconds: f64,
+    /// Part of `seconds` for getting there.
+    pub(crate) moving: f64,
+    /// Round-trip time between there and home in seconds.
+    pub(crate) round_trip: f64,
     pub(crate) cost: f64,
+}
+
+impl Candidate {
+    /// Returns the figures of a decision for this node.
+    pub(crate) fn added_to(&self, figures: Figures) -> Figures {
+        Figures {
+            there: self.seconds,
+            moving: self.moving,
+            round_trip: figures.round_trip.max(self.round_trip),
+            cost_there: self.cost,
+            ..figures
+        }
+    }
 }
 
 /// Consequences of staying.
@@ -71,24 +101,23 @@ pub(crate) struct Candidate {
 pub(crate) struct Staying {
     /// Seconds until the process is done.
     pub(crate) seconds: f64,
+    /// Seconds by which it may be done later elsewhere.
+    pub(crate) slack: f64,
     /// Cost to other processes.
     pub(crate) cost: f64,
 }
 
-/// True if being done after `there` seconds instead of `here` is worth it, for a program that
-/// starts or a process that moves.
+/// True if being done after `there` seconds instead of `here` is worth it. A program that starts has nothing to lose yet.
 pub(crate) fn is_sooner(here: f64, there: f64, start: bool, settings: &Settings) -> bool {
-    let (gain, seconds) = if start {
-        (settings.start_gain, settings.start_gain_seconds)
-    } else {
-        (settings.gain, settings.gain_seconds)
-    };
-    there * (1.0 + gain) < here && here - there >= seconds
+    match start {
+        true => there < here,
+        false => there * (1.0 + settings.gain) < here && here - there >= settings.gain_seconds,
+    }
 }
 
-/// Seconds for so much CPU time at this share of a core.
-pub(crate) fn seconds(cpu: f64, share: f64, calls: f64, call: f64) -> f64 {
-    cpu * (1.0 / share + calls * call)
+/// Seconds for so much CPU time at this share of a core, with so many seconds of waiting for home in each of it.
+pub(crate) fn seconds(cpu: f64, share: f64, waiting: f64) -> f64 {
+    cpu * (1.0 / share + waiting)
 }
 
 /// Owner of a process on a node, and whether the node's load includes it already.
@@ -166,22 +195,55 @@ impl Query<'_> {
         }
     }
 
+    /// The route between `node` and home; `None` for home itself.
+    pub(crate) fn route(&self, node: NodeId) -> Option<Route> {
+        let link = (node != self.home).then(|| self.links.between(self.home, node))?;
+        Some(
+            self.home_load
+                .map_or(Route::new(link), |home| Route::to(home, link)),
+        )
+    }
+
+    /// Seconds that the process waits for home on `node`, in each second of CPU time.
+    pub(crate) fn waiting(&self, node: NodeId) -> f64 {
+        self.route(node)
+            .map_or(0.0, |route| route.waiting(&self.need.traffic))
+    }
+
+    /// Seconds that it takes to get the process to `node`.
+    pub(crate) fn moving(&self, node: NodeId) -> f64 {
+        let (to, memory) = (self.route(node), self.need.memory);
+        match self.origin {
+            Origin::Start(job) => to.map_or(0.0, |route| {
+                route.starting() + job.preparing(node, &route, self.need, self.settings)
+            }),
+            Origin::Node(from) => {
+                let may_return = to.is_some() && self.need.basis != Basis::Measurement;
+                let back = self.settings.way_back * distance::moving(memory, to, None);
+                distance::moving(memory, self.route(from), to) + if may_return { back } else { 0.0 }
+            }
+        }
+    }
+
     /// The node as a place for the process, or the reason against it.
     pub(crate) fn candidate(
         &self,
         load: &Load,
         staying: Option<Staying>,
     ) -> Result<Candidate, Why> {
-        let at_home = load.node == self.home;
-        let (whose, calls) = if at_home {
-            (As::Own, 0.0)
+        let whose = if load.node == self.home {
+            As::Own
         } else {
-            (As::Guest, self.need.calls)
+            As::Guest
         };
-        let share = share(load, whose, self.settings);
-        let seconds = self.moving + seconds(self.cpu, share, calls, self.settings.costs.call);
-        if staying.is_some_and(|s| !is_sooner(s.seconds, seconds, self.start, self.settings)) {
-            return Err(Why::NoGain);
+        let (share, moving) = (share(load, whose, self.settings), self.moving(load.node));
+        let seconds = moving + seconds(self.cpu, share, self.waiting(load.node));
+        let start = matches!(self.origin, Origin::Start(_));
+        let loses =
+            |there, s: Staying| !is_sooner(s.seconds + s.slack, there, start, self.settings);
+        if let Some(staying) = staying.filter(|staying| loses(seconds, *staying)) {
+            let is_busy = loses(self.cpu / share, staying) || load.node == self.home;
+            return Err(if is_busy { Why::NoGain } else { Why::TooFar });
         }
         let cost = self.scale.marginal(
             load,
@@ -195,6 +257,10 @@ impl Query<'_> {
         Ok(Candidate {
             node: load.node,
             seconds,
+            moving,
+            round_trip: self
+                .route(load.node)
+                .map_or(0.0, |route| route.round_trip()),
             cost,
         })
     }

@@ -27,6 +27,10 @@ pub enum Why {
     HomeIdle,
     /// Nothing else would be sooner, all costs included.
     NoGain,
+    /// Other nodes have free cores, but the network would cost more than those gain.
+    TooFar,
+    /// The program is unknown, and its job is too young for a trial.
+    Unknown,
     /// The process would be done sooner elsewhere, but slow others there more than it slows others
     /// here.
     DearThere,
@@ -66,6 +70,8 @@ impl Why {
             Why::KeptHome => "is kept at home by its user",
             Why::HomeIdle => "stays: home has cores to spare",
             Why::NoGain => "stays: it would not be done sooner elsewhere",
+            Why::TooFar => "stays: the network would cost more than another core gains",
+            Why::Unknown => "stays: it is unknown, and is watched at home first",
             Why::DearThere => "stays: elsewhere it would slow other programs more",
             Why::NothingKnown => "stays: no recent figures of other nodes",
             Why::NotAllowed => "stays: it may not run on any known node",
@@ -95,8 +101,10 @@ pub struct Figures {
     pub memory: u64,
     /// Free memory here in bytes.
     pub memory_free: u64,
-    /// Calls that the process forwards or would forward, for each second of CPU time.
-    pub calls: f64,
+    /// Round trips of the process as a guest, for each second of CPU time.
+    pub round_trips: f64,
+    /// Round-trip time of the link in question, in seconds.
+    pub round_trip: f64,
     /// Seconds until the process is done if it stays.
     pub here: f64,
     /// Seconds until the process is done on the best node found, migration included.
@@ -131,7 +139,8 @@ impl fmt::Display for Decision {
             cpu,
             memory,
             memory_free,
-            calls,
+            round_trips,
+            round_trip,
             here,
             there,
             moving,
@@ -147,11 +156,14 @@ impl fmt::Display for Decision {
         }
         write!(
             f,
-            ": {cpu:.2} s of CPU, {} MiB, {calls:.0} calls a second; here {load:.2} runnable processes \
+            ": {cpu:.2} s of CPU, {} MiB, {round_trips:.0} round trips a second; here {load:.2} runnable processes \
              per core, {} MiB free",
             mib(memory),
             mib(memory_free)
         )?;
+        if round_trip > 0.0 {
+            write!(f, ", RTT {:.2} ms", round_trip * 1e3)?;
+        }
         if here > 0.0 {
             write!(f, ", done in {here:.2} s")?;
         }
@@ -190,13 +202,14 @@ mod tests {
                 cost_there: 9.0,
                 nodes: 3,
                 barred: 1,
-                calls: 0.0,
+                round_trips: 0.0,
+                round_trip: 0.002,
             },
         };
         assert_eq!(
             decision.to_string(),
-            "goes: it is done sooner there (to node 7): 3.00 s of CPU, 64 MiB, 0 calls a second; \
-             here 2.00 runnable processes per core, 1024 MiB free, done in 6.00 s; on the best node \
+            "goes: it is done sooner there (to node 7): 3.00 s of CPU, 64 MiB, 0 round trips a second; \
+             here 2.00 runnable processes per core, 1024 MiB free, RTT 2.00 ms, done in 6.00 s; on the best node \
              in 3.10 s, 0.100 s of them for the move; cost to others 9.000 there, 90.000 here; 3 \
              nodes considered, 1 of them barred"
         );

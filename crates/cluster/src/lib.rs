@@ -6,7 +6,10 @@
 
 pub mod candidates;
 pub mod cost;
+pub mod distance;
 pub mod explanation;
+pub mod link;
+pub mod link_table;
 pub mod load;
 pub mod load_gossip;
 pub mod membership;

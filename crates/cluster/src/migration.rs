@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use crate::candidates::{As, Query, Rules, Staying, fits, lasts, seconds, share};
+use crate::candidates::{As, Origin, Query, Rules, Staying, fits, lasts, seconds, share};
 use crate::cost::Scale;
 use crate::explanation::{Action, Decision, Figures, Why};
+use crate::link::Links;
 use crate::load::{Known, Load, NodeId};
 use crate::program::Need;
 use crate::settings::Settings;
@@ -24,12 +25,14 @@ pub struct Running<'a> {
     pub process: u64,
     /// Home node of the process.
     pub home: NodeId,
-    /// Expected need in all; memory and calls as they are now, if that is more.
+    /// Expected need in all; memory and traffic as they are now, if that is more.
     pub need: Need,
     /// CPU time used on all nodes, in seconds at reference speed.
     pub used: f64,
     /// When the process arrived on this node; `None`: it began here and has never left.
     pub came: Option<Duration>,
+    /// Number of its moves so far.
+    pub moves: u32,
     /// For a guest: the load of its home, as reported over the connection of its job.
     pub home_load: Option<Known>,
     /// Restrictions by the user.
@@ -50,6 +53,8 @@ pub struct Step<'a> {
     pub processes: &'a [Running<'a>],
     /// Other nodes; what is in transit to them counts as arrived.
     pub known: &'a [Known],
+    /// Links between homes and hosts.
+    pub links: &'a dyn Links,
     /// Number of nodes in the cluster, known or not.
     pub nodes: usize,
     /// Nodes to which a process is in transit from here.
@@ -74,6 +79,8 @@ pub struct Order {
 
 /// Most processes that leave in one step only to be done sooner.
 const BALANCED_MAX: usize = 16;
+/// Most triplings of the shortest stay: some four minutes.
+const TRIPLINGS_MAX: u32 = 5;
 
 /// Decides what leaves in this step, in order of urgency.
 pub fn leave(step: &Step<'_>, settings: &Settings, random: &mut impl Rng) -> Vec<Order> {
@@ -125,9 +132,10 @@ pub fn explain(
 }
 
 impl Running<'_> {
+    /// Whether the process has to stay a while yet. Stays grow with each move, so nothing goes to and fro for long.
     fn just_came(&self, now: Duration, settings: &Settings) -> bool {
-        self.came
-            .is_some_and(|came| now < came + settings.residency)
+        let stay = settings.residency * 3_u32.pow(self.moves.saturating_sub(1).min(TRIPLINGS_MAX));
+        self.came.is_some_and(|came| now < came + stay)
     }
 }
 
@@ -170,14 +178,6 @@ impl Step<'_> {
         others.chain(home)
     }
 
-    fn calls(&self, process: &Running<'_>) -> f64 {
-        if process.home == self.here.node {
-            0.0
-        } else {
-            process.need.calls
-        }
-    }
-
     pub(crate) fn query<'q>(
         &'q self,
         process: &'q Running<'q>,
@@ -189,9 +189,13 @@ impl Step<'_> {
             cpu: process.need.remaining(process.used),
             rules: process.rules,
             home: process.home,
+            home_load: match &process.home_load {
+                Some(home) => Some(&home.load),
+                None => (process.home == self.here.node).then_some(self.here),
+            },
+            links: self.links,
             in_flight,
-            moving: settings.costs.moving(process.need.memory),
-            start: false,
+            origin: Origin::Node(self.here.node),
             now: self.now,
             settings,
             scale: self.scale(),
@@ -201,7 +205,10 @@ impl Step<'_> {
 
     pub(crate) fn figures(&self, process: &Running<'_>, settings: &Settings) -> Figures {
         let cpu = process.need.remaining(process.used);
-        let share = self.share(process, settings);
+        let (share, query) = (
+            self.share(process, settings),
+            self.query(process, &[], settings),
+        );
         let others = (f64::from(self.here.runnable) - 1.0).max(0.0);
         let used = self.here.memory_used().saturating_sub(process.need.memory);
         Figures {
@@ -209,10 +216,13 @@ impl Step<'_> {
             cpu,
             memory: process.need.memory,
             memory_free: self.here.memory_free,
-            calls: process.need.calls,
-            here: seconds(cpu, share, self.calls(process), settings.costs.call),
-            cost_here: self
-                .scale()
+            round_trips: process.need.traffic.round_trips,
+            round_trip: query
+                .route(self.here.node)
+                .map_or(0.0, |route| route.round_trip()),
+            here: seconds(cpu, share, query.waiting(self.here.node)),
+            cost_here: query
+                .scale
                 .marginal(self.here, others, used, process.need.memory),
             ..Figures::default()
         }
@@ -248,6 +258,7 @@ fn consider(
     }
     let staying = Staying {
         seconds: figures.here,
+        slack: 0.0,
         cost: figures.cost_here,
     };
     let query = Query {
@@ -261,12 +272,7 @@ fn consider(
         Ok(best) => Decision {
             action: Action::Go(best.node),
             why: Why::Sooner,
-            figures: Figures {
-                there: best.seconds,
-                moving: query.moving,
-                cost_there: best.cost,
-                ..figures
-            },
+            figures: best.added_to(figures),
         },
     }
 }
@@ -356,12 +362,7 @@ pub(crate) fn to_best<'k>(
     let mut figures = step.figures(process, settings);
     let query = step.query(process, in_flight, settings);
     let best = query.best(places, None, &mut figures, random).ok()?;
-    let figures = Figures {
-        there: best.seconds,
-        moving: query.moving,
-        cost_there: best.cost,
-        ..figures
-    };
+    let figures = best.added_to(figures);
     let order = Order {
         process: process.process,
         decision: Decision {
@@ -401,7 +402,8 @@ fn too_many_calls(
     let home_load = process.home_load.as_ref()?;
     if process.home == step.here.node
         || taken.contains(&process.home)
-        || process.just_came(step.now, settings)
+        // Its first stay is the shortest after any number of moves: it may have left home by mistake.
+        || process.came.is_some_and(|came| step.now < came + settings.residency)
         || !fits(&home_load.load, process.need.memory, settings)
         || !lasts(
             &home_load.load,
@@ -413,7 +415,7 @@ fn too_many_calls(
         return None;
     }
     let running = 1.0 / step.share(process, settings);
-    let forwarding = process.need.calls * settings.costs.call;
+    let forwarding = step.query(process, &[], settings).waiting(step.here.node);
     if forwarding <= settings.forwarding * (running + forwarding) {
         return None;
     }
@@ -422,7 +424,7 @@ fn too_many_calls(
         .query(process, taken, settings)
         .candidate(&home_load.load, None)
         .ok()?;
-    if there.seconds > order.decision.figures.here {
+    if there.seconds >= order.decision.figures.here {
         return None;
     }
     taken.push(process.home);
@@ -436,7 +438,7 @@ fn home(step: &Step<'_>, guest: &Running<'_>, why: Why, settings: &Settings) -> 
             action: Action::Go(guest.home),
             why,
             figures: Figures {
-                moving: settings.costs.moving(guest.need.memory),
+                moving: step.query(guest, &[], settings).moving(guest.home),
                 ..step.figures(guest, settings)
             },
         },
@@ -447,6 +449,7 @@ fn home(step: &Step<'_>, guest: &Running<'_>, why: Why, settings: &Settings) -> 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::link::{Link, Traffic};
     use crate::load::Features;
     use crate::load::tests::idle;
     use crate::random::Random;
@@ -462,11 +465,13 @@ pub(crate) mod tests {
             need: Need {
                 cpu: 60.0,
                 memory: 100 * MIB,
-                calls: 10.0,
+                traffic: Traffic::of_round_trips(10.0),
                 features: Features(1),
+                ..Need::default()
             },
             used: 1.0,
             came: Some(Duration::ZERO),
+            moves: 1,
             home_load: (home != ME.0).then(|| known(idle(home))),
             rules,
             leaving: false,
@@ -496,6 +501,7 @@ pub(crate) mod tests {
             here,
             processes,
             known,
+            links: &Link::LOOPBACK,
             nodes: 3,
             in_flight,
             leaving: 0,
@@ -577,6 +583,7 @@ pub(crate) mod tests {
             here: &here(3.0, 3.0),
             processes: &three,
             known: &[known(idle(2))],
+            links: &Link::LOOPBACK,
             nodes: 2,
             in_flight: &[],
             leaving: 0,
@@ -593,7 +600,7 @@ pub(crate) mod tests {
     fn a_guest_that_forwards_too_much_goes_home_unless_home_is_worse() {
         let rules = Rules::default();
         let mut chatty = running(10, 9, &rules);
-        chatty.need.calls = 50_000.0;
+        chatty.need.traffic.round_trips = 50_000.0;
         let orders = decide(&here(1.0, 0.0), &[chatty], &[], &[]);
         assert_eq!(orders, [(10, Action::Go(NodeId(9)), Why::Forwarding)]);
         chatty.home_load = Some(known(Load {
@@ -601,7 +608,65 @@ pub(crate) mod tests {
             runnable_own: 20.0,
             ..idle(9)
         }));
+        chatty.need.traffic.round_trips = 15_000.0;
         assert!(decide(&here(1.0, 0.0), &[chatty], &[], &[]).is_empty());
+    }
+
+    /// Whether a process leaves a node with two runnable ones; the other node, or its home, is idle behind `link`.
+    fn leaves_over(link: Link, process: Running<'_>) -> bool {
+        let step = Step {
+            here: &here(2.0, 2.0),
+            processes: &[process],
+            known: &[known(idle(9))],
+            links: &link,
+            nodes: 2,
+            in_flight: &[],
+            leaving: 0,
+            now: NOW,
+        };
+        !leave(&step, &Settings::default(), &mut Random::new(1)).is_empty()
+    }
+
+    #[test]
+    fn on_a_link_that_has_become_slow_a_guest_comes_home_only_if_that_is_sooner() {
+        let (rules, slow) = (Rules::default(), Link::new(100.0, 10.0));
+        let mut guest = running(10, 9, &rules);
+        assert!(leaves_over(slow, guest));
+        guest.need.memory = 1000 * MIB;
+        assert!(!leaves_over(slow, guest), "its memory takes too long");
+        (guest.need.memory, guest.need.cpu) = (100 * MIB, 1.1);
+        assert!(!leaves_over(slow, guest), "it is nearly done");
+    }
+
+    #[test]
+    fn the_way_back_counts_and_each_move_prolongs_the_next_stay() {
+        let (rules, link) = (Rules::default(), Link::new(1.0, 1000.0));
+        let own = running(10, 1, &rules);
+        assert!(leaves_over(link, own));
+        assert!(!leaves_over(
+            Link {
+                inbound: 2e5,
+                ..link
+            },
+            own
+        ));
+        let came = Some(NOW - Duration::from_secs(5));
+        assert!(leaves_over(
+            link,
+            Running {
+                came,
+                moves: 2,
+                ..own
+            }
+        ));
+        assert!(!leaves_over(
+            link,
+            Running {
+                came,
+                moves: 4,
+                ..own
+            }
+        ));
     }
 
     #[test]

@@ -4,18 +4,67 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use crate::candidates::{As, Query, Rules, Staying, THRASHING, seconds, share};
+use crate::candidates::{As, Origin, Query, Rules, Staying, THRASHING, seconds, share};
 use crate::cost::Scale;
+use crate::distance::Route;
 use crate::explanation::{Action, Decision, Figures, Why};
-use crate::load::{Known, Load};
-use crate::program::Need;
+use crate::link::Links;
+use crate::load::{Known, Load, NodeId};
+use crate::program::{Basis, Need};
 use crate::settings::Settings;
+
+/// Speed of a node, against that of home, from which it is worth trying any program there.
+const MUCH_FASTER: f32 = 2.0;
+
+/// The job that a new program belongs to.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Job<'a> {
+    /// Seconds for which the job has run. It is expected to run about as long again.
+    pub age: f64,
+    /// Its other processes that want a core at home.
+    pub at_home: f64,
+    /// Nodes on which its runtime has been started.
+    pub hosts: &'a [NodeId],
+    /// Nodes that lack only this share of the files that the program maps. Others lack all.
+    pub lacking: &'a [(NodeId, f64)],
+}
+
+impl Job<'_> {
+    /// Seconds for making `node` ready for a program, as far as that program has to pay for them.
+    pub(crate) fn preparing(
+        &self,
+        node: NodeId,
+        route: &Route,
+        need: &Need,
+        settings: &Settings,
+    ) -> f64 {
+        let lacking = self.lacking.iter().find(|(known, _)| *known == node);
+        let mut seconds =
+            route.copying(need.files as f64 * lacking.map_or(1.0, |(_, share)| *share));
+        if !self.hosts.contains(&node) {
+            seconds += route.starting_runtime();
+        }
+        (seconds - settings.investment * self.age).max(0.0)
+    }
+
+    /// Seconds by which a program may be done later elsewhere. While the job keeps home's cores busy without it, its
+    /// others gain what it does not use there; only the last programs of a job delay its end.
+    fn slack(&self, need: &Need, home: &Load, settings: &Settings) -> f64 {
+        let rivals = self.at_home / f64::from(home.cores);
+        match rivals >= 1.0 {
+            true => (rivals * need.cpu / f64::from(home.speed)).min(settings.risk * self.age),
+            false => 0.0,
+        }
+    }
+}
 
 /// State of a home node when one of its processes executes a program.
 #[derive(Debug, Clone, Copy)]
 pub struct Start<'a> {
     /// Expected need of the program.
     pub need: &'a Need,
+    /// Its job.
+    pub job: Job<'a>,
     /// Restrictions by the user.
     pub rules: &'a Rules,
     /// The home node at this moment, not damped and without this program: a shell that starts
@@ -26,6 +75,8 @@ pub struct Start<'a> {
     pub lately: f64,
     /// Other nodes.
     pub known: &'a [Known],
+    /// Links to them.
+    pub links: &'a dyn Links,
     /// Number of nodes in the cluster, known or not.
     pub nodes: usize,
     /// Present time.
@@ -47,7 +98,7 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
             .chain(std::iter::once(home)),
     );
     let crowded = home.memory_free < need.memory;
-    let mut here = seconds(need.cpu, share(home, As::Own, settings), 0.0, 0.0);
+    let mut here = seconds(need.cpu, share(home, As::Own, settings), 0.0);
     if crowded {
         here *= THRASHING;
     }
@@ -56,7 +107,7 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
         cpu: need.cpu,
         memory: need.memory,
         memory_free: home.memory_free,
-        calls: need.calls,
+        round_trips: need.traffic.round_trips,
         here,
         cost_here: scale.marginal(
             home,
@@ -83,17 +134,21 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     if !crowded && figures.load < settings.leave_above {
         return stay(Why::HomeIdle, figures);
     }
-    if here < settings.costs.start + settings.start_gain_seconds {
-        return stay(Why::NoGain, figures);
+    let may_try =
+        crowded || need.basis != Basis::Guess || settings.risk * start.job.age >= settings.trial;
+    let is_open = |known: &&Known| may_try || known.load.speed >= MUCH_FASTER * home.speed;
+    if !start.known.is_empty() && !start.known.iter().any(|known| is_open(&known)) {
+        return stay(Why::Unknown, figures);
     }
     let query = Query {
         need,
         cpu: need.cpu,
         rules,
         home: home.node,
+        home_load: Some(home),
+        links: start.links,
         in_flight: &[],
-        moving: settings.costs.start,
-        start: true,
+        origin: Origin::Start(&start.job),
         now: start.now,
         settings,
         scale,
@@ -101,13 +156,19 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     };
     let staying = Staying {
         seconds: here,
+        slack: start.job.slack(need, home, settings),
         cost: if crowded {
             f64::INFINITY
         } else {
             figures.cost_here
         },
     };
-    let found = query.best(start.known.iter(), Some(staying), &mut figures, random);
+    let found = query.best(
+        start.known.iter().filter(is_open),
+        Some(staying),
+        &mut figures,
+        random,
+    );
     match found {
         Err(why) => stay(why, figures),
         Ok(best) => Decision {
@@ -117,12 +178,7 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
             } else {
                 Why::Sooner
             },
-            figures: Figures {
-                there: best.seconds,
-                moving: settings.costs.start,
-                cost_there: best.cost,
-                ..figures
-            },
+            figures: best.added_to(figures),
         },
     }
 }
@@ -130,8 +186,9 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::{Link, Traffic};
+    use crate::load::Features;
     use crate::load::tests::idle;
-    use crate::load::{Features, NodeId};
     use crate::random::Random;
 
     const MIB: u64 = 1 << 20;
@@ -141,8 +198,9 @@ mod tests {
         Need {
             cpu: 5.0,
             memory: 100 * MIB,
-            calls: 100.0,
+            traffic: Traffic::of_round_trips(100.0),
             features: Features(1),
+            ..Need::default()
         }
     }
 
@@ -162,6 +220,8 @@ mod tests {
         let known: Vec<Known> = others.iter().copied().map(known).collect();
         let start = Start {
             need,
+            job: Job::default(),
+            links: &Link::LOOPBACK,
             rules,
             home,
             lately: f64::from(home.runnable),
@@ -186,7 +246,7 @@ mod tests {
             cpu: 0.003,
             ..cc1()
         };
-        assert_eq!(outcome(&sh, &home, &others), (Action::Stay, Why::NoGain));
+        assert_eq!(outcome(&sh, &home, &others), (Action::Stay, Why::TooFar));
         assert_eq!(
             outcome(&cc1(), &idle(1), &others),
             (Action::Stay, Why::HomeIdle)
@@ -196,11 +256,97 @@ mod tests {
     #[test]
     fn a_program_that_forwards_all_the_time_stays() {
         let chatty = Need {
-            calls: 100_000.0,
+            traffic: Traffic::of_round_trips(100_000.0),
             ..cc1()
         };
         let decided = outcome(&chatty, &busy(1, 3.0), &[idle(2)]);
-        assert_eq!(decided, (Action::Stay, Why::NoGain));
+        assert_eq!(decided, (Action::Stay, Why::TooFar));
+    }
+
+    /// Decides for a program whose job has `at_home` others on home's only core, with an idle node behind `link`.
+    fn over(link: Link, need: &Need, job: Job<'_>) -> Why {
+        let start = Start {
+            need,
+            job,
+            links: &link,
+            rules: &Rules::default(),
+            home: &busy(1, job.at_home as f32),
+            lately: job.at_home,
+            known: &[known(idle(2))],
+            nodes: 2,
+            now: NOW,
+        };
+        place(&start, &Settings::default(), &mut Random::new(1)).why
+    }
+
+    fn aged(age: f64) -> Job<'static> {
+        Job {
+            age,
+            at_home: 3.0,
+            ..Job::default()
+        }
+    }
+
+    #[test]
+    fn a_compiler_crosses_a_lan_but_no_wan_and_a_compressor_crosses_both() {
+        let compiler = Need {
+            cpu: 0.2,
+            traffic: Traffic::of_round_trips(800.0),
+            ..cc1()
+        };
+        let compressor = Need {
+            traffic: Traffic::of_round_trips(30.0),
+            ..cc1()
+        };
+        let (lan, wan) = (Link::new(2.0, 1000.0), Link::new(20.0, 100.0));
+        assert_eq!(over(lan, &compiler, aged(0.0)), Why::Sooner);
+        assert_eq!(over(wan, &compiler, aged(1000.0)), Why::TooFar);
+        assert_eq!(over(wan, &compressor, aged(0.0)), Why::Sooner);
+    }
+
+    #[test]
+    fn files_that_a_host_lacks_are_copied_only_for_a_job_that_lasts() {
+        let (link, need) = (
+            Link::new(1.0, 100.0),
+            Need {
+                cpu: 0.2,
+                files: 40 * MIB,
+                ..cc1()
+            },
+        );
+        assert_eq!(over(link, &need, aged(1.0)), Why::TooFar);
+        assert_eq!(over(link, &need, aged(20.0)), Why::Sooner);
+        let lacking = &[(NodeId(2), 0.0)];
+        assert_eq!(
+            over(
+                link,
+                &need,
+                Job {
+                    lacking,
+                    ..aged(1.0)
+                }
+            ),
+            Why::Sooner
+        );
+    }
+
+    #[test]
+    fn only_an_old_job_risks_an_unknown_program_or_a_later_end() {
+        let link = Link::new(2.0, 1000.0);
+        let unknown = Need {
+            basis: Basis::Guess,
+            ..cc1()
+        };
+        let later = Need {
+            cpu: 0.2,
+            traffic: Traffic::of_round_trips(1800.0),
+            ..cc1()
+        };
+        assert_eq!(over(link, &unknown, aged(1.0)), Why::Unknown);
+        assert_eq!(over(link, &later, aged(0.1)), Why::TooFar);
+        for need in [unknown, later] {
+            assert_eq!(over(link, &need, aged(60.0)), Why::Sooner);
+        }
     }
 
     #[test]
@@ -300,6 +446,8 @@ mod tests {
         let rules = Rules::default();
         let start = Start {
             need: &need,
+            job: Job::default(),
+            links: &Link::LOOPBACK,
             rules: &rules,
             home: &home,
             lately: 5.0,

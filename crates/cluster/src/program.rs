@@ -1,20 +1,21 @@
-//! Needs of programs, learned from their runs: CPU time, memory and forwarded calls, by executable
+//! Needs of programs, learned from their runs: CPU time, memory and traffic, by executable
 //! and the shape of its arguments. So `sh` and `true` stay at home, and `cc1` goes.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::link::Traffic;
 use crate::load::Features;
 use crate::settings::Settings;
 
 /// Most programs that are remembered. Beyond that, programs not seen for longest are forgotten.
 pub const PROGRAMS_MAX: usize = 4096;
 
-/// Upper limits of what a program can need: CPU time in seconds, memory in bytes, calls a second.
+/// Upper limits of what a program can need: CPU time in seconds, memory in bytes.
 const CPU_MAX: f64 = 1e9;
 const MEMORY_MAX: u64 = 1 << 60;
-const CALLS_MAX: f64 = 1e9;
 
 /// Arguments that count, and bytes of each.
 const ARGUMENTS_MAX: usize = 32;
@@ -78,33 +79,76 @@ impl Hash {
     }
 }
 
+/// Source of the figures of a [`Need`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Basis {
+    /// Nothing like the program has run.
+    Guess,
+    /// The program has run at home, where its traffic can only be estimated.
+    #[default]
+    Estimate,
+    /// The program has run on a host.
+    Measurement,
+}
+
 /// Resources that a program is expected to need, or that a run of it has needed.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Need {
     /// CPU time in seconds at reference speed.
     pub cpu: f64,
     /// Most memory at any time, in bytes.
     pub memory: u64,
-    /// Calls that would be forwarded, for each second of `cpu`.
-    pub calls: f64,
+    /// Traffic as a guest, for each second of `cpu`.
+    pub traffic: Traffic,
+    /// Size of the files that the program maps, in bytes.
+    pub files: u64,
     /// CPU features that the program requires.
     pub features: Features,
+    /// Source of these figures.
+    pub basis: Basis,
 }
 
 impl Need {
     /// Remaining CPU time of a process that has already used `used` seconds.
     ///
-    /// Lifetimes have heavy tails: a process that has outlived the learned time needs about as much
-    /// again as it has used.
+    /// Lifetimes have heavy tails: a process needs about as much again as it has used, or as it has used beyond the learned
+    /// time. Near that time it is nearly done.
     pub fn remaining(&self, used: f64) -> f64 {
-        (self.cpu - used).max(used)
+        match self.basis {
+            Basis::Guess => used,
+            _ => (self.cpu - used).abs().max(used / 4.0),
+        }
     }
 
     /// Whether a run can have needed this.
     fn is_sane(&self) -> bool {
         (0.0..=CPU_MAX).contains(&self.cpu)
-            && (0.0..=CALLS_MAX).contains(&self.calls)
-            && self.memory <= MEMORY_MAX
+            && self.traffic.is_sane()
+            && self.memory.max(self.files) <= MEMORY_MAX
+    }
+
+    /// Returns this expectation, revised by one more run.
+    fn after(self, run: Need) -> Need {
+        let cpu = (3.0 * self.cpu + run.cpu) / 4.0;
+        let traffic = match run.basis.cmp(&self.basis) {
+            Ordering::Greater => run.traffic,
+            // Rates are weighted by their CPU time, or a short run with its start would hide all others.
+            Ordering::Equal if cpu > 0.0 => self.traffic.zip(run.traffic, |old, new| {
+                old + (new - old) * (run.cpu / 4.0 / cpu).min(1.0)
+            }),
+            _ => self.traffic,
+        };
+        Need {
+            cpu,
+            // Too little is worse than too much: the estimate rises at once and falls slowly.
+            memory: run
+                .memory
+                .max(self.memory - self.memory / 8 + run.memory / 8),
+            traffic,
+            basis: self.basis.max(run.basis),
+            ..run
+        }
     }
 }
 
@@ -122,7 +166,17 @@ pub struct Entry {
     shape: u64,
     cpu: f64,
     memory: u64,
+    /// Round trips for each second of `cpu`.
     calls: f64,
+    // Earlier releases have stored none of the following.
+    #[serde(default)]
+    outbound: f64,
+    #[serde(default)]
+    inbound: f64,
+    #[serde(default)]
+    files: u64,
+    #[serde(default)]
+    basis: Basis,
 }
 
 /// Needs of all programs, learned from their runs.
@@ -144,15 +198,7 @@ impl Learned {
             .entry(program)
             .and_modify(|memory| {
                 memory.last = last;
-                let old = memory.need;
-                memory.need = Need {
-                    cpu: (3.0 * old.cpu + run.cpu) / 4.0,
-                    // Too little is worse than too much: the estimate rises at once and falls
-                    // slowly.
-                    memory: run.memory.max(old.memory - old.memory / 8 + run.memory / 8),
-                    calls: (3.0 * old.calls + run.calls) / 4.0,
-                    features: run.features,
-                };
+                memory.need = memory.need.after(run);
             })
             .or_insert(Memory { need: run, last });
         if self.programs.len() > PROGRAMS_MAX {
@@ -170,8 +216,8 @@ impl Learned {
         self.expect(program).unwrap_or(Need {
             cpu: settings.unknown_cpu,
             memory: settings.unknown_memory,
-            calls: 0.0,
-            features: Features(0),
+            basis: Basis::Guess,
+            ..Need::default()
         })
     }
 
@@ -194,7 +240,11 @@ impl Learned {
             shape: program.shape,
             cpu: memory.need.cpu,
             memory: memory.need.memory,
-            calls: memory.need.calls,
+            calls: memory.need.traffic.round_trips,
+            outbound: memory.need.traffic.outbound,
+            inbound: memory.need.traffic.inbound,
+            files: memory.need.files,
+            basis: memory.need.basis,
         };
         all.into_iter().map(entry).collect()
     }
@@ -211,7 +261,13 @@ impl Learned {
             let need = Need {
                 cpu: entry.cpu,
                 memory: entry.memory,
-                calls: entry.calls,
+                traffic: Traffic {
+                    round_trips: entry.calls,
+                    outbound: entry.outbound,
+                    inbound: entry.inbound,
+                },
+                files: entry.files,
+                basis: entry.basis,
                 features: Features::default(),
             };
             if need.is_sane() {
@@ -243,8 +299,7 @@ mod tests {
         Need {
             cpu,
             memory,
-            calls: 0.0,
-            features: Features(0),
+            ..Need::default()
         }
     }
 
@@ -264,7 +319,8 @@ mod tests {
                     0 => (cpu, memory, calls),
                     _ => (cpu.abs() % 1e3, memory >> 24, calls.abs() % 1e6),
                 };
-                learned.learn(program(number), Need { cpu, memory, calls, features: Features(0) });
+                let traffic = Traffic { round_trips: calls, outbound: calls * 9.0, inbound: calls / 9.0 };
+                learned.learn(program(number), Need { traffic, files: memory / 2, ..need(cpu, memory) });
             }
             let entries = learned.entries();
             let again = Learned::of(&entries);
@@ -283,6 +339,10 @@ mod tests {
             cpu,
             memory,
             calls,
+            outbound: 0.0,
+            inbound: 0.0,
+            files: 0,
+            basis: Basis::Estimate,
         };
         let odd = [
             entry(1, -1.0, 1, 0.0),
@@ -324,7 +384,31 @@ mod tests {
         learned.learn(cc, need(f64::NAN, 1));
         assert_eq!(learned.expect(cc), Some(expected));
         assert_eq!(expected.remaining(1.0), 4.0);
-        assert_eq!(expected.remaining(100.0), 100.0);
+        assert_eq!(expected.remaining(5.0), 1.25);
+        assert_eq!(expected.remaining(100.0), 95.0);
+    }
+
+    #[test]
+    fn measured_traffic_replaces_an_estimate_and_outlasts_it() {
+        let (mut learned, cc) = (Learned::default(), Program::new(b"cc", &["a.c"]));
+        let mut after = |basis, cpu, round_trips| {
+            let traffic = Traffic::of_round_trips(round_trips);
+            learned.learn(
+                cc,
+                Need {
+                    traffic,
+                    basis,
+                    ..need(cpu, 1)
+                },
+            );
+            learned
+                .expect(cc)
+                .map(|need| need.traffic.round_trips.round())
+        };
+        assert_eq!(after(Basis::Estimate, 1.0, 10.0), Some(10.0));
+        assert_eq!(after(Basis::Measurement, 1.0, 500.0), Some(500.0));
+        assert_eq!(after(Basis::Estimate, 1.0, 10.0), Some(500.0));
+        assert_eq!(after(Basis::Measurement, 0.001, 500_000.0), Some(666.0));
     }
 
     #[test]

@@ -2,43 +2,9 @@
 
 use std::time::Duration;
 
-/// Costs of migrating and forwarding, as measured on this cluster.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Costs {
-    /// Cost of starting a program elsewhere, in seconds.
-    pub start: f64,
-    /// Cost of moving a process without its memory, in seconds.
-    pub move_base: f64,
-    /// Speed at which memory moves, in bytes a second.
-    pub bytes_per_second: f64,
-    /// Additional time of a forwarded call against one at home, in seconds.
-    pub call: f64,
-}
-
-impl Default for Costs {
-    /// As measured between two nodes over TCP (docs/performance.md), with a network between.
-    fn default() -> Costs {
-        Costs {
-            start: 0.017,
-            move_base: 0.005,
-            bytes_per_second: 450e6,
-            call: 100e-6,
-        }
-    }
-}
-
-impl Costs {
-    /// Duration of a migration with `memory` bytes, in seconds; the process is stopped meanwhile.
-    pub fn moving(&self, memory: u64) -> f64 {
-        self.move_base + memory as f64 / self.bytes_per_second
-    }
-}
-
 /// Parameters of decisions.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Settings {
-    /// Costs of migrating and forwarding.
-    pub costs: Costs,
     /// Processes that want a core, for each core of the home node: below this nothing is started
     /// elsewhere or leaves home for being slow there.
     pub leave_above: f64,
@@ -47,13 +13,17 @@ pub struct Settings {
     pub gain: f64,
     /// … and earlier by at least this many seconds.
     pub gain_seconds: f64,
-    /// Like `gain`, for a program that is about to start and has nothing to lose yet. Below 0: the
-    /// program may be done later by this share if that slows others less, for instance at its own
-    /// home.
-    pub start_gain: f64,
-    /// See `start_gain`.
-    pub start_gain_seconds: f64,
-    /// Shortest stay of a process on a new node, unless memory runs out.
+    /// Share of the time for which a job has run that may be put at risk: by trying an unknown program elsewhere, or by a
+    /// program that ends later there but lets the job's others end sooner.
+    pub risk: f64,
+    /// Share of that time that may be invested in a host: in starting the job's runtime, and in copying a program's
+    /// files. Later programs gain by it.
+    pub investment: f64,
+    /// Seconds that a program loses before a wrong placement is noticed and undone.
+    pub trial: f64,
+    /// Probability that a process comes back whose traffic has only been estimated.
+    pub way_back: f64,
+    /// Shortest stay of a process after its first move, unless memory runs out. Each further move triples it.
     pub residency: Duration,
     /// Only candidates where it is done within 1 + this of the soonest are compared by cost.
     pub near_soonest: f64,
@@ -90,12 +60,13 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            costs: Costs::default(),
             leave_above: 0.05,
             gain: 0.1,
             gain_seconds: 0.05,
-            start_gain: -0.1,
-            start_gain_seconds: -0.2,
+            risk: 0.1,
+            investment: 0.25,
+            trial: 1.0,
+            way_back: 0.2,
             residency: Duration::from_secs(1),
             near_soonest: 0.1,
             near_equal: 0.05,

@@ -12,4 +12,5 @@ mod process;
 pub mod report;
 pub mod scenario;
 pub mod svg;
+pub mod topology;
 pub mod world;

@@ -258,6 +258,7 @@ mod tests {
             here,
             processes,
             known,
+            links: &crate::link::Link::LOOPBACK,
             nodes: 3,
             in_flight: &[],
             leaving: 0,

@@ -30,6 +30,8 @@ pub const MEMBERSHIP_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEAD_BYTES;
 
 const KIND_MEMBERSHIP: u8 = 1;
 const KIND_LOADS: u8 = 2;
+const KIND_ECHO_REQUEST: u8 = 3;
+const KIND_ECHO_REPLY: u8 = 4;
 
 /// A datagram that was taken apart.
 #[derive(Debug, PartialEq)]
@@ -38,6 +40,10 @@ pub enum Datagram<'a> {
     Membership(&'a [u8]),
     /// For [`Board::hear`](crate::load_gossip::Board::hear).
     Loads(Vec<Aged>),
+    /// Asks for an [`echo_reply`] with this token.
+    EchoRequest(u64),
+    /// Answers an [`echo_request`].
+    EchoReply(u64),
 }
 
 /// A datagram or part of one that cannot be used. Nothing has changed.
@@ -78,6 +84,16 @@ pub fn membership(message: &[u8]) -> Result<Vec<u8>, WireError> {
     Ok(datagram)
 }
 
+/// A datagram that measures the round-trip time. Earlier releases ignore it.
+pub fn echo_request(token: u64) -> Vec<u8> {
+    [head(KIND_ECHO_REQUEST), token.to_le_bytes().into()].concat()
+}
+
+/// The answer to an [`echo_request`].
+pub fn echo_reply(token: u64) -> Vec<u8> {
+    [head(KIND_ECHO_REPLY), token.to_le_bytes().into()].concat()
+}
+
 /// The datagrams that carry these load vectors, as few as hold them.
 pub fn loads(vectors: &[Aged]) -> Result<Vec<Vec<u8>>, WireError> {
     let mut datagrams = Vec::new();
@@ -108,7 +124,13 @@ pub fn datagram(bytes: &[u8]) -> Result<Datagram<'_>, WireError> {
     if theirs != VERSION {
         return Err(WireError::Version { theirs });
     }
+    let token = body
+        .try_into()
+        .map(u64::from_le_bytes)
+        .map_err(|_| WireError::Malformed("echo"));
     match kind {
+        KIND_ECHO_REQUEST => token.map(Datagram::EchoRequest),
+        KIND_ECHO_REPLY => token.map(Datagram::EchoReply),
         KIND_MEMBERSHIP => Ok(Datagram::Membership(body)),
         KIND_LOADS => {
             let mut vectors = Vec::new();
@@ -237,7 +259,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken_apart_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..4) {
+        fn any_bytes_are_taken_apart_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..6) {
             let mut framed = head(kind);
             framed.extend(&bytes);
             let _ = datagram(&bytes);

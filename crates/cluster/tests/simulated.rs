@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use cluster::link::Traffic;
 use cluster::load::Features;
 use cluster::program::{Need, Program};
 use cluster::settings::Settings;
 use cluster::sim::policy::Policy;
 use cluster::sim::report::Outcome;
 use cluster::sim::scenario::{Job, Machine, Plan, Scenario};
+use cluster::sim::topology::Topology;
 use cluster::sim::world::run;
 
 const MIB: u64 = 1 << 20;
@@ -99,8 +101,9 @@ fn crowd(nodes: usize, cores: u16, programs: usize, cpu: f64, memory: u64) -> Pl
                 need: Need {
                     cpu,
                     memory,
-                    calls: 50.0,
+                    traffic: Traffic::of_round_trips(50.0),
                     features,
+                    ..Need::default()
                 },
             })
             .collect(),
@@ -200,4 +203,30 @@ fn every_policy_is_where_it_belongs() {
     assert!(ours < mean(Policy::Stay));
     let best = mean(Policy::Omniscient);
     assert!(best < ours && ours < 1.35 * best, "{ours} {best}");
+}
+
+#[test]
+fn a_far_node_is_used_where_it_helps_and_never_makes_a_crowd_slower() {
+    let scenario = Scenario {
+        topology: Topology::new(2, 1),
+        ..Scenario::new(2, 1)
+    };
+    // CPU time, round trips in a second of it, and the most time against staying at home.
+    for (cpu, round_trips, most) in [
+        (30.0, 5.0, 0.7),
+        (0.2, 800.0, 1.0),
+        (30.0, 800.0, 1.0),
+        (0.01, 0.0, 1.0),
+    ] {
+        let mut plan = crowd(2, 1, 4, cpu, 10 * MIB);
+        for job in &mut plan.jobs {
+            job.need.traffic.round_trips = round_trips;
+        }
+        let time = |policy| run(&scenario, &plan, policy, Settings::default()).quantile(1.0);
+        let ratio = time(Policy::Ours) / time(Policy::Stay);
+        assert!(
+            ratio <= most + 1e-6,
+            "{cpu} s, {round_trips} round trips: {ratio}"
+        );
+    }
 }

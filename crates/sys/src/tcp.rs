@@ -8,7 +8,10 @@ use std::time::Duration;
 /// Positions in `struct tcp_info`, in units of four bytes.
 const UNACKNOWLEDGED: usize = 6;
 const LAST_ACK_MS: usize = 14;
+const BYTES_ACKED: usize = 30;
+const BYTES_RECEIVED: usize = 32;
 const MIN_RTT_US: usize = 37;
+const DELIVERY_RATE: usize = 40;
 /// State of a connection that has ended, in the first byte.
 const CLOSED: u8 = 7;
 
@@ -50,6 +53,33 @@ pub fn min_round_trip(socket: BorrowedFd<'_>) -> io::Result<Duration> {
     let micros = info::<{ MIN_RTT_US + 1 }>(socket)?[MIN_RTT_US];
     let micros = if micros == u32::MAX { 0 } else { micros };
     Ok(Duration::from_micros(micros.into()))
+}
+
+/// What a connection has carried.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Carried {
+    /// Bytes that the other side has acknowledged.
+    pub sent: u64,
+    /// Bytes that have arrived.
+    pub received: u64,
+    /// Latest throughput to the other side in bytes a second; `None` if there was too little to send to tell.
+    pub rate: Option<u64>,
+}
+
+/// Returns what a connection has carried so far.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn carried(socket: BorrowedFd<'_>) -> io::Result<Carried> {
+    let info = info::<{ DELIVERY_RATE + 2 }>(socket)?;
+    let long = |at: usize| u64::from(info[at]) | u64::from(info[at + 1]) << 32;
+    // tcpi_delivery_rate_app_limited, the lowest bit of the eighth byte.
+    let is_app_limited = info[1] >> 24 & 1 != 0;
+    Ok(Carried {
+        sent: long(BYTES_ACKED),
+        received: long(BYTES_RECEIVED),
+        rate: (!is_app_limited).then(|| long(DELIVERY_RATE)),
+    })
 }
 
 #[cfg(test)]

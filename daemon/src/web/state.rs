@@ -36,6 +36,8 @@ struct NodeState {
     runnable: Option<f32>,
     memory: Option<u64>,
     memory_free: Option<u64>,
+    /// Round-trip time and throughput from this node, in words.
+    link: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -106,6 +108,7 @@ fn of_node(node: &Node) -> NodeState {
         runnable: load.map(|load| load.runnable),
         memory: load.map(|load| load.memory),
         memory_free: load.map(|load| load.memory_free),
+        link: node.link.summary(),
     }
 }
 

@@ -34,6 +34,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
     seen.truncate(PROCESSES_MAX);
     let away = usage_away(&seen);
     let uptime = uptime();
+    let transfer = |host: &Arc<Host>| Some((host.name.clone(), host.lanes.sample_throughput()?));
     // Some may have ended since.
     let processes = seen
         .iter()
@@ -47,6 +48,12 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
         processes,
         left_out,
         calls: job.calls.load(Ordering::Relaxed),
+        transfers: job
+            .hosts
+            .others_ready()
+            .iter()
+            .filter_map(transfer)
+            .collect(),
         cost: cpu_of_thread().saturating_sub(began).as_secs_f64(),
     })
 }
@@ -144,6 +151,10 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         cpu_there: there.map(|usage| usage.cpu),
         memory: there.map(|usage| usage.memory),
         calls,
+        traffic: seen
+            .deputy
+            .as_ref()
+            .map(|deputy| deputy.traffic.totals().traffic),
         nice: home.nice,
         state: Some(home.state(abroad, seen.is_stopped)),
         threads: there.map_or(0, |usage| usage.threads),

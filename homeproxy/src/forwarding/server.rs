@@ -43,6 +43,7 @@ use crate::inbox::Order;
 use crate::job::Job;
 use crate::migration::image_receiver::Coming;
 use crate::pending_signals::{self, set};
+use crate::placement::traffic::LaneCounter;
 use crate::procfs;
 
 /// One lane, bound to one thread of a guest at a time.
@@ -54,6 +55,8 @@ struct Server<'a> {
     sender: Sender,
     /// Numbers of the lane's requests.
     requests: Requests,
+    /// Counts them for the placement of programs.
+    counter: LaneCounter,
     /// Parts of a request that is longer than a frame.
     parts: Vec<u8>,
     /// Arrived parts of a process that migrates home.
@@ -82,6 +85,7 @@ pub(crate) fn serve(
         thread: bind(job, host, tid),
         sender,
         requests: Requests::default(),
+        counter: LaneCounter::default(),
         parts: Vec::new(),
         coming: Coming::default(),
         reading: Reading::new(&job.readahead),

@@ -1,8 +1,10 @@
 //! One host of a job: its state at home, and messages to it.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -48,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) runtime: OnceLock<u32>,
     /// Open lanes.
     pub(crate) lanes: Lanes,
+    /// Executables that were placed there, each with its first process.
+    pub(crate) executables: Mutex<HashMap<PathBuf, i32>>,
     /// Whether its silence is to be looked at.
     pub(crate) sent: Sent,
     /// The lane on which home asks about bodies.
@@ -148,6 +152,7 @@ impl Host {
             secret: Secret::random().context("make the secret of a host")?,
             runtime: OnceLock::new(),
             lanes: Lanes::default(),
+            executables: Mutex::default(),
             sent: Sent::default(),
             inspector: Arc::default(),
             bodies: Arc::default(),

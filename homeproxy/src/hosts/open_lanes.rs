@@ -1,10 +1,16 @@
 //! The open lanes of a host: counted, and closed when the host is lost.
 
 use std::collections::BTreeMap;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
 use protocol::{Closer, Kind, LaneError, Receiver, Sender};
 use sys::thread::lock;
+
+/// Bytes that a lane must have sent since the last sample for its throughput to count: slow start is over then.
+const TRANSFER_BYTES_MIN: u64 = 1 << 19;
+/// Latest lanes that are sampled. A transfer has a new one, and a job may have thousands.
+const SAMPLED_MAX: usize = 32;
 
 /// The open lanes of one host.
 #[derive(Default)]
@@ -13,6 +19,8 @@ pub(crate) struct Lanes(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     open: BTreeMap<u64, Closer>,
+    /// Bytes that lanes had sent at the last sample.
+    sent: BTreeMap<u64, u64>,
     /// Number of lanes so far.
     count: u64,
     /// Whether the host is lost.
@@ -54,6 +62,29 @@ impl Lanes {
             Some(lane) => lane.resume(by, request, payload),
             None => by.0.send(Kind::Error, request),
         }
+    }
+
+    /// Returns the throughput to the host in bytes a second, if transfers have filled the link since the last call.
+    pub(crate) fn sample_throughput(&self) -> Option<f64> {
+        let mut state = lock(&self.0);
+        let latest = state.open.iter().rev().take(SAMPLED_MAX);
+        let carried = |lane: &Closer| sys::tcp::carried(lane.stream()?.as_fd()).ok();
+        let now: Vec<_> = latest
+            .filter_map(|(number, lane)| Some((*number, carried(lane)?)))
+            .collect();
+        let before = std::mem::replace(
+            &mut state.sent,
+            now.iter()
+                .map(|(number, now)| (*number, now.sent))
+                .collect(),
+        );
+        let rates = now.iter().filter_map(|(number, now)| {
+            let more = now
+                .sent
+                .saturating_sub(before.get(number).copied().unwrap_or(0));
+            now.rate.filter(|_| more >= TRANSFER_BYTES_MIN)
+        });
+        rates.map(|rate| rate as f64).reduce(|sum, rate| sum + rate)
     }
 
     /// Closes all lanes, and refuses new ones.

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use node::api::daemon::{Client, Reply, Request};
+use node::api::daemon::{Client, Reply, Request, StartContext};
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
+use sys::thread::lock;
 
 use crate::hosts::nodes::Nodes;
 use crate::hosts::{Host, launch};
@@ -15,8 +16,11 @@ use crate::job::Job;
 
 /// Longest wait for the daemon: the job is stopped meanwhile.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
-/// Longest wait for the start of a node, for the first program of a job that goes there.
-const START_PATIENCE: Duration = Duration::from_millis(100);
+/// Longest wait for the start of a node, for the first program of a job that goes there. A WAN needs most of it.
+/// The job's other programs continue meanwhile, unless they fork or execute.
+const START_TIMEOUT: Duration = Duration::from_millis(400);
+/// Executables that are remembered for each host.
+const EXECUTABLES_MAX: usize = 1024;
 /// Most arguments in a request, as many as the daemon reads.
 const ARGUMENTS_MAX: usize = 64;
 /// Most bytes of each argument, more than the daemon reads.
@@ -31,9 +35,35 @@ pub(crate) fn host(job: &Arc<Job>, pid: i32) -> Result<Arc<Host>, String> {
         return Err(refusal.to_owned());
     }
     let (executable, arguments) = program(pid);
-    let (name, _) = ask(&executable, arguments, &job.setup)?;
-    let node = job.hosts.nodes.find(&name)?;
-    launch::ready_within(job, node, START_PATIENCE)
+    let context = StartContext {
+        pid: Some(pid),
+        ..context(job, &executable)
+    };
+    let (name, _) = ask(&executable, arguments, &job.setup, context)?;
+    let host = launch::ready_within(job, job.hosts.nodes.find(&name)?, START_TIMEOUT)?;
+    let mut executables = lock(&host.executables);
+    if executables.len() < EXECUTABLES_MAX {
+        executables.entry(executable).or_insert(pid);
+    }
+    drop(executables);
+    Ok(host)
+}
+
+fn context(job: &Job, executable: &Path) -> StartContext {
+    let hosts = job.hosts.others_started().into_iter();
+    StartContext {
+        pid: None,
+        proxy: std::process::id().cast_signed(),
+        age: job.began.elapsed().as_secs_f64(),
+        hosts: hosts
+            .map(|host| {
+                (
+                    host.name.clone(),
+                    lock(&host.executables).contains_key(executable),
+                )
+            })
+            .collect(),
+    }
 }
 
 /// Number of the node where process `pid` is done soonest: home, too, if there is no daemon to ask.
@@ -43,7 +73,12 @@ pub(crate) fn best(job: &Job, pid: i32) -> u32 {
         return HOME_NODE;
     }
     let (executable, arguments) = program(pid);
-    let place = ask(&executable, arguments, &job.setup);
+    let place = ask(
+        &executable,
+        arguments,
+        &job.setup,
+        context(job, &executable),
+    );
     place
         .and_then(|(name, _)| job.hosts.nodes.find(&name))
         .unwrap_or(HOME_NODE)
@@ -55,7 +90,12 @@ pub(crate) fn first(job_setup: &Setup, nodes: &Nodes) -> (u32, String) {
         return (HOME_NODE, "there is no command".to_owned());
     };
     let arguments = arguments.iter().take(ARGUMENTS_MAX).cloned().collect();
-    let place = ask(&executable(name), arguments, job_setup);
+    let context = StartContext {
+        pid: Some(job_setup.target),
+        proxy: std::process::id().cast_signed(),
+        ..StartContext::default()
+    };
+    let place = ask(&executable(name), arguments, job_setup, context);
     let place = place.and_then(|(name, why)| Ok((nodes.find(&name)?, why)));
     place.unwrap_or_else(|why| (HOME_NODE, why))
 }
@@ -84,11 +124,13 @@ fn ask(
     executable: &Path,
     arguments: Vec<String>,
     setup: &Setup,
+    context: StartContext,
 ) -> Result<(String, String), String> {
     let request = Request::Place {
         executable: executable.to_string_lossy().into_owned(),
         arguments,
         nodes: setup.allowed.clone(),
+        context,
     };
     let reply = Client::connect().and_then(|client| client.within(ANSWER_TIMEOUT)?.ask(&request));
     match reply {

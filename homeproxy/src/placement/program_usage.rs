@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError};
 use std::time::{Duration, Instant};
 
+use cluster::link::Traffic;
+use image::capture::status_field;
 use image::process_state::cpu_time::CpuTime;
 use node::api::daemon::{self, Client, Request};
-use sys::thread::SMALL_STACK_BYTES;
+use node::resources::io_calls;
+use sys::thread::{SMALL_STACK_BYTES, lock};
 
+use crate::deputy::Deputy;
 use crate::placement::ask_daemon;
 
 /// Most runs that wait to be reported. Further ones are dropped, and the daemon does not learn of
@@ -26,7 +30,7 @@ const TELL_TIMEOUT: Duration = Duration::from_millis(100);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Needs of one process for the program that it executes.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq)]
 struct Run {
     /// CPU time that the kernel here had counted when it left home.
     at_home_ns: u64,
@@ -34,8 +38,10 @@ struct Run {
     away_ns: BTreeMap<u32, u64>,
     /// Most memory on any host, in bytes.
     peak_bytes: u64,
-    /// Calls that were forwarded from hosts that it has left.
-    calls: u64,
+    /// Traffic on hosts that it has left.
+    traffic: Traffic,
+    /// Estimated traffic of the time before it first left home.
+    estimate: Traffic,
     /// Number of bodies of its earlier programs whose end has not been reported yet.
     former: u32,
 }
@@ -50,10 +56,10 @@ pub(crate) struct Needs {
 pub(crate) struct End<'a> {
     /// The process, which still has its memory's file and arguments.
     pub(crate) pid: i32,
-    /// Calls that it has forwarded from where it was last.
-    pub(crate) calls: u64,
-    /// Number of the node where its body was; `None`: it was at home.
-    pub(crate) at: Option<u32>,
+    /// Its deputy; `None`: it was at home.
+    pub(crate) deputy: Option<&'a Deputy>,
+    /// Size of its mapped files in bytes.
+    pub(crate) files: u64,
     /// Names of nodes.
     pub(crate) name: &'a dyn Fn(u32) -> String,
 }
@@ -86,15 +92,19 @@ impl Needs {
 
     /// A process leaves home, where it has used this time since it began.
     pub(crate) fn departs(&mut self, pid: i32, used: CpuTime) {
-        self.run(pid).at_home_ns = used.total_ns();
+        let run = self.run(pid);
+        run.at_home_ns = used.total_ns();
+        if run.away_ns.is_empty() {
+            run.estimate = io_calls::at_home(pid);
+        }
     }
 
-    /// A process has left node `node`, with the time used and the calls forwarded there.
-    pub(crate) fn left(&mut self, pid: i32, node: u32, used: CpuTime, calls: u64) {
+    /// A process has left node `node`, with its CPU time and its traffic there.
+    pub(crate) fn left(&mut self, pid: i32, node: u32, used: CpuTime, traffic: Traffic) {
         let run = self.run(pid);
         let away = run.away_ns.entry(node).or_default();
         *away = away.saturating_add(used.total_ns());
-        run.calls = run.calls.saturating_add(calls);
+        run.traffic = run.traffic + traffic;
     }
 
     /// Takes in a host's report about a body that has ended, or is about to leave.
@@ -105,20 +115,14 @@ impl Needs {
             return;
         }
         run.peak_bytes = run.peak_bytes.max(peak_bytes);
-        self.left(pid, node, used, 0);
+        self.left(pid, node, used, Traffic::default());
     }
 
     /// A process has ended on a host, which has reported everything.
     pub(crate) fn ended_away(&mut self, end: &End<'_>) {
         if self.is_learned() {
             let run = self.of.remove(&end.pid).unwrap_or_default();
-            // Forwarded calls are counted; calls made at home before the process left are
-            // estimated.
-            let guessed = match run.at_home_ns {
-                0 => 0,
-                _ => node::resources::io_calls::at_home(end.pid),
-            };
-            self.tell(end, run, guessed, 0.0, 0);
+            self.tell(end, run, 0.0, 0);
         }
     }
 
@@ -126,17 +130,15 @@ impl Needs {
     pub(crate) fn ends_here(&mut self, end: &End<'_>, cpu: f64, peak_bytes: u64) {
         if self.is_learned() {
             let run = self.of.remove(&end.pid).unwrap_or_default();
+            // The kernel's counts include the calls that the process has forwarded.
+            let estimate =
+                io_calls::at_home(end.pid).zip(run.traffic, |all, away| (all - away).max(0.0));
             let run = Run {
                 at_home_ns: 0,
+                estimate,
                 ..run
             };
-            self.tell(
-                end,
-                run,
-                node::resources::io_calls::at_home(end.pid),
-                cpu,
-                peak_bytes,
-            );
+            self.tell(end, run, cpu, peak_bytes);
         }
     }
 
@@ -158,12 +160,17 @@ impl Needs {
         self.of.entry(pid).or_default()
     }
 
-    /// Reports a run. The number of calls made at home includes those that were forwarded.
-    fn tell(&mut self, end: &End<'_>, run: Run, guessed: u64, cpu: f64, peak_bytes: u64) {
+    /// Reports a run.
+    fn tell(&mut self, end: &End<'_>, run: Run, cpu: f64, peak_bytes: u64) {
         let (executable, arguments) = ask_daemon::program(end.pid);
         let seconds = |ns: u64| ns as f64 / 1e9;
         let away = run.away_ns.iter();
-        let calls = run.calls.saturating_add(end.calls);
+        let last = end
+            .deputy
+            .map(|deputy| deputy.traffic.totals())
+            .unwrap_or_default();
+        let is_first =
+            |deputy: &Deputy| lock(&deputy.host.executables).get(&executable) == Some(&end.pid);
         self.teller.tell(daemon::Run {
             executable: executable.to_string_lossy().into_owned(),
             arguments,
@@ -172,10 +179,26 @@ impl Needs {
                 .map(|(node, ns)| ((end.name)(*node), seconds(*ns)))
                 .collect(),
             memory: peak_bytes.max(run.peak_bytes),
-            calls: calls.max(guessed),
-            ended_at: end.at.map(end.name),
+            traffic: run.estimate + run.traffic + last.traffic,
+            files: end.files,
+            copied: end.deputy.is_some_and(is_first).then_some(last.copied),
+            ended_at: end.deputy.map(|deputy| (end.name)(deputy.host.node)),
         });
     }
+}
+
+/// Estimates the size of the files that process `pid` has mapped at home: their code, and half as much data.
+pub(crate) fn mapped_bytes(pid: i32) -> u64 {
+    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let kib = |name| {
+        status_field(&status, name)?
+            .split_whitespace()
+            .next()?
+            .parse::<u64>()
+            .ok()
+    };
+    let code: u64 = ["VmExe:", "VmLib:"].into_iter().filter_map(kib).sum();
+    code.saturating_mul(1536)
 }
 
 /// The thread that sends the reports.
@@ -272,13 +295,16 @@ mod tests {
         needs.departs(PID, second(1));
         // The process leaves node 2, whose report may arrive before its image or after it.
         needs.used(PID, 2, CpuTime::default(), 300);
-        needs.left(PID, 2, second(2), 10);
-        needs.left(PID, 3, second(3), 5);
+        needs.left(PID, 2, second(2), Traffic::of_round_trips(10.0));
+        needs.left(PID, 3, second(3), Traffic::of_round_trips(5.0));
         needs.used(PID, 3, second(4), 200);
         let run = needs.of.get(&PID).unwrap();
         assert_eq!(run.at_home_ns, 1_000_000_000);
         let away = BTreeMap::from([(2, 2_000_000_000), (3, 7_000_000_000)]);
-        assert_eq!((&run.away_ns, run.peak_bytes, run.calls), (&away, 300, 15));
+        assert_eq!(
+            (&run.away_ns, run.peak_bytes, run.traffic.round_trips),
+            (&away, 300, 15.0)
+        );
         needs.forget(PID);
         assert!(needs.of.is_empty());
     }
@@ -286,7 +312,7 @@ mod tests {
     #[test]
     fn usage_of_earlier_programs_does_not_count() {
         let mut needs = Needs::new(true);
-        needs.left(PID, 2, second(9), 99);
+        needs.left(PID, 2, second(9), Traffic::of_round_trips(99.0));
         // Two programs one after the other, before any report.
         for _ in 0..2 {
             needs.executed(PID);
@@ -313,9 +339,9 @@ mod tests {
             system_ns: u64::MAX,
         };
         for _ in 0..2 {
-            needs.left(PID, 2, much, u64::MAX);
+            needs.left(PID, 2, much, Traffic::default());
             needs.used(PID, 2, much, u64::MAX);
         }
-        assert_eq!(needs.of.get(&PID).unwrap().calls, u64::MAX);
+        assert_eq!(needs.of.get(&PID).unwrap().away_ns[&2], u64::MAX);
     }
 }

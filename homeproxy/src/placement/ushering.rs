@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use cluster::candidates::Rules;
 use cluster::explanation::Action;
+use cluster::link::Link;
 use cluster::load::{Features, JOBS_VERSION, Known, Load, NodeId};
 use cluster::memory_in_transit::{Footprints, Seen};
 use cluster::migration::{Order as Leaves, Running, Step, leave};
@@ -218,13 +219,12 @@ impl Usher {
                 process: number(process.pid),
                 home: node(HOME_NODE),
                 need: Need {
-                    cpu: 0.0,
                     memory: process.memory.unwrap_or(0),
-                    calls: 0.0,
-                    features: Features::default(),
+                    ..Need::default()
                 },
                 used: 0.0,
                 came: None,
+                moves: 0,
                 home_load: home.copied().filter(|_| process.node != HOME_NODE),
                 rules,
                 leaving: process.moving || self.ordered.contains_key(&process.pid),
@@ -235,6 +235,7 @@ impl Usher {
             here: &here.load,
             processes: &processes,
             known: &known,
+            links: &Link::LOOPBACK,
             nodes: loads.len(),
             in_flight: &[],
             leaving: self.prints.leaving(at, now),

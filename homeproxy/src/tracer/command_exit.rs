@@ -12,7 +12,7 @@ use super::tracee::Held;
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
 use crate::pending_signals::set::bit;
-use crate::placement::program_usage::End;
+use crate::placement::program_usage::{End, mapped_bytes};
 use crate::procfs::status::Usage;
 
 /// Longest time that a killed command waits for its statistics.
@@ -78,8 +78,8 @@ impl Tracer {
         };
         let end = End {
             pid,
-            calls: 0,
-            at: None,
+            deputy: None,
+            files: mapped_bytes(pid),
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ends_here(&end, cpu, peak_bytes);

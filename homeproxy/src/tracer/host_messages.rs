@@ -2,7 +2,6 @@
 //! is heard.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use image::process_state::cpu_time::CpuTime;
 use protocol::messages::control::{PARENT_ENDED, ToHome, ToHost};
@@ -114,11 +113,11 @@ impl Tracer {
     /// Reports what a program has used whose body has ended.
     fn ended_away(&mut self, pid: i32) {
         let deputy = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
-        let calls = deputy.map_or(0, |t| t.deputy.calls.load(Ordering::Relaxed));
+        let mapped = self.job.mapped.of(pid).into_iter();
         let end = End {
             pid,
-            calls,
-            at: deputy.map(|t| t.deputy.host.node),
+            deputy: deputy.map(|thread| &*thread.deputy),
+            files: mapped.map(|(file, _)| file.bytes).sum(),
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ended_away(&end);

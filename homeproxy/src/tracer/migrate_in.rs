@@ -263,8 +263,8 @@ impl Tracer {
         self.job.accounts.came_home(image);
         let old = &returned.deputy;
         old.proc_files.continue_at_home(old.pidfd.as_fd());
-        let calls = old.calls.load(Ordering::Relaxed);
-        self.needs.left(pid, old.host.node, image.spent, calls);
+        let traffic = old.traffic.totals().traffic;
+        self.needs.left(pid, old.host.node, image.spent, traffic);
         let before_bytes = page_runs::bytes(&image.before);
         let bytes = returned.pages.len() as u64 + image.later_bytes() + before_bytes;
         self.resume_restored(pid, image, bytes, (threads, stops), arrival);

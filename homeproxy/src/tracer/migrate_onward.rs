@@ -69,8 +69,8 @@ impl Tracer {
         if let (Ok(limits), Ok(right)) = (rlimits::of(pid), Right::of_process(pid)) {
             (image.limits, image.lock_right) = (limits, right);
         }
-        let calls = old.calls.load(Ordering::Relaxed);
-        self.needs.left(pid, old.host.node, image.spent, calls);
+        let traffic = old.traffic.totals().traffic;
+        self.needs.left(pid, old.host.node, image.spent, traffic);
         self.job.accounts.passes_on(&mut image);
         image.pending.extend(came);
         let signals = self.tell_pending(to, &image);

@@ -1,4 +1,4 @@
-//! Nodes: for each a bar of the cores that programs want, one of memory, and a graph of its load.
+//! Nodes: for each a bar of the cores that programs want, one of memory, its link, and a graph of its load.
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -13,6 +13,8 @@ use crate::top::state::{Drawn, State, Target};
 const CELLS_MIN: u16 = 56;
 /// Most cells of a name.
 const NAME_MAX: usize = 14;
+/// Cells of a link, such as `0.35ms 940/940M`.
+const LINK_CELLS: u16 = 17;
 /// Steps of a graph.
 const STEPS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
@@ -102,8 +104,14 @@ fn draw_node(
         buffer.set_stringn(x, y, node.state, rest.into(), name_style);
         return;
     }
-    let graph = rest / 5;
-    let bar = (rest - graph) / 2;
+    let has_links = state.sample.nodes.iter().any(|node| node.link.is_some());
+    let link_cells = if has_links && rest >= 3 * LINK_CELLS {
+        LINK_CELLS
+    } else {
+        0
+    };
+    let graph = (rest - link_cells) / 5;
+    let bar = (rest - link_cells - graph) / 2;
     let cores = node.cores.max(1.0);
     let guests = (node.runnable - node.runnable_own).max(0.0);
     let parts = [
@@ -121,7 +129,9 @@ fn draw_node(
     let parts = [(used, look.colour(colour))];
     draw_bar(buffer, Rect::new(x + bar, y, bar, 1), &parts, &text, look);
     let loads = state.history.get(&node.name);
-    let first = x + 2 * bar;
+    let link = node.link.as_deref().unwrap_or_default();
+    buffer.set_stringn(x + 2 * bar, y, link, link_cells.into(), look.faint());
+    let first = x + 2 * bar + link_cells;
     let loads = loads.into_iter().flat_map(|loads| loads.iter().rev());
     for (back, load) in (0..area.right().saturating_sub(first)).zip(loads) {
         let step = (load.clamp(0.0, 1.0) * 8.0).ceil() as usize;

@@ -38,6 +38,7 @@ fn nodes(count: usize) -> Vec<Node> {
         memory: 8 << 30,
         memory_used: 1 << 30,
         is_known: true,
+        link: None,
     };
     (1..=count).map(node).collect()
 }

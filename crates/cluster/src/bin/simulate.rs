@@ -13,6 +13,7 @@ use cluster::sim::policy::Policy;
 use cluster::sim::report::table;
 use cluster::sim::scenario::{Plan, Scenario};
 use cluster::sim::svg;
+use cluster::sim::topology::Topology;
 use cluster::sim::world::run;
 
 /// Largest cluster that is simulated: what is needed then still fits 64 GiB.
@@ -37,6 +38,9 @@ struct Args {
     /// Load vectors in a gossip message.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=WINDOW_MAX as u64))]
     window: u64,
+    /// Nodes at a far site, 20 ms and 100 Mbit/s away, in percent.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=50))]
+    far: u64,
     /// Mean delay of a message, in microseconds.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     delay: u64,
@@ -83,6 +87,7 @@ fn compare_policies(args: &Args) -> Result<(), String> {
         until: Duration::from_secs(args.seconds * 5),
         load: f64::from(args.load) / 100.0,
         window: args.window as usize,
+        topology: Topology::new(args.nodes as usize, (args.nodes * args.far / 100) as usize),
         delay: Duration::from_micros(args.delay),
         loss: f64::from(args.loss) / 1000.0,
         failures_per_hour: f64::from(args.failures),

@@ -14,6 +14,8 @@ pub struct Offer {
     pub cpu: f64,
     /// Duration of the migration in seconds.
     pub moving: f64,
+    /// Seconds that the guest would wait for its home, in each second of CPU time.
+    pub waiting: f64,
     /// Seconds until the guest is done where it is; infinite if it must leave in any case.
     pub otherwise: f64,
     /// Whether the program is about to start.
@@ -51,7 +53,7 @@ pub fn admit(here: &Load, offer: &Offer, settings: &Settings) -> Result<(), Refu
         return Err(Refusal::Memory);
     }
     let share = share(here, As::Guest, settings);
-    let there = offer.moving + seconds(offer.cpu, share, offer.need.calls, settings.costs.call);
+    let there = offer.moving + seconds(offer.cpu, share, offer.waiting);
     if offer.otherwise.is_infinite() || is_sooner(offer.otherwise, there, offer.start, settings) {
         Ok(())
     } else {
@@ -70,11 +72,12 @@ mod tests {
             need: Need {
                 cpu: 10.0,
                 memory: 1 << 30,
-                calls: 0.0,
                 features: Features(1),
+                ..Need::default()
             },
             cpu: 10.0,
             moving: 0.1,
+            waiting: 0.0,
             otherwise: 30.0,
             start: false,
             home: false,

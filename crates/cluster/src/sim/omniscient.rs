@@ -99,8 +99,7 @@ impl World {
         let after = n.shares(own_then, guests_then, &self.settings);
         let mine = if away { after.guest } else { after.own };
         let left = p.job.need.cpu - p.got;
-        let calls = if away { p.job.need.calls } else { 0.0 };
-        let mut own = moving + seconds(left, mine, calls, self.settings.costs.call);
+        let mut own = moving + seconds(left, mine, p.waiting(node, &self.scenario.topology));
         let memory = n.memory_needed(&self.processes, process) + p.job.need.memory;
         if memory > n.machine.memory {
             own *= THRASHING;
@@ -122,7 +121,6 @@ impl World {
 
     pub(crate) fn place_knowing_all(&mut self, process: u32) {
         let home = self.processes[process as usize].job.home;
-        let start = self.settings.costs.start;
         let mut best = (self.growth(process, home, 0.0), home);
         let sample = self
             .omniscient
@@ -131,6 +129,8 @@ impl World {
             .unwrap_or_default();
         for node in sample {
             if node != home && self.can_run(process, node) {
+                let start =
+                    self.processes[process as usize].starting(node, &self.scenario.topology);
                 let sum = self.growth(process, node, start);
                 if sum < best.0 {
                     best = (sum, node);
@@ -175,7 +175,7 @@ impl World {
                     continue;
                 }
                 let p = &self.processes[*process as usize];
-                let moving = self.settings.costs.moving(p.memory());
+                let moving = p.moving(from, node, &self.scenario.topology);
                 let gain = self.growth(*process, from, 0.0) - self.growth(*process, node, moving);
                 if gain > best.map_or(0.0, |b| b.0) {
                     best = Some((gain, *process, from));

@@ -6,7 +6,7 @@ use crate::candidates::fits;
 use crate::explanation::Action;
 use crate::load::{Known, NodeId};
 use crate::migration::{self, Running, Step};
-use crate::placement::{self, Start};
+use crate::placement::{self, Job, Start};
 use crate::program::Need;
 use crate::sim::admission::Offer;
 use crate::sim::messages::{Move, REFUSALS_MAX};
@@ -90,15 +90,17 @@ impl World {
         let p = &self.processes[process as usize];
         let home = p.job.home;
         let need = Need {
-            cpu: p.expected_cpu,
             memory: p.expected_memory,
-            ..p.job.need
+            ..p.expected()
         };
         let load = self.load_now(home);
         let lately = self.nodes[home as usize].damped.exported();
         let decision = placement::place(
             &Start {
                 need: &need,
+                // Each program is a job of its own.
+                job: Job::default(),
+                links: &self.scenario.topology,
                 rules: &self.rules,
                 home: &load,
                 lately,
@@ -142,13 +144,18 @@ impl World {
         need: Need,
         otherwise: f64,
     ) {
-        let home = self.processes[process as usize].job.home;
-        let moving = self.settings.costs.start;
+        let (p, topology) = (&self.processes[process as usize], &self.scenario.topology);
+        let (home, moving, waiting) = (
+            p.job.home,
+            p.starting(to, topology),
+            p.waiting(to, topology),
+        );
         self.nodes[home as usize].still.push((process, 0));
         let offer = Offer {
             need,
             cpu: need.cpu,
             moving,
+            waiting,
             otherwise,
             start: true,
             home: false,
@@ -169,16 +176,13 @@ impl World {
 
     pub(crate) fn send_move(&mut self, process: u32, from: u32, to: u32, otherwise: f64) {
         let p = &self.processes[process as usize];
-        let need = Need {
-            cpu: p.expected_cpu,
-            memory: p.claim(),
-            ..p.job.need
-        };
-        let moving = self.settings.costs.moving(p.memory());
+        let (need, topology) = (p.expected(), &self.scenario.topology);
+        let moving = p.moving(from, to, topology);
         let offer = Offer {
             need,
             cpu: need.remaining(p.got),
             moving,
+            waiting: p.waiting(to, topology),
             otherwise,
             start: false,
             home: to == p.job.home,
@@ -224,11 +228,8 @@ impl World {
                 Running {
                     process: u64::from(*process),
                     home: NodeId(u64::from(p.job.home)),
-                    need: Need {
-                        cpu: p.expected_cpu,
-                        memory: p.claim(),
-                        ..p.job.need
-                    },
+                    need: p.expected(),
+                    moves: p.moves,
                     used: p.got,
                     came: (p.moves > 0 || p.job.home != node)
                         .then(|| Duration::from_nanos(p.since)),
@@ -246,6 +247,7 @@ impl World {
             here: &here,
             processes: &running,
             known: self.boards[node as usize].window(),
+            links: &self.scenario.topology,
             nodes: self.nodes.len(),
             in_flight: &in_flight,
             leaving: leaving.sum(),

@@ -1,9 +1,11 @@
 //! A process of the simulated world.
 
+use crate::distance;
 use crate::load::{NodeId, Shares};
-use crate::settings::Settings;
+use crate::program::{Basis, Need};
 use crate::sim::lease::Lease;
 use crate::sim::scenario::Job;
+use crate::sim::topology::Topology;
 use crate::sim::world::{Nanos, SECOND};
 
 /// Share of its memory that a process has at once; all of it after [`GROWN_AFTER`] of its CPU time.
@@ -39,6 +41,7 @@ pub(crate) struct Process {
     /// CPU time expected when the process began.
     pub(crate) expected_cpu: f64,
     pub(crate) expected_memory: u64,
+    pub(crate) expected_basis: Basis,
     /// Time of the last sample by its node, and the memory set aside then.
     pub(crate) seen: (Nanos, u64),
     /// Growth of that memory in bytes a second.
@@ -50,6 +53,34 @@ impl Process {
         let grown = (self.got / (GROWN_AFTER * self.job.need.cpu)).min(1.0);
         let share = MEMORY_AT_FIRST + grown * (1.0 - MEMORY_AT_FIRST);
         (self.job.need.memory as f64 * share) as u64
+    }
+
+    /// The need of the process as decisions know it.
+    pub(crate) fn expected(&self) -> Need {
+        Need {
+            cpu: self.expected_cpu,
+            memory: self.claim(),
+            basis: self.expected_basis,
+            ..self.job.need
+        }
+    }
+
+    /// Seconds that the process waits for home on `node`, in each second of CPU time.
+    pub(crate) fn waiting(&self, node: u32, topology: &Topology) -> f64 {
+        let route = topology.route(self.job.home, node);
+        route.map_or(0.0, |route| route.waiting(&self.job.need.traffic))
+    }
+
+    /// Seconds that it takes to start the program on `node`.
+    pub(crate) fn starting(&self, node: u32, topology: &Topology) -> f64 {
+        let route = topology.route(self.job.home, node);
+        route.map_or(0.0, |route| route.starting_runtime() + route.starting())
+    }
+
+    /// Seconds that it takes to move the process.
+    pub(crate) fn moving(&self, from: u32, to: u32, topology: &Topology) -> f64 {
+        let [from, to] = [from, to].map(|node| topology.route(self.job.home, node));
+        distance::moving(self.memory(), from, to)
     }
 
     /// Memory set aside for the process.
@@ -73,6 +104,7 @@ impl Process {
             offer: 0,
             expected_cpu: 0.0,
             expected_memory: 0,
+            expected_basis: Basis::Guess,
             seen: (0, 0),
             growth: 0.0,
         }
@@ -91,11 +123,11 @@ impl Process {
     }
 
     /// CPU time that the process gets in a second, at reference speed.
-    pub(super) fn rate(&self, node: u32, shares: Shares, settings: &Settings) -> f64 {
+    pub(super) fn rate(&self, node: u32, shares: Shares, topology: &Topology) -> f64 {
         if node == self.job.home {
             shares.own
         } else {
-            1.0 / (1.0 / shares.guest + self.job.need.calls * settings.costs.call)
+            1.0 / (1.0 / shares.guest + self.waiting(node, topology))
         }
     }
 }

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use crate::link::Traffic;
 use crate::load::Features;
-use crate::program::{Need, Program};
+use crate::program::{Basis, Need, Program};
 use crate::random::{Random, below};
+use crate::sim::topology::Topology;
 
 const GIB: f64 = (1u64 << 30) as f64;
 
@@ -28,7 +30,9 @@ pub struct Scenario {
     pub step: Duration,
     /// Vectors in a gossip message.
     pub window: usize,
-    /// Mean delay of a message.
+    /// Links between the nodes. Decisions know them exactly.
+    pub topology: Topology,
+    /// Mean delay of a message between daemons.
     pub delay: Duration,
     /// Share of lost messages, of those that are not on a connection.
     pub loss: f64,
@@ -48,6 +52,7 @@ impl Scenario {
             load: 0.6,
             step: Duration::from_millis(250),
             window: 32,
+            topology: Topology::new(nodes, 0),
             delay: Duration::from_micros(200),
             loss: 0.001,
             failures_per_hour: 0.0,
@@ -134,7 +139,9 @@ impl Habit {
             need: Need {
                 cpu: (self.cpu * random.around_one(0.5)).clamp(0.002, 1000.0),
                 memory: (self.memory * random.random_range(0.7..1.3)) as u64,
-                calls: self.calls,
+                traffic: Traffic::of_round_trips(self.calls),
+                files: 0,
+                basis: Basis::Measurement,
                 features: self.features,
             },
         }

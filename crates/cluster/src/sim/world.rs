@@ -108,7 +108,7 @@ impl World {
         mut settings: Settings,
     ) -> World {
         // All memory follows as fast as it moves.
-        settings.usher_pace = settings.costs.bytes_per_second;
+        settings.usher_pace = scenario.topology.site.outbound;
         let mut random = Random::new(scenario.seed ^ 0x5eed);
         let nodes: Vec<Node> = plan.machines.iter().map(|m| Node::new(*m)).collect();
         let ids: Vec<NodeId> = (0..nodes.len() as u64).map(NodeId).collect();
@@ -237,6 +237,7 @@ impl World {
         p.since = now;
         p.expected_cpu = need.cpu;
         p.expected_memory = need.memory;
+        p.expected_basis = need.basis;
         self.start(process);
     }
 
@@ -276,7 +277,7 @@ impl World {
         let shares = n.shares_now(node, &self.processes, &self.settings);
         for process in &n.running {
             let p = &mut self.processes[*process as usize];
-            p.got += passed * p.rate(node, shares, &self.settings);
+            p.got += passed * p.rate(node, shares, &self.scenario.topology);
         }
     }
 
@@ -314,7 +315,7 @@ impl World {
                 let p = &self.processes[*process as usize];
                 let grown = GROWN_AFTER * p.job.need.cpu;
                 let goal = if p.got < grown { grown } else { p.job.need.cpu };
-                (goal - p.got) / p.rate(node, shares, &self.settings)
+                (goal - p.got) / p.rate(node, shares, &self.scenario.topology)
             })
             .fold(f64::INFINITY, f64::min);
         let wait = ((next * SECOND as f64) as Nanos).max(1) + 1;

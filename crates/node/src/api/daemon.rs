@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use cluster::link::{Measurement, Traffic};
 use cluster::load::{Features, JOBS_VERSION, Load};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, socket, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
@@ -54,6 +55,9 @@ pub enum Request {
         /// The nodes that its job may use; `None`: all.
         #[serde(default)]
         nodes: Option<Vec<String>>,
+        /// Its process and job.
+        #[serde(default)]
+        context: StartContext,
     },
     /// Asks why this process of a job of this node stays where it is, or where it would go.
     Why {
@@ -92,6 +96,19 @@ pub enum Request {
     Hold,
 }
 
+/// The circumstances in which a program starts.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct StartContext {
+    /// Its process; `None`: the program does not start, it runs already.
+    pub pid: Option<i32>,
+    /// Pid of the job's home proxy.
+    pub proxy: i32,
+    /// Seconds for which the job has run.
+    pub age: f64,
+    /// Names of the nodes on which the job's runtime has been started, each with whether it has this executable's files.
+    pub hosts: Vec<(String, bool)>,
+}
+
 /// A run of a program, which has ended.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Run {
@@ -105,8 +122,15 @@ pub struct Run {
     pub away: Vec<(String, f64)>,
     /// Most memory at any time, in bytes.
     pub memory: u64,
-    /// Calls that were forwarded, or would have been.
-    pub calls: u64,
+    /// Traffic as a guest, with an estimate for its time at home.
+    #[serde(default)]
+    pub traffic: Traffic,
+    /// Size of its mapped files in bytes.
+    #[serde(default)]
+    pub files: u64,
+    /// Bytes of those that its last host has copied; `None`: the job had run the program there before, or not at all.
+    #[serde(default)]
+    pub copied: Option<u64>,
     /// Name of the node where it has ended; `None`: at home.
     #[serde(default)]
     pub ended_at: Option<String>,
@@ -217,6 +241,9 @@ pub struct Node {
     pub age: Option<f64>,
     /// Nodes whose guests run there; known of this node only.
     pub guests_of: Vec<String>,
+    /// The link from this node to there.
+    #[serde(default)]
+    pub link: Measurement,
 }
 
 impl Node {
@@ -264,6 +291,9 @@ pub struct Link {
     pub clock_ahead_ms: Option<i64>,
     /// Version of Homenode there.
     pub version: Option<String>,
+    /// Round-trip time and throughput.
+    #[serde(default)]
+    pub measured: Measurement,
 }
 
 /// A connection to the daemon of this node.

@@ -13,12 +13,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use cluster::link::Traffic;
 use nix::sys::socket::{UnixAddr, UnixCredentials, getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
 /// Longest request or answer in bytes.
-pub const LINE_BYTES_MAX: u64 = 20 << 20;
+pub const LINE_BYTES_MAX: u64 = 24 << 20;
 /// Most processes in one listing; the others are only counted.
 pub const PROCESSES_MAX: usize = 4096;
 /// Most bytes of a command or a reason in a listing. As JSON six times that, so that a full listing fits
@@ -142,6 +143,9 @@ pub struct Listing {
     /// Calls that all of its processes have forwarded, also those that have ended.
     #[serde(default)]
     pub calls: u64,
+    /// Throughput of transfers that are under way, in bytes a second, by the name of their host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<(String, f64)>,
 }
 
 /// History of a process so far.
@@ -243,6 +247,9 @@ pub struct Process {
     pub memory: Option<u64>,
     /// Calls it has forwarded since it came where it runs.
     pub calls: u64,
+    /// Traffic of its present program since it came to its host; `None` at home.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
     /// Nice value at home.
     #[serde(default)]
     pub nice: i32,
@@ -696,6 +703,9 @@ mod tests {
             cpu_there: Some(1.0 / 3.0),
             memory: Some(u64::MAX),
             calls: u64::MAX,
+            traffic: Some(
+                Traffic::of_round_trips(1.0).zip(Traffic::default(), |_, _| u64::MAX as f64),
+            ),
             nice: i32::MIN,
             state: Some('\u{1}'),
             threads: u64::MAX,

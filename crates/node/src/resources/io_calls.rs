@@ -1,19 +1,63 @@
-//! Calls of a process at home that would be forwarded if it were elsewhere, as far as the kernel counts
-//! them: reads and writes, proc_pid_io(5).
+//! Estimates the traffic that a process at home would cause as a guest, from the kernel's counts: proc_pid_io(5) and
+//! proc_pid_stat(5).
 
-/// Of process `pid` so far; 0 of one that is not for us to see.
-pub fn at_home(pid: i32) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-    counted(&text)
+use cluster::link::Traffic;
+
+/// Mean size from which reads are taken to be sequential, in bytes, and how many of those share a round trip.
+const SEQUENTIAL_BYTES: f64 = 4096.0;
+const READ_AHEAD: f64 = 16.0;
+/// Reads that are not taken to be sequential whatever their size: those of a program's start.
+const FIRST_READS: f64 = 200.0;
+/// Calls that the kernel serves in a clock tick of system time, such as stat and open.
+const CALLS_IN_TICK: f64 = 2000.0;
+
+/// Returns the traffic of process `pid` so far; none of one that is not for us to see.
+pub fn at_home(pid: i32) -> Traffic {
+    let read = |file| sys::proc_text::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    // The file of the whole process includes its children that have ended.
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let of_thread =
+        |task: std::fs::DirEntry| counted(&read(format!("task/{}/io", task.file_name().display())));
+    let counted = threads
+        .flatten()
+        .map(of_thread)
+        .fold(Traffic::default(), |sum, one| sum + one);
+    counted + Traffic::of_round_trips(uncounted(&read("stat".to_owned())))
 }
 
-fn counted(io: &str) -> u64 {
-    let count = |name: &str| -> u64 {
+/// Traffic of reads and writes.
+fn counted(io: &str) -> Traffic {
+    let count = |name: &str| {
         let line = io.lines().find_map(|line| line.strip_prefix(name));
-        line.and_then(|count| count.trim().parse().ok())
-            .unwrap_or(0)
+        line.and_then(|count| count.trim().parse::<u64>().ok())
+            .unwrap_or(0) as f64
     };
-    count("syscr:").saturating_add(count("syscw:"))
+    let (outbound, mut reads) = (count("rchar:"), count("syscr:"));
+    if outbound >= reads * SEQUENTIAL_BYTES {
+        reads = reads.min(FIRST_READS + reads / READ_AHEAD);
+    }
+    Traffic {
+        round_trips: reads + count("syscw:"),
+        outbound,
+        inbound: count("wchar:"),
+    }
+}
+
+/// Other calls. The kernel does not count them, but a process that makes many has more system time than page faults explain.
+fn uncounted(stat: &str) -> f64 {
+    /// Page faults that take a tick, on a slow virtual machine.
+    const FAULTS_IN_TICK: f64 = 2000.0;
+    let fields = stat.rsplit_once(") ").unwrap_or_default().1.split(' ');
+    // Fields are numbered from 1, and the third follows the name.
+    let field = |number: usize| {
+        let text = fields.clone().nth(number - 3);
+        text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) as f64
+    };
+    let (faults, user, system) = (field(10), field(14), field(15));
+    // Ticks are samples: one, and a few per cent, say nothing.
+    (system - 1.0 - user / 10.0 - faults / FAULTS_IN_TICK).max(0.0) * CALLS_IN_TICK
 }
 
 #[cfg(test)]
@@ -21,9 +65,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_counted() {
-        let io = "rchar: 10\nwchar: 20\nsyscr: 3\nsyscw: 4\nread_bytes: 0\n";
-        assert_eq!(counted(io), 7);
-        assert_eq!(counted("syscr: x"), 0);
+    fn sequential_reads_share_round_trips_and_writes_do_not() {
+        let io = |bytes: u64| {
+            counted(&format!(
+                "rchar: {bytes}\nwchar: 20\nsyscr: 1600\nsyscw: 4\n"
+            ))
+        };
+        assert_eq!((io(1600).round_trips, io(1600).inbound), (1604.0, 20.0));
+        assert_eq!(io(1600 * 8192).round_trips, 304.0);
+        assert_eq!(counted("syscr: x"), Traffic::default());
+    }
+
+    #[test]
+    fn system_time_means_calls_unless_page_faults_explain_it() {
+        let calls = |faults: u32, user: u32, system: u32| {
+            uncounted(&format!(
+                "7 (a) b) R 1 1 1 0 -1 0 {faults} 0 0 0 {user} {system} 0 0"
+            ))
+        };
+        assert_eq!(calls(0, 10, 52), 50.0 * CALLS_IN_TICK);
+        assert_eq!([calls(100_000, 10, 50), calls(0, 100, 5)], [0.0; 2]);
     }
 }

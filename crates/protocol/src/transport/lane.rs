@@ -175,6 +175,11 @@ impl Closer {
         }
     }
 
+    /// The present TCP connection, to ask the kernel about it; `None` if the lane has ended.
+    pub fn stream(&self) -> Option<Arc<TcpStream>> {
+        Some(self.0.upgrade()?.stream().0)
+    }
+
     /// Whether a [`Kind::Resume`] with this payload means this lane.
     pub fn is_meant(&self, payload: &[u8]) -> bool {
         let connection = self.0.upgrade();

@@ -51,6 +51,10 @@ impl Server<'_> {
     pub(super) fn serve(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let belongs = self.requests.heed(frame.kind, frame.request);
         if belongs.map_err(End::Malformed)? == Belongs::New {
+            if let Some(thread) = &self.thread {
+                self.counter
+                    .request(frame.kind, &thread.deputy.traffic, || self.sender.stream());
+            }
             self.parts.clear();
             self.coming = Coming::default();
         }

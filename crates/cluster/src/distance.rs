@@ -1,0 +1,143 @@
+//! What distance costs: the time that starting, moving and forwarding take over a link.
+//!
+//! Each is some CPU time, some round trips, and some bytes. `tests/tests/cable.rs` holds the product to the round trips.
+
+use crate::link::{Link, Traffic};
+use crate::load::Load;
+
+/// CPU time of a forwarded call at both ends, beyond that of the call itself, in seconds.
+const CALL: f64 = 60e-6;
+/// CPU time of starting a program on a host, in seconds.
+const START: f64 = 0.012;
+/// Share of both that is spent at home.
+const AT_HOME: f64 = 0.5;
+/// CPU time of starting a job's runtime on a host, in seconds.
+const RUNTIME: f64 = 0.015;
+/// CPU time of a move without its memory, in seconds.
+const MOVE: f64 = 0.005;
+/// Most bytes a second that two cores encrypt, copy and put in place.
+pub const THROUGHPUT_MAX: f64 = 450e6;
+
+/// Round trips from an execve at home to the program's first instruction, and from its exit to home.
+pub const START_ROUND_TRIPS: f64 = 4.0;
+/// Round trips until a job's runtime on a host is ready.
+pub const RUNTIME_ROUND_TRIPS: f64 = 12.0;
+/// Round trips until a process runs at full speed again after a move.
+pub const MOVE_ROUND_TRIPS: f64 = 10.0;
+/// Bytes of the image of a program that has just been executed.
+const START_BYTES: f64 = 50e3;
+
+/// The way between a guest and its deputy: a link, and a core at home that others may want.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Route {
+    link: Link,
+    /// Factor on CPU time, for the part that waits for a core at home.
+    crowding: f64,
+}
+
+impl Route {
+    /// The route over `link` to an idle home.
+    pub fn new(link: Link) -> Route {
+        let link = Link {
+            outbound: link.outbound.min(THROUGHPUT_MAX),
+            inbound: link.inbound.min(THROUGHPUT_MAX),
+            ..link
+        };
+        Route {
+            link,
+            crowding: 1.0,
+        }
+    }
+
+    /// The route over `link` to a home with this load, where proxy and deputy compete for the cores.
+    pub fn to(home: &Load, link: Link) -> Route {
+        let rivals = (f64::from(home.runnable) + 1.0) / f64::from(home.cores);
+        Route {
+            crowding: 1.0 + AT_HOME * (rivals - 1.0).max(0.0),
+            ..Route::new(link)
+        }
+    }
+
+    /// Round-trip time of the link in seconds.
+    pub fn round_trip(&self) -> f64 {
+        self.link.round_trip
+    }
+
+    /// Seconds for which a guest waits for this traffic.
+    pub fn waiting(&self, traffic: &Traffic) -> f64 {
+        traffic.round_trips * (self.link.round_trip + CALL * self.crowding)
+            + traffic.outbound / self.link.outbound
+            + traffic.inbound / self.link.inbound
+    }
+
+    /// Seconds that it takes to start a program on the host.
+    pub fn starting(&self) -> f64 {
+        START * self.crowding + self.sending(START_ROUND_TRIPS, START_BYTES)
+    }
+
+    /// Seconds that it takes to start a job's runtime on the host.
+    pub fn starting_runtime(&self) -> f64 {
+        RUNTIME + self.sending(RUNTIME_ROUND_TRIPS, 0.0)
+    }
+
+    /// Seconds that it takes to copy so many bytes of mapped files to the host.
+    pub fn copying(&self, bytes: f64) -> f64 {
+        self.sending(0.0, bytes)
+    }
+
+    fn sending(&self, round_trips: f64, bytes: f64) -> f64 {
+        round_trips * self.link.round_trip + bytes / self.link.outbound
+    }
+}
+
+/// Seconds that it takes to move a process with `memory` bytes between two hosts; `None` is home. Memory passes through
+/// home, so the slower link limits it.
+pub fn moving(memory: u64, from: Option<Route>, to: Option<Route>) -> f64 {
+    let legs = [
+        from.map(|route| (route.link.round_trip, route.link.inbound)),
+        to.map(|route| (route.link.round_trip, route.link.outbound)),
+    ];
+    let legs = legs.iter().flatten();
+    let round_trip: f64 = legs.clone().map(|(round_trip, _)| round_trip).sum();
+    let rate = legs.map(|(_, rate)| *rate).fold(THROUGHPUT_MAX, f64::min);
+    MOVE + MOVE_ROUND_TRIPS * round_trip + memory as f64 / rate
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::tests::idle;
+
+    #[test]
+    fn each_direction_of_a_link_counts_for_what_travels_in_it() {
+        let route = Route::new(Link {
+            inbound: 1e6,
+            ..Link::new(0.0, 800.0)
+        });
+        assert_eq!(moving(100_000_000, None, Some(route)), MOVE + 1.0);
+        assert_eq!(moving(100_000_000, Some(route), None), MOVE + 100.0);
+        assert_eq!(moving(100_000_000, Some(route), Some(route)), MOVE + 100.0);
+        let traffic = Traffic {
+            round_trips: 0.0,
+            outbound: 1e8,
+            inbound: 2e6,
+        };
+        assert_eq!(route.waiting(&traffic), 3.0);
+    }
+
+    #[test]
+    fn calls_take_longer_where_home_has_no_free_core() {
+        let call = |runnable, cores| {
+            let home = Load {
+                runnable,
+                cores,
+                ..idle(1)
+            };
+            Route::to(&home, Link::new(0.0, 1000.0)).waiting(&Traffic::of_round_trips(1.0))
+        };
+        assert_eq!(
+            [call(0.0, 1), call(3.0, 4), call(2.0, 1)],
+            [CALL, CALL, 2.0 * CALL]
+        );
+    }
+}

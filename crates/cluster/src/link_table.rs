@@ -1,0 +1,317 @@
+//! What one node has measured of its links to others, and which link it probes next.
+//!
+//! The number of probes does not depend on the size of the cluster, so in a large one most links are unmeasured. Those
+//! count as being as bad as the worst tenth of the measured ones.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::link::{Link, Links, Measurement, Traffic};
+use crate::load::NodeId;
+
+/// Samples of the round-trip time of which the smallest counts: a busy core delays single ones.
+const SAMPLES: usize = 3;
+/// Assumed of a link while none has been measured.
+const UNMEASURED: Link = Link::new(1.0, 500.0);
+/// Links whose throughput is probed before any job uses them.
+const UNUSED_PROBED_MAX: usize = 4;
+/// Shortest time between two probes of the throughput of one link.
+const PROBE_AGAIN: Duration = Duration::from_secs(5);
+/// Age at which the throughput of a link in use is probed again.
+const STALE: Duration = Duration::from_secs(60);
+/// The throughput is probed again when the round-trip time has changed by this factor, and by [`CHANGE_MIN`].
+const CHANGE_FACTOR: f64 = 4.0;
+const CHANGE_MIN: f64 = 0.005;
+/// Plausible throughputs in bytes a second.
+const RATES: std::ops::RangeInclusive<f64> = 1e2..=1e12;
+
+/// Measurements of one node's links.
+#[derive(Debug, Clone, Default)]
+pub struct LinkTable(BTreeMap<NodeId, Entry>);
+
+#[derive(Debug, Clone, Default)]
+struct Entry {
+    /// Latest round-trip times in seconds, at most [`SAMPLES`].
+    samples: Vec<f64>,
+    outbound: Option<f64>,
+    inbound: Option<f64>,
+    /// Time of the last echo request.
+    echoed: Option<Duration>,
+    /// Time of the last probe of throughput, and the round-trip time then.
+    probed: Option<(Duration, f64)>,
+    /// Share of its mapped files that the node had to copy for the last new program.
+    lacked: Option<f64>,
+}
+
+impl Entry {
+    fn measurement(&self) -> Measurement {
+        Measurement {
+            round_trip: self.samples.iter().copied().reduce(f64::min),
+            outbound: self.outbound,
+            inbound: self.inbound,
+        }
+    }
+
+    fn wants_probe(&self, is_used: bool, now: Duration) -> bool {
+        let Some(round_trip) = self.measurement().round_trip else {
+            return false;
+        };
+        let Some((at, then)) = self.probed else {
+            return true;
+        };
+        let has_changed = round_trip.max(then) > CHANGE_FACTOR * round_trip.min(then) + CHANGE_MIN;
+        let is_doubtful = has_changed || self.inbound.is_none();
+        now >= at + PROBE_AGAIN && is_doubtful || is_used && now >= at + STALE
+    }
+}
+
+impl LinkTable {
+    /// Returns what is known of the link to `node`.
+    pub fn measurement(&self, node: NodeId) -> Measurement {
+        self.0
+            .get(&node)
+            .map(Entry::measurement)
+            .unwrap_or_default()
+    }
+
+    /// Records one round-trip time.
+    pub fn add_round_trip(&mut self, node: NodeId, time: Duration) {
+        let samples = &mut self.0.entry(node).or_default().samples;
+        samples.insert(0, time.as_secs_f64());
+        samples.truncate(SAMPLES);
+    }
+
+    /// Records the throughputs of a transfer. Implausible ones are ignored.
+    pub fn add_throughput(&mut self, node: NodeId, outbound: Option<f64>, inbound: Option<f64>) {
+        let entry = self.0.entry(node).or_default();
+        let sane = |rate: Option<f64>| rate.filter(|rate| RATES.contains(rate));
+        entry.outbound = sane(outbound).or(entry.outbound);
+        entry.inbound = sane(inbound).or(entry.inbound);
+    }
+
+    /// Records which share of a new program's mapped files `node` had to copy.
+    pub fn add_lacked(&mut self, node: NodeId, share: f64) {
+        if share >= 0.0 {
+            self.0.entry(node).or_default().lacked = Some(share.min(1.0));
+        }
+    }
+
+    /// Returns the share of mapped files that `node` probably lacks.
+    pub fn lacks(&self, node: NodeId) -> f64 {
+        self.0
+            .get(&node)
+            .and_then(|entry| entry.lacked)
+            .unwrap_or(1.0)
+    }
+
+    /// Evicts the links to all other nodes than these.
+    pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.0.retain(|node, _| is_member(*node));
+    }
+
+    /// Chooses the one of `nodes` whose last echo request is oldest.
+    pub fn next_echo(&mut self, nodes: &[NodeId], now: Duration) -> Option<NodeId> {
+        let echoed = |node: &&NodeId| self.0.get(node).and_then(|entry| entry.echoed);
+        let node = *nodes.iter().min_by_key(echoed)?;
+        self.0.entry(node).or_default().echoed = Some(now);
+        Some(node)
+    }
+
+    /// Chooses a link whose throughput is to be probed now: one that jobs use, or one of the first few that are alive.
+    pub fn next_probe(
+        &mut self,
+        used: &[NodeId],
+        alive: &[NodeId],
+        now: Duration,
+    ) -> Option<NodeId> {
+        let was_probed = |node: &NodeId| self.0.get(node).is_some_and(|e| e.probed.is_some());
+        let has_room = alive.iter().filter(|node| was_probed(node)).count() < UNUSED_PROBED_MAX;
+        let unused = alive.iter().filter(|node| has_room || was_probed(node));
+        let used = used.iter().map(|node| (*node, true));
+        let mut all = used.chain(unused.map(|node| (*node, false)));
+        let (node, _) = all.find(|(node, is_used)| {
+            self.0
+                .get(node)
+                .is_some_and(|entry| entry.wants_probe(*is_used, now))
+        })?;
+        let entry = self.0.get_mut(&node)?;
+        entry.probed = Some((now, entry.measurement().round_trip?));
+        Some(node)
+    }
+
+    /// Returns the links to `nodes` as they are while `guests` use them: each with its node, and its traffic in a second
+    /// of CPU time.
+    pub fn shared(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        guests: &[(NodeId, Traffic)],
+    ) -> SharedLinks {
+        let unmeasured = self.unmeasured();
+        let idle = |node| {
+            let measured = self.measurement(node);
+            Link {
+                round_trip: measured.round_trip.unwrap_or(unmeasured.round_trip),
+                outbound: measured.outbound.unwrap_or(unmeasured.outbound),
+                inbound: measured.inbound.unwrap_or(unmeasured.inbound),
+            }
+        };
+        let mut links: BTreeMap<NodeId, Link> = nodes.map(|node| (node, idle(node))).collect();
+        share(
+            &mut links,
+            guests,
+            |link| &mut link.outbound,
+            |of| of.outbound,
+        );
+        share(
+            &mut links,
+            guests,
+            |link| &mut link.inbound,
+            |of| of.inbound,
+        );
+        SharedLinks { links, unmeasured }
+    }
+
+    fn unmeasured(&self) -> Link {
+        let worst_tenth = |figure: fn(Measurement) -> Option<f64>, sign: f64| {
+            let all = self
+                .0
+                .values()
+                .filter_map(|entry| figure(entry.measurement()));
+            let mut all: Vec<f64> = all.collect();
+            let (tenth, order) = (all.len() / 10, |a: &f64, b: &f64| {
+                (sign * a).total_cmp(&(sign * b))
+            });
+            (!all.is_empty()).then(|| *all.select_nth_unstable_by(tenth, order).1)
+        };
+        Link {
+            round_trip: worst_tenth(|m| m.round_trip, -1.0).unwrap_or(UNMEASURED.round_trip),
+            outbound: worst_tenth(|m| m.outbound, 1.0).unwrap_or(UNMEASURED.outbound),
+            inbound: worst_tenth(|m| m.inbound, 1.0).unwrap_or(UNMEASURED.inbound),
+        }
+    }
+}
+
+/// Lowers one direction of each link to what a guest gets of it. The guests of a node share its link, and all guests share
+/// home's own interface, which is taken to be as fast as the fastest link.
+fn share(
+    links: &mut BTreeMap<NodeId, Link>,
+    guests: &[(NodeId, Traffic)],
+    rate: fn(&mut Link) -> &mut f64,
+    demand: fn(&Traffic) -> f64,
+) {
+    let interface = links
+        .values_mut()
+        .map(|link| *rate(link))
+        .fold(0.0, f64::max);
+    let mut of_node: BTreeMap<NodeId, f64> = BTreeMap::new();
+    for (node, traffic) in guests {
+        if let Some(link) = links.get_mut(node) {
+            *of_node.entry(*node).or_default() += demand(traffic).min(*rate(link));
+        }
+    }
+    let of_interface = interface / (of_node.values().sum::<f64>() / interface).max(1.0);
+    for (node, link) in links {
+        let (rate, wanted) = (rate(link), of_node.get(node).copied().unwrap_or(0.0));
+        *rate = (*rate / (wanted / *rate).max(1.0)).min(of_interface);
+    }
+}
+
+/// The links of one home node at one moment.
+#[derive(Debug, Clone)]
+pub struct SharedLinks {
+    links: BTreeMap<NodeId, Link>,
+    unmeasured: Link,
+}
+
+impl Links for SharedLinks {
+    fn between(&self, _: NodeId, host: NodeId) -> Link {
+        self.links.get(&host).copied().unwrap_or(self.unmeasured)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOME: NodeId = NodeId(0);
+    const MS: Duration = Duration::from_millis(1);
+
+    fn measured(links: &[(u32, f64)]) -> LinkTable {
+        let mut table = LinkTable::default();
+        for (node, (ms, rate)) in (1..).map(NodeId).zip(links) {
+            table.add_round_trip(node, MS * *ms);
+            table.add_throughput(node, Some(*rate), Some(*rate));
+        }
+        table
+    }
+
+    #[test]
+    fn one_late_echo_changes_nothing_and_three_do() {
+        let (mut table, node) = (measured(&[(1, 1e8)]), NodeId(1));
+        for expected in [0.001, 0.001, 0.1] {
+            table.add_round_trip(node, 100 * MS);
+            assert_eq!(table.measurement(node).round_trip, Some(expected));
+        }
+        table.add_throughput(node, Some(f64::NAN), Some(0.0));
+        assert_eq!(table.measurement(node).inbound, Some(1e8));
+    }
+
+    #[test]
+    fn an_unmeasured_link_counts_as_a_bad_one() {
+        let link = |table: &LinkTable| table.shared([].into_iter(), &[]).between(HOME, NodeId(99));
+        assert_eq!(link(&LinkTable::default()), UNMEASURED);
+        let table = measured(&[(1, 125e6), (20, 12.5e6), (1, 125e6)]);
+        assert_eq!(link(&table), Link::new(20.0, 100.0));
+    }
+
+    #[test]
+    fn guests_share_their_link_and_the_interface_of_home() {
+        let table = measured(&[(1, 1e8), (1, 1e8), (1, 1e6)]);
+        let reads = |node, outbound| {
+            (
+                NodeId(node),
+                Traffic {
+                    outbound,
+                    ..Traffic::default()
+                },
+            )
+        };
+        let rates = |guests: &[_]| {
+            let links = table.shared((1..4).map(NodeId), guests);
+            [1, 2, 3].map(|node| links.between(HOME, NodeId(node)).outbound)
+        };
+        assert_eq!(rates(&[reads(1, 1e7), reads(3, 1e9)]), [1e8, 1e8, 1e6]);
+        assert_eq!(rates(&[reads(3, 1e9), reads(3, 1e6)]), [1e8, 1e8, 5e5]);
+        assert_eq!(rates(&[reads(1, 1e9), reads(2, 1e9)]), [5e7, 5e7, 1e6]);
+    }
+
+    #[test]
+    fn a_large_idle_cluster_is_probed_a_few_times_only() {
+        let mut table = LinkTable::default();
+        let alive: Vec<NodeId> = (1..500).map(NodeId).collect();
+        let mut probed = 0;
+        for now in (0..600).map(Duration::from_secs) {
+            let node = table.next_echo(&alive, now).expect("a node");
+            table.add_round_trip(node, MS);
+            if let Some(node) = table.next_probe(&[], &alive, now) {
+                table.add_throughput(node, Some(1e8), Some(1e8));
+                probed += 1;
+            }
+        }
+        assert_eq!(probed, UNUSED_PROBED_MAX);
+        assert!(
+            alive
+                .iter()
+                .all(|node| table.measurement(*node).round_trip.is_some())
+        );
+        let (used, now) = (NodeId(77), Duration::from_secs(600));
+        assert_eq!(table.next_probe(&[used], &alive, now), Some(used));
+        table.add_throughput(used, Some(1e8), Some(1e8));
+        assert_eq!(table.next_probe(&[used], &alive, now + PROBE_AGAIN), None);
+        (0..SAMPLES).for_each(|_| table.add_round_trip(used, 100 * MS));
+        assert_eq!(
+            table.next_probe(&[used], &alive, now + PROBE_AGAIN),
+            Some(used)
+        );
+    }
+}
