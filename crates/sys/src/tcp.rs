@@ -8,16 +8,13 @@ use std::time::Duration;
 /// Positions in `struct tcp_info`, in units of four bytes.
 const UNACKNOWLEDGED: usize = 6;
 const LAST_ACK_MS: usize = 14;
+const MIN_RTT_US: usize = 37;
 /// State of a connection that has ended, in the first byte.
 const CLOSED: u8 = 7;
 
-/// For how long the other side has acknowledged nothing, while something that was sent to it is not
-/// acknowledged, or the kernel has given the connection up; `None`: everything is.
-///
-/// # Errors
-/// The kernel's: it is no TCP socket.
-pub fn unanswered_for(socket: BorrowedFd<'_>) -> io::Result<Option<Duration>> {
-    let mut info = [0_u32; LAST_ACK_MS + 1];
+/// Reads the first `WORDS` words of `struct tcp_info`.
+fn info<const WORDS: usize>(socket: BorrowedFd<'_>) -> io::Result<[u32; WORDS]> {
+    let mut info = [0_u32; WORDS];
     let mut length = size_of_val(&info) as libc::socklen_t;
     // SAFETY: `info` and `length` are live locals, and the kernel writes at most `length` bytes.
     let ret = unsafe {
@@ -29,10 +26,30 @@ pub fn unanswered_for(socket: BorrowedFd<'_>) -> io::Result<Option<Duration>> {
             &raw mut length,
         )
     };
-    crate::check(i64::from(ret))?;
+    crate::check(i64::from(ret)).map(|_| info)
+}
+
+/// For how long the other side has acknowledged nothing, while something that was sent to it is not
+/// acknowledged, or the kernel has given the connection up; `None`: everything is.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn unanswered_for(socket: BorrowedFd<'_>) -> io::Result<Option<Duration>> {
+    let info = info::<{ LAST_ACK_MS + 1 }>(socket)?;
     let silence = Duration::from_millis(u64::from(info[LAST_ACK_MS]));
     let is_over = info[0].to_ne_bytes()[0] == CLOSED;
     Ok((is_over || info[UNACKNOWLEDGED] > 0).then_some(silence))
+}
+
+/// Returns the shortest round-trip time of the last minutes, which includes neither queues nor delayed
+/// acknowledgements; zero before the first sample.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn min_round_trip(socket: BorrowedFd<'_>) -> io::Result<Duration> {
+    let micros = info::<{ MIN_RTT_US + 1 }>(socket)?[MIN_RTT_US];
+    let micros = if micros == u32::MAX { 0 } else { micros };
+    Ok(Duration::from_micros(micros.into()))
 }
 
 #[cfg(test)]
