@@ -1,6 +1,8 @@
 //! Content, leases and copies of files.
 
+pub(crate) mod changes;
 pub(crate) mod file_systems;
+mod inotify_seats;
 pub(crate) mod lease_breaks;
 pub(crate) mod leases;
 pub(crate) mod mapped_files;

@@ -16,6 +16,7 @@ use crate::accounting::cpu_time::Accounts;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
 use crate::deputies::Deputies;
+use crate::files::changes::Changes;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::leases::Leases;
 use crate::files::mapped_files::Mapped;
@@ -67,6 +68,8 @@ pub(crate) struct Job {
     pub(crate) paths: Arc<PathCache>,
     /// Leases on files that are read ahead.
     pub(crate) leases: Arc<Leases>,
+    /// Invalidates both.
+    pub(crate) changes: Arc<Changes>,
     /// Notices when another process wants to write a leased file.
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
     /// State that lanes need to read files ahead.
@@ -98,16 +101,20 @@ impl Job {
         let accounts = Arc::new(Accounts::default());
         let signal_watch = Arc::new(SignalWatch::new(&deputies, &inbox));
         let digests = Arc::new(Digests::default());
-        let shared = Arc::new(SharedFiles::new(&deputies, &inbox));
-        let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
+        let paths = Arc::new(PathCache::new(&digests, &deputies));
         let leases = Arc::new(Leases::default());
-        let lease_breaks = Arc::new(LeaseBreaks::new(&leases, &mapped));
+        let changes = Arc::new(Changes {
+            paths: Arc::clone(&paths),
+            leases: Arc::clone(&leases),
+        });
+        let shared = Arc::new(SharedFiles::new(&deputies, &inbox, &changes));
+        let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
+        let lease_breaks = Arc::new(LeaseBreaks::new(&mapped));
         Job {
             hosts: Hosts::of(&setup, refusal),
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),
             calls: 0.into(),
-            paths: Arc::new(PathCache::new(&digests)),
             procfs: Procfs {
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
@@ -118,6 +125,7 @@ impl Job {
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
                 leases: Arc::clone(&leases),
+                paths: Arc::clone(&paths),
                 breaks: Arc::clone(&lease_breaks),
             }),
             files_ahead: FilesAhead::default(),
@@ -137,7 +145,9 @@ impl Job {
             signal_watch,
             digests,
             mapped,
+            paths,
             leases,
+            changes,
             lease_breaks,
             setup,
         }

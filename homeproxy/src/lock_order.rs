@@ -7,11 +7,10 @@
 //!     Deputy::births        by a lane's thread, during a fork or while a window is made
 //!       Deputy::places      never over calls of the deputy: the tracer waits for it
 //!     Inspector::lane       while a host is asked about a body
-//!     Leases::held
-//!       Lease::file         during one read of a file
 //!     SharedFiles::adding   while processes are checked for other users of a file
 //!       SharedFiles::telling  while the host is notified of changes
-//!         Host::control
+//!         Leases::state     while hosts are sent recalls
+//!           Host::control
 //!     Waiting::told         while the host is notified of signals
 //!       Deputies::last_signal
 //!         Host::control
@@ -24,8 +23,6 @@ pub(crate) static SLOT: Rank = Rank::new(20, "DeputyThread::slot");
 pub(crate) static BIRTHS: Rank = Rank::new(30, "Deputy::births");
 pub(crate) static PLACES: Rank = Rank::new(31, "Deputy::places");
 pub(crate) static INSPECTOR: Rank = Rank::new(40, "Inspector::lane");
-pub(crate) static LEASES: Rank = Rank::new(50, "Leases::held");
-pub(crate) static LEASE_FILE: Rank = Rank::new(51, "Lease::file");
 pub(crate) static ADDING: Rank = Rank::new(55, "SharedFiles::adding");
 pub(crate) static TELLING: Rank = Rank::new(56, "SharedFiles::telling");
 pub(crate) static TOLD: Rank = Rank::new(60, "Waiting::told");

@@ -9,3 +9,4 @@ pub(crate) mod shared_objects;
 pub(crate) mod small_files;
 pub(crate) mod transfer;
 pub(crate) mod turn;
+pub(crate) mod unmapped;

@@ -12,6 +12,8 @@ pub(crate) mod piped;
 pub(crate) mod prefetch;
 mod receive_all;
 pub(crate) mod remote_call;
+pub(crate) mod round_trip;
+pub(crate) mod sharing;
 mod small_files;
 mod socket_timeout;
 pub(crate) mod terminal_signals;

@@ -20,8 +20,10 @@ use syscalls::Row;
 use syscalls::known_descriptors::KnownDescriptors;
 
 use crate::coherence::spaces::{Apart, Change};
+use crate::files::debt::Debt;
 use crate::files::readahead::streams::Descriptors;
 use crate::files::turn::{Turn, UnderWay};
+use crate::files::unmapped::MappedData;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
 use crate::forwarding::piped::Reads;
@@ -339,6 +341,10 @@ impl Process {
     pub(crate) fn changed(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.shortcuts.disturb();
+        if let Some(equipment) = &self.equipment {
+            // The signal may say that the reader has ended.
+            equipment.ledger.close_room();
+        }
         self.wake();
     }
 
@@ -454,6 +460,7 @@ pub(crate) struct CallState {
     pub(crate) descriptors: KnownDescriptors,
     /// The descriptor that the body has got for its last mapping, and the file. Holds if it is alone.
     pub(crate) installed: Option<(i32, Weak<File>)>,
+    pub(crate) mapped_data: MappedData,
     /// Its last calls, if they were small writes.
     pub(crate) burst: Option<Burst>,
     /// Whether the object that it maps next may only be read.
@@ -486,6 +493,8 @@ pub(crate) struct Thread {
     pub(crate) process: Arc<Process>,
     /// The thread's lane; empty only while the thread is being set up.
     pub(crate) link: Ranked<Option<Link>>,
+    /// Its pending operations, for others, who must not wait for the lane.
+    pub(crate) debt: Option<Arc<Debt>>,
     pub(crate) state: Mutex<CallState>,
     /// Signals that came between the deputy's fork and the body's.
     pub(crate) held_back: Mutex<Vec<Sent>>,
@@ -502,6 +511,7 @@ impl Thread {
             tid,
             outer,
             process,
+            debt: link.as_ref().map(|link| Arc::clone(&link.opened.debt)),
             link: Ranked::new(&LINK, link),
             state: Mutex::new(CallState::default()),
             held_back: Mutex::new(Vec::new()),
@@ -552,6 +562,10 @@ impl Threads {
 
     pub(crate) fn remove(&self, outer: i32) -> Option<Arc<Thread>> {
         lock(&self.0).remove(&outer)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Thread>> {
+        lock(&self.0).values().cloned().collect()
     }
 
     /// Outer ids of all processes.

@@ -20,6 +20,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
+use crate::forwarding::sharing::Sharing;
 
 const PAGE_BYTES: u64 = 4096;
 
@@ -35,6 +36,7 @@ pub(crate) struct MemoryFiles {
 pub(crate) struct Common {
     /// Number of calls that all of them have sent home.
     pub(crate) calls: AtomicU64,
+    pub(crate) sharing: Sharing,
     /// Locked, as a reader, while the runtime writes into their memory. The kernel looks up the
     /// pages before it writes: dirty tracking counts them as written at that moment, which is too
     /// early.
@@ -56,8 +58,16 @@ impl Common {
         }
     }
 
-    /// State for a child that gets a copy of the memory.
+    /// Records that another process can access the memory from now on, and invalidates prefetched answers.
+    pub(crate) fn share(&self) {
+        self.sharing.set();
+        self.calls.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Records a fork. Returns the state for the child, which gets a copy of the memory.
     pub(crate) fn copied(&self) -> Common {
+        self.sharing.count_fork();
+        self.calls.fetch_add(1, Ordering::SeqCst);
         let common = Common::new(self.apart.as_ref().map(|apart| &apart.coherence));
         if let (Some(own), Some(copy)) = (&self.apart, &common.apart) {
             *lock(&copy.read_only) = lock(&own.read_only).clone();

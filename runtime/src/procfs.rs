@@ -103,6 +103,9 @@ fn carry_out(
         ),
         false => format!("/proc/{}/{name}", thread.outer),
     };
+    if question.file == BodyFile::Memory {
+        thread.process.memory_shared.share();
+    }
     match question.doing {
         Doing::Text => {
             let mut text = fs::read(path)?;

@@ -151,7 +151,7 @@ impl Supervisor {
             home,
             inbox: Inbox::new(bell),
             objects: Arc::new(SharedObjects::new(&threads)),
-            threads,
+            threads: Arc::clone(&threads),
             helpers: Helpers::new("helper"),
             workers: Helpers::new("worker"),
             clocks: Mutex::default(),
@@ -174,7 +174,7 @@ impl Supervisor {
             streams: Streams::new(setup.read_ahead),
             guesses: Mutex::default(),
             libraries: Libraries::default(),
-            paths: Arc::new(PathCache::new(answering)),
+            paths: Arc::new(PathCache::new(answering, &threads)),
             writes_behind: setup.write_behind,
             shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
@@ -351,7 +351,10 @@ impl Supervisor {
 
     /// Whether home may learn late what the process of `thread` does with its descriptors.
     fn may_owe(&self, thread: &Thread) -> bool {
-        self.streams.is_on() && !self.objects.has_any() && thread.process.apart().is_none()
+        self.streams.is_on()
+            && !self.objects.has_any()
+            && thread.process.apart().is_none()
+            && !self.shares_memory(thread)
     }
 
     /// Whether that is so, and all calls of the process use the lane of `thread`.

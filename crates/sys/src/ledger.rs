@@ -25,8 +25,7 @@ pub(crate) const FILE: usize = 0;
 /// The offered room in the upper half, and the written bytes in the lower.
 pub(crate) const WRITES: usize = 1;
 pub(crate) const WRITES_FD: usize = 2;
-pub(crate) const WRITES_CALL: usize = 3;
-pub(crate) const DATA: usize = 4;
+pub(crate) const DATA: usize = 3;
 
 // Parts of the word of the file. The entry begins with the upper half.
 pub(crate) const FD_SHIFT: u32 = 57;
@@ -84,11 +83,17 @@ impl Ledger {
         })
     }
 
-    /// Lets the guest, which is in a call, write up to `bytes` to descriptor `fd`, by calls with number `nr`.
-    pub fn offer_room(&self, nr: u32, fd: i32, bytes: usize) {
-        self.words()[WRITES_CALL].store(nr.into(), Relaxed);
+    /// Lets the guest, which is in a call, write up to `bytes` to descriptor `fd`.
+    pub fn offer_room(&self, fd: i32, bytes: usize) {
         self.words()[WRITES_FD].store(fd as u64, Relaxed);
         self.words()[WRITES].store((bytes.min(ROOM_BYTES) as u64) << 32, SeqCst);
+    }
+
+    /// Leaves no room for further writes. Those that were made stay.
+    pub fn close_room(&self) {
+        let close = |state: u64| Some(state << 32 | u64::from(state as u32));
+        // `close` never refuses.
+        let _ = self.words()[WRITES].fetch_update(SeqCst, SeqCst, close);
     }
 
     /// Takes that offer back. Returns what was written: at most [`ROOM_BYTES`].

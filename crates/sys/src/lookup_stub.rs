@@ -30,7 +30,7 @@ pub const UNKNOWN: u8 = 255;
 /// Distance below the stack pointer of the result, and of the former rax, rcx, rdi, rsi, rdx and r8, in this order.
 pub const SAVED_BELOW: u64 = 184;
 /// The calls that the code knows.
-pub const CALLS: [i64; 12] = [
+pub const CALLS: [i64; 11] = [
     libc::SYS_stat,
     libc::SYS_lstat,
     libc::SYS_access,
@@ -42,7 +42,6 @@ pub const CALLS: [i64; 12] = [
     libc::SYS_pread64,
     libc::SYS_close,
     libc::SYS_write,
-    libc::SYS_sendto,
 ];
 const FACTOR: u32 = 0x0100_0193;
 
@@ -113,7 +112,6 @@ global_asm!(
     nonblock_shift = const ledger::NONBLOCK_BIT - libc::O_NONBLOCK.ilog2(),
     writes = const below(ledger::WRITES),
     writes_fd = const below(ledger::WRITES_FD),
-    writes_call = const below(ledger::WRITES_CALL),
     data = const below(ledger::DATA),
 );
 

@@ -27,8 +27,6 @@ homenode_lookup_saved:
     je .Lfile
     cmp eax, 17                     // pread64
     je .Lfile
-    cmp eax, 44                     // sendto
-    je .Lsend
 
 // A call with a path. rdi becomes the path, rsi the place for data, and r8 the index of the result in an entry.
     mov r8d, 10
@@ -236,14 +234,7 @@ homenode_lookup_saved:
     homenode_restore
     jmp rcx
 
-// send(2) without flags is a write.
-.Lsend:
-    mov ecx, r10d
-    or rcx, r8
-    jnz .Lcall
 .Lwrite:
-    cmp eax, [rip + .Ltable - {writes_call}]
-    jne .Lcall
     cmp edi, [rip + .Ltable - {writes_fd}]
     jne .Lcall
     mov rax, [rip + .Ltable - {writes}]

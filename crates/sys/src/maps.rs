@@ -86,6 +86,14 @@ pub fn at(maps: BorrowedFd<'_>, address: u64) -> io::Result<Option<Area>> {
     }))
 }
 
+/// Returns the inode of the file that is mapped at `address`, as [`at`] finds it.
+///
+/// # Errors
+/// `ENOTTY` from older kernels, `ESRCH` if the process is gone.
+pub fn inode_at(maps: BorrowedFd<'_>, address: u64) -> io::Result<Option<u64>> {
+    Ok(query(maps, address, OF_FILE)?.map(|found| found.inode))
+}
+
 /// Returns all shared mappings of files, by address, in the process whose `/proc/PID/maps` is open at
 /// `maps`.
 ///

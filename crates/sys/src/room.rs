@@ -1,5 +1,8 @@
-//! How much a pipe, a stream socket or a terminal takes without making its writer wait.
-#![allow(unsafe_code, reason = "ioctls that write one integer")]
+//! How much a pipe or a terminal takes without making its writer wait.
+//!
+//! Sockets are left out. After shutdown(2) a write fails although the reader still gets all that was written before,
+//! so a write that has succeeded too early would be missed. A write also consumes the socket's pending error.
+#![allow(unsafe_code, reason = "an ioctl that writes one integer")]
 
 use std::fs::File;
 use std::io;
@@ -8,7 +11,6 @@ use std::os::unix::fs::FileTypeExt;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{SockType, getsockopt, sockopt};
 use nix::sys::termios::{LocalFlags, tcgetattr};
 
 /// A terminal does not tell its room. One that is ready takes this much, unless it is stopped just then.
@@ -27,11 +29,9 @@ pub fn of(file: &File) -> io::Result<usize> {
         return Ok(0);
     }
     let kind = file.metadata()?.file_type();
-    // The kernel's buffers may be half empty, or count their own size.
+    // The kernel's buffers may be half empty.
     Ok(if kind.is_fifo() {
         (fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?)
-    } else if kind.is_socket() && getsockopt(file, sockopt::SockType)? == SockType::Stream {
-        (getsockopt(file, sockopt::SndBuf)? / 4).saturating_sub(queued(file, libc::TIOCOUTQ)?)
     } else if tcgetattr(file).is_ok_and(|modes| !modes.local_flags.contains(LocalFlags::TOSTOP)) {
         TERMINAL_BYTES
     } else {
@@ -44,14 +44,10 @@ pub fn of(file: &File) -> io::Result<usize> {
 /// # Errors
 /// The file does not tell.
 pub fn unread(file: &File) -> io::Result<usize> {
-    queued(file, libc::FIONREAD)
-}
-
-fn queued(file: &File, request: libc::Ioctl) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: both requests write one integer, and `bytes` is a live local.
+    // SAFETY: the request writes one integer, and `bytes` is a live local.
     crate::check(i64::from(unsafe {
-        libc::ioctl(file.as_raw_fd(), request, &mut bytes)
+        libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &mut bytes)
     }))?;
     Ok(bytes as usize)
 }

@@ -55,14 +55,45 @@ pub fn only_looks(nr: u32, args: &[u64; 6]) -> bool {
     }
 }
 
-/// Whether the answer to an encoded call that only looks may depend on descriptor `fd`: the call names it, or a path
-/// such as `/proc/self/fd/3`.
-pub fn looks_at_descriptor(encoded: &[u8], fd: i32) -> bool {
+/// Whether the result and the data of an encoded call that only looks may depend on descriptor `fd`, which is that of a
+/// regular file with `inode`: the call names it, or any path leads to `/proc/self/fd/FD` or `fdinfo/FD`.
+pub fn depends_on_descriptor(
+    encoded: &[u8],
+    (result, data): (i64, &[u8]),
+    fd: i32,
+    inode: Option<u64>,
+) -> bool {
+    const ENOENT: i64 = -2;
+    const ENOTDIR: i64 = -20;
+    const STAT_BYTES: usize = 144;
     let Ok((header, rest)) = CallHeader::ref_from_prefix(encoded) else {
         return true;
     };
-    let takes_one = row(header.nr.get()).is_some_and(|row| row.arg(0) == Arg::Fd);
-    takes_one && header.args[0].get() as i32 == fd || rest.windows(3).any(|part| part == b"/fd")
+    let Some(row) = row(header.nr.get()) else {
+        return true;
+    };
+    if row.arg(0) == Arg::Fd && header.args[0].get() as i32 == fd || result == ENOTDIR {
+        return true;
+    }
+    if result == ENOENT || !row.args.contains(&Arg::Path) {
+        return false;
+    }
+    match (row.name, data.as_chunks::<8>().0) {
+        // These do not follow a link at the end, so the path itself ends with the number.
+        ("readlink" | "readlinkat", _) => {
+            let name = format!("{fd}\0");
+            rest.windows(name.len()).any(|part| part == name.as_bytes())
+        }
+        ("stat" | "lstat" | "newfstatat", words @ [device, found, ..])
+            if data.len() == STAT_BYTES =>
+        {
+            let is_directory = u64::from_le_bytes(words[3]) & 0o170000 == 0o040000;
+            // Procfs has no blocks and no major number.
+            let may_be_procfs = words[8] == [0; 8] && u64::from_le_bytes(*device) & 0xfff00 == 0;
+            may_be_procfs || !is_directory && inode.is_none_or(|own| own.to_le_bytes() == *found)
+        }
+        _ => true,
+    }
 }
 
 /// Whether calls that only look often follow one with these arguments.

@@ -13,8 +13,10 @@ pub(crate) const FILE_SYSTEMS: &[u64] = &[
     0xf2f5_2010, // F2FS
     0x2fc1_2fc1, // ZFS
     0xca45_1a4e, // bcachefs
-    0x794c_7630, // overlayfs
+    OVERLAYFS,
 ];
+/// A lease misses [some writers](super::writers::has_hidden_writer) there.
+pub(super) const OVERLAYFS: u64 = 0x794c_7630;
 
 /// Whether `file` is on one of [`FILE_SYSTEMS`].
 pub(crate) fn is_local(file: impl AsFd) -> bool {

@@ -9,25 +9,22 @@ use sys::lease::{self, Watch};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use syscalls::wire::WireCall;
 
-use crate::files::leases::Leases;
 use crate::files::mapped_files::Mapped;
 
-/// Least time in seconds after which the kernel breaks a lease by force. A host reads nothing that
-/// is half as old.
+/// Least time in seconds after which the kernel breaks a lease by force. A guest needs that time to
+/// migrate home.
 const BREAK_SECONDS_MIN: u64 = 20;
 
 /// All files of a job on which it may have leases, and the thread that watches them.
 pub(crate) struct LeaseBreaks {
-    leases: Arc<Leases>,
     mapped: Arc<Mapped>,
     /// Id of the thread, once one was needed; 0: it cannot be had.
     watcher: Mutex<Option<i32>>,
 }
 
 impl LeaseBreaks {
-    pub(crate) fn new(leases: &Arc<Leases>, mapped: &Arc<Mapped>) -> LeaseBreaks {
+    pub(crate) fn new(mapped: &Arc<Mapped>) -> LeaseBreaks {
         LeaseBreaks {
-            leases: Arc::clone(leases),
             mapped: Arc::clone(mapped),
             watcher: Mutex::new(None),
         }
@@ -40,23 +37,14 @@ impl LeaseBreaks {
         (tid != 0).then_some(tid)
     }
 
-    /// Releases all leases on files that are read ahead, and waits for it. Returns whether there
-    /// have ever been any: the last may have been released a moment ago.
-    pub(crate) fn recall_all(&self) -> bool {
-        if lock(&self.watcher).is_none() {
-            return false;
-        }
-        self.leases.recall_all();
-        true
-    }
-
     /// Releases all leases that may make call `request` fail, and waits for it, unless `interrupt`
     /// becomes that number. Returns whether there may have been any.
     pub(crate) fn give_way(&self, interrupt: &AtomicU64, request: u64) -> bool {
-        let readahead = self.recall_all();
+        // A check for writers holds one for a moment.
+        let has_checked = lock(&self.watcher).is_some();
         let mapped = self.mapped.await_writers(interrupt, request);
         let shared = self.mapped.shared.await_openers();
-        readahead || mapped || shared
+        has_checked || mapped || shared
     }
 
     fn start(&self) -> Option<i32> {
@@ -68,11 +56,11 @@ impl LeaseBreaks {
             return None;
         }
         let (started, has_started) = mpsc::channel();
-        let (leases, mapped) = (Arc::clone(&self.leases), Arc::clone(&self.mapped));
+        let mapped = Arc::clone(&self.mapped);
         sys::thread::spawn("lease-watch", SMALL_STACK_BYTES, move || {
             let Ok(watch) = Watch::begin() else { return };
             if started.send(lease::own_thread()).is_ok() {
-                wait_for_breaks(&watch, &leases, &mapped);
+                wait_for_breaks(&watch, &mapped);
             }
         })
         .ok()?;
@@ -80,14 +68,11 @@ impl LeaseBreaks {
     }
 }
 
-fn wait_for_breaks(watch: &Watch, leases: &Leases, mapped: &Mapped) {
+fn wait_for_breaks(watch: &Watch, mapped: &Mapped) {
     loop {
         let began = Instant::now();
         match watch.next() {
-            Ok(fd) => {
-                leases.recall_broken(fd);
-                mapped.broken(fd);
-            }
+            Ok(fd) => mapped.broken(fd),
             // Interrupted. If that happens at once, do not spin.
             Err(_) if began.elapsed() < Duration::from_millis(1) => {
                 std::thread::sleep(Duration::from_millis(1));
@@ -97,9 +82,13 @@ fn wait_for_breaks(watch: &Watch, leases: &Leases, mapped: &Mapped) {
     }
 }
 
-/// Whether `call` fails if we have a lease on its file.
-pub(crate) fn minds_leases(call: &WireCall<'_>) -> bool {
-    i64::from(call.nr) == libc::SYS_fcntl && call.args[1] as i32 == libc::F_SETLEASE
+/// Whether `call` fails if we have its file open, or any file of its mount.
+pub(crate) fn minds_open_files(call: &WireCall<'_>) -> bool {
+    let [_, command, kind, ..] = call.args.map(|arg| arg as i32);
+    match i64::from(call.nr) {
+        libc::SYS_fcntl => (command, kind) == (libc::F_SETLEASE, libc::F_WRLCK),
+        nr => nr == libc::SYS_umount2,
+    }
 }
 
 /// Whether `call` may have failed only because we had a lease on its file.

@@ -9,7 +9,7 @@
 //! [`shared_files`](crate::files::shared_files) may let the guest map it. Where no lease can be had
 //! (files of other users, some file systems), a guest sees the file as it was when it was mapped.
 //!
-//! Home does not know when a guest unmaps a file, and a host may describe files that no guest has
+//! Home does not always know when a guest unmaps a file, and a host may describe files that no guest has
 //! mapped. So the guests' own limits (open files, vm.max_map_count) do not bound how many files are
 //! retained. They are counted: beyond [`FILES_MAX`] a file that is not retained already is mapped
 //! at home. Files of programs are always retained ([`Mapped::offer`]): each process has those of
@@ -31,11 +31,12 @@ use image::process_state::mapped_files::{self, Digests, FileIdentity, Mappable};
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::lease;
 use sys::limits;
+use sys::maps::MappedInode;
 use sys::thread::lock;
 
 use crate::files::file_systems::is_local;
 use crate::files::shared_files::{Mapper, SharedFiles, Wanted};
-use crate::files::writers::Identity;
+use crate::files::writers::{self, Identity};
 use crate::inbox::{Inbox, Order};
 
 /// Most files that are retained for guests' mappings: as many as the kernel allows one process of
@@ -362,6 +363,11 @@ impl Mapped {
         self.release(pid, |_| true);
     }
 
+    /// Releases a file that process `pid` has unmapped.
+    pub(crate) fn unmap(&self, pid: i32, file: MappedInode) {
+        self.release(pid, |kept| kept.identity.mapped() == file);
+    }
+
     /// Releases the files of process `pid` that another process waits to write: `pid` cannot
     /// migrate home.
     pub(crate) fn give_up(&self, pid: i32) {
@@ -473,6 +479,11 @@ impl Mapped {
 
 fn take(file: &File, watcher: i32) -> Hold {
     match lease::take(file.as_fd(), watcher) {
+        Ok(()) if writers::has_hidden_writer(file) => {
+            // Closing the descriptor ends the lease, too.
+            let _ = lease::give_back(file.as_fd());
+            Hold::Written
+        }
         Ok(()) => Hold::Leased,
         Err(error) if error.raw_os_error() == Some(libc::EAGAIN) && is_written(file) => {
             Hold::Written

@@ -1,32 +1,34 @@
 //! Home's end of the path cache (`protocol::messages::path_cache`). [`examine`] finds the facts about a path,
 //! [`watches`] notices when they change, and [`view`] tells whether they hold for a thread.
-//!
-//! The kernel queues its report of a change before the changing call returns. So a look at that queue before each
-//! answer to a guest finds every change of which the guest could learn.
+//! [`kept`] has the files that guests open.
 
 mod examine;
+mod kept;
 mod view;
 mod watches;
 
-use std::collections::BTreeMap;
 use std::fs::File;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use image::process_state::mapped_files::{Digests, FileIdentity};
 use protocol::messages::control::{self, ToHost};
+use protocol::messages::path_cache::Request;
 use protocol::messages::with_data;
-use protocol::{Kind, LaneError, Receiver, SILENCE_MAX, Sender};
+use protocol::{Kind, LaneError, Receiver, Sender};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
+use crate::deputies::Deputies;
 use crate::hosts::Host;
+use kept::{AFTERLIFE, KeptFiles};
 use watches::Watches;
 
 /// Time after which all is forgotten: watches and open files are scarce, and keep file systems busy.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// Time for which files stay open after that or a change: a guest may have opened one just before.
-const AFTERLIFE: Duration = SILENCE_MAX.saturating_mul(2);
+/// Longest wait for hosts to release the files of an old generation.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Least time between two looks of the thread that tells hosts of changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -35,6 +37,10 @@ pub(crate) struct PathCache {
     generation: AtomicU64,
     /// Whether there are watches: spares other jobs the lock.
     is_watching: AtomicBool,
+    /// Whether files of an old generation are open.
+    has_retired: AtomicBool,
+    closed: Condvar,
+    deputies: Arc<Deputies>,
     /// Never locked while a disk or a host is waited for.
     state: Mutex<State>,
     digests: Arc<Digests>,
@@ -43,27 +49,19 @@ pub(crate) struct PathCache {
 #[derive(Default)]
 struct State {
     watches: Option<Watches>,
-    /// Files that guests may have opened, by number.
-    files: BTreeMap<u64, Kept>,
-    last_file: u64,
-    /// Hosts that have a cache.
-    hosts: Vec<Arc<Host>>,
-}
-
-/// A file that guests open without asking.
-#[derive(Clone)]
-pub(crate) struct Kept {
-    pub(crate) file: Arc<File>,
-    pub(crate) mapped: Option<FileIdentity>,
-    /// When its generation has ended.
-    retired: Option<Instant>,
+    files: KeptFiles,
+    /// Hosts that have a cache, each with the generation before which it has released all files.
+    hosts: Vec<(Arc<Host>, u64)>,
 }
 
 impl PathCache {
-    pub(crate) fn new(digests: &Arc<Digests>) -> PathCache {
+    pub(crate) fn new(digests: &Arc<Digests>, deputies: &Arc<Deputies>) -> PathCache {
         PathCache {
             generation: 0.into(),
             is_watching: false.into(),
+            has_retired: false.into(),
+            closed: Condvar::new(),
+            deputies: Arc::clone(deputies),
             state: Mutex::default(),
             digests: Arc::clone(digests),
         }
@@ -80,14 +78,76 @@ impl PathCache {
         self.generation.load(SeqCst)
     }
 
+    /// Begins a new generation, if anything is cached.
+    pub(crate) fn invalidate(&self) {
+        if self.is_watching.load(SeqCst) {
+            self.renew(&mut lock(&self.state));
+        }
+    }
+
     fn renew(&self, state: &mut State) {
         self.generation.fetch_add(1, SeqCst);
-        for kept in state.files.values_mut() {
-            kept.retired.get_or_insert_with(Instant::now);
-        }
         if let Some(watches) = &mut state.watches {
             watches.clear();
         }
+        self.close_released(state);
+    }
+
+    /// Closes the files that all hosts have released.
+    fn close_released(&self, state: &mut State) {
+        let generation = self.generation.load(SeqCst);
+        state.hosts.retain(|(host, _)| !host.is_lost());
+        let released = state.hosts.iter().map(|(_, released)| *released);
+        state
+            .files
+            .close_before(released.fold(generation, u64::min));
+        self.has_retired
+            .store(state.files.has_open_before(generation), SeqCst);
+        self.closed.notify_all();
+    }
+
+    /// Checks for changes, and waits until the files of old generations are closed. Returns the generation.
+    pub(crate) fn close_retired(&self) -> u64 {
+        let generation = self.generation();
+        if self.has_retired.load(SeqCst) {
+            self.tell_all();
+            let is_open = |state: &mut State| state.files.has_open_before(generation);
+            let waited =
+                self.closed
+                    .wait_timeout_while(lock(&self.state), RELEASE_TIMEOUT, is_open);
+            let state = &mut waited.unwrap_or_else(PoisonError::into_inner).0;
+            state.files.close_before(generation);
+            self.close_released(state);
+        }
+        generation
+    }
+
+    /// Records that `host` has released the files from before `generation`, once its deferred opens are executed.
+    fn release(&self, host: &Arc<Host>, generation: u64, after: &[(i32, u64)]) {
+        let since = Instant::now();
+        for (tid, count) in after
+            .iter()
+            .take_while(|_| since.elapsed() < RELEASE_TIMEOUT)
+        {
+            if let Some(thread) = self.deputies.thread_at(host, *tid) {
+                // A stopped deputy opens the file by its name later.
+                thread.settled.wait(*count);
+            }
+        }
+        let mut state = lock(&self.state);
+        for (_, released) in state
+            .hosts
+            .iter_mut()
+            .filter(|(known, _)| Arc::ptr_eq(known, host))
+        {
+            *released = generation.max(*released);
+        }
+        self.close_released(&mut state);
+    }
+
+    fn tell_all(&self) {
+        let hosts = lock(&self.state).hosts.clone();
+        hosts.iter().for_each(|(host, _)| self.tell(host));
     }
 
     /// Tells `host` the generation, if it has not been told on its control lane.
@@ -99,9 +159,10 @@ impl PathCache {
         }
     }
 
-    /// Returns the file with this number.
-    pub(crate) fn file(&self, number: u64) -> Option<Kept> {
-        lock(&self.state).files.get(&number).cloned()
+    /// Returns the file with this number, and its identity if guests may map it.
+    pub(crate) fn file(&self, number: u64) -> Option<(Arc<File>, Option<FileIdentity>)> {
+        let kept = lock(&self.state).files.get(number)?;
+        kept.open()
     }
 
     /// Answers the questions of `host` until its lane ends. `watcher` is the thread that hears of broken leases.
@@ -116,14 +177,25 @@ impl PathCache {
                 "its guests have fewer rights than the home proxy",
             ));
         }
+        let system = ["/", "/usr"].map(|path| kept::mount_of(Path::new(path)));
         let mut state = lock(&self.state);
+        system
+            .into_iter()
+            .flatten()
+            .for_each(|mount| state.files.allow_mount(mount));
+        state.hosts.retain(|(known, _)| !Arc::ptr_eq(known, host));
         state
             .hosts
-            .retain(|known| !known.is_lost() && !Arc::ptr_eq(known, host));
-        state.hosts.push(Arc::clone(host));
+            .push((Arc::clone(host), self.generation.load(SeqCst)));
         drop(state);
         loop {
-            let asked = control::decode(receiver.recv()?.payload)?;
+            let asked = match control::decode(receiver.recv()?.payload)? {
+                Request::Examine(asked) => asked,
+                Request::Release { generation, after } => {
+                    self.release(host, generation, &after);
+                    continue;
+                }
+            };
             if let Some(watcher) = watcher {
                 self.begin_watching(watcher);
             }
@@ -158,19 +230,10 @@ impl PathCache {
 
     /// Tells hosts of changes whose guests make no call at home, and in the end gives the watches up.
     fn keep_telling(&self, alarm: watches::Alarm) {
-        let tell_all = || {
-            let mut state = lock(&self.state);
-            state
-                .files
-                .retain(|_, kept| kept.retired.is_none_or(|at| at.elapsed() < AFTERLIFE));
-            let hosts = state.hosts.clone();
-            drop(state);
-            hosts.iter().for_each(|host| self.tell(host));
-        };
         let since = Instant::now();
         while let Some(left) = LIFETIME.checked_sub(since.elapsed()) {
             alarm.wait(left);
-            tell_all();
+            self.tell_all();
             std::thread::sleep(LOOK_INTERVAL);
         }
         let mut state = lock(&self.state);
@@ -178,8 +241,9 @@ impl PathCache {
         state.watches = None;
         self.is_watching.store(false, SeqCst);
         drop((state, alarm));
-        tell_all();
+        self.tell_all();
+        self.close_retired();
         std::thread::sleep(AFTERLIFE);
-        tell_all();
+        self.close_released(&mut lock(&self.state));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use image::capture::status_field;
@@ -10,6 +11,7 @@ use nix::unistd::{Pid, getpgid};
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
 use protocol::{Kind, LaneError, Receiver, Sender};
+use sys::thread::SMALL_STACK_BYTES;
 use syscalls::descriptors::NEARLY_HIGH;
 
 /// `f_type` of pipes, statfs(2).
@@ -44,10 +46,11 @@ pub(crate) fn serve(
                 .filter(|pipe| pipe.is_empty())
                 .map(|pipe| pipe.capacity),
             // Closed before the answer: the next reader may have to find that no writer is left.
-            Step::GiveBack => taken
-                .take()
-                .filter(|pipe| pipe.refill(given).is_ok())
-                .map(|pipe| pipe.capacity),
+            Step::GiveBack => taken.take().map(|pipe| {
+                let capacity = pipe.capacity;
+                pipe.give_back(given);
+                capacity
+            }),
         };
         with_data::encode(&capacity.unwrap_or(0), &content, sender.begin())?;
         sender.send(Kind::Pipe, 0)?;
@@ -114,8 +117,12 @@ impl Pipe {
             .open(format!("/proc/{pid}/fd/{fd}"))
             .ok()?;
         let capacity = fcntl(&file, FcntlArg::F_GETPIPE_SZ).ok()? as usize;
-        (file.metadata().ok()?.ino() == inode && capacity <= CAPACITY_MAX)
-            .then_some(Pipe { file, capacity })
+        (file.metadata().ok()?.ino() == inode && capacity <= CAPACITY_MAX).then_some(())?;
+        // A pipe that may not grow could not take its content back after a stranger has written to it.
+        let resize = |bytes: usize| fcntl(&file, FcntlArg::F_SETPIPE_SZ(bytes as i32)).ok();
+        resize(capacity * 2)?;
+        let capacity = resize(capacity)? as usize;
+        Some(Pipe { file, capacity })
     }
 
     fn is_empty(&self) -> bool {
@@ -131,22 +138,39 @@ impl Pipe {
     }
 
     /// Puts `given` in front of what a stranger has written meanwhile. The pipe grows if it has no room for both.
-    fn refill(&self, given: &[u8]) -> io::Result<()> {
+    fn give_back(self, given: &[u8]) {
         let mut content = given.to_vec();
         self.empty_into(&mut content);
         let (mut rest, mut capacity) = (content.as_slice(), self.capacity as i32);
         while !rest.is_empty() {
-            match (&self.file).write(rest) {
-                Ok(bytes) => rest = &rest[bytes..],
-                Err(_) => {
-                    capacity = fcntl(
-                        &self.file,
-                        FcntlArg::F_SETPIPE_SZ(capacity.saturating_mul(2)),
-                    )?
-                }
+            if let Ok(bytes) = (&self.file).write(rest) {
+                rest = &rest[bytes..];
+                continue;
+            }
+            match fcntl(
+                &self.file,
+                FcntlArg::F_SETPIPE_SZ(capacity.saturating_mul(2)),
+            ) {
+                Ok(grown) => capacity = grown,
+                Err(_) => return self.write_later(rest.to_vec()),
             }
         }
-        Ok(())
+    }
+
+    /// Writes `rest` when the readers make room, as a writer that has been blocked. It is dropped when they have ended.
+    fn write_later(self, rest: Vec<u8>) {
+        let link = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let started = File::options()
+            .write(true)
+            .open(link)
+            .and_then(|mut writer| {
+                sys::thread::spawn("pipe-rest", SMALL_STACK_BYTES, move || {
+                    drop(writer.write_all(&rest))
+                })
+            });
+        if let Err(error) = started {
+            tracing::warn!("data of a pipe are lost: {error}");
+        }
     }
 }
 
@@ -169,10 +193,24 @@ mod tests {
         writer.write_all(b"stranger")?;
         assert!(!pipe.is_empty());
         let (given, mut all) = (vec![7; pipe.capacity], Vec::new());
-        pipe.refill(&given)?;
-        drop((pipe, writer));
+        pipe.give_back(&given);
+        drop(writer);
         reader.read_to_end(&mut all)?;
         assert!(all == [&given[..], b"stranger"].concat());
+        Ok(())
+    }
+
+    #[test]
+    fn what_does_not_fit_follows_before_the_end_of_file() -> io::Result<()> {
+        let (mut reader, writer) = io::pipe()?;
+        let (file, rest, mut all) = (
+            File::from(OwnedFd::from(writer)),
+            vec![7; 4 << 20],
+            Vec::new(),
+        );
+        Pipe { file, capacity: 0 }.write_later(rest.clone());
+        reader.read_to_end(&mut all)?;
+        assert!(all == rest);
         Ok(())
     }
 }

@@ -23,7 +23,8 @@ use crate::deputies::Deputies;
 use crate::deputy::{Deputy, DeputyThread, has_returned};
 use crate::files::file_systems::is_local;
 use crate::files::lease_breaks::LeaseBreaks;
-use crate::files::leases::{Lease, Leases};
+use crate::files::leases::Leases;
+use crate::files::path_cache::PathCache;
 use crate::hosts::host::StreamId;
 use crate::pending_signals::SignalWatch;
 
@@ -38,14 +39,15 @@ pub(crate) struct Needs {
     pub(crate) deputies: Arc<Deputies>,
     pub(crate) signals: Arc<SignalWatch>,
     pub(crate) leases: Arc<Leases>,
+    pub(crate) paths: Arc<PathCache>,
     pub(crate) breaks: Arc<LeaseBreaks>,
 }
 
 struct Stream {
     id: StreamId,
     needs: Arc<Needs>,
-    /// `None`: the file has none, and is not read ahead.
-    lease: Option<Arc<Lease>>,
+    /// Otherwise the file is not read ahead.
+    has_lease: bool,
     /// Offset in the file at which the stream starts.
     start: u64,
     sent: u64,
@@ -59,7 +61,7 @@ struct Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        if self.lease.is_some() {
+        if self.has_lease {
             self.needs.leases.release(self.id);
         }
     }
@@ -74,11 +76,16 @@ impl Reading {
         }
     }
 
-    /// Processes a message of the host.
+    /// Processes a message of the host, which has been told of this `generation` of the path cache.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub(crate) fn heed(&mut self, thread: &DeputyThread, said: &Ahead) -> Result<(), &'static str> {
+    pub(crate) fn heed(
+        &mut self,
+        thread: &DeputyThread,
+        said: &Ahead,
+        generation: u64,
+    ) -> Result<(), &'static str> {
         if said.consumed > 0 {
             advance(thread, said.fd, Whence::SeekCur, said.consumed);
         }
@@ -86,7 +93,7 @@ impl Reading {
             if self.stream.is_some() {
                 return Err("a stream begun before the last has ended");
             }
-            self.stream = Some(Stream::start(&self.needs, thread, said));
+            self.stream = Some(Stream::start(&self.needs, thread, said, generation));
         }
         if let Some(stream) = self.stream.as_mut().filter(|s| s.id.stream == said.stream) {
             stream.consumed = stream.consumed.saturating_add(said.consumed);
@@ -127,19 +134,21 @@ impl Reading {
 }
 
 impl Stream {
-    fn start(needs: &Arc<Needs>, thread: &DeputyThread, said: &Ahead) -> Stream {
+    fn start(needs: &Arc<Needs>, thread: &DeputyThread, said: &Ahead, generation: u64) -> Stream {
         let opened = open(&thread.deputy, said.fd);
         let id = thread.deputy.host.stream(said.stream);
-        let lease = opened.and_then(|(file, start)| {
+        let start = opened.and_then(|(file, start)| {
             let watcher = needs.breaks.watcher()?;
-            let lease = needs.leases.take(watcher, &thread.deputy, id, file)?;
-            Some((lease, start))
+            needs
+                .leases
+                .take(watcher, &thread.deputy, id, file)
+                .then_some(start)
         });
         let mut stream = Stream {
             id,
             needs: Arc::clone(needs),
-            start: lease.as_ref().map_or(0, |(_, start)| *start),
-            lease: lease.map(|(lease, _)| lease),
+            start: start.unwrap_or(0),
+            has_lease: start.is_some(),
             sent: 0,
             consumed: 0,
             limit: 0,
@@ -147,16 +156,19 @@ impl Stream {
             ended: false,
             deputy: Arc::clone(&thread.deputy),
         };
-        if stream.lease.is_some() && !stream.is_in_order(thread) {
+        // The content may tell of a change that has also invalidated cached paths.
+        if stream.has_lease
+            && !(stream.is_in_order(thread) && needs.paths.generation() == generation)
+        {
             needs.leases.release(id);
-            stream.lease = None;
+            stream.has_lease = false;
         }
         tracing::debug!(
             "descriptor {} of process {} is read ahead, stream {}: {}",
             said.fd,
             stream.deputy.pid,
             id.stream,
-            stream.lease.is_some()
+            stream.has_lease
         );
         stream
     }
@@ -176,8 +188,7 @@ impl Stream {
 
     fn wants(&self) -> bool {
         // Send whole frames: a host that waits has consumed all, and so allows them.
-        !self.ended
-            && (self.stopped || self.lease.is_none() || self.room() >= PUSHED_BYTES_MAX as u64)
+        !self.ended && (self.stopped || !self.has_lease || self.room() >= PUSHED_BYTES_MAX as u64)
     }
 
     /// Bytes that may be sent now.
@@ -191,11 +202,9 @@ impl Stream {
         let room = (self.room() as usize).min(PUSHED_BYTES_MAX);
         let out = sender.begin_sized(Pushed::BYTES + room);
         let content = PAYLOAD_START + Pushed::BYTES;
-        let read = match &self.lease {
-            _ if self.stopped => None,
-            None => None,
-            Some(lease) => Some(lease.read_at(&mut out[content..], self.start + self.sent)),
-        };
+        let (leases, offset) = (&self.needs.leases, self.start + self.sent);
+        let read = (self.has_lease && !self.stopped)
+            .then(|| leases.read_at(self.id, &mut out[content..], offset));
         let (bytes, end) = match read {
             None => (0, End::Refused),
             Some(None) => (0, End::Recalled),

@@ -45,6 +45,7 @@ use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
 use crate::coherence::Coherence;
 use crate::deputies::Deputies;
+use crate::files::changes::Changes;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
 use crate::lock_order::{ADDING, TELLING};
@@ -126,11 +127,16 @@ pub(crate) struct SharedFiles {
     visits: OnceLock<Arc<Inotify>>,
     deputies: Arc<Deputies>,
     inbox: Arc<Inbox>,
+    changes: Arc<Changes>,
 }
 
 impl SharedFiles {
     /// Creates an empty list.
-    pub(crate) fn new(deputies: &Arc<Deputies>, inbox: &Arc<Inbox>) -> SharedFiles {
+    pub(crate) fn new(
+        deputies: &Arc<Deputies>,
+        inbox: &Arc<Inbox>,
+        changes: &Arc<Changes>,
+    ) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
             settling: Arc::default(),
@@ -146,6 +152,7 @@ impl SharedFiles {
             visits: OnceLock::new(),
             deputies: Arc::clone(deputies),
             inbox: Arc::clone(inbox),
+            changes: Arc::clone(changes),
         }
     }
 
@@ -169,6 +176,10 @@ impl SharedFiles {
         let mut state = lock(&self.state);
         let (news, costly) = state.news(host);
         drop(state);
+        if !news.is_empty() {
+            // Guests see these writes at once, which may tell of changes of other files.
+            self.changes.tell(host);
+        }
         for (number, news) in news {
             host.tell_of_object(number, news);
         }
@@ -388,7 +399,12 @@ mod tests {
 
     fn shared_files() -> Arc<SharedFiles> {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
-        Arc::new(SharedFiles::new(&Arc::new(Deputies::new()), &inbox))
+        let deputies = Arc::new(Deputies::new());
+        let changes = Changes {
+            paths: crate::files::path_cache::PathCache::new(&Arc::default(), &deputies).into(),
+            leases: Arc::default(),
+        };
+        Arc::new(SharedFiles::new(&deputies, &inbox, &changes.into()))
     }
 
     fn host(number: u64) -> Arc<Host> {

@@ -6,10 +6,55 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
 use image::capture::maps;
+use nix::sys::statfs::fstatfs;
+use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
+
+use super::file_systems::OVERLAYFS;
 
 /// Permissions of a link in `/proc/PID/fd` to a file that is open for reading and writing.
 const READ_AND_WRITE: u32 = 0o600;
+
+/// Whether any process has `file` open for writing. `None`: it belongs to another user, and only root can tell.
+///
+/// The check holds a lease for some microseconds, whose break thread `watcher` would hear.
+pub(super) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
+    match lease::take(file.as_fd(), watcher) {
+        Ok(()) => Some(lease::give_back(file.as_fd()).is_err()),
+        Err(error) => (error.raw_os_error() != Some(libc::EACCES)).then_some(true),
+    }
+}
+
+/// Whether a process can write `file` although a lease on it can be had. On overlayfs the kernel counts a mapping as a
+/// writer of the file in the upper layer, so only its descriptor is seen. Processes of other users cannot be checked
+/// without privilege.
+pub(super) fn has_hidden_writer(file: &File) -> bool {
+    if fstatfs(file).is_ok_and(|system| system.filesystem_type().0 as u64 != OVERLAYFS) {
+        return false;
+    }
+    let Ok(MappedInode { inode, .. }) = mapped_inode(file.as_fd()) else {
+        return true;
+    };
+    processes().any(|pid| {
+        let areas = File::open(format!("/proc/{pid}/maps"))
+            .and_then(|list| maps::shared_areas(pid, list.as_fd()));
+        areas.into_iter().flatten().any(|area| {
+            // The link has the mode of the descriptor, which also limits mprotect(2).
+            let link = || {
+                fs::symlink_metadata(format!(
+                    "/proc/{pid}/map_files/{:x}-{:x}",
+                    area.start, area.end
+                ))
+            };
+            area.inode == inode && link().map_or(true, |link| link.mode() & libc::S_IWUSR != 0)
+        })
+    })
+}
+
+fn processes() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
 
 /// A file, by its numbers in stat(2) and in maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,9 +101,7 @@ impl Identity {
 
     fn find(&self, rights: u32, is_left_out: impl Fn(i32) -> bool) -> Option<i32> {
         let own = std::process::id() as i32;
-        let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let mut pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.find(|pid| *pid != own && !is_left_out(*pid) && self.is_used_by(*pid, rights))
+        processes().find(|pid| *pid != own && !is_left_out(*pid) && self.is_used_by(*pid, rights))
     }
 
     /// Whether process `pid` has the file open for reading and writing, which a shared mapping that

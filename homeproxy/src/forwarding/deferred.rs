@@ -1,7 +1,9 @@
 //! Calls that a host has answered already, and that the deputy makes now (`protocol::messages::deferred`).
 
 use std::fs::File;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use protocol::messages::deferred::{Deferred, WRITE_BYTES_MAX};
 use protocol::messages::small_files::Owed;
 use protocol::messages::with_data;
 use sys::errno::RESTARTS;
+use sys::maps::MappedInode;
 use sys::window::Call;
 use sys::{pidfd, ptrace};
 use syscalls::read_only::ONLY_READS;
@@ -22,7 +25,8 @@ use crate::inbox::Order;
 use crate::job::Job;
 use crate::user_message;
 
-/// Time between two attempts to write to a full descriptor that another process has made nonblocking.
+/// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a
+/// file while the kernel has no room for one.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// Closes a small file, or changes its descriptor, as the guest has done.
@@ -61,6 +65,9 @@ pub(super) fn make(job: &Job, thread: &DeputyThread, payload: &[u8]) -> Result<(
         (Deferred::Map(files), _) => files
             .into_iter()
             .for_each(|file| map(job, thread.deputy.pid, file)),
+        (Deferred::Unmap { device, inode }, _) => job
+            .mapped
+            .unmap(thread.deputy.pid, MappedInode { device, inode }),
         (Deferred::Write(fd), data) if data.len() <= WRITE_BYTES_MAX => write(thread, fd, data),
         (Deferred::Ignore { changed, ignored }, _) => ignore(thread, changed, ignored),
         (Deferred::Write(_), _) => return Err(End::Malformed("a deferred write that is too long")),
@@ -98,19 +105,40 @@ fn call<const N: usize>(
 
 /// Opens the very file that the guest has opened, whatever has its name now.
 fn open(job: &Job, thread: &DeputyThread, file: u64, flags: i32, (fd, position): (i32, u64)) {
+    let reopen = |file: &File| loop {
+        let link = format!("/proc/{}/fd/{}\0", std::process::id(), file.as_raw_fd());
+        let args = |path| {
+            [
+                libc::AT_FDCWD as u64,
+                path,
+                flags as u64 & ONLY_READS & !libc::O_NONBLOCK as u64,
+            ]
+        };
+        match call(thread, libc::SYS_openat, link.as_bytes(), args) {
+            lack if [libc::ENFILE, libc::ENOMEM]
+                .map(|errno| -i64::from(errno))
+                .contains(&lack) =>
+            {
+                std::thread::sleep(FULL_PAUSE)
+            }
+            result => break result,
+        }
+    };
     let result = job
         .paths
         .file(file)
-        .map_or(-i64::from(libc::ESTALE), |kept| {
-            let link = format!(
-                "/proc/{}/fd/{}\0",
-                std::process::id(),
-                kept.file.as_raw_fd()
-            );
-            let args = |path| [libc::AT_FDCWD as u64, path, flags as u64 & ONLY_READS];
-            call(thread, libc::SYS_openat, link.as_bytes(), args)
+        .map_or(-i64::from(libc::ESTALE), |(file, _)| match reopen(&file) {
+            // The right to read has been taken away since, which does not concern a file that is open.
+            refused @ -4095..0 => copy_of(&file).map_or(refused, |copy| reopen(&copy)),
+            result => result,
         });
     if result == i64::from(fd) {
+        if flags & libc::O_NONBLOCK != 0 {
+            // Only now: the open itself would have failed on another process's lease.
+            call(thread, libc::SYS_fcntl, &[], |_| {
+                [fd, libc::F_SETFL, libc::O_NONBLOCK].map(|arg| arg as u64)
+            });
+        }
         if position > 0 {
             readahead::advance(thread, fd, Whence::SeekSet, position);
         }
@@ -128,11 +156,23 @@ fn open(job: &Job, thread: &DeputyThread, file: u64, flags: i32, (fd, position):
     }
 }
 
+/// Returns a file in memory with the content of `file`.
+fn copy_of(file: &File) -> io::Result<File> {
+    let (mut copy, mut piece, mut offset) =
+        (sys::memfd::create(c"homenode-copy")?, vec![0; 64 << 10], 0);
+    while let bytes @ 1.. = file.read_at(&mut piece, offset)? {
+        copy.write_all(&piece[..bytes])?;
+        offset += bytes as u64;
+    }
+    copy.set_modified(file.metadata()?.modified()?)?;
+    Ok(copy)
+}
+
 fn map(job: &Job, pid: i32, file: u64) {
     let hold = || {
-        let kept = job.paths.file(file)?;
+        let (file, identity) = job.paths.file(file)?;
         job.mapped
-            .hold_again(pid, &kept.file, &kept.mapped?, job.lease_breaks.watcher())
+            .hold_again(pid, &file, &identity?, job.lease_breaks.watcher())
     };
     if hold().is_none() {
         let why = "somebody writes a file that it has mapped".to_owned();

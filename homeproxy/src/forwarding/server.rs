@@ -236,9 +236,9 @@ impl Server<'_> {
         self.tell_generation()
     }
 
-    /// Has the host forget the cached paths before the next frame, if they are void.
+    /// Has the host invalidate what it has cached of changed files, before the next frame.
     fn tell_generation(&mut self) -> Result<(), End> {
-        let generation = self.job.paths.generation();
+        let generation = self.job.changes.before_answer();
         if generation != std::mem::replace(&mut self.generation, generation) {
             self.sender
                 .begin()
@@ -255,9 +255,11 @@ impl Server<'_> {
             0 => thread.deputy.waiting.forget_by(call),
             set => self.job.signal_watch.hold(thread, slot, set),
         }
-        if lease_breaks::minds_leases(call) {
-            self.job.lease_breaks.recall_all();
+        if lease_breaks::minds_open_files(call) {
+            self.job.changes.close_all();
         }
+        // The call may need the disk space of a cached file that another process has deleted.
+        self.job.paths.close_retired();
     }
 
     /// Records the effects of `call`, after the deputy has executed it.

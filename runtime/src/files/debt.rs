@@ -1,5 +1,5 @@
 //! What a thread has done that home has not been told yet. Home is told in order, before the thread's next request
-//! or within twice [`TELL_INTERVAL`].
+//! or within twice [`flush_interval`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,13 +11,18 @@ use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
 
 use super::path_cache::Entry;
+use crate::forwarding::round_trip;
 use crate::inside::Equipment;
 use crate::lock_order::OWED;
 
-/// Home is told after this time, at most twice this time.
-pub(crate) const TELL_INTERVAL: Duration = Duration::from_millis(5);
 /// Most mapped files that home hears of at once.
 const MAPPED_MAX: usize = 256;
+
+/// Returns the time after which operations are sent, at most twice that. Until then the host answers for a cached file,
+/// which is worth more the farther home is.
+pub(crate) fn flush_interval() -> Duration {
+    Duration::from_millis(5) + round_trip::time()
+}
 
 /// The untold deeds of the thread of one lane.
 pub(crate) struct Debt {
@@ -29,8 +34,6 @@ pub(crate) struct Debt {
 /// Writes that a guest may answer itself.
 #[derive(Clone, Copy)]
 pub(crate) struct Writes {
-    /// Number of the call.
-    pub(crate) nr: u32,
     pub(crate) fd: i32,
     /// Room for all of them.
     pub(crate) bytes: usize,
@@ -50,6 +53,12 @@ struct Offer {
 struct Untold {
     /// Number of messages about earlier deeds.
     told: u64,
+    /// That number at the thread's last request, whose answer follows their execution.
+    requested: u64,
+    /// That number when another process last waited for their execution.
+    confirmed: u64,
+    /// That number after the last message about a cached file.
+    files_told: u64,
     since: Option<Instant>,
     /// What it has done to its last descriptor.
     small: Option<Owed>,
@@ -151,6 +160,19 @@ impl Debt {
         untold.since.get_or_insert_with(Instant::now);
     }
 
+    /// Sends that a file is no longer mapped, after the pending mappings and before later ones.
+    pub(crate) fn unmap(&self, device: (u32, u32), inode: u64) {
+        let mut untold = lock(&self.owed);
+        if !untold.mapped.is_empty() {
+            self.queue(&mut untold);
+        }
+        untold.told += 1;
+        let mut sender = lock(&self.sender);
+        // The thread's next call reports a lost connection.
+        let _ = with_data::encode(&Deferred::Unmap { device, inode }, &[], sender.begin())
+            .and_then(|()| sender.send(Kind::Deferred, 0));
+    }
+
     /// Adds that `signal` is ignored now and was not, or the reverse. Two such changes cancel out.
     pub(crate) fn toggle_ignored(&self, signal: i32, is_ignored: bool) {
         let (mut untold, bit) = (lock(&self.owed), 1 << (signal - 1));
@@ -181,8 +203,8 @@ impl Debt {
         if let Some(fd) = fd {
             to.ledger.offer_descriptor(fd);
         }
-        if let Some(Writes { nr, fd, bytes }) = writes {
-            to.ledger.offer_room(nr, fd, bytes);
+        if let Some(Writes { fd, bytes }) = writes {
+            to.ledger.offer_room(fd, bytes);
         }
         untold.offer = Some(Offer {
             to: Arc::clone(to),
@@ -235,12 +257,39 @@ impl Debt {
         let mut untold = lock(&self.owed);
         self.collect(&mut untold);
         self.queue(&mut untold);
+        untold.requested = untold.told;
     }
 
-    /// Tells home what may be older than [`TELL_INTERVAL`]. Returns whether nothing is left.
+    /// Sends everything, between two requests of the thread. Returns the number of messages, unless home has executed
+    /// them all.
+    pub(crate) fn flush(&self) -> Option<u64> {
+        self.pay();
+        let untold = lock(&self.owed);
+        (untold.told > untold.requested).then_some(untold.told)
+    }
+
+    /// Does the same for another process, to which a request under way proves nothing.
+    pub(crate) fn flush_for_others(&self) -> Option<u64> {
+        self.pay();
+        let untold = lock(&self.owed);
+        (untold.told > untold.confirmed).then_some(untold.told)
+    }
+
+    /// Records that home has executed `count` messages.
+    pub(crate) fn confirm(&self, count: u64) {
+        lock(&self.owed).confirmed = count;
+    }
+
+    /// Sends everything. Returns the number of messages that home has to execute before it closes cached files, if any.
+    pub(crate) fn flush_files(&self) -> Option<u64> {
+        self.pay();
+        Some(std::mem::take(&mut lock(&self.owed).files_told)).filter(|count| *count > 0)
+    }
+
+    /// Tells home what may be older than [`flush_interval`]. Returns whether nothing is left.
     pub(crate) fn pay_old(&self) -> bool {
         let mut untold = lock(&self.owed);
-        let is_old = |since: Instant| since.elapsed() >= TELL_INTERVAL;
+        let is_old = |since: Instant| since.elapsed() >= flush_interval();
         let has_expired = untold
             .offer
             .as_ref()
@@ -300,6 +349,9 @@ impl Debt {
         }
         let mut send = |call: Deferred, data: &[u8]| {
             untold.told += 1;
+            if matches!(call, Deferred::Map(_) | Deferred::Open { .. }) {
+                untold.files_told = untold.told;
+            }
             let _ = with_data::encode(&call, data, sender.begin())
                 .and_then(|()| sender.queue(Kind::Deferred, 0));
         };

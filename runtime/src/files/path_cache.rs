@@ -3,17 +3,21 @@
 //! No guest waits for it. A path that guests ask for a second time is examined by home meanwhile, on a lane of its
 //! own.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use image::process_state::mapped_files::FileIdentity;
-use protocol::messages::path_cache::{Answering, Examine, Facts};
+use protocol::messages::path_cache::{Answering, Examine, Facts, Request};
 use protocol::messages::{control, with_data};
 use protocol::{Kind, Lane, LaneError};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
+use crate::forwarding::prefetch;
+use crate::guest::{Thread, Threads};
+use crate::guest_memory::Common;
 use crate::inside::table::Table;
 
 /// Looks at paths after which a job gets a cache: most programs are done before.
@@ -42,9 +46,11 @@ pub(crate) struct PathCache {
     /// Changes only under the lock.
     generation: AtomicU64,
     state: Mutex<State>,
-    queue: mpsc::SyncSender<Examine>,
+    /// `None` only wakes the thread that asks home.
+    queue: mpsc::SyncSender<Option<Examine>>,
     /// Taken by the thread that asks home.
-    queued: Mutex<Option<mpsc::Receiver<Examine>>>,
+    queued: Mutex<Option<mpsc::Receiver<Option<Examine>>>>,
+    threads: Arc<Threads>,
     /// The part that guests read themselves.
     pub(crate) table: Table,
 }
@@ -62,8 +68,19 @@ struct Seen {
     asked: Option<(Instant, bool)>,
 }
 
+/// Entries that have arrived, and that guests do not see yet.
+///
+/// An entry may show a change that is newer than the prefetched answers of a process. So those that were requested
+/// before its arrival are invalidated first. After a short wait most have expired anyway.
+struct Arrived {
+    entries: Vec<Entry>,
+    due: Instant,
+    /// Each address space, with the number of its calls at the arrival.
+    calls: Vec<(Weak<Common>, u64)>,
+}
+
 impl PathCache {
-    pub(crate) fn new(answering: Answering) -> PathCache {
+    pub(crate) fn new(answering: Answering, threads: &Arc<Threads>) -> PathCache {
         let (queue, queued) = mpsc::sync_channel(QUEUED_MAX);
         PathCache {
             is_on: (answering != Answering::Off).into(),
@@ -73,6 +90,7 @@ impl PathCache {
             state: Mutex::default(),
             queue,
             queued: Some(queued).into(),
+            threads: Arc::clone(threads),
             table: Table::new(answering),
         }
     }
@@ -109,6 +127,8 @@ impl PathCache {
             state.bytes = 0;
             self.table.clear();
             self.generation.store(generation, SeqCst);
+            // If the queue is full, the thread is awake.
+            let _ = self.queue.try_send(None);
         }
     }
 
@@ -133,7 +153,7 @@ impl PathCache {
         {
             seen.asked = Some((Instant::now(), is_read));
             // If too many wait, it is asked for again later.
-            let _ = self.queue.try_send(Examine { path, is_read });
+            let _ = self.queue.try_send(Some(Examine { path, is_read }));
         }
     }
 
@@ -161,35 +181,89 @@ impl PathCache {
         }
     }
 
-    fn ask(&self, mut lane: Lane, queued: &mpsc::Receiver<Examine>) -> Result<(), LaneError> {
+    fn ask(
+        &self,
+        mut lane: Lane,
+        queued: &mpsc::Receiver<Option<Examine>>,
+    ) -> Result<(), LaneError> {
         /// Questions that are under way at once. They fit into the buffers of a connection.
         const AT_ONCE: usize = 16;
         lane.begin();
         lane.send(Kind::Examine, 0)?;
-        for first in queued {
-            let all: Vec<Examine> = [first]
-                .into_iter()
-                .chain(queued.try_iter())
-                .take(AT_ONCE)
-                .collect();
-            for asked in &all {
-                control::encode(asked, lane.begin())?;
+        let (mut arrived, mut released) = (VecDeque::<Arrived>::new(), 0);
+        loop {
+            let first = match arrived.front() {
+                Some(next) => queued
+                    .recv_timeout(next.due.duration_since(Instant::now()))
+                    .ok(),
+                None => queued.recv().ok(),
+            };
+            if released != self.generation() {
+                released = self.generation();
+                control::encode(&self.release(released), lane.begin())?;
                 lane.send(Kind::Examine, 0)?;
             }
-            for Examine { path, .. } in all {
-                let (facts, content) = with_data::decode(lane.recv()?.payload)?;
-                self.insert(Entry {
-                    path,
-                    facts,
-                    content: content.to_vec(),
-                });
+            while let Some(next) = arrived.pop_front_if(|next| next.due <= Instant::now()) {
+                self.publish(next);
+            }
+            let all = first.into_iter().chain(queued.try_iter()).flatten();
+            let all: Vec<Examine> = all.take(AT_ONCE).collect();
+            if !all.is_empty() {
+                arrived.push_back(self.examine(&mut lane, all)?);
             }
         }
-        Ok(())
+    }
+
+    fn examine(&self, lane: &mut Lane, all: Vec<Examine>) -> Result<Arrived, LaneError> {
+        for asked in &all {
+            control::encode(&Request::Examine(asked.clone()), lane.begin())?;
+            lane.send(Kind::Examine, 0)?;
+        }
+        let mut entries = Vec::new();
+        for Examine { path, .. } in all {
+            let (facts, content): (Facts<_>, _) = with_data::decode(lane.recv()?.payload)?;
+            self.advance(facts.generation);
+            entries.push(Entry {
+                path,
+                facts,
+                content: content.to_vec(),
+            });
+        }
+        let calls = |thread: &Arc<Thread>| {
+            let common = &thread.process.memory_shared;
+            (Arc::downgrade(common), common.calls.load(SeqCst))
+        };
+        Ok(Arrived {
+            entries,
+            due: Instant::now() + prefetch::lifetime(),
+            calls: self.threads.all().iter().map(calls).collect(),
+        })
+    }
+
+    fn publish(&self, Arrived { entries, calls, .. }: Arrived) {
+        for (common, then) in calls {
+            if let Some(common) = common.upgrade() {
+                // Fails if the process has made another call, which has invalidated them.
+                let _ = common
+                    .calls
+                    .compare_exchange(then, then + 1, SeqCst, SeqCst);
+            }
+        }
+        entries.into_iter().for_each(|entry| self.insert(entry));
+    }
+
+    /// Sends home the pending opens and mappings of files from before `generation`. Returns the message that says so.
+    fn release(&self, generation: u64) -> Request {
+        let pending = |thread: &Arc<Thread>| {
+            let count = thread.debt.as_ref()?.flush_files()?;
+            // Home counts anew for the next program.
+            (lock(&thread.process.executing).threads == 0).then_some((thread.tid, count))
+        };
+        let after = self.threads.all().iter().filter_map(pending).collect();
+        Request::Release { generation, after }
     }
 
     fn insert(&self, entry: Entry) {
-        self.advance(entry.facts.generation);
         let mut state = lock(&self.state);
         if entry.facts.generation == self.generation() {
             let entry = Arc::new(entry);

@@ -1,15 +1,15 @@
 //! Files that are read ahead: reads are answered from content that home has sent in advance.
 //!
 //! A thread that reads a file from front to end asks home to continue sending
-//! (`protocol::messages::readahead`). Home sends while it holds a read lease, so no process can
-//! have changed the file. What the guest reads here moves the position of the descriptor at home,
+//! (`protocol::messages::readahead`). Home sends while the host has a lease on the content, which
+//! ends before any guest can learn of a change. What the guest reads here moves the position of the descriptor at home,
 //! without waiting:
 //!
 //! * The reader's next call uses the same lane, so home executes it after the move.
 //! * A call of another thread of the process says how many messages home must have received before
 //!   ([`Link::put_in_order`](crate::forwarding::client::Link::put_in_order)).
 //! * Other processes see the position late, by at most twice
-//!   [`TELL_INTERVAL`](crate::files::small_files::TELL_INTERVAL).
+//!   [`flush_interval`](crate::files::debt::flush_interval).
 //!
 //! Only descriptors with a private position are read ahead: those that the process has opened
 //! itself, until it forks, duplicates them or sends messages that might carry them. A stream ends
@@ -19,6 +19,7 @@ mod invalidation;
 mod pattern;
 pub(crate) mod reader;
 pub(crate) mod streams;
+mod window;
 
 use std::sync::Arc;
 
@@ -70,7 +71,12 @@ pub(crate) fn read(
         memory: &thread.memory(),
         await_signals: &|number| thread.process.await_signals(number),
     };
-    link.reader.read(&mut link.receiver, &wanted)
+    let begun = link.reader.read(&mut link.receiver, &wanted);
+    if begun.is_some() && !thread.process.ahead.is_alone() {
+        // The content may be newer than the prefetched answers of another thread.
+        thread.process.next_step();
+    }
+    begun
 }
 
 /// Learns from a forwarded call, which has returned `result`, whether it has opened a file or reads

@@ -28,7 +28,7 @@ use syscalls::row::{Arg, Row};
 use syscalls::wire::USER_END;
 
 use crate::files::debt::Debt;
-use crate::forwarding::prefetch::{FRESH, Step};
+use crate::forwarding::prefetch::{Step, lifetime};
 
 /// How often in a row the content of a file may come again without being read.
 const IN_VAIN_MAX: u8 = 3;
@@ -173,14 +173,21 @@ impl Opened {
 
     /// Returns the last file if it is `fd`, and still valid for a process that is at `step`.
     fn fresh(&mut self, fd: i32, step: Step) -> Option<&mut Last> {
-        let is_good =
-            |last: &&mut Last| last.fd == fd && last.step == step && last.since.elapsed() < FRESH;
+        let is_good = |last: &&mut Last| {
+            last.fd == fd && last.step == step && last.since.elapsed() < lifetime()
+        };
         self.last.as_mut().filter(is_good)
     }
 
     /// Returns the position of `fd` if home has just described that file.
     pub(crate) fn position(&mut self, fd: i32, step: Step) -> Option<i64> {
         self.fresh(fd, step).map(|last| last.position as i64)
+    }
+
+    /// Returns the inode of `fd`, if the last answer has described it.
+    pub(crate) fn inode(&self, fd: i32) -> Option<u64> {
+        let last = self.last.as_ref().filter(|last| last.fd == fd)?;
+        Some(u64::from_le_bytes(last.status.as_chunks().0[1]))
     }
 
     /// Answers fstat(2) of such a file, into address `at`.
@@ -304,10 +311,16 @@ impl Opened {
         });
     }
 
+    /// Tells home that the process has unmapped `file`.
+    pub(crate) fn unmap(&mut self, file: &FileIdentity) {
+        self.mapped = None;
+        self.debt.unmap(file.device, file.inode);
+    }
+
     /// Returns the file for another such mapping; `None`: home must be asked.
     pub(crate) fn maps_again(&self, fd: i32, prot: i32, step: Step) -> Option<FileIdentity> {
         let last = self.mapped.as_ref()?;
-        let is_fresh = last.fd == fd && last.step == step && last.since.elapsed() < FRESH;
+        let is_fresh = last.fd == fd && last.step == step && last.since.elapsed() < lifetime();
         let is_allowed = last.is_executable || prot & libc::PROT_EXEC == 0;
         (is_fresh && is_allowed).then(|| last.identity.clone())
     }

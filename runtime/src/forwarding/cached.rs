@@ -130,6 +130,11 @@ impl Worker {
             if process.equipment.is_some() && !is_usual() {
                 paths.table.turn_off();
             }
+        } else if row.name == "fcntl" && matches!(args[1] as i32, libc::F_SETLK | libc::F_SETLKW) {
+            // Only an unlock leaves a view with locks wrong, which is harmless.
+            if !(process.ahead.is_alone() && thread.view().is_some_and(|view| view.has_locks)) {
+                process.view_changes.fetch_add(1, SeqCst);
+            }
         }
     }
 
@@ -137,9 +142,7 @@ impl Worker {
     fn open(&self, thread: &Thread, entry: &Arc<Entry>, file: u64, flags: i32) -> Option<i64> {
         let _turn = self.supervisor.hold_turn(thread)?;
         let fd = next_descriptor(thread)?;
-        has_opened(thread, fd);
-        let link = lock(&thread.link);
-        let debt = &link.as_ref()?.opened.debt;
+        let debt = thread.debt.as_ref()?;
         debt.open(Unopened {
             entry: Arc::clone(entry),
             file,
@@ -147,6 +150,11 @@ impl Worker {
             fd,
             position: 0,
         });
+        // Home closes the files of an old generation, and waits only for opens that were pending at its end.
+        if entry.facts.generation != self.supervisor.paths.generation() && debt.close_unopened(fd) {
+            return None;
+        }
+        has_opened(thread, fd);
         self.supervisor.streams.owes(debt);
         Some(fd.into())
     }
@@ -222,6 +230,8 @@ impl Worker {
 
 /// Returns the descriptor that the next open of a thread returns, if that is known and the thread has the turn.
 pub(crate) fn next_descriptor(thread: &Thread) -> Option<i32> {
+    // Closing any descriptor of a file releases the process's record locks on it, fcntl(2). So home must see it.
+    thread.view().filter(|view| !view.has_locks)?;
     // The copy of a high descriptor is made by the tracer, and is not followed.
     lock(&thread.state)
         .descriptors

@@ -27,6 +27,7 @@ use crate::files::readahead::streams::Descriptors;
 use crate::files::shared_objects::SharedObjects;
 use crate::files::small_files::Opened;
 use crate::forwarding::prefetch::{Foretold, Guess, Last, Step};
+use crate::forwarding::round_trip;
 use crate::lock_order::SENDER;
 use crate::migration::home_clocks::RoundTrip;
 
@@ -102,6 +103,7 @@ impl Link {
         paths: &Arc<PathCache>,
     ) -> Result<Link, LaneError> {
         let (sender, receiver) = lane.split()?;
+        round_trip::measure(sender.stream());
         let sender = Arc::new(Ranked::new(&SENDER, sender));
         Ok(Link {
             opened: Opened::new(&sender),

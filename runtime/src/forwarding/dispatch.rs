@@ -17,7 +17,7 @@ use syscalls::read_only;
 use syscalls::row;
 use syscalls::row::{Route, Row};
 
-use crate::files::turn;
+use crate::files::{turn, unmapped};
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -180,6 +180,9 @@ fn decide(
     if descriptors::asks_for_high(row.nr, &notified.args) && guard(worker, thread) {
         return Verdict::Answer(ERESTARTNOINTR);
     }
+    if i64::from(row.nr) != libc::SYS_mmap {
+        unmapped::report(&worker.supervisor, thread);
+    }
     let args = &notified.args;
     let verdict = worker
         .through_pipe(thread, row, args)
@@ -192,9 +195,11 @@ fn decide(
         .unwrap_or_else(|| route(worker, thread, listener, row, notified));
     lock(&thread.state).making = None;
     worker.follow(thread, row, args, &verdict);
-    if let Verdict::Answer(..0) = verdict {
-        // The writes after one that has failed may fail, too.
-        lock(&thread.state).burst.take_if(|burst| !burst.is_ahead());
+    let burst = &mut lock(&thread.state).burst;
+    // The writes after one that has failed may fail, too.
+    burst.take_if(|burst| matches!(verdict, Verdict::Answer(..0)) && !burst.is_ahead());
+    if let Some(burst) = burst {
+        burst.last = Instant::now();
     }
     verdict
 }

@@ -86,6 +86,7 @@ impl Worker {
                 continue;
             };
             self.end_burst(thread);
+            self.flush(thread);
             if !shortcut.enter(thread.tid, |gathered| self.is_quiet(&shortcut, gathered)) {
                 continue;
             }
@@ -117,6 +118,8 @@ impl Worker {
             (gathered.contains(&thread.tid)
                 || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
                 && !is_ahead(thread, end)
+                // It could pass on news from another host, of which the path cache has not heard yet.
+                && process.apart().is_none()
                 && !process.is_leaving()
                 && !process.silent.load(SeqCst)
                 && process

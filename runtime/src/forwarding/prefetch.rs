@@ -6,7 +6,8 @@
 //!
 //! A prefetched answer is valid only for the very next calls of the process. Any other call to home
 //! by any of its threads, a signal, or a short time invalidates it. So the program sees what it
-//! would have seen by asking a moment earlier, which it cannot tell apart.
+//! would have seen by asking a moment earlier, which it cannot tell apart. A process that
+//! [shares memory](super::sharing) could, and gets none.
 
 mod predictor;
 
@@ -26,9 +27,13 @@ use syscalls::row::Row;
 
 pub(crate) use predictor::Table;
 
-/// How long a prefetched answer is valid: one tick of the scheduler, which a program may lose
-/// natively between the kernel's answer and its next step.
-pub(crate) const FRESH: Duration = Duration::from_millis(4);
+use super::round_trip;
+
+/// Returns how long a prefetched answer is valid: one tick of the scheduler, which a program may lose natively between
+/// the kernel's answer and its next step, and the time that it would lose by asking.
+pub(crate) fn lifetime() -> Duration {
+    Duration::from_millis(4) + round_trip::time()
+}
 
 const ENOENT: i64 = -(libc::ENOENT as i64);
 
@@ -283,10 +288,13 @@ impl Foretold {
         self.data.clear();
     }
 
-    /// Discards the answers about descriptor `fd`, which the guest has changed without home.
-    pub(crate) fn forget_descriptor(&mut self, fd: i32) {
-        self.answers
-            .retain(|(guess, ..)| !read_only::looks_at_descriptor(&guess.bytes, fd));
+    /// Discards the answers about descriptor `fd`, which the guest has changed without home. It is that of a regular
+    /// file, whose `inode` may be known.
+    pub(crate) fn forget_descriptor(&mut self, fd: i32, inode: Option<u64>) {
+        self.answers.retain(|(guess, result, at)| {
+            let answer = (*result, &self.data[at.clone()]);
+            !read_only::depends_on_descriptor(&guess.bytes, answer, fd, inode)
+        });
     }
 
     /// Keeps the answers to `guesses`, as many as there are in `bytes`, for a process that was at
@@ -332,7 +340,7 @@ impl Foretold {
         if self.answers.is_empty() {
             return None;
         }
-        let is_fresh = self.since.is_some_and(|since| since.elapsed() < FRESH);
+        let is_fresh = self.since.is_some_and(|since| since.elapsed() < lifetime());
         if self.step != step || !is_fresh {
             self.clear();
             return None;
@@ -380,7 +388,7 @@ mod tests {
     #[test]
     fn answers_are_dropped_in_time() {
         let mut foretold = foretold((1, 1));
-        std::thread::sleep(FRESH);
+        std::thread::sleep(lifetime());
         assert_eq!(foretold.take(b"other", (1, 1)), None);
     }
 

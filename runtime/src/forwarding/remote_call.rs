@@ -125,8 +125,15 @@ impl Worker {
             return self.lost(thread, &error);
         }
         let table = &self.supervisor.guesses;
-        let guesses = self.next_call.followers(&mut link.last, table);
+        let mut guesses = self.next_call.followers(&mut link.last, table);
+        // The step first: sharing that begins after the check invalidates it.
+        let step = thread.process.next_step();
+        let is_shared = self.supervisor.shares_memory(thread);
+        if is_shared {
+            guesses.clear();
+        }
         let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
+            _ if is_shared => Look::No,
             _ if rereads => Look::Again,
             false if self.next_call.opens_to_write() && self.supervisor.has_turn(thread) => {
                 Look::Kind
@@ -136,7 +143,6 @@ impl Worker {
             true => Look::Kind,
         };
         let is_alone = guesses.is_empty() && look == Look::No;
-        let step = thread.process.next_step();
         loop {
             if interruptible {
                 thread.begin(link.next_request());

@@ -53,6 +53,7 @@ impl Worker {
             reader,
             ..
         } = link.as_mut()?;
+        let inode = opened.inode(fd);
         let result = match i64::from(row.nr) {
             libc::SYS_lseek => {
                 let is_own = turn.is_some() && thread.process.ahead.is_private(fd);
@@ -73,13 +74,13 @@ impl Worker {
             libc::SYS_read => opened.read(step, &thread.memory(), args)?,
             libc::SYS_fcntl => opened
                 .flag(step, args)
-                .inspect(|_| foretold.forget_descriptor(fd))?,
+                .inspect(|_| foretold.forget_descriptor(fd, inode))?,
             _ => {
                 opened.takes(fd).then_some(())?;
                 let files = (&self.supervisor.home, &*self.supervisor.streams);
                 self.effects.begin(files, thread, row, args);
                 opened.close(fd);
-                foretold.forget_descriptor(fd);
+                foretold.forget_descriptor(fd, inode);
                 0
             }
         };

@@ -1,21 +1,19 @@
-//! Small writes in quick succession return before home has made them, as far as home has said that their pipe,
-//! socket or terminal has room.
+//! Small writes in quick succession return before home has made them, as far as home has said that their pipe
+//! or terminal has room.
 //!
 //! Nobody can learn that they have returned before they are made: the process has one thread and no shared memory,
 //! and any other call of it, and its end, wait for them.
 
-use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use image::capture::maps;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 
 use crate::files::debt::Writes;
-use crate::forwarding::prefetch::{FRESH, Step};
+use crate::forwarding::prefetch::{Step, lifetime};
 use crate::forwarding::remote_call::Worker;
+use crate::forwarding::round_trip;
 use crate::guest::Thread;
 
 /// Longest write that is deferred.
@@ -25,16 +23,15 @@ const ROOM_BYTES_MAX: usize = 16 << 10;
 /// Writes in a row after which home is asked for room; it is asked half as often after each refusal.
 const WRITES_MIN: u32 = 16;
 const WRITES_MAX: u32 = 4096;
-/// Longest time for those writes, each: a program that writes less often gains nothing.
+/// Longest time from the end of one of those writes to the next, besides the RTT: a program that writes less often gains nothing.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 
 /// Small writes of a thread to one descriptor, with no other call in between.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Burst {
-    /// Number of the call.
-    nr: u32,
     pub(super) fd: i32,
-    last: Instant,
+    /// When the last one has returned.
+    pub(super) last: Instant,
     /// Writes that home has made, and how many it makes before it is asked for room.
     count: u32,
     count_min: u32,
@@ -49,16 +46,12 @@ struct Room {
 }
 
 impl Burst {
-    /// Takes up to `bytes_max` of the room, for writes that the guest answers itself.
-    pub(crate) fn take_room(&mut self, bytes_max: usize) -> Option<Writes> {
-        let room = self.room.as_mut()?;
+    /// Takes up to `bytes_max` of the room, for writes that the guest answers itself while its process is at `step`.
+    pub(crate) fn take_room(&mut self, bytes_max: usize, step: Step) -> Option<Writes> {
+        let room = self.room.as_mut().filter(|room| room.step == step)?;
         let bytes = room.bytes.min(bytes_max);
         room.bytes -= bytes;
-        Some(Writes {
-            nr: self.nr,
-            fd: self.fd,
-            bytes,
-        })
+        Some(Writes { fd: self.fd, bytes })
     }
 
     /// Whether home may not have made some of the writes yet.
@@ -71,14 +64,12 @@ impl Worker {
     /// Answers a write that can be deferred. Before any other call waits for the deferred ones.
     pub(super) fn write_behind(&self, thread: &Thread, nr: u32, args: &[u64; 6]) -> Option<i64> {
         let (fd, bytes) = (args[0] as i32, args[2] as usize);
-        // send(2) without flags is a write.
-        let writes = i64::from(nr) == libc::SYS_write
-            || i64::from(nr) == libc::SYS_sendto && (args[3] as i32, args[4]) == (0, 0);
+        let writes = i64::from(nr) == libc::SYS_write;
         let is_small =
             writes && (1..=SMALL_BYTES).contains(&bytes) && self.supervisor.writes_behind;
         let mut burst = lock(&thread.state).burst;
         let ended = burst.take_if(|burst| {
-            !is_small || (burst.nr, burst.fd) != (nr, fd) || burst.last.elapsed() > PAUSE_MAX
+            !is_small || burst.fd != fd || burst.last.elapsed() > PAUSE_MAX + round_trip::time()
         });
         if ended.is_some() {
             self.end_burst(thread);
@@ -88,7 +79,6 @@ impl Worker {
         let mut burst = Burst {
             last,
             ..burst.unwrap_or(Burst {
-                nr,
                 fd,
                 last,
                 count: 0,
@@ -113,14 +103,17 @@ impl Worker {
     }
 
     fn defer(&self, thread: &Thread, burst: &mut Burst, at: u64, bytes: usize) -> Option<i64> {
+        if burst.is_ahead() && self.supervisor.shares_memory(thread) {
+            // Another process has begun to access its memory.
+            burst.room = None;
+        }
         let (step, now) = (thread.process.step(), burst.last);
         if !burst.room.is_some_and(|room| {
-            room.bytes >= bytes && room.step == step && now - room.since < FRESH
+            room.bytes >= bytes && room.step == step && now - room.since < lifetime()
         }) {
             burst.count += 1;
             (burst.count > burst.count_min).then_some(())?;
-            let may = burst.is_ahead() || self.is_unseen(thread);
-            let room = may
+            let room = (burst.is_ahead() || self.is_unseen(thread))
                 .then(|| self.ask_for_room(thread, burst.fd))
                 .filter(|room| *room >= SMALL_BYTES);
             burst.room = room.map(|bytes| Room {
@@ -145,16 +138,8 @@ impl Worker {
 
     /// Whether only its calls show how far the thread has got.
     fn is_unseen(&self, thread: &Thread) -> bool {
-        let shared = || {
-            maps::shared_areas(
-                thread.outer,
-                File::open(format!("/proc/{}/maps", thread.outer))?.as_fd(),
-            )
-        };
-        let is_copy = |area: &sys::maps::SharedArea| self.supervisor.files.is_copy(area.inode);
-        self.supervisor.is_alone(thread)
-            && Arc::strong_count(&thread.process.memory_shared) == 1
-            && shared().is_ok_and(|areas| areas.iter().all(is_copy))
+        // A child of vfork has the memory of its parent.
+        self.supervisor.is_alone(thread) && Arc::strong_count(&thread.process.memory_shared) == 1
     }
 
     /// Returns how many bytes `fd` takes, when home has made all earlier writes.

@@ -32,15 +32,20 @@ pub(crate) fn make(supervisor: &Supervisor, thread: &Thread) {
         return;
     }
     let fd = cached::next_descriptor(thread);
+    let step = process.step();
     let room = lock(&thread.state)
         .burst
         .as_mut()
-        .and_then(|burst| burst.take_room(ROOM_BYTES));
+        .and_then(|burst| burst.take_room(ROOM_BYTES, step));
     if (fd.is_some() || room.is_some())
         && let Some(link) = lock(&thread.link).as_ref()
     {
         link.opened.debt.offer(equipment, fd, room);
         supervisor.streams.owes(&link.opened.debt);
+        if process.step() != step {
+            // A signal has arrived before the offer was there to be closed.
+            equipment.ledger.close_room();
+        }
     }
 }
 

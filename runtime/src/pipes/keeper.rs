@@ -89,7 +89,7 @@ fn keep(shortcut: &Shortcut, lane: &mut Lane) -> Result<(), LaneError> {
     let taken = ask(lane, Step::GiveBack, &content)?;
     taken
         .map(drop)
-        .ok_or(LaneError::Refused("another process has filled it"))
+        .ok_or(LaneError::Refused("home has not taken it back"))
 }
 
 /// Waits until `is_so`, for one interval at most. Returns whether it is.

@@ -22,6 +22,13 @@ pub enum Deferred {
     },
     /// The guest has mapped these files.
     Map(Vec<u64>),
+    /// The guest has no mapping of this file any more.
+    Unmap {
+        /// Major and minor number of its device, as `/proc/PID/maps` shows them at home.
+        device: (u32, u32),
+        /// Its inode, likewise.
+        inode: u64,
+    },
     /// The guest has written the data to this descriptor, which had room for them.
     Write(i32),
     /// The guest has changed which signals it ignores. Sets have bit n-1 for signal n.

@@ -12,6 +12,20 @@ pub const HEAD_BYTES: u64 = 4096;
 /// Longest path that is cached.
 pub const PATH_BYTES_MAX: usize = 1024;
 
+/// A host's message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Answered with [`Facts`].
+    Examine(Examine),
+    /// Guests open no more files of earlier generations, so home may close them. It has no answer.
+    Release {
+        /// The host's generation.
+        generation: u64,
+        /// Threads, each with the number of its deferred messages that home has to execute first.
+        after: Vec<(i32, u64)>,
+    },
+}
+
 /// A host's question.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Examine {
@@ -57,6 +71,8 @@ pub struct View {
     pub is_usual: bool,
     /// Whether it holds for the next program, too: no security module can give that other rights.
     pub outlasts_exec: bool,
+    /// Whether its process may hold record locks, fcntl(2).
+    pub has_locks: bool,
     /// Its working directory, if a change of that path would be noticed.
     pub directory: Option<Vec<u8>>,
 }

@@ -1,5 +1,5 @@
 //! Files that are read ahead: streams of a file's content that home sends before it is asked, while
-//! it holds a read lease on the file.
+//! the host has a lease on it.
 //!
 //! ```text
 //!   host                                         home
@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Home sends exactly one frame with an end for each stream, and nothing of it afterwards. If
-//! another process wants to write the file, home sends that on the control lane and releases the
+//! another process opens the file for writing, home sends that on the control lane and releases the
 //! lease when the host has answered there.
 
 use zerocopy::little_endian::{I32, U32, U64};
@@ -27,7 +27,7 @@ use crate::error::LaneError;
 pub const PUSHED_BYTES_MAX: usize = 256 * 1024;
 
 /// Most content that may be sent and not consumed, in bytes.
-pub const WINDOW_BYTES_MAX: u64 = 1 << 20;
+pub const WINDOW_BYTES_MAX: u64 = 64 << 20;
 
 /// Begin a stream at the descriptor's position.
 const START: u32 = 1;

@@ -8,6 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, UNIX_EPOCH};
 
 use image::process_state::mapped_files::{self, FileIdentity};
@@ -20,8 +21,9 @@ use sys::limits;
 use sys::thread::lock;
 
 use super::watches::Need;
-use super::{Kept, PathCache};
+use super::{PathCache, kept};
 use crate::files::file_systems::FILE_SYSTEMS;
+use crate::files::writers;
 
 /// What has changed within this time will probably change again, and is not cached.
 const SETTLED: Duration = Duration::from_secs(1);
@@ -66,22 +68,31 @@ impl PathCache {
             Some(Ok(())) => std::array::from_fn(|mode| may(mode as i32)),
             failed => [failed; 8],
         };
-        let file = match end {
-            End::Absent => None,
-            End::At(real) => self.watch_whole(&real)?,
+        let End::At(real) = end else {
+            facts.stat = known(fs::metadata(path).map(|meta| words(&meta)));
+            facts.lstat = known(fs::symlink_metadata(path).map(|meta| words(&meta)));
+            facts.open = known(Err(fs::metadata(path).err()?));
+            return None;
         };
+        let (watch, file) = self.watch_whole(&real)?;
         let meta = fs::metadata(path);
         let content = match (&meta, file) {
-            (Ok(meta), Some(file)) if asked.is_read => self.keep(file, meta, facts),
+            (Ok(meta), Some(file)) if asked.is_read => self.keep((file, real), meta, facts),
             _ => None,
         };
         // After the read, which may have changed the time of access.
-        facts.stat = known(fs::metadata(path).map(|meta| words(&meta)));
-        facts.lstat = known(fs::symlink_metadata(path).map(|meta| words(&meta)));
+        if self.pin_times(watch).is_some() {
+            facts.stat = known(fs::metadata(path).map(|meta| words(&meta)));
+            facts.lstat = known(fs::symlink_metadata(path).map(|meta| words(&meta)));
+        }
         if let Err(error) = meta {
             facts.open = known(Err(error));
         }
         content
+    }
+
+    fn pin_times(&self, watch: WatchDescriptor) -> Option<()> {
+        lock(&self.state).watches.as_mut()?.pin_times(watch)
     }
 
     fn watch(&self, path: &Path, need: Need<'_>) -> Option<WatchDescriptor> {
@@ -121,8 +132,9 @@ impl PathCache {
                 Err(_) => return self.watch(&at, Need::Entries).map(|_| End::Absent),
                 Ok(_) if name == ".." => drop(at.pop()),
                 Ok(meta) if meta.is_symlink() && links < LINKS_MAX => {
-                    self.watch(&next, Need::Rights)?;
+                    let watch = self.watch(&next, Need::Times)?;
                     rest.extend(names(&fs::read_link(&next).ok()?));
+                    self.pin_times(watch)?;
                     links += 1;
                 }
                 // Paths that differ only in "." count as equal.
@@ -141,12 +153,17 @@ impl PathCache {
         Some(End::At(at))
     }
 
-    /// Watches all that stat(2) shows of a directory or a regular file. Returns the latter, open.
-    fn watch_whole(&self, real: &Path) -> Option<Option<Arc<File>>> {
+    /// Watches all that stat(2) shows of a directory or a regular file. Returns the watch, and the latter, open.
+    fn watch_whole(&self, real: &Path) -> Option<(WatchDescriptor, Option<Arc<File>>)> {
         let meta = fs::metadata(real).ok().filter(has_settled)?;
         if meta.is_dir() {
-            return self.watch(real, Need::Entries).map(|_| None);
+            self.watch(real, Need::Entries)?;
+            return Some((self.watch(real, Need::Times)?, None));
         }
+        // Only guests wait until we have closed a deleted file, so others must not miss much disk space meanwhile.
+        (meta.len() <= CONTENT_BYTES_MAX || self.digests.has(&meta)).then_some(())?;
+        let mount = kept::mount_of(real)?;
+        lock(&self.state).files.allows_mount(mount).then_some(())?;
         // Nobody tells us who has another user's file open, so only those of the system are trusted.
         let is_own = geteuid().is_root() || geteuid().as_raw() == meta.uid();
         (is_own || meta.uid() == 0 && meta.mode() & 0o022 == 0).then_some(())?;
@@ -155,17 +172,14 @@ impl PathCache {
         // Descriptors are given out from the lowest on.
         let files_max = limits::get(0, limits::RLIMIT_NOFILE).ok()?.soft / FILES_PART;
         ((file.as_raw_fd() as u64) < files_max).then_some(())?;
-        lock(&self.state)
-            .watches
-            .as_mut()?
-            .guard(number, &file)
-            .then_some(Some(file))
+        let is_guarded = lock(&self.state).watches.as_mut()?.guard(number, &file);
+        (is_guarded && !writers::has_hidden_writer(&file)).then_some((number, Some(file)))
     }
 
     /// Keeps a file for guests that open it. Returns its first bytes.
     fn keep(
         &self,
-        file: Arc<File>,
+        (file, real): (Arc<File>, PathBuf),
         meta: &Metadata,
         facts: &mut Facts<FileIdentity>,
     ) -> Option<Vec<u8>> {
@@ -185,17 +199,13 @@ impl PathCache {
             .flatten()
             .filter(|file| !file.is_large());
         let state = &mut *lock(&self.state);
-        state.watches.as_ref()?;
-        state.last_file += 1;
-        state.files.insert(
-            state.last_file,
-            Kept {
-                file,
-                mapped: facts.mapped.clone(),
-                retired: None,
-            },
-        );
-        facts.open = Some(Ok(state.last_file));
+        // No host would release a file of an old generation.
+        (facts.generation == self.generation.load(SeqCst)).then_some(())?;
+        facts.open = Some(Ok(state.files.add(
+            (file, real),
+            facts.mapped.clone(),
+            facts.generation,
+        )?));
         Some(content)
     }
 }

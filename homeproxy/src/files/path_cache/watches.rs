@@ -2,26 +2,34 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
-use nix::sys::inotify::{
-    AddWatchFlags as Events, InitFlags, Inotify, InotifyEvent, WatchDescriptor,
-};
-use sys::lease;
+use nix::sys::inotify::{AddWatchFlags as Events, InitFlags, Inotify, WatchDescriptor};
+
+use crate::files::inotify_seats::{self, Seat};
+use crate::files::writers;
 
 /// Most jobs of one user that watch at a time, and most watches of each. The user's own programs need the rest of
 /// fs.inotify.max_user_instances and max_user_watches.
 const JOBS_MAX: usize = 16;
 const WATCHES_MAX: usize = 4096;
+
+const ENTRIES: Events = Events::IN_CREATE
+    .union(Events::IN_DELETE)
+    .union(Events::IN_MOVE);
+/// Events that are mostly no change.
+const READS: Events = Events::IN_OPEN
+    .union(Events::IN_ACCESS)
+    .union(Events::IN_CLOSE_NOWRITE)
+    .union(Events::IN_ISDIR);
 
 /// What an answer depends on.
 #[derive(Clone, Copy)]
@@ -32,6 +40,8 @@ pub(super) enum Need<'a> {
     Entries,
     /// Owner and rights of anything.
     Rights,
+    /// The times of a directory or a symbolic link.
+    Times,
     /// All about a file.
     Content,
 }
@@ -50,8 +60,9 @@ pub(super) struct Watches {
     restless: HashSet<PathBuf>,
     /// The thread that hears of broken leases.
     watcher: i32,
-    /// One of [`JOBS_MAX`] names, which the kernel frees when this process ends.
-    _seat: UnixDatagram,
+    /// Whether a read has changed the time of access of a cached file: more will.
+    are_files_read: bool,
+    _seat: Seat,
 }
 
 #[derive(Default)]
@@ -61,6 +72,34 @@ struct Watched {
     has_all_names: bool,
     /// The file itself, to find out whether somebody has opened it for writing.
     file: Option<Arc<File>>,
+    /// The times that cached answers show.
+    times: Option<Times>,
+}
+
+/// Time stamps of a file, in seconds and nanoseconds. Whatever sets one changes `changed`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Times {
+    accessed: (i64, i64),
+    modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+impl Times {
+    fn of(path: &Path) -> Option<Times> {
+        let meta = fs::symlink_metadata(path).ok()?;
+        Some(Times {
+            accessed: (meta.atime(), meta.atime_nsec()),
+            modified: (meta.mtime(), meta.mtime_nsec()),
+            changed: (meta.ctime(), meta.ctime_nsec()),
+        })
+    }
+
+    /// Whether the next read changes the time of access: `relatime` in mount(8).
+    fn await_read(self) -> bool {
+        const DAY_SECONDS: i64 = 24 * 60 * 60;
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64;
+        self.accessed <= self.modified.max(self.changed) || self.accessed.0 <= now - DAY_SECONDS
+    }
 }
 
 /// Wakes a thread when something may have changed.
@@ -104,14 +143,8 @@ fn mounts() -> io::Result<File> {
 
 impl Watches {
     pub(super) fn new(watcher: i32) -> io::Result<Watches> {
-        let take = |seat| {
-            let name = format!("homenode-watches-{}-{seat}", nix::unistd::geteuid());
-            UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()
-        };
-        let seat = (0..JOBS_MAX)
-            .find_map(take)
-            .ok_or_else(|| io::Error::other("too many other jobs watch paths"))?;
-        let allowed = std::fs::read_to_string("/proc/sys/fs/inotify/max_user_watches")?;
+        let seat = inotify_seats::take("watches", JOBS_MAX)?;
+        let allowed = fs::read_to_string("/proc/sys/fs/inotify/max_user_watches")?;
         Ok(Watches {
             inotify: Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?,
             mounts: mounts()?,
@@ -121,6 +154,7 @@ impl Watches {
             directories: HashSet::new(),
             restless: HashSet::new(),
             watcher,
+            are_files_read: false,
             _seat: seat,
         })
     }
@@ -135,15 +169,15 @@ impl Watches {
 
     /// Watches `path`, which has no symbolic link before its end. `None`: it cannot be watched, or is restless.
     pub(super) fn add(&mut self, path: &Path, need: Need<'_>) -> Option<WatchDescriptor> {
-        let entries = Events::IN_CREATE | Events::IN_DELETE | Events::IN_MOVE;
+        // utimensat(2) reports a single time stamp as a read or a write. The ioctls of chattr(1) report nothing, but
+        // their descriptor is closed.
+        let times = Events::IN_ACCESS | Events::IN_MODIFY | Events::IN_CLOSE_NOWRITE;
         let (events, is_restless) = match need {
-            Need::Entry(name) => (entries, self.restless.contains(&kin(&path.join(name)))),
-            Need::Entries => (entries, self.restless.contains(&path.join("*"))),
+            Need::Entry(name) => (ENTRIES, self.restless.contains(&kin(&path.join(name)))),
+            Need::Entries => (ENTRIES, self.restless.contains(&path.join("*"))),
             Need::Rights => (Events::empty(), false),
-            Need::Content => (
-                Events::IN_MODIFY | Events::IN_CLOSE_WRITE | Events::IN_OPEN,
-                false,
-            ),
+            Need::Times => (times, false),
+            Need::Content => (times | Events::IN_CLOSE_WRITE | Events::IN_OPEN, false),
         };
         if is_restless
             || self.restless.contains(&kin(path))
@@ -161,9 +195,20 @@ impl Watches {
         match need {
             Need::Entry(name) => drop(watched.names.insert(name.to_owned())),
             Need::Entries => watched.has_all_names = true,
-            Need::Rights | Need::Content => {}
+            Need::Rights | Need::Times | Need::Content => {}
         }
         Some(number)
+    }
+
+    /// Records the times of watch `number`, before an answer shows them. `None`: they are about to change.
+    pub(super) fn pin_times(&mut self, number: WatchDescriptor) -> Option<()> {
+        let watched = self.watched.get_mut(&number)?;
+        if watched.times.is_none() {
+            let is_due =
+                |times: &Times| self.are_files_read && watched.file.is_some() && times.await_read();
+            watched.times = Times::of(&watched.path).filter(|times| !is_due(times));
+        }
+        watched.times.map(drop)
     }
 
     /// Notes that `path` is a directory. Watch `number` of its parent has begun before that was found.
@@ -212,41 +257,72 @@ impl Watches {
             return false;
         }
         let mut has_changed = both[1].any() == Some(true);
+        // Joined, so that a file is checked once, and not at all if it has changed anyway.
+        let mut own_events = HashMap::<WatchDescriptor, Events>::new();
         while let Ok(events) = self.inotify.read_events() {
             for event in events {
-                let changed = self.changed_by(&event);
-                has_changed |= changed.is_some() || event.mask.contains(Events::IN_Q_OVERFLOW);
-                if let Some(path) = changed {
-                    tracing::debug!("cached paths are void: {} has changed", path.display());
-                    self.restless.insert(kin(&path));
+                has_changed |= event.mask.contains(Events::IN_Q_OVERFLOW);
+                match event.name {
+                    None => *own_events.entry(event.wd).or_insert(event.mask) |= event.mask,
+                    // An entry whose status matters has a watch of its own.
+                    Some(name) if event.mask.intersects(ENTRIES) => {
+                        has_changed |= self.entry_changes(event.wd, &name)
+                    }
+                    Some(_) => {}
                 }
             }
+        }
+        for (number, events) in own_events {
+            has_changed |= self.inode_changes(number, events);
         }
         has_changed
     }
 
-    /// Returns the path that an event has changed, if that matters; `*` stands for the entries of a directory.
-    fn changed_by(&self, event: &InotifyEvent) -> Option<PathBuf> {
-        let watched = self.watched.get(&event.wd)?;
-        match &event.name {
-            // An entry whose rights matter has a watch of its own.
-            Some(_) if event.mask.contains(Events::IN_ATTRIB) => None,
-            Some(name) if watched.names.contains(name) => Some(watched.path.join(name)),
-            Some(_) => watched.has_all_names.then(|| watched.path.join("*")),
-            None if event.mask == Events::IN_OPEN
-                && !has_writer(watched.file.as_ref()?, self.watcher) =>
-            {
-                None
-            }
-            None => Some(watched.path.clone()),
+    /// Whether it matters that entry `name` of a watched directory has come or gone.
+    fn entry_changes(&mut self, number: WatchDescriptor, name: &OsStr) -> bool {
+        let path = match self.watched.get(&number) {
+            Some(watched) if watched.names.contains(name) => watched.path.join(name),
+            Some(watched) if watched.has_all_names => watched.path.join("*"),
+            _ => return false,
+        };
+        self.note_change(&path)
+    }
+
+    /// Whether `events` have changed what is watched itself.
+    fn inode_changes(&mut self, number: WatchDescriptor, events: Events) -> bool {
+        let Some(watched) = self.watched.get(&number) else {
+            return false;
+        };
+        let (path, file) = (watched.path.clone(), watched.file.as_ref());
+        let is_opened = events.contains(Events::IN_OPEN);
+        if !READS.contains(events)
+            || is_opened && file.is_some_and(|file| has_writer(file, self.watcher))
+        {
+            return self.note_change(&path);
         }
+        let Some(before) = watched.times else {
+            return false;
+        };
+        match Times::of(&path) {
+            Some(now) if now == before => false,
+            // The first read of the day, which is no reason to expect another change.
+            Some(now) if now.changed == before.changed && before.await_read() => {
+                self.are_files_read |= file.is_some();
+                true
+            }
+            _ => self.note_change(&path),
+        }
+    }
+
+    /// Records that `path` has changed; `*` stands for the entries of a directory. Returns `true`.
+    fn note_change(&mut self, path: &Path) -> bool {
+        tracing::debug!("cached paths are invalid: {} has changed", path.display());
+        self.restless.insert(kin(path));
+        true
     }
 }
 
-/// Whether `file` is open for writing. Of another user's file only root can tell.
+/// Whether `file` is open for writing. Files of other users are cached only if they belong to the system.
 fn has_writer(file: &File, watcher: i32) -> bool {
-    match lease::take(file.as_fd(), watcher) {
-        Ok(()) => lease::give_back(file.as_fd()).is_err(),
-        Err(error) => error.raw_os_error() != Some(libc::EACCES),
-    }
+    writers::is_open_for_writing(file, watcher).unwrap_or(false)
 }

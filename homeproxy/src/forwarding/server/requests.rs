@@ -87,7 +87,9 @@ impl Server<'_> {
             Kind::Return => self.come_home(frame, &thread),
             Kind::Ahead => {
                 let said = Ahead::decode(frame.payload)?;
-                self.reading.heed(&thread, &said).map_err(End::Malformed)
+                self.reading
+                    .heed(&thread, &said, self.generation)
+                    .map_err(End::Malformed)
             }
             Kind::Deferred => deferred::make(self.job, &thread, frame.payload),
             Kind::Room => {
@@ -106,7 +108,7 @@ impl Server<'_> {
                 protocol::messages::control::encode(&view, out)?;
                 Ok(self.sender.send(Kind::Result, frame.request)?)
             }
-            Kind::Settled => self.await_settled(frame, &thread),
+            Kind::Settled => self.await_settled(frame),
             Kind::After => self.after_others(frame, &thread),
             Kind::Owed => {
                 deferred::settle(&thread, Owed::decode(frame.payload)?);
@@ -179,17 +181,20 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Answers when the deputy has made the calls that the host has answered for another of its threads.
-    fn await_settled(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
+    /// Answers when a deputy has made the calls that the host has answered for one of its threads.
+    fn await_settled(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let words = frame.payload.as_chunks().0.first_chunk();
         let [tid, count] = words
             .ok_or(End::Malformed("no thread to wait for"))?
             .map(u64::from_le_bytes);
         // While its process is stopped this may take any time.
-        while let Some(debtor) = self.job.deputies.thread(tid as i32)
-            && Arc::ptr_eq(&debtor.deputy, &thread.deputy)
-            && !debtor.settled.wait(count)
-        {}
+        let debtor = || self.job.deputies.thread_at(self.host, tid as i32);
+        if let Some(first) = debtor() {
+            // execve replaces the thread, and its count.
+            while !first.settled.wait(count)
+                && debtor().is_some_and(|now| Arc::ptr_eq(&now, &first))
+            {}
+        }
         self.answer(frame, 0, None)
     }
 
@@ -200,6 +205,7 @@ impl Server<'_> {
         result: i64,
         thread: Option<&DeputyThread>,
     ) -> Result<(), End> {
+        self.tell_generation()?;
         let signals = thread.map_or(0, |thread| self.job.deputies.last_signal(thread));
         begin_answer(&mut self.sender, result, signals);
         Ok(self.sender.send(Kind::Result, frame.request)?)

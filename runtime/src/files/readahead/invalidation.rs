@@ -91,6 +91,9 @@ pub(crate) fn before_birth(home: &Home, streams: &Streams, thread: &Thread, flag
     if is_thread != shares_table {
         streams.turn_off(home);
     }
+    if !is_thread && flags & (libc::CLONE_VM | libc::CLONE_VFORK) as u64 == libc::CLONE_VM as u64 {
+        thread.process.memory_shared.share();
+    }
     if is_thread {
         ahead.set_alone(false);
         ahead.settle(home, thread.tid, |_| false);

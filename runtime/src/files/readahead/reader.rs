@@ -325,10 +325,12 @@ impl Reading {
         }
     }
 
-    /// Drops content that has been read from `kept`.
+    /// Drops content that has been read from `kept`, once that is cheaper than reading it was.
     fn compact(&mut self) {
-        self.kept.drain(..self.kept_from);
-        self.kept_from = 0;
+        if self.kept_from >= self.kept.len() / 2 {
+            self.kept.drain(..self.kept_from);
+            self.kept_from = 0;
+        }
     }
 }
 

@@ -6,11 +6,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHome;
-use protocol::messages::readahead::{Ahead, PUSHED_BYTES_MAX, WINDOW_BYTES_MAX};
+use protocol::messages::readahead::{Ahead, PUSHED_BYTES_MAX};
 use protocol::{Kind, LaneError, Sender};
 use sys::thread::{Ranked, lock};
 
-use crate::files::debt::{Debt, TELL_INTERVAL};
+use super::window::Window;
+use crate::files::debt::{Debt, flush_interval};
+use crate::forwarding::round_trip;
 use crate::home::Home;
 use crate::lock_order::{DEBTS, PRIVATE, STREAM};
 
@@ -18,8 +20,8 @@ use crate::lock_order::{DEBTS, PRIVATE, STREAM};
 const FIRST_BYTES: u64 = PUSHED_BYTES_MAX as u64;
 /// Home is told what was read after so many bytes.
 const TELL_BYTES: u64 = PUSHED_BYTES_MAX as u64;
-/// Content is not used later than this after home is known to have held the lease: a quarter of the
-/// time after which the kernel may break a lease by force.
+/// Content is not used later than this after home is known to have held the lease: home waits so long
+/// for a host that does not answer a recall.
 const TERM: Duration = Duration::from_secs(5);
 /// Shortest time between two entries of [`State::valid_from`], so that there are few of them.
 const TIME_STEP: Duration = Duration::from_millis(500);
@@ -91,6 +93,7 @@ struct State {
     told_at: Instant,
     /// Bytes that home may send.
     limit: u64,
+    window: Window,
     /// Nothing is read from the stream any more.
     is_over: bool,
     /// Another process wants to write the file.
@@ -119,6 +122,7 @@ impl Stream {
                     told: 0,
                     told_at: now,
                     limit,
+                    window: Window::new(now),
                     is_over: false,
                     is_recalled: false,
                     is_given_back: false,
@@ -162,9 +166,10 @@ impl Stream {
         state.is_given_back |= stop;
         state.told = state.consumed;
         state.is_over_told |= stop;
-        let limit = state.consumed + WINDOW_BYTES_MAX;
-        let before = std::mem::replace(&mut state.limit, limit);
         let now = Instant::now();
+        let window = state.window.advance(consumed, now, round_trip::time());
+        let limit = state.limit.max(state.consumed + window);
+        let before = std::mem::replace(&mut state.limit, limit);
         state.told_at = now;
         let last = state
             .valid_from
@@ -331,7 +336,7 @@ impl Streams {
         self.is_on.load(Ordering::SeqCst)
     }
 
-    /// Tells home of `debt` within twice [`TELL_INTERVAL`].
+    /// Tells home of `debt` within twice [`flush_interval`].
     pub(crate) fn owes(self: &Arc<Self>, debt: &Arc<Debt>) {
         let mut debts = lock(&self.debts);
         if !debts.iter().any(|known| Arc::ptr_eq(known, debt)) {
@@ -342,7 +347,7 @@ impl Streams {
     }
 
     /// Tells home what was read from `stream`: now if it is much, else within twice
-    /// [`TELL_INTERVAL`].
+    /// [`flush_interval`].
     pub(crate) fn tell_read(self: &Arc<Self>, stream: &Stream) {
         let state = lock(&stream.state);
         let untold = state.consumed - state.told;
@@ -376,7 +381,7 @@ impl Streams {
             while !self.has_news.load(Ordering::SeqCst) {
                 std::thread::park();
             }
-            std::thread::sleep(TELL_INTERVAL);
+            std::thread::sleep(flush_interval());
             self.tell_news();
         }
     }
@@ -392,7 +397,7 @@ impl Streams {
         let now = Instant::now();
         for stream in self.all() {
             let told_at = lock(&stream.state).told_at;
-            if now.duration_since(told_at) >= TELL_INTERVAL {
+            if now.duration_since(told_at) >= flush_interval() {
                 stream.tell_on_lane(false);
             } else {
                 // The reader is active: it tells home by itself, or this thread does next time.
