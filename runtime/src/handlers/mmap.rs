@@ -15,6 +15,7 @@ use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
 
 use crate::coherence::spaces::Change;
+use crate::files::unmapped;
 use crate::forwarding::client::Link;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Attachment, Thread};
@@ -87,6 +88,7 @@ pub(crate) fn map(
     }
     let found = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).map(|file| {
+            unmapped::note(thread, &identity, flags as i32);
             let is_code = !shared && prot == libc::PROT_READ | libc::PROT_EXEC;
             let equipment = thread.process.equipment.as_ref();
             (is_code && equipment.is_some_and(|own| own.loader.contains(&notified.ip)))
@@ -159,6 +161,8 @@ fn describe(
         }
         let described =
             link.describe(fd, shared, prot, anyway, thread.process.apart().is_some())?;
+        // The content may be newer than the prefetched answers of another thread.
+        let step = thread.process.next_step();
         if is_plain && let Ok(Mappable::Copied(identity)) = &described {
             link.opened.has_mapped(fd, prot, step, identity);
         }
@@ -228,6 +232,7 @@ pub(super) fn object_file(
         let missing = LaneError::Refused("a shared object that home has not sent");
         return Err(worker.lost(thread, &missing));
     };
+    thread.process.memory_shared.share();
     lock(&thread.state).maps_read_only = is_read_only;
     if !is_read_only || is_paged(number) {
         return Ok(file);

@@ -65,6 +65,7 @@ pub(crate) fn copy(
         known.retain(|_, [own, _]| *own == rights[0]);
         known.insert(other.tid, rights);
     }
+    worker.share_memory(thread, &other);
     let theirs = other.memory();
     let moved = if i64::from(row.nr) == libc::SYS_process_vm_readv {
         move_bytes(others, &theirs, own, &memory)
