@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use nix::unistd::{Pid, mkfifo};
 const PIECE: usize = 64 * 1024;
 const PIECES: usize = 64;
 const ROUNDS: usize = 16;
-/// Longest wait of a writer on a busy machine; the kernel would let it wait for 45 seconds.
+/// Longest wait for a lease to begin or end on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(2);
 const O_NONBLOCK: i32 = nix::libc::O_NONBLOCK;
 
@@ -71,33 +71,26 @@ fn start(case: &(Case, Way)) -> (Running, File) {
     (running, go.expect("the FIFO"))
 }
 
-/// Opens the file for writing; how long that took. One that does not want to wait tries again.
-fn open_to_write(path: &Path, flags: i32) -> (File, Duration) {
-    let began = Instant::now();
-    loop {
-        match OpenOptions::new()
-            .write(true)
-            .custom_flags(flags)
-            .open(path)
-        {
-            Ok(file) => return (file, began.elapsed()),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                assert!(began.elapsed() < PATIENCE, "put off for too long");
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
+fn open_to_write(path: &Path, flags: i32) -> File {
+    let opened = OpenOptions::new()
+        .write(true)
+        .custom_flags(flags)
+        .open(path);
+    opened.expect("no writer to be put off")
 }
 
-/// Whether a lease is on the file.
+/// Whether a host has a lease on the file: home watches it for writers then.
 fn is_leased(path: &Path) -> bool {
-    let inode = fs::metadata(path).expect("the file").ino();
-    let locks = fs::read_to_string("/proc/locks").expect("/proc/locks");
-    let of_file = format!(":{inode} ");
-    locks
-        .lines()
-        .any(|line| line.contains("LEASE") && line.contains(&of_file))
+    let of_file = format!(" ino:{:x} ", fs::metadata(path).expect("the file").ino());
+    let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_proxy = |process: &fs::DirEntry| {
+        fs::read_link(process.path().join("exe"))
+            .is_ok_and(|program| program.ends_with("homenode-homeproxy"))
+    };
+    list(Path::new("/proc"))
+        .filter(is_proxy)
+        .flat_map(|process| list(&process.path().join("fdinfo")))
+        .any(|fd| fs::read_to_string(fd.path()).is_ok_and(|shown| shown.contains(&of_file)))
 }
 
 /// A writer between two reads of the guest, in each round.
@@ -109,12 +102,10 @@ fn writes_in_turns(way: Way, flags: i32) {
     for round in 0..ROUNDS {
         running.await_output(&format!("half {round}\n"));
         leases += usize::from(is_leased(&path));
-        let (file, waited) = open_to_write(&path, flags);
-        assert!(waited < PATIENCE, "waited {waited:?}");
+        let file = open_to_write(&path, flags);
         let next = vec![letter(round + 1); PIECE * PIECES];
         file.write_all_at(&next, 0).expect("to write");
         drop(file);
-        assert!(!is_leased(&path));
         go.write_all(b"\n").expect("to tell");
     }
     let outcome = running.finish();
@@ -154,8 +145,7 @@ fn a_writer_does_not_wait_for_a_stopped_guest() {
     kill(pid, Signal::SIGSTOP).expect("to stop it");
     std::thread::sleep(Duration::from_millis(50));
     assert!(is_leased(&path));
-    let (file, waited) = open_to_write(&path, 0);
-    assert!(waited < PATIENCE, "waited {waited:?}");
+    let file = open_to_write(&path, O_NONBLOCK);
     file.write_all_at(&vec![b'z'; PIECE * PIECES], 0)
         .expect("to write");
     drop(file);
