@@ -1,0 +1,62 @@
+//! Whatever a program could have learned of, by any channel, its next call sees: `guests/apart_causality.c`.
+
+use homenode_tests::{Running, Way, guest, mosexec};
+
+/// Runs so many `histories` from `seed`, among processes that share `memory`. `places` has a node for each of the four,
+/// 1 being home; without it they run where `way` has them.
+fn run(
+    way: Way,
+    (memory, places): (&str, Option<&str>),
+    options: &[&str],
+    seed: u32,
+    histories: u32,
+) {
+    let mut case = guest("apart_causality")
+        .env("MEMORY", memory)
+        .env("SEED", &seed.to_string())
+        .env("HISTORIES", &histories.to_string())
+        .time_limit(60 + u64::from(histories) / 10);
+    if let Some(places) = places {
+        let migrate = mosexec().with_file_name("migrate");
+        case = case
+            .env("PLACES", places)
+            .env("MIGRATE", &migrate.to_string_lossy());
+    }
+    let case = options
+        .iter()
+        .fold(case, |case, option| case.option(option));
+    let outcome = Running::start(&case, way).finish();
+    assert_eq!(String::from_utf8_lossy(&outcome.stderr), "");
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert_eq!(outcome.stdout, b"OK apart_causality\n");
+}
+
+/// For each arrangement a short test, and one of the campaign: ten times 10,000 histories.
+macro_rules! arrangements {
+    ($($name:ident: $way:ident, $processes:expr, $options:expr;)*) => {
+        $(#[test] fn $name() { run(Way::$way, $processes, &$options, 1, 60) })*
+        mod campaign_of_histories {
+            use super::{Way, run};
+            $(#[test] fn $name() { (2..7).for_each(|seed| run(Way::$way, $processes, &$options, seed, 2000)) })*
+        }
+    };
+}
+
+arrangements! {
+    at_home_and_on_two_hosts: AmongThree, ("none", Some("1223")), [];
+    with_answers_within_the_guests: AmongThree, ("none", Some("2223")), ["--path-cache=all"];
+    with_anonymous_memory: Inside, ("anonymous", None), [];
+    with_a_mapped_file: Elsewhere, ("file", None), [];
+    with_a_segment: Elsewhere, ("segment", None), [];
+    with_one_address_space: Elsewhere, ("clone_vm", None), [];
+    with_writes_into_other_processes: Inside, ("process_vm", None), [];
+    apart_with_anonymous_memory: AmongThree, ("anonymous", Some("1223")), [];
+    apart_with_a_mapped_file: AmongThree, ("file", Some("2323")), ["--path-cache=all"];
+    while_they_move: Stirred, ("anonymous", None), ["--apart"];
+}
+
+/// The checker itself.
+#[test]
+fn natively() {
+    run(Way::Native, ("anonymous", None), &[], 1, 200);
+}
