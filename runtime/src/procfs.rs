@@ -103,9 +103,6 @@ fn carry_out(
         ),
         false => format!("/proc/{}/{name}", thread.outer),
     };
-    if question.file == BodyFile::Memory {
-        thread.process.memory_shared.share();
-    }
     match question.doing {
         Doing::Text => {
             let mut text = fs::read(path)?;
@@ -140,6 +137,7 @@ fn carry_out(
             Ok(Done::Read(bytes))
         }
         Doing::Write => {
+            thread.process.memory_shared.share();
             await_pages(thread, question.position, &mut vec![0; data.len()]);
             let file = File::options().write(true).open(path)?;
             file.write_at(data, question.position).map(Done::Wrote)

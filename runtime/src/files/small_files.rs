@@ -362,7 +362,7 @@ mod tests {
     use protocol::Lane;
 
     use super::*;
-    use crate::files::debt::TELL_INTERVAL;
+    use crate::files::debt::flush_interval;
     use crate::forwarding::client::tests::ends;
     use crate::lock_order::SENDER;
     use protocol::Kind;
@@ -400,7 +400,7 @@ mod tests {
         assert_eq!(opened.debt.take_closed(), Some(4));
         opened.debt.owe(owed(5, 1, false));
         assert!(!opened.debt.pay_old());
-        std::thread::sleep(TELL_INTERVAL);
+        std::thread::sleep(flush_interval());
         assert!(opened.debt.pay_old());
         assert_eq!(told(&mut home), owed(5, 1, false));
     }
