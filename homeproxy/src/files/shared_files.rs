@@ -400,7 +400,7 @@ mod tests {
     fn shared_files() -> Arc<SharedFiles> {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
         let deputies = Arc::new(Deputies::new());
-        let changes = Changes {
+        let changes = super::Changes {
             paths: crate::files::path_cache::PathCache::new(&Arc::default(), &deputies).into(),
             leases: Arc::default(),
         };
