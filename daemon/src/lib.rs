@@ -33,6 +33,7 @@ mod gossip;
 mod guests;
 mod http;
 pub mod identity;
+pub mod init;
 mod measure;
 pub mod members;
 mod metrics;

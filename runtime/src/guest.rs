@@ -34,6 +34,7 @@ use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
 use crate::pipes::Shortcuts;
 use crate::signals::pending;
+use crate::signals::receivers::Receivers;
 
 /// A program that has used so much CPU time may have read it from a clock that is not traced.
 const UNSEEN_NS: u64 = 100_000_000;
@@ -115,6 +116,7 @@ pub(crate) struct Process {
     pub(crate) dispositions: Mutex<Dispositions>,
     /// Signals that were sent into the body and are not yet delivered.
     pub(crate) incoming: Mutex<VecDeque<Incoming>>,
+    pub(crate) receivers: Mutex<Receivers>,
     /// Number of signals that were ever sent into the body.
     pub(crate) arrivals: AtomicU64,
     /// Signals that stay pending at home until the body takes them, bit n-1 for signal n. The body
@@ -217,6 +219,7 @@ impl Process {
             pool,
             dispositions: Mutex::new(dispositions),
             incoming: Mutex::new(VecDeque::new()),
+            receivers: Mutex::default(),
             arrivals: AtomicU64::new(0),
             held: AtomicU64::new(0),
             signals: Mutex::new(0),
@@ -554,10 +557,19 @@ impl Threads {
         lock(&self.0).remove(&outer)
     }
 
-    /// Outer ids of all processes.
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.0).len()
+    }
+
+    /// Outer ids of all processes. A process whose leader has exited shows its memory only by its other threads,
+    /// so these are listed as well.
     pub(crate) fn leaders(&self) -> HashSet<i32> {
-        let threads = lock(&self.0);
-        threads.values().map(|t| t.process.outer).collect()
+        let threads: Vec<_> = lock(&self.0).values().cloned().collect();
+        let id = |t: &Arc<Thread>| match lock(&t.process.receivers).has_exited(t.process.outer) {
+            true => t.outer,
+            false => t.process.outer,
+        };
+        threads.iter().map(id).collect()
     }
 
     /// The thread with this id at home.

@@ -328,13 +328,18 @@ impl Supervisor {
 
     /// A lane bound to thread `tid`.
     pub(crate) fn link(&self, tid: i32) -> Result<Link, LaneError> {
-        let spare = lock(&self.spare).pop();
-        let mut link = match spare {
-            Some(link) => link,
-            None => Link::over(self.home.lane()?, &self.objects, &self.paths)?,
-        };
+        let mut link = self.unbound_link()?;
         link.bind(tid)?;
         Ok(link)
+    }
+
+    /// A lane that is to be bound to a thread.
+    pub(crate) fn unbound_link(&self) -> Result<Link, LaneError> {
+        let spare = lock(&self.spare).pop();
+        match spare {
+            Some(link) => Ok(link),
+            None => Link::over(self.home.lane()?, &self.objects, &self.paths),
+        }
     }
 
     /// Takes back the lane of a thread that has ended.

@@ -301,7 +301,7 @@ fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, requ
     slot.watch();
     // The next request may be the end of the process, which no interruption may undo.
     thread.request.store(0, Ordering::SeqCst);
-    let result = slot.result(0);
+    let result = thread.whole(slot.result(0));
     if let Some(at) = high_at.filter(|_| result >= 0) {
         high_descriptors::learn(&thread.deputy, slot.result(at));
     }

@@ -205,6 +205,9 @@ impl Worker {
             }
             match self.round_trip(thread, call.kind, memory, call.temporary, true) {
                 Verdict::Answer(REPEAT) => {}
+                Verdict::Answer(result) => {
+                    break Verdict::Answer(interrupted_calls::after_wait(row.nr, result));
+                }
                 verdict => break verdict,
             }
         };
@@ -242,10 +245,7 @@ impl Worker {
         // Files with a position never wait: nothing interrupts the rest.
         let mut waits = waits_for_all
             || pieces(row.nr) == Pieces::Write
-                && !matches!(
-                    i64::from(row.nr),
-                    libc::SYS_pwrite64 | libc::SYS_pwritev | libc::SYS_pwritev2
-                );
+                && !matches!(i64::from(row.nr), libc::SYS_pwrite64 | libc::SYS_pwritev);
         loop {
             if self.call.marshal_rest(row, args, &memory, done).is_err() {
                 return Verdict::Answer(done as i64);

@@ -11,6 +11,7 @@ const fn row(nr: i64, name: &'static str, args: &'static [Arg]) -> Row {
         route: Route::Home,
         args,
         gap: "",
+        interruption: syscalls::interruption::Interruption::NONE,
     }
 }
 

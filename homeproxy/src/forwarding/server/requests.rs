@@ -11,7 +11,7 @@ use protocol::{Frame, Kind, Receiver};
 use sys::thread::lock;
 use syscalls::wire::{EXEC_WIRE_BYTES_MAX, WireCall};
 
-use crate::deputy::{DeputyThread, GONE, VFORKS_AT_HOME};
+use crate::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
 use crate::files::parts;
 use crate::forwarding::child_slots::free_slot;
 use crate::forwarding::end::End;
@@ -227,12 +227,10 @@ impl Server<'_> {
         if thread.is_over.load(Ordering::SeqCst) {
             return self.answer(frame, GONE, None);
         }
-        let newborn = match free_slot(thread, &mut slot) {
-            Ok(newborn) => newborn,
-            Err(errno) => {
-                drop(slot);
-                return self.answer(frame, -i64::from(errno), Some(thread));
-            }
+        let room = self.job.deputies.check_room(1).ok();
+        let Some(newborn) = room.and_then(|()| free_slot(thread, &mut slot)) else {
+            drop(slot);
+            return self.answer(frame, FORKS_AT_HOME, Some(thread));
         };
         thread.newborn_is_thread.store(is_thread, Ordering::SeqCst);
         *lock(&thread.newborn) = Some(newborn);
