@@ -65,8 +65,12 @@ fn main() -> ExitCode {
     sys::process::close_from(3);
     let filter = std::env::var("HOMENODE_LOG").unwrap_or_else(|_| "info".to_owned());
     protocol::log::start(Some(&filter));
-    match run(&args) {
-        Ok(()) => ExitCode::SUCCESS,
+    let ended = match std::process::id() {
+        1 => daemon::init::supervise(),
+        _ => run(&args).map(|()| ExitCode::SUCCESS),
+    };
+    match ended {
+        Ok(status) => status,
         Err(error) => {
             eprintln!("mosd: {error:#}");
             ExitCode::FAILURE
