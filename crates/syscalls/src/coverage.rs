@@ -40,6 +40,17 @@ and *string*, up to their NUL; *in*, read by the kernel; *out*, written; *in/out
 `a2` stands for the value of argument 2, counted from 0.
 ";
 
+const INTERRUPTED: &str = "
+## Timeouts and partial results
+
+A move interrupts the call that a thread is in. These calls continue with the rest: a *timeout*, or that of
+a socket, ends when it would have, and the *count* that the call returns is that of the whole transfer.
+[limits.md](limits.md#signals-timers-and-sleeps) has the exceptions.
+
+| call | kept |
+|---|---|
+";
+
 /// The whole page, as Markdown.
 pub fn page() -> String {
     let mut text = String::from(HEAD);
@@ -73,6 +84,13 @@ pub fn page() -> String {
                 row.gap,
             ],
         );
+    }
+    text.push_str(INTERRUPTED);
+    for row in X86_64 {
+        let kept: Vec<&str> = row.interruption.properties().collect();
+        if !kept.is_empty() {
+            line(&mut text, &[row.name, &kept.join(", ")]);
+        }
     }
     for (nr, table) in TABLES {
         commands(&mut text, *nr, table);
@@ -170,7 +188,7 @@ fn describe(arg: Arg) -> String {
         Arg::MsgOut => "out message".into(),
         Arg::MmsgIn(count) => format!("in messages[a{count}]"),
         Arg::MmsgOut(count) => format!("out messages[a{count}]"),
-        Arg::NestedIn(_) => "in, pointer inside".into(),
+        Arg::NestedIn(_) | Arg::Notification => "in, pointer inside".into(),
         Arg::NestedOut(_) | Arg::NestedRet(_) => "out, pointer inside".into(),
         Arg::InterfaceData(_) => "in/out, pointer inside".into(),
         Arg::Strv => "strings".into(),
@@ -186,6 +204,8 @@ fn bytes(size: Size) -> String {
         Size::Times(index, unit) => format!("[a{index} × {unit}]"),
         Size::Bits(index) => format!("[a{index} bits]"),
         Size::Nodes(index) => format!("[a{index} - 1 bits]"),
+        Size::ByFlag { without, with, .. } => format!("[{without} or {with}]"),
+        Size::Capabilities(_) => "[12 or 24]".into(),
         Size::At(index) => format!("[*a{index}]"),
         Size::Counted { unit, base, .. } | Size::CountedByte { unit, base, .. } => {
             format!("[{base} + count × {unit}]")

@@ -82,9 +82,9 @@ pub fn rules() -> Vec<Rule> {
         .collect()
 }
 
-/// Calls that are notified, too, where a guest shares memory with other nodes: they change mappings, or have the
-/// kernel use memory whose page may be elsewhere.
-pub const APART_CALLS: [&str; 17] = [
+/// Calls that are notified, too, where a guest shares memory with other nodes: they change mappings, have the
+/// kernel use memory whose page may be elsewhere, or would keep the guest from following that memory home.
+pub const APART_CALLS: &[&str] = &[
     "mmap",
     "munmap",
     "mprotect",
@@ -102,6 +102,22 @@ pub const APART_CALLS: [&str; 17] = [
     "futex_wake",
     "futex_wait",
     "futex_requeue",
+    "nanosleep",
+    "clock_nanosleep",
+    "clock_getres",
+    "time",
+    "getcpu",
+    "mincore",
+    "rt_sigaction",
+    "rt_sigprocmask",
+    "rt_sigsuspend",
+    "sigaltstack",
+    "set_tid_address",
+    "get_robust_list",
+    "rseq",
+    "arch_prctl",
+    "mseal",
+    "map_shadow_stack",
 ];
 
 /// The rules for such a guest. Homenode's own calls pass, which have `mark` in their arguments.

@@ -11,6 +11,7 @@ pub mod descriptor_use;
 pub mod descriptors;
 pub mod errno;
 pub mod filter;
+pub mod interruption;
 pub mod known_descriptors;
 pub mod marshal;
 pub mod memory;

@@ -1,6 +1,7 @@
 //! Vocabulary of the table: routes, argument kinds and rows.
 
 use crate::command::{self, Command};
+use crate::interruption::{Interruption, Partial, Wait};
 
 /// Where a system call of a guest is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +62,19 @@ pub enum Size {
     /// The number in the u32 that argument i points at; after the call only the number that it
     /// holds then (`socklen_t *`).
     At(u8),
+    /// One of two numbers of bytes, by a flag.
+    ByFlag {
+        /// Index of the argument with the flags.
+        arg: u8,
+        /// The flag.
+        flag: u32,
+        /// Bytes if it is not set.
+        without: u32,
+        /// Bytes if it is set.
+        with: u32,
+    },
+    /// Sets of capabilities, by the version in the header that argument i points at, capget(2).
+    Capabilities(u8),
     /// `base` bytes, then `unit` times the u32 found at byte `at` of the thing
     /// itself (`struct file_handle`, `struct fiemap`).
     Counted {
@@ -201,6 +215,8 @@ pub enum Arg {
     /// `struct ifreq` that points at a structure the kernel reads and writes. Its first word is a
     /// command; the list has the size for each, and one that is not listed brings the process home.
     InterfaceData(&'static [(u32, Size)]),
+    /// `struct sigevent` of `mq_notify`, which with `SIGEV_THREAD` points at a cookie.
+    Notification,
     /// NULL-terminated array of strings (argv), for execve.
     Strv,
     /// Decided by another argument: see the command tables.
@@ -220,6 +236,8 @@ pub struct Row {
     pub args: &'static [Arg],
     /// Behaviour that is not honoured, in words a user can act on; empty means fully faithful.
     pub gap: &'static str,
+    /// Its timeouts and partial results, which a migration must keep.
+    pub interruption: Interruption,
 }
 
 /// A row made definite for one call: the command tables have been consulted.
@@ -238,6 +256,30 @@ pub struct Resolved {
 }
 
 impl Row {
+    /// The row of a call that has this timeout.
+    pub(crate) const fn timed(mut self, timeout: Wait) -> Row {
+        self.interruption.timeout = Some(timeout);
+        self
+    }
+
+    /// The row of a call that may wait to receive from a socket in argument `fd`.
+    pub(crate) const fn receives(mut self, fd: u8) -> Row {
+        self.interruption.receives = Some(fd);
+        self
+    }
+
+    /// The row of a call that may wait to send to a socket in argument `fd`.
+    pub(crate) const fn sends(mut self, fd: u8) -> Row {
+        self.interruption.sends = Some(fd);
+        self
+    }
+
+    /// The row of a call that returns how much of these data it has transferred.
+    pub(crate) const fn partial(mut self, partial: Partial) -> Row {
+        self.interruption.partial = Some(partial);
+        self
+    }
+
     /// The argument kind at `index`; what the row does not name is a number.
     pub const fn arg(&self, index: usize) -> Arg {
         if index < self.args.len() {

@@ -9,6 +9,7 @@ mod process;
 mod signals;
 mod time;
 
+use crate::interruption::Interruption;
 use crate::row::{Arg, Route, Row, Size};
 
 /// The newest number in the table, of Linux 6.18 (`file_setattr`).
@@ -61,13 +62,7 @@ const ROWS: usize = {
 };
 
 static SORTED: [Row; ROWS] = {
-    let mut sorted = [Row {
-        nr: 0,
-        name: "",
-        route: Route::Home,
-        args: &[],
-        gap: "",
-    }; ROWS];
+    let mut sorted = [gone(0, ""); ROWS];
     let (mut nr, mut at) = (0, 0);
     while nr < NUMBERS {
         if let Some(row) = BY_NUMBER[nr] {
@@ -112,6 +107,7 @@ const fn new(
         route,
         args,
         gap,
+        interruption: Interruption::NONE,
     }
 }
 

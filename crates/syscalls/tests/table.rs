@@ -83,6 +83,29 @@ fn sizes_of_commands_point_at_numbers() {
 }
 
 #[test]
+fn timeouts_and_streams_are_in_the_column_of_interruptions() {
+    for row in X86_64 {
+        let has = |meant: fn(&Arg) -> bool| row.args.iter().any(meant);
+        let waits = [
+            "timed",
+            "sleep",
+            "poll_wait",
+            "poll_pwait",
+            "getevents",
+            "futex_wait",
+        ];
+        let is_timed = waits.iter().any(|part| row.name.contains(part)) && !row.args.is_empty();
+        if is_timed || has(|arg| matches!(arg, Arg::Timeout(_))) {
+            assert!(row.interruption.timeout.is_some(), "{}", row.name);
+        }
+        let has_many = has(|arg| matches!(arg, Arg::IovKept(_) | Arg::MmsgIn(_) | Arg::MmsgOut(_)));
+        if has_many || syscalls::pieces(row.nr) != syscalls::Pieces::None {
+            assert!(row.interruption.partial.is_some(), "{}", row.name);
+        }
+    }
+}
+
+#[test]
 fn going_home_is_explained() {
     for row in X86_64.iter().filter(|row| row.route == Route::GoHome) {
         assert!(row.gap.contains("brings the process home"), "{}", row.name);

@@ -12,12 +12,14 @@ use crate::memory::GuestMemory;
 use crate::read_only::leads;
 use crate::row::{Arg, Route, Row, Size};
 use crate::splitting::{self, Pieces, pieces};
-use crate::wire::{CALL_BYTES_MAX, EXEC_BYTES_MAX, HOLE, USER_END};
+use crate::wire::{CALL_BYTES_MAX, EXEC_BYTES_MAX, HOLE, USER_END, read_u32, read_u64};
 
 /// Longest path with its NUL, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
 /// Most bytes that one call moves (`MAX_RW_COUNT`).
 pub(super) const MOVED_BYTES_MAX: u64 = 0x7fff_f000;
+/// `_LINUX_CAPABILITY_VERSION_1`, with one word for each set.
+const CAPABILITY_VERSION_1: u32 = 0x1998_0330;
 /// No pointer is that low: the kernel's default for `mmap_min_addr`.
 const LOWEST_ADDRESS: u64 = 65536;
 
@@ -209,6 +211,7 @@ impl Gather<'_> {
             Arg::NestedOut(nested) => self.nested(index, value, nested, Flow::Counted),
             Arg::NestedRet(nested) => self.nested(index, value, nested, Flow::Result),
             Arg::InterfaceData(sizes) => self.interface_data(index, value, sizes),
+            Arg::Notification => self.notification(index, value),
             Arg::Strv => self.strings(index, value),
         }
     }
@@ -256,6 +259,21 @@ impl Gather<'_> {
             Size::Times(index, unit) => self.count(index)?.saturating_mul(u64::from(unit)),
             Size::Bits(index) => self.count(index)?.div_ceil(64) * 8,
             Size::Nodes(index) => self.count(index)?.saturating_sub(1).div_ceil(64) * 8,
+            Size::ByFlag {
+                arg,
+                flag,
+                without,
+                with,
+            } => match self.call.args[usize::from(arg)] as u32 & flag {
+                0 => without.into(),
+                _ => with.into(),
+            },
+            Size::Capabilities(header) => {
+                match self.read_u32(self.call.args[usize::from(header)]) {
+                    Some(CAPABILITY_VERSION_1) => 12,
+                    _ => 24,
+                }
+            }
             Size::At(index) => {
                 let length_at = self.call.args[usize::from(index)];
                 if length_at == 0 {
@@ -371,6 +389,24 @@ impl Gather<'_> {
             None => None,
         };
         self.point(index, at, place);
+        Ok(())
+    }
+
+    /// A `struct sigevent`: its value, its signal, and how it is sent.
+    fn notification(&mut self, index: usize, at: u64) -> Result<(), MarshalError> {
+        const EVENT_BYTES: u64 = 64;
+        const SIGEV_THREAD: u32 = 2;
+        /// `NOTIFY_COOKIE_LEN`, which the kernel sends to a netlink socket.
+        const COOKIE_BYTES: u64 = 32;
+        let event = self.read(at, EVENT_BYTES)?;
+        self.point(index, at, event);
+        if let Some(event) = event
+            && read_u32(&self.call.input, event + 12) == Some(SIGEV_THREAD)
+        {
+            let cookie = read_u64(&self.call.input, event).unwrap_or(0);
+            let place = self.read(cookie, COOKIE_BYTES)?;
+            self.relocate(event, cookie, place);
+        }
         Ok(())
     }
 

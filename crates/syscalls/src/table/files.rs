@@ -1,6 +1,7 @@
 //! Files, directories, descriptors, polling.
 
 use super::{bytes, counted_by, go_home, gone, home, special};
+use crate::interruption::{Partial, Wait};
 use crate::row::Arg::*;
 use crate::row::{Nested, Row, Size};
 
@@ -17,6 +18,13 @@ const HANDLE: Size = Size::Counted {
     unit: 1,
     base: 8,
     max: 128,
+};
+/// The mount identifier of `name_to_handle_at`, which `AT_HANDLE_MNT_ID_UNIQUE` makes longer.
+const MOUNT_ID: Size = Size::ByFlag {
+    arg: 4,
+    flag: 1,
+    without: 4,
+    with: 8,
 };
 /// `struct mnt_id_req`, which holds its own length, and may be a page.
 const MOUNT_REQUEST: Size = Size::Counted {
@@ -43,19 +51,19 @@ pub(super) const ROWS: &[Row] = &[
         "read",
         &[Fd, OutRet(counted_by(2), 1), Int],
         "reads are cut into pieces of 1 MiB",
-    ),
+    ).receives(0).partial(Partial::DeviceBuffer),
     home(
         1,
         "write",
         &[Fd, In(counted_by(2)), Int],
         "writes are cut into pieces of 1 MiB",
-    ),
+    ).sends(0).partial(Partial::Buffer(1)),
     home(2, "open", &[Path, Int32, Int32], PROC),
     home(3, "close", &[Fd], ""),
     home(4, "stat", &[Path, Out(STAT)], ""),
     home(5, "fstat", &[Fd, Out(STAT)], ""),
     home(6, "lstat", &[Path, Out(STAT)], ""),
-    home(7, "poll", &[InOut(Size::Times(1, 8)), Int32, Int32], ""),
+    home(7, "poll", &[InOut(Size::Times(1, 8)), Int32, Int32], "").timed(Wait::Milliseconds(2)),
     home(8, "lseek", &[Fd, Int, Int32], ""),
     special(
         16,
@@ -68,25 +76,25 @@ pub(super) const ROWS: &[Row] = &[
         "pread64",
         &[Fd, OutRet(counted_by(2), 1), Int, Int],
         "reads are cut into pieces of 1 MiB",
-    ),
+    ).partial(Partial::DeviceBuffer),
     home(
         18,
         "pwrite64",
         &[Fd, In(counted_by(2)), Int, Int],
         "writes are cut into pieces of 1 MiB",
-    ),
+    ).partial(Partial::Never),
     home(
         19,
         "readv",
         &[Fd, IovOut(2), Int],
         "reads are cut into pieces of 1 MiB",
-    ),
+    ).receives(0).partial(Partial::DeviceVectors),
     home(
         20,
         "writev",
         &[Fd, IovIn(2), Int],
         "writes are cut into pieces of 1 MiB; other writers may come between two pieces",
-    ),
+    ).sends(0).partial(Partial::Vectors),
     home(21, "access", &[Path, Int32], ""),
     home(22, "pipe", &[Out(bytes(8))], ""),
     home(
@@ -100,10 +108,10 @@ pub(super) const ROWS: &[Row] = &[
             Timeout(16),
         ],
         "",
-    ),
+    ).timed(Wait::TimevalInPlace(4)),
     home(32, "dup", &[Fd], ""),
     home(33, "dup2", &[Fd, Fd], ""),
-    home(40, "sendfile", &[Fd, Fd, InOutAny(bytes(8)), Int], ""),
+    home(40, "sendfile", &[Fd, Fd, InOutAny(bytes(8)), Int], "").sends(0).partial(Partial::Copy { output: 0, count: 3 }),
     home(
         72,
         "fcntl",
@@ -220,7 +228,7 @@ pub(super) const ROWS: &[Row] = &[
         "io_getevents",
         &[Int, Int, Int, Addr, Addr],
         ELSEWHERE_AIO,
-    ),
+    ).timed(Wait::Timespec(4)),
     go_home(209, "io_submit", &[Int, Int, Addr], ELSEWHERE_AIO),
     go_home(210, "io_cancel", &[Int, Addr, Addr], ELSEWHERE_AIO),
     gone(212, "lookup_dcookie"),
@@ -244,7 +252,7 @@ pub(super) const ROWS: &[Row] = &[
         "epoll_wait",
         &[Fd, OutRet(Size::Times(2, 12), 12), Int32, Int32],
         "",
-    ),
+    ).timed(Wait::Milliseconds(3)),
     home(233, "epoll_ctl", &[Fd, Int32, Fd, In(bytes(12))], ""),
     home(235, "utimes", &[Path, In(TIMES)], ""),
     home(253, "inotify_init", &[], ""),
@@ -280,7 +288,7 @@ pub(super) const ROWS: &[Row] = &[
             NestedIn(Nested::MASK),
         ],
         MASKED,
-    ),
+    ).timed(Wait::TimespecInPlace(4)),
     special(
         271,
         "ppoll",
@@ -292,21 +300,21 @@ pub(super) const ROWS: &[Row] = &[
             Int,
         ],
         MASKED,
-    ),
+    ).timed(Wait::TimespecInPlace(2)),
     home(
         275,
         "splice",
         &[Fd, InOut(bytes(8)), Fd, InOut(bytes(8)), Int, Int32],
         "",
-    ),
-    home(276, "tee", &[Fd, Fd, Int, Int32], ""),
+    ).receives(0).sends(2).partial(Partial::Copy { output: 2, count: 4 }),
+    home(276, "tee", &[Fd, Fd, Int, Int32], "").partial(Partial::Never),
     home(277, "sync_file_range", &[Fd, Int, Int, Int32], ""),
     special(
         278,
         "vmsplice",
         &[Fd, IovKept(2), Int, Int32],
         "the pipe gets a copy: later changes of the memory do not show; at most 1 MiB for each call",
-    ),
+    ).partial(Partial::Never),
     home(280, "utimensat", &[Fd, Path, In(TIMES), Int32], ""),
     special(
         281,
@@ -320,7 +328,7 @@ pub(super) const ROWS: &[Row] = &[
             Int,
         ],
         MASKED,
-    ),
+    ).timed(Wait::Milliseconds(3)),
     home(284, "eventfd", &[Int32], ""),
     home(285, "fallocate", &[Fd, Int32, Int, Int], ""),
     home(290, "eventfd2", &[Int32, Int32], ""),
@@ -333,13 +341,13 @@ pub(super) const ROWS: &[Row] = &[
         "preadv",
         &[Fd, IovOut(2), Int, Int, Int],
         "reads are cut into pieces of 1 MiB",
-    ),
+    ).partial(Partial::DeviceVectors),
     home(
         296,
         "pwritev",
         &[Fd, IovIn(2), Int, Int, Int],
         "writes are cut into pieces of 1 MiB",
-    ),
+    ).partial(Partial::Never),
     home(300, "fanotify_init", &[Int32, Int32], ""),
     home(301, "fanotify_mark", &[Fd, Int32, Int, Fd, Path], ""),
     home(
@@ -350,10 +358,10 @@ pub(super) const ROWS: &[Row] = &[
             Path,
             InOutAny(HANDLE),
             // Written too when the handle does not fit.
-            InOutAny(bytes(8)),
+            InOutAny(MOUNT_ID),
             Int32,
         ],
-        "the mount identifier must have 8 readable bytes even where the call writes 4",
+        "",
     ),
     home(304, "open_by_handle_at", &[Fd, In(HANDLE), Int32], ""),
     home(306, "syncfs", &[Fd], ""),
@@ -369,33 +377,33 @@ pub(super) const ROWS: &[Row] = &[
         "copy_file_range",
         &[Fd, InOut(bytes(8)), Fd, InOut(bytes(8)), Int, Int32],
         "",
-    ),
+    ).partial(Partial::Copy { output: 2, count: 4 }),
     home(
         327,
         "preadv2",
         &[Fd, IovOut(2), Int, Int, Int, Int32],
         "reads are cut into pieces of 1 MiB",
-    ),
+    ).receives(0).partial(Partial::DeviceVectors),
     home(
         328,
         "pwritev2",
         &[Fd, IovIn(2), Int, Int, Int, Int32],
         "writes are cut into pieces of 1 MiB",
-    ),
+    ).sends(0).partial(Partial::Vectors),
     home(332, "statx", &[Fd, Path, Int32, Int32, Out(STATX)], ""),
     go_home(
         333,
         "io_pgetevents",
         &[Int, Int, Int, Addr, Addr, Addr],
         ELSEWHERE_AIO,
-    ),
+    ).timed(Wait::Timespec(4)),
     go_home(425, "io_uring_setup", &[Int32, Addr], RING),
     go_home(
         426,
         "io_uring_enter",
         &[Fd, Int32, Int32, Int32, Addr, Int],
         RING,
-    ),
+    ).timed(Wait::Ring(4)),
     go_home(427, "io_uring_register", &[Fd, Int32, Addr, Int32], RING),
     home(428, "open_tree", &[Fd, Path, Int32], ""),
     home(429, "move_mount", &[Fd, Path, Fd, Path, Int32], ""),
@@ -423,7 +431,7 @@ pub(super) const ROWS: &[Row] = &[
             Int,
         ],
         MASKED,
-    ),
+    ).timed(Wait::Timespec(3)),
     home(
         442,
         "mount_setattr",

@@ -1,6 +1,7 @@
 //! System V and POSIX interprocess communication, keys.
 
 use super::{bytes, counted_by, home, special};
+use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -50,7 +51,8 @@ pub(super) const ROWS: &[Row] = &[
         "semtimedop",
         &[Int32, In(Size::Times(2, 6)), Int32, In(bytes(16))],
         "",
-    ),
+    )
+    .timed(Wait::Timespec(3)),
     home(240, "mq_open", &[Str, Int32, Int32, In(bytes(64))], ""),
     home(241, "mq_unlink", &[Str], ""),
     special(
@@ -58,7 +60,8 @@ pub(super) const ROWS: &[Row] = &[
         "mq_timedsend",
         &[Fd, In(counted_by(2)), Int, Int32, In(bytes(16))],
         "",
-    ),
+    )
+    .timed(Wait::Deadline),
     special(
         243,
         "mq_timedreceive",
@@ -70,14 +73,9 @@ pub(super) const ROWS: &[Row] = &[
             In(bytes(16)),
         ],
         "",
-    ),
-    home(
-        244,
-        "mq_notify",
-        &[Fd, In(bytes(64))],
-        "notification by a new thread (SIGEV_THREAD) fails with EFAULT: its cookie is not \
-         carried home; notification by signal works",
-    ),
+    )
+    .timed(Wait::Deadline),
+    home(244, "mq_notify", &[Fd, Notification], ""),
     home(
         245,
         "mq_getsetattr",

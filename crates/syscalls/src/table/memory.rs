@@ -1,6 +1,7 @@
 //! Memory, futexes, and what the processor keeps for a thread.
 
 use super::{bytes, go_home, here, home, special};
+use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -52,7 +53,7 @@ pub(super) const ROWS: &[Row] = &[
         "brings the process home: a local descriptor table does not travel",
     ),
     here(158, "arch_prctl", &[Int32, Addr], ""),
-    here(202, "futex", &[Addr, Int32, Int32, Addr, Addr, Int32], ""),
+    here(202, "futex", &[Addr, Int32, Int32, Addr, Addr, Int32], "").timed(Wait::Timespec(3)),
     go_home(
         216,
         "remap_file_pages",
@@ -150,7 +151,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32],
         "brings the process home: secret memory cannot be read, hence not be sent",
     ),
-    here(449, "futex_waitv", &[Addr, Int32, Int32, Addr, Int32], ""),
+    here(449, "futex_waitv", &[Addr, Int32, Int32, Addr, Int32], "").timed(Wait::Deadline),
     special(
         450,
         "set_mempolicy_home_node",
@@ -159,7 +160,7 @@ pub(super) const ROWS: &[Row] = &[
     ),
     here(453, "map_shadow_stack", &[Addr, Int, Int32], ""),
     here(454, "futex_wake", &[Addr, Int, Int32, Int32], ""),
-    here(455, "futex_wait", &[Addr, Int, Int, Int32, Addr, Int32], ""),
+    here(455, "futex_wait", &[Addr, Int, Int, Int32, Addr, Int32], "").timed(Wait::Deadline),
     here(456, "futex_requeue", &[Addr, Int32, Int32, Int32], ""),
     here(
         462,

@@ -1,6 +1,7 @@
 //! Processes, credentials, scheduling, limits.
 
 use super::{both, bytes, counted_by, go_home, gone, here, home, special};
+use crate::interruption::Partial;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -70,14 +71,14 @@ pub(super) const ROWS: &[Row] = &[
     home(
         125,
         "capget",
-        &[InOutAnyHead(bytes(8), 4), InOut(bytes(24))],
-        "the data must be 24 bytes, as since Linux 2.6.25",
+        &[InOutAnyHead(bytes(8), 4), InOut(Size::Capabilities(0))],
+        "",
     ),
     special(
         126,
         "capset",
-        &[InOutAnyHead(bytes(8), 4), In(bytes(24))],
-        "the data must be 24 bytes, as since Linux 2.6.25",
+        &[InOutAnyHead(bytes(8), 4), In(Size::Capabilities(0))],
+        "",
     ),
     both(135, "personality", &[Int32], ""),
     home(140, "getpriority", &[Int32, Int32], ""),
@@ -168,11 +169,12 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, Addr, Int, Addr, Int, Int],
         OTHER_MEMORY,
     ),
-    home(
+    special(
         312,
         "kcmp",
         &[Int32, Int32, Int32, Int, ByCommand],
-        "see the table of kcmp commands",
+        "see the table of kcmp commands; only guests of the same host see that two guests share their memory \
+         or their signal handlers",
     ),
     home(
         314,
@@ -194,7 +196,7 @@ pub(super) const ROWS: &[Row] = &[
         "a filter with a listener, one that stops for a tracer, and one for some threads only bring the \
          process home",
     ),
-    here(318, "getrandom", &[Addr, Int, Int32], ""),
+    here(318, "getrandom", &[Addr, Int, Int32], "").partial(Partial::Buffer(0)),
     go_home(
         321,
         "bpf",

@@ -1,6 +1,7 @@
 //! Signals.
 
 use super::{both, bytes, counted_by, here, home, special};
+use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::Row;
 
@@ -24,7 +25,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Addr, Int],
         "a signal on its way from home is not shown yet",
     ),
-    special(128, "rt_sigtimedwait", &[Addr, Addr, Addr, Int], ""),
+    special(128, "rt_sigtimedwait", &[Addr, Addr, Addr, Int], "").timed(Wait::Timespec(2)),
     special(129, "rt_sigqueueinfo", &[Int32, Int32, In(bytes(128))], ""),
     here(130, "rt_sigsuspend", &[Addr, Int], ""),
     here(131, "sigaltstack", &[Addr, Addr], ""),

@@ -1,6 +1,7 @@
 //! Clocks, sleeping, timers, times used.
 
 use super::{bytes, here, home, special};
+use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::Row;
 
@@ -12,7 +13,7 @@ const CPU_CLOCK: &str = "of the clocks of CPU time, CLOCK_PROCESS_CPUTIME_ID and
 const ON_HOME: &str = "on a clock of CPU time it brings the process home, where it stays";
 
 pub(super) const ROWS: &[Row] = &[
-    here(35, "nanosleep", &[In(bytes(16)), Out(bytes(16))], ""),
+    here(35, "nanosleep", &[In(bytes(16)), Out(bytes(16))], "").timed(Wait::Timespec(0)),
     special(
         36,
         "getitimer",
@@ -70,7 +71,8 @@ pub(super) const ROWS: &[Row] = &[
         "clock_nanosleep",
         &[Int32, Int32, In(bytes(16)), InOutAny(bytes(16))],
         "",
-    ),
+    )
+    .timed(Wait::Timespec(2)),
     home(283, "timerfd_create", &[Int32, Int32], ""),
     special(
         286,
