@@ -5,6 +5,7 @@ mod threads;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
+use image::capacity;
 use protocol::messages::control::{MORE_SIGNALS, ToHost};
 use sys::thread::{Ranked, lock};
 
@@ -37,6 +38,17 @@ impl Deputies {
     /// Removes thread `tid`: it has ended, or is no deputy's any more.
     pub(crate) fn remove(&self, tid: i32) {
         lock(&self.threads).remove(tid);
+    }
+
+    /// Checks that this many more threads can be served.
+    ///
+    /// # Errors
+    /// The reason why not, for the user.
+    pub(crate) fn check_room(&self, threads: usize) -> Result<(), String> {
+        match capacity::suffices_for(lock(&self.threads).count() + threads) {
+            true => Ok(()),
+            false => Err(format!("its job would have {}", capacity::OUTGROWN)),
+        }
     }
 
     /// Returns thread `tid`.

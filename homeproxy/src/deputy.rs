@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use image::Image;
+use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
 use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
@@ -31,6 +32,8 @@ pub(crate) const GONE: i64 = i64::MIN + 2;
 pub(crate) const STAYS: i64 = i64::MIN + 3;
 /// Result of a vfork that was not made: if the process can migrate home it makes the call there.
 pub(crate) const VFORKS_AT_HOME: i64 = i64::MIN + 4;
+/// Result of a fork that was not made, because no more guests can be served: the process makes it at home.
+pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
 
 /// Longest time from a body's first call until the host reports that the body runs.
 const WITHHELD_MAX: Duration = Duration::from_secs(1);
@@ -135,6 +138,8 @@ pub(crate) struct DeputyThread {
     /// Request that is to be interrupted. It may not have arrived yet, since it comes on another
     /// connection.
     pub(crate) interrupt: AtomicU64,
+    /// Bytes or messages that the call under way had transferred when stops cut it short: its result counts only the rest.
+    pub(crate) copied: AtomicU64,
     /// Slot and kind (thread or process) of the child that the call under way makes.
     pub(crate) newborn: Mutex<Option<(Place, Slot)>>,
     /// Whether that child is a thread.
@@ -243,6 +248,7 @@ impl DeputyThread {
             slot,
             request: AtomicU64::new(0),
             interrupt: AtomicU64::new(0),
+            copied: AtomicU64::new(0),
             newborn: Mutex::new(None),
             newborn_is_thread: AtomicBool::new(false),
             is_forking: AtomicBool::new(false),
@@ -284,6 +290,14 @@ impl DeputyThread {
     /// Ends the call under way, if any, with `result`, since the thread will not.
     pub(crate) fn finish(&self, result: i64) {
         self.place.window.finish(self.slot_index, result);
+    }
+
+    /// Returns the result of the whole call that has ended with `result`.
+    pub(crate) fn whole(&self, result: i64) -> i64 {
+        match self.copied.swap(0, Ordering::SeqCst) {
+            copied if has_returned(result) => Shortened::whole(copied, result),
+            _ => result,
+        }
     }
 
     /// Whether request `request` is under way.

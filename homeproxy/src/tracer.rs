@@ -12,6 +12,7 @@ mod clone;
 mod command_exit;
 mod core_file;
 mod cpu_time;
+mod cut_calls;
 pub(crate) mod debuggers;
 mod deferred_signals;
 mod deputy_exit;
@@ -47,7 +48,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use cluster::random::Random;
 use image::interrupted_calls::resume::Shortenings;
-use image::interrupted_calls::short_reads;
 use image::interrupted_calls::{self, Unfinished, wait_start};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
@@ -450,16 +450,7 @@ impl Tracer {
                 Self::interrupt_call(tid, &thread)?;
             }
             // The guest does not see what it was stopped for.
-            _ => {
-                let mut regs = ptrace::registers(tid)?;
-                let offset = regs.rip.wrapping_sub(thread.place.address);
-                if offset == stub::calling_offset() && was_cut(tid, &regs) {
-                    regs.rip -= 2;
-                    regs.rax = regs.orig_rax;
-                    regs.orig_rax = u64::MAX;
-                    ptrace::set_registers(tid, &regs)?;
-                }
-            }
+            _ => cut_calls::resume(tid, &thread)?,
         }
         ptrace::resume(tid, 0)
     }
@@ -495,7 +486,7 @@ impl Tracer {
                 regs.orig_rax = u64::MAX;
                 return ptrace::set_registers(tid, &regs);
             }
-            if was_cut(tid, &regs) {
+            if cut_calls::is_cut_read(tid, &regs) {
                 regs.rax = ERESTARTNOINTR as u64;
                 regs.orig_rax = u64::MAX;
                 return ptrace::set_registers(tid, &regs);
@@ -547,13 +538,6 @@ impl Tracer {
     fn message(&self, pid: i32, text: &str) {
         user_message::write(pid, text);
     }
-}
-
-/// Returns whether a deputy's thread was stopped in a call that has to be made again from its
-/// start.
-fn was_cut(tid: i32, regs: &ptrace::Registers) -> bool {
-    let args = [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9];
-    short_reads::was_cut(tid, regs.orig_rax as i64, &args, regs.rax as i64)
 }
 
 /// Returns the tracing options of a process that runs at home.

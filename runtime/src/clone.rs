@@ -46,6 +46,9 @@ const THREAD: u64 = libc::CLONE_THREAD as u64;
 const UNTRACED: u64 = libc::CLONE_UNTRACED as u64;
 const SIGNAL: u64 = 0xff;
 
+/// Answer of home to a fork that it has not made, because no more guests can be served.
+pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
+
 /// A call of the clone family under way in a body's thread.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Birth {
@@ -207,6 +210,25 @@ impl Birth {
         self.shares_memory() && self.flags & libc::CLONE_VFORK as u64 != 0
     }
 
+    /// Addresses that the kernel uses for the child: its stack, and the words for its id. Unused ones are zero.
+    pub(crate) fn addresses(&self) -> [u64; 3] {
+        let with = |flags: i32, at: u64| {
+            if self.flags & flags as u64 != 0 {
+                at
+            } else {
+                0
+            }
+        };
+        [
+            self.stack.saturating_sub(1),
+            with(libc::CLONE_PARENT_SETTID, self.parent_tid),
+            with(
+                libc::CLONE_CHILD_SETTID | libc::CLONE_CHILD_CLEARTID,
+                self.child_tid,
+            ),
+        ]
+    }
+
     /// Marshals the deputy's call. The deputy's child shares with it what the guest's child shares.
     pub(crate) fn marshal_home(&self, call: &mut Marshalled, memory: BodyMemory) -> bool {
         let mut flags = self.flags & !BODY_ONLY;
@@ -252,6 +274,11 @@ impl Birth {
     /// Restores the place in the program of a thread that the call has ended for.
     pub(crate) fn put_behind(&self, regs: &mut Registers) {
         regs.rip = self.behind;
+    }
+
+    /// Number of the call that the guest made.
+    pub(crate) fn nr(&self) -> u64 {
+        self.nr.into()
     }
 
     /// Restores the registers of a thread that has returned from the call.

@@ -3,14 +3,16 @@
 mod cpu_time;
 mod deadline;
 mod exec;
+mod exit;
 mod futex;
 mod ioctl;
+mod kcmp;
 mod kill;
 pub(crate) mod madvise;
 mod map_query;
 pub(crate) mod mlock;
 mod mmap;
-mod mmsg;
+pub(crate) mod mmsg;
 mod move_pages;
 pub(crate) mod paged_memory;
 mod poll;
@@ -48,8 +50,8 @@ pub(crate) fn handle(
         libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, thread, row, args),
         libc::SYS_mmap if args[3] as i32 & libc::MAP_ANONYMOUS != 0 => Verdict::Native,
         libc::SYS_mmap => mmap::map(worker, thread, listener, notified),
-        // It is shown only so that the thread's turn ends before its lane does.
-        libc::SYS_exit => Verdict::Native,
+        libc::SYS_exit => exit::exit(worker, thread),
+        libc::SYS_kcmp => kcmp::compare(worker, thread, row, args),
         libc::SYS_rt_sigaction => sigaction::set(worker, thread, args),
         libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill => {
             kill::kill(worker, thread, row, args)

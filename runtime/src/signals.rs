@@ -5,6 +5,7 @@
 //! does not wake a thread that waits in a forwarded call, so the call is interrupted at home.
 
 pub(crate) mod pending;
+pub(crate) mod receivers;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,11 +71,16 @@ pub(crate) fn interrupt_if_due(home: &Home, thread: &Thread) {
     }
 }
 
+/// `si_code` of a signal.
+fn code_of(info: &SignalInfo) -> i32 {
+    i32::from_ne_bytes([info[8], info[9], info[10], info[11]])
+}
+
 /// Whether a signal with these details is for the process, whichever thread of the deputy received
 /// it: the deputy's threads have other masks than the body's, and while the process migrates some
 /// block all signals before others do.
 fn is_for_process(signal: i32, info: &SignalInfo) -> bool {
-    match i32::from_ne_bytes([info[8], info[9], info[10], info[11]]) {
+    match code_of(info) {
         SI_USER => true,
         // The signal of a descriptor may be for the thread that owns the descriptor, fcntl(2).
         SI_KERNEL => signal != libc::SIGIO,
@@ -122,6 +128,16 @@ fn inject_first(
     let signal = sent.signal();
     let mut threads = threads.of(process.pid);
     threads.sort_by_key(|thread| thread.tid != first);
+    let mut receivers = lock(&process.receivers);
+    threads.retain(|thread| !receivers.has_exited(thread.outer));
+    let tid = match threads.iter().any(|thread| thread.tid == tid) {
+        true => tid,
+        // As natively, a signal for a thread that has ended is lost.
+        false if tid != 0 && matches!(sent, Sent::Signal(info) if code_of(info) == SI_TKILL) => {
+            return false;
+        }
+        false => 0,
+    };
     let candidates: Vec<(Arc<Thread>, u64)> = threads
         .into_iter()
         .filter(|t| tid == 0 || t.tid == tid)
@@ -168,14 +184,15 @@ fn inject_first(
         }
     }
     process.arrivals.fetch_add(1, Ordering::SeqCst);
-    let signalled = match target {
-        Some((thread, _)) => ptrace::tgkill(process.outer, thread.outer, signal),
-        // All threads block the signal: it stays pending for the thread, or for the process.
-        None => match candidates.first() {
-            Some((thread, _)) if tid != 0 => ptrace::tgkill(process.outer, thread.outer, signal),
-            _ => ptrace::kill(process.outer, signal),
-        },
+    let signalled = match receiver {
+        Some(thread) => {
+            receivers.sends(thread.outer, signal, tid == 0);
+            ptrace::tgkill(process.outer, thread.outer, signal)
+        }
+        // All threads block the signal: it stays pending for the process.
+        None => ptrace::kill(process.outer, signal),
     };
+    drop(receivers);
     if signalled.is_err() {
         if let Sent::Signal(_) = sent {
             lock(&process.incoming).pop_back();

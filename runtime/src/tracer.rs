@@ -13,6 +13,7 @@ mod migrate_in;
 mod migrate_out;
 mod orders;
 mod orphans;
+mod outgrown;
 mod own_filter;
 mod paged_memory;
 mod precopy_in;
@@ -43,6 +44,7 @@ use syscalls::row::Route;
 use syscalls::{filter, row};
 
 use crate::clone::Birth;
+use crate::forwarding::client::Link;
 use crate::guest::{Process, Sent, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
@@ -51,6 +53,9 @@ use departure::Leaving;
 use filters::Filters;
 
 type Result<T> = std::io::Result<T>;
+
+/// Limit of open files that the runtime asks for.
+const DESCRIPTORS: u64 = 1 << 17;
 
 /// The tracer of one runtime.
 pub(crate) struct Tracer {
@@ -61,6 +66,8 @@ pub(crate) struct Tracer {
     lockable_bytes: u64,
     /// Calls of the clone family under way, by the parent's outer id.
     births: HashMap<i32, Birth>,
+    /// Lanes for their children, likewise.
+    child_lanes: HashMap<i32, Link>,
     /// Newborn children that have not stopped yet, with their parent's call.
     newborn: HashMap<i32, Birth>,
     /// Newborn children that have stopped before their parent's event, and since when.
@@ -101,6 +108,8 @@ pub(crate) struct Tracer {
 impl Tracer {
     /// The calling thread must be the one that started `init`.
     pub(crate) fn new(supervisor: Arc<Supervisor>, init: Init) -> Tracer {
+        // Each thread of a guest costs descriptors. With fewer, fewer guests are taken.
+        let _ = limits::raise(0, limits::RLIMIT_NOFILE, DESCRIPTORS);
         Tracer {
             supervisor,
             init,
@@ -110,6 +119,7 @@ impl Tracer {
                 .and_then(|_| limits::get(0, limits::RLIMIT_MEMLOCK))
                 .map_or(0, |limit| limit.hard),
             births: HashMap::new(),
+            child_lanes: HashMap::new(),
             newborn: HashMap::new(),
             early: HashMap::new(),
             arrivals: HashMap::new(),

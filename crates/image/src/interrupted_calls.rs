@@ -4,8 +4,9 @@
 //! A wait ends at its original time: what is left is computed from its start. A partial write
 //! continues with the rest, and so does a call for many messages. For that the call gets other
 //! arguments. They are put back when it has returned, so that neither registers nor memory of the
-//! program show them.
+//! program show them. The table of system calls says which calls these are: [`Interruption`].
 
+pub mod copies;
 pub mod iovec;
 pub mod mmsg;
 pub mod receive_all;
@@ -22,9 +23,10 @@ use nix::time::{ClockId, clock_gettime};
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
 use sys::ptrace::{self, Registers};
 use sys::vm;
+use syscalls::interruption::{Interruption, Partial, Wait};
 
 use crate::interrupted_calls::iovec::{Read, Vectors, WRITE_BYTES_MAX};
-use crate::interrupted_calls::socket_timeout::Direction;
+use crate::interrupted_calls::mmsg::PartMessage;
 use crate::process_state::registers::from_words;
 use crate::schema::Thread;
 pub use crate::schema::{FOREVER, Rest, Unfinished};
@@ -51,6 +53,11 @@ impl Unfinished {
         }
     }
 
+    /// Whether it is a wait that has an end.
+    pub fn has_deadline(&self) -> bool {
+        matches!(self.rest, Rest::Until(deadline_ns) if deadline_ns != FOREVER)
+    }
+
     /// A wait for signals that `mask` does not block, such as that of rt_sigsuspend.
     pub fn suspension(mask: u64) -> Unfinished {
         let mut wait = Unfinished::new(libc::SYS_rt_sigsuspend as u32, Rest::Until(FOREVER));
@@ -68,6 +75,15 @@ impl Unfinished {
     }
 }
 
+/// Returns the result of call `nr`, whose wait was continued and has ended with `result`. The timeout of a
+/// connect(2) that has been made again is reported as EALREADY.
+pub fn after_wait(nr: u32, result: i64) -> i64 {
+    match i64::from(nr) == libc::SYS_connect && result == -i64::from(libc::EALREADY) {
+        true => -i64::from(libc::EINPROGRESS),
+        false => result,
+    }
+}
+
 impl Rest {
     /// Returns the wait that ends first. A write is not a wait.
     pub(crate) fn min(self, other: Rest) -> Rest {
@@ -78,50 +94,37 @@ impl Rest {
     }
 }
 
-/// Form of a call's time limit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
-    /// Milliseconds in the argument.
-    Milliseconds,
-    /// Address of a `struct timespec`.
-    Timespec,
-    /// As `Timespec`, but the kernel writes back the time that is left, so the memory is writable.
-    TimespecInPlace,
-    /// Address of a `struct timeval`, written back as well.
-    TimevalInPlace,
-}
-
-/// Number, argument and form. Calls that wait until a point in time are missing here: they need no
-/// change.
-const CALLS: &[(i64, usize, Form)] = &[
-    (libc::SYS_poll, 2, Form::Milliseconds),
-    (libc::SYS_select, 4, Form::TimevalInPlace),
-    (libc::SYS_nanosleep, 0, Form::Timespec),
-    (libc::SYS_rt_sigtimedwait, 2, Form::Timespec),
-    (libc::SYS_futex, 3, Form::Timespec),
-    (libc::SYS_semtimedop, 3, Form::Timespec),
-    (libc::SYS_clock_nanosleep, 2, Form::Timespec),
-    (libc::SYS_epoll_wait, 3, Form::Milliseconds),
-    (libc::SYS_pselect6, 4, Form::TimespecInPlace),
-    (libc::SYS_ppoll, 2, Form::TimespecInPlace),
-    (libc::SYS_epoll_pwait, 3, Form::Milliseconds),
-    (libc::SYS_recvmmsg, 4, Form::Timespec),
-    (libc::SYS_epoll_pwait2, 3, Form::Timespec),
-];
-
 /// Distance below the stack pointer at which no program keeps data: beyond the red zone, and beyond
 /// the gap before a signal frame.
 pub const SCRATCH_BELOW: u64 = 1024;
 
-fn form(nr: u32, args: &[u64; 6]) -> Option<(usize, Form)> {
+/// Number of io_pgetevents(2), which `libc` lacks.
+const SYS_IO_PGETEVENTS: i64 = 333;
+/// Bytes of a `struct io_uring_getevents_arg`, and the offset of its pointer to the timeout.
+const RING_BYTES: usize = 24;
+const RING_TIMEOUT: usize = 16;
+
+/// Returns the timeout of a call with these arguments, if it has one that is a duration.
+fn duration(nr: u32, args: &[u64; 6]) -> Option<Wait> {
     const FUTEX_COMMAND: u64 = 0x7f;
-    let (_, at, form) = CALLS.iter().find(|(call, ..)| *call == i64::from(nr))?;
+    /// IORING_ENTER_EXT_ARG; and with IORING_ENTER_ABS_TIMER and IORING_ENTER_EXT_ARG_REG.
+    const EXTENDED: u64 = 8;
+    const RING_FORMS: u64 = EXTENDED | 32 | 64;
+    let timeout = Interruption::of(nr).timeout?;
+    let is_given = match timeout {
+        Wait::Milliseconds(at) => args[usize::from(at)] as i32 >= 0,
+        Wait::Timespec(at) | Wait::TimespecInPlace(at) | Wait::TimevalInPlace(at) => {
+            args[usize::from(at)] != 0
+        }
+        Wait::Ring(_) => args[3] & RING_FORMS == EXTENDED,
+        Wait::Deadline => false,
+    };
     let is_relative = match i64::from(nr) {
         libc::SYS_futex => args[1] & FUTEX_COMMAND == libc::FUTEX_WAIT as u64,
         libc::SYS_clock_nanosleep => args[1] & libc::TIMER_ABSTIME as u64 == 0,
         _ => true,
     };
-    is_relative.then_some((*at, *form))
+    (is_given && is_relative).then_some(timeout)
 }
 
 /// Where a call with these arguments writes the time that is left when a signal interrupts it, and
@@ -136,25 +139,22 @@ fn tells_what_is_left(nr: u32, args: &[u64; 6]) -> Option<u64> {
 }
 
 /// Whether a call with these arguments waits for a duration among them.
-pub(crate) fn says_how_long(nr: u32, args: &[u64; 6]) -> bool {
-    form(nr, args).is_some()
+pub fn says_how_long(nr: u32, args: &[u64; 6]) -> bool {
+    duration(nr, args).is_some()
 }
 
-/// Whether the call has an argument that limits its wait.
-pub fn is_timed(nr: u32) -> bool {
-    CALLS.iter().any(|(call, ..)| *call == i64::from(nr))
-}
-
-/// Whether the kernel writes the time that is left over that argument.
+/// Whether the kernel writes the time that is left over the call's timeout.
 pub fn is_told_in_place(nr: u32) -> bool {
-    let in_place = |form| matches!(form, Form::TimespecInPlace | Form::TimevalInPlace);
-    let mut calls = CALLS.iter();
-    calls.any(|(call, _, form)| *call == i64::from(nr) && in_place(*form))
+    matches!(
+        Interruption::of(nr).timeout,
+        Some(Wait::TimespecInPlace(_) | Wait::TimevalInPlace(_))
+    )
 }
 
-/// Whether the call may have a time limit, its own or that of its socket.
+/// Whether the call may have a timeout, its own or that of its socket.
 pub fn is_limited(nr: u32) -> bool {
-    is_timed(nr) || Direction::of(nr).is_some()
+    let column = Interruption::of(nr);
+    column.timeout.is_some() || column.receives.or(column.sends).is_some()
 }
 
 /// CLOCK_MONOTONIC in nanoseconds.
@@ -166,45 +166,37 @@ pub fn now_ns() -> u64 {
 /// Returns the wait of a call by thread `tid` of this node that began at `since_ns`, if it has an
 /// end.
 pub fn of_call(tid: i32, nr: u32, args: &[u64; 6], since_ns: u64) -> Option<Unfinished> {
-    let (at, form) = form(nr, args)?;
-    let words = || {
-        let mut bytes = [0; 16];
-        let n = vm::read(tid, args[at], &mut bytes).ok()?;
-        let word = |at: usize| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes[at..at + 8]);
-            u64::from_ne_bytes(word)
-        };
-        (n == 16).then(|| [word(0), word(8)])
+    let word = |at: u64| word_at(at, &memory_of(tid));
+    let pair = |at: u64, unit_ns: u64| {
+        let rest = word(at.checked_add(8)?)?.checked_mul(unit_ns)?;
+        word(at)?.checked_mul(1_000_000_000)?.checked_add(rest)
     };
-    let nanoseconds = match form {
-        Form::Milliseconds if (args[at] as i32) < 0 => return None,
-        Form::Milliseconds => u64::from(args[at] as u32) * 1_000_000,
-        Form::Timespec | Form::TimespecInPlace => {
-            let [seconds, rest] = words()?;
-            seconds.checked_mul(1_000_000_000)?.checked_add(rest)?
-        }
-        Form::TimevalInPlace => {
-            let [seconds, rest] = words()?;
-            let rest = rest.checked_mul(1000)?;
-            seconds.checked_mul(1_000_000_000)?.checked_add(rest)?
-        }
+    let arg = |at: u8| args[usize::from(at)];
+    let nanoseconds = match duration(nr, args)? {
+        Wait::Milliseconds(at) => u64::from(arg(at) as u32) * 1_000_000,
+        Wait::Timespec(at) | Wait::TimespecInPlace(at) => pair(arg(at), 1)?,
+        Wait::TimevalInPlace(at) => pair(arg(at), 1000)?,
+        Wait::Ring(at) => pair(word(arg(at).checked_add(RING_TIMEOUT as u64)?)?, 1)?,
+        Wait::Deadline => return None,
     };
     let deadline_ns = since_ns.checked_add(nanoseconds)?;
     Some(Unfinished::new(nr, Rest::Until(deadline_ns)))
 }
 
+/// Reads a word of the program's memory, unless `at` is null.
+fn word_at(at: u64, read: Read) -> Option<u64> {
+    let mut bytes = [0; 8];
+    (at != 0 && read(at, &mut bytes)).then(|| u64::from_ne_bytes(bytes))
+}
+
 /// Returns the signal mask among the arguments of a call.
 fn mask_of_call(nr: u32, args: &[u64; 6], read: Read) -> Option<u64> {
-    let word = |at: u64| {
-        let mut bytes = [0; 8];
-        (at != 0 && read(at, &mut bytes)).then(|| u64::from_ne_bytes(bytes))
-    };
+    let word = |at: u64| word_at(at, read);
     match i64::from(nr) {
         libc::SYS_rt_sigsuspend => word(args[0]),
         libc::SYS_ppoll => word(args[3]),
         libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 => word(args[4]),
-        libc::SYS_pselect6 => word(word(args[5]).filter(|_| args[5] != 0)?),
+        libc::SYS_pselect6 | SYS_IO_PGETEVENTS => word(word(args[5])?),
         _ => None,
     }
 }
@@ -250,15 +242,6 @@ pub fn stack_pointer(tid: i32) -> Option<u64> {
     hexadecimal(text.split_whitespace().nth(7)?)
 }
 
-/// Whether the call moves bytes from or to its second argument, as many as the third says, and may
-/// move fewer when it is interrupted.
-fn has_one_piece(nr: u32) -> bool {
-    matches!(
-        i64::from(nr),
-        libc::SYS_write | libc::SYS_sendto | libc::SYS_recvfrom
-    )
-}
-
 /// Reads the memory of thread `tid` of this node.
 pub fn memory_of(tid: i32) -> impl Fn(u64, &mut [u8]) -> bool {
     move |at, into| vm::read(tid, at, into).is_ok_and(|n| n == into.len())
@@ -268,13 +251,18 @@ pub fn memory_of(tid: i32) -> impl Fn(u64, &mut [u8]) -> bool {
 /// more; `read` reads the program's memory.
 pub fn of_transfer(nr: u32, args: &[u64; 6], bytes: i64, read: Read) -> Option<Unfinished> {
     let written = u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)?;
-    let wanted = match has_one_piece(nr) {
+    let rest = Unfinished::new(nr, Rest::Written(written));
+    let wanted = match Interruption::of(nr).partial? {
         _ if receive_all::receives(nr) => receive_all::wanted(nr, args, read)?,
-        true => args[2].min(WRITE_BYTES_MAX),
-        false if mmsg::are_many(nr) => mmsg::wanted(nr, args, written, read)?,
-        false => Vectors::of_write(nr, args, read)?.bytes(),
+        // Only -1 stands for the position of a stream.
+        _ if i64::from(nr) == libc::SYS_pwritev2 && args[3] != u64::MAX => return None,
+        Partial::Buffer(at) => args[usize::from(at) + 1].min(WRITE_BYTES_MAX),
+        Partial::Vectors => Vectors::of(nr, args, read)?.bytes(),
+        Partial::Messages => return mmsg::goes_on(nr, args, written, read).then_some(rest),
+        Partial::Copy { count, .. } => args[usize::from(count)].min(WRITE_BYTES_MAX),
+        Partial::DeviceBuffer | Partial::DeviceVectors | Partial::Never => return None,
     };
-    (written < wanted).then_some(Unfinished::new(nr, Rest::Written(written)))
+    (written < wanted).then_some(rest)
 }
 
 /// The rest of a call, with changed arguments.
@@ -286,16 +274,28 @@ pub struct Shortened {
     pub memory: Option<(u64, Vec<u8>)>,
     /// Part that was done before, to be added to the result.
     pub done: u64,
+    /// The message with whose rest a call for many begins.
+    message: Option<PartMessage>,
 }
 
 impl Shortened {
+    /// A call with these arguments, of which nothing was done before.
+    fn with(args: [u64; 6]) -> Shortened {
+        Shortened {
+            args,
+            memory: None,
+            done: 0,
+            message: None,
+        }
+    }
+
     /// Writes `memory` to thread `tid` of this node. Returns whether that succeeded. It fails if
     /// the program has no stack there: then the call waits for the whole time, or its write returns
     /// short.
     pub fn put(&self, tid: i32) -> bool {
-        self.memory
-            .as_ref()
-            .is_none_or(|(at, bytes)| vm::write(tid, *at, bytes).is_ok_and(|n| n == bytes.len()))
+        let memory = self.memory.as_ref();
+        memory.is_none_or(|(at, bytes)| vm::write(tid, *at, bytes).is_ok_and(|n| n == bytes.len()))
+            && self.message.is_none_or(|message| message.put(tid))
     }
 
     /// Returns the result of the whole call, if its rest had `result`.
@@ -318,74 +318,98 @@ pub fn shorten(
     now_ns: u64,
     read: Read,
 ) -> Option<Shortened> {
-    let mut args = *args;
-    let deadline_ns = match unfinished.rest {
-        Rest::Until(FOREVER) => return None,
-        Rest::Until(deadline_ns) => deadline_ns,
-        Rest::Written(done)
-            if has_one_piece(unfinished.nr) && done < args[2].min(WRITE_BYTES_MAX) =>
-        {
-            args[1] = args[1].wrapping_add(done);
-            args[2] = args[2].min(WRITE_BYTES_MAX) - done;
-            return Some(Shortened {
-                args,
-                memory: None,
-                done,
-            });
+    let scratch = (stack & !15).checked_sub(SCRATCH_BELOW);
+    match unfinished.rest {
+        Rest::Until(FOREVER) => None,
+        Rest::Until(deadline_ns) => {
+            let left = Duration::from_nanos(deadline_ns.saturating_sub(now_ns));
+            rest_of_wait(unfinished.nr, *args, left, scratch, read)
         }
-        Rest::Written(done) if mmsg::are_many(unfinished.nr) => {
-            mmsg::skip(&mut args, done);
-            return Some(Shortened {
-                args,
-                memory: None,
-                done,
-            });
-        }
-        Rest::Written(done) if Vectors::are_moved(unfinished.nr) => {
-            let mut vectors = Vectors::of(unfinished.nr, &args, read)?;
-            vectors.skip(done);
-            let memory = vectors.give(&mut args, stack.checked_sub(SCRATCH_BELOW)?)?;
-            return Some(Shortened {
-                args,
-                memory: Some(memory),
-                done,
-            });
-        }
-        Rest::Written(_) => return None,
-    };
-    let (at, form) = form(unfinished.nr, &args)?;
-    let left = Duration::from_nanos(deadline_ns.saturating_sub(now_ns));
-    let scratch = (stack & !15).checked_sub(SCRATCH_BELOW)?;
+        Rest::Written(done) => rest_of_transfer(unfinished.nr, *args, done, scratch, read),
+    }
+}
+
+/// Returns the call that waits for the time `left`. It may use the memory at `scratch`.
+fn rest_of_wait(
+    nr: u32,
+    args: [u64; 6],
+    left: Duration,
+    scratch: Option<u64>,
+    read: Read,
+) -> Option<Shortened> {
     let pair = |rest: u32| {
         let words = [left.as_secs(), u64::from(rest)].map(u64::to_ne_bytes);
         words.concat()
     };
-    let memory = match form {
-        Form::Milliseconds => {
+    let arg = |at: u8| args[usize::from(at)];
+    let (at, value, bytes) = match duration(nr, &args)? {
+        Wait::Milliseconds(at) => {
             // Round up: a wait must never end early.
             let milliseconds = left.as_nanos().div_ceil(1_000_000);
-            args[at] = milliseconds.min(i32::MAX as u128) as u64;
-            None
+            (at, milliseconds.min(i32::MAX as u128) as u64, None)
         }
-        Form::Timespec => {
-            args[at] = scratch;
-            Some((scratch, pair(left.subsec_nanos())))
+        Wait::Timespec(at) => (at, scratch?, Some(pair(left.subsec_nanos()))),
+        Wait::TimespecInPlace(at) => (at, arg(at), Some(pair(left.subsec_nanos()))),
+        Wait::TimevalInPlace(at) => (at, arg(at), Some(pair(left.subsec_nanos().div_ceil(1000)))),
+        Wait::Ring(at) => {
+            let mut bytes = vec![0; RING_TIMEOUT];
+            read(arg(at), &mut bytes).then_some(())?;
+            bytes.extend((scratch? + RING_BYTES as u64).to_ne_bytes());
+            bytes.extend(pair(left.subsec_nanos()));
+            (at, scratch?, Some(bytes))
         }
-        Form::TimespecInPlace => Some((args[at], pair(left.subsec_nanos()))),
-        Form::TimevalInPlace => Some((args[at], pair(left.subsec_nanos().div_ceil(1000)))),
+        Wait::Deadline => return None,
     };
-    Some(Shortened {
-        args,
-        memory,
-        done: 0,
-    })
+    let mut rest = Shortened::with(args);
+    rest.args[usize::from(at)] = value;
+    rest.memory = bytes.map(|bytes| (value, bytes));
+    Some(rest)
 }
 
-pub(crate) fn arguments(regs: &Registers) -> [u64; 6] {
+/// Returns the call that transfers what is left after `done`. It may use the memory below `scratch`.
+fn rest_of_transfer(
+    nr: u32,
+    args: [u64; 6],
+    done: u64,
+    scratch: Option<u64>,
+    read: Read,
+) -> Option<Shortened> {
+    let mut rest = Shortened::with(args);
+    rest.done = done;
+    let left = |at: usize| args[at].min(WRITE_BYTES_MAX).checked_sub(done);
+    let mut advance = |at: usize| {
+        (rest.args[at], rest.args[at + 1]) = (args[at].wrapping_add(done), left(at + 1)?);
+        Some(())
+    };
+    match Interruption::of(nr).partial? {
+        Partial::Buffer(at) => advance(usize::from(at))?,
+        Partial::DeviceBuffer => advance(1)?,
+        Partial::Vectors | Partial::DeviceVectors => {
+            let mut vectors = Vectors::of(nr, &args, read)?;
+            vectors.skip(done);
+            rest.memory = Some(vectors.give(&mut rest.args, scratch?)?);
+        }
+        Partial::Messages => match mmsg::Last::if_partial(nr, &args, done, read) {
+            Some(last) => {
+                let (message, memory) = last.rest(scratch?, read)?;
+                (rest.message, rest.memory) = (Some(message), Some(memory));
+                mmsg::skip(&mut rest.args, done - 1);
+            }
+            None => mmsg::skip(&mut rest.args, done),
+        },
+        Partial::Copy { .. } => rest.args = copies::rest(nr, args, done)?,
+        Partial::Never => return None,
+    }
+    Some(rest)
+}
+
+/// Arguments of the call that a thread with these registers makes.
+pub fn arguments(regs: &Registers) -> [u64; 6] {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9]
 }
 
-pub(crate) fn set_arguments(regs: &mut Registers, args: &[u64; 6]) {
+/// Replaces those arguments.
+pub fn set_arguments(regs: &mut Registers, args: &[u64; 6]) {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9] = *args;
 }
 
@@ -474,11 +498,15 @@ pub fn will_be_traced(thread: &Thread) -> bool {
     will_call(thread, libc::SYS_clone) && flags & FLAGS == FLAGS
 }
 
-/// If a thread with these registers was interrupted in a partial write, or in a receive that waits
-/// for all, moves it back before the call and returns the rest.
+/// If a thread with these registers was interrupted in a transfer, moves it back before the call
+/// and returns the rest.
 pub(crate) fn stand_before_rest(tid: i32, regs: &mut Registers) -> Option<Unfinished> {
     let nr = u32::try_from(regs.orig_rax).ok()?;
-    let unfinished = of_transfer(nr, &arguments(regs), regs.rax as i64, &memory_of(tid))?;
+    let (args, result) = (arguments(regs), regs.rax as i64);
+    let unfinished = match short_reads::was_cut(tid, nr.into(), &args, result) {
+        true => Unfinished::new(nr, Rest::Written(regs.rax)),
+        false => of_transfer(nr, &args, result, &memory_of(tid))?,
+    };
     regs.rax = ERESTARTNOINTR as u64;
     Some(unfinished)
 }
@@ -508,6 +536,14 @@ mod tests {
         let until = [0, libc::TIMER_ABSTIME as u64, 0x10, 0, 0, 0];
         assert_eq!(shortened(libc::SYS_clock_nanosleep, until), None);
         assert_eq!(shortened(libc::SYS_read, [0; 6]), None);
+    }
+
+    #[test]
+    fn getrandom_goes_on_with_the_rest() {
+        let args = [0x1000, 1000, 0, 0, 0, 0];
+        let cut = of_transfer(libc::SYS_getrandom as u32, &args, 256, &nothing).expect("a cut");
+        let rest = shorten(&cut, &args, 0, 0, &nothing).expect("a rest");
+        assert_eq!(rest.args[..2], [0x1100, 744]);
     }
 
     #[test]

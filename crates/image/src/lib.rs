@@ -4,6 +4,7 @@
 //! is left of it into a deputy; [`rebuild`] makes a body from the image under
 //! the stub of another node. All of it runs on the tracer's thread.
 
+pub mod capacity;
 pub mod capture;
 pub mod checkpoint;
 pub mod deputy;

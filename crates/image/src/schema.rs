@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ImageError;
 use crate::process_state::memory_locks::Right;
 use crate::process_state::own_filters::{FILTERS_MAX, Filter};
-pub(crate) use crate::schema::memory::{ADVICE, LOWEST_ADDRESS, PIECE_BYTES, TASK_END};
+pub(crate) use crate::schema::memory::{ADVICE, LOWEST_ADDRESS, NO_RESERVE, PIECE_BYTES, TASK_END};
 pub use crate::schema::memory::{
     Backing, FIRST_AT_HOME, FileIdentity, Keys, Lock, Mapping, MemorySettings, MmFields,
     PAGE_BYTES, PAGED, PageRun, PageSum, Policy, READ_ONLY, is_paged, segment_number, segment_of,

@@ -159,6 +159,13 @@ pub fn have_same_memory(one: i32, other: i32) -> io::Result<bool> {
     }
 }
 
+/// Whether two processes have the same signal handlers, kcmp(2). `false` where the kernel does not tell.
+pub fn have_same_handlers(one: i32, other: i32) -> bool {
+    const KCMP_SIGHAND: i32 = 4;
+    // SAFETY: no pointers are passed.
+    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_SIGHAND, 0, 0) == 0 }
+}
+
 /// As [`have_same_memory`], by a setting that belongs to the memory: which parts a core file gets, core(5). It is changed
 /// for a moment.
 fn have_same_dump_filter(one: i32, other: i32) -> io::Result<bool> {

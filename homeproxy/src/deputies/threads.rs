@@ -36,6 +36,10 @@ impl Threads {
         }
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.by_tid.len()
+    }
+
     /// Returns thread `tid`.
     pub(super) fn get(&self, tid: i32) -> Option<&Arc<DeputyThread>> {
         self.by_tid.get(&tid)

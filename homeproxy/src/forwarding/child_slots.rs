@@ -13,12 +13,12 @@ use crate::deputy::{DeputyThread, Place};
 use crate::lock_order::BIRTHS;
 
 /// Returns a slot for a child of `thread`, in a window that the child will inherit. If all are
-/// taken, makes another window through the thread's own slot.
+/// taken, makes another window through the thread's own slot. `None`: there can be no more.
 ///
 /// The tracer needs `places` when a child is born, and only the tracer can resume a deputy's thread
 /// that has stopped. So `places` is never locked over calls of the deputy: `births` keeps the lanes
 /// apart instead.
-pub(crate) fn free_slot(thread: &DeputyThread, slot: &mut Slot) -> Result<(Place, Slot), i32> {
+pub(crate) fn free_slot(thread: &DeputyThread, slot: &mut Slot) -> Option<(Place, Slot)> {
     let deputy = &thread.deputy;
     let taken = || {
         let places = lock(&deputy.places);
@@ -26,7 +26,7 @@ pub(crate) fn free_slot(thread: &DeputyThread, slot: &mut Slot) -> Result<(Place
         places.iter().find_map(take)
     };
     if let Some(newborn) = taken() {
-        return Ok(newborn);
+        return Some(newborn);
     }
     let _rank = BIRTHS.enter();
     let _no_birth = deputy
@@ -35,7 +35,7 @@ pub(crate) fn free_slot(thread: &DeputyThread, slot: &mut Slot) -> Result<(Place
         .unwrap_or_else(PoisonError::into_inner);
     // Another lane may have made a window meanwhile.
     if let Some(newborn) = taken() {
-        return Ok(newborn);
+        return Some(newborn);
     }
     let (first, count) = {
         let places = lock(&deputy.places);
@@ -43,14 +43,12 @@ pub(crate) fn free_slot(thread: &DeputyThread, slot: &mut Slot) -> Result<(Place
         (first, places.len() as u64)
     };
     if count >= WINDOWS_MAX {
-        return Err(libc::EAGAIN);
+        return None;
     }
-    // The errors of fork(2) are EAGAIN and ENOMEM.
-    let place = more_window(thread, slot, first + count * WINDOW_STRIDE);
-    let place = place.map_err(|_| libc::EAGAIN)?;
-    let free = place.window.take_slot().ok_or(libc::EAGAIN)?;
+    let place = more_window(thread, slot, first + count * WINDOW_STRIDE).ok()?;
+    let free = place.window.take_slot()?;
     lock(&deputy.places).push(place.clone());
-    Ok((place, free))
+    Some((place, free))
 }
 
 /// Has the deputy map another window at `address`.

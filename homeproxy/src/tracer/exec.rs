@@ -144,6 +144,7 @@ impl Tracer {
         if let Some(caller) = caller {
             return Ok(Arc::clone(&caller.deputy.host));
         }
+        self.job.deputies.check_room(1)?;
         // The command was placed before it started.
         let is_first = !std::mem::replace(&mut self.has_placed, true);
         match self.job.setup.node {

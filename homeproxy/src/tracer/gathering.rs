@@ -18,8 +18,9 @@ use crate::placement::sharing::Look;
 
 /// Time from one look at the processes that run apart to the next.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Looks after which a guest ends that cannot follow its shared memory home: it would wait for ever.
-const REFUSALS_MAX: u32 = 100;
+/// Recalls after which the user is told of a guest that cannot follow its shared memory home. It continues until
+/// it touches that memory, and is recalled again at each look.
+const REFUSALS_TOLD: u32 = 100;
 
 impl Tracer {
     /// Brings the pages of a process's paged objects home, and recalls their other users. Returns whether the
@@ -143,12 +144,12 @@ impl Tracer {
             return;
         };
         let refusals = &mut process.sharing.refusals;
-        *refusals = closed.map_or(0, |_| *refusals + u32::from(is_recalled));
-        if *refusals > REFUSALS_MAX {
-            self.end_sharer(
-                pid,
-                "it cannot follow its shared memory home (run it with --together)",
+        *refusals = closed.map_or(0, |_| refusals.saturating_add(is_recalled.into()));
+        if is_recalled && *refusals == REFUSALS_TOLD {
+            let text = format!(
+                "process {pid} cannot follow its shared memory home yet, and waits when it uses that (next time run it with --together)"
             );
+            self.message(pid, &text);
         }
     }
 

@@ -115,6 +115,7 @@ impl Tracer {
         if threads.iter().any(|tid| self.tracees[tid].stopped) {
             return Err("it is stopped".into());
         }
+        self.job.deputies.check_room(threads.len())?;
         if capture::has_lost_leader(pid) {
             return Err(LOST_LEADER.into());
         }

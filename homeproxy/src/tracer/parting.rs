@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use image::process_state::shared_memory;
-use image::schema::Lock;
 use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
 use protocol::messages::control::{GROUP_CHANGED, NO_BODY};
@@ -163,22 +162,13 @@ impl Tracer {
         hosts
             .iter()
             .try_for_each(|host| host.check_shares_pages())?;
-        // The kernel fills locked memory at once, with zeros where a host has no page.
-        let locks = |image: &&Image| {
-            image.new_memory != Lock::None
-                || image
-                    .mappings
-                    .iter()
-                    .any(|m| m.shared && m.lock != Lock::None)
-        };
-        if let Some(image) = images.iter().find(locks) {
-            if let Some(process) = self.processes.get_mut(image.pid) {
-                process.sharing.has_locks = true;
+        for image in images.iter() {
+            if let Some(why) = shared_memory::obstacle_to_paging(image) {
+                if let Some(process) = self.processes.get_mut(image.pid) {
+                    process.sharing.has_locks = true;
+                }
+                return Err(format!("process {} {why}", image.pid));
             }
-            return Err(format!(
-                "process {} has locked its shared memory (mlock)",
-                image.pid
-            ));
         }
         let files = shared_memory::extract(images)
             .map_err(|error| format!("copy its shared memory: {error}"))?;

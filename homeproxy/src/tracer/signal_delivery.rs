@@ -7,7 +7,7 @@ use protocol::messages::control::ToHost;
 use sys::errno::ERESTARTSYS;
 use sys::ptrace::{self, Change};
 
-use super::{Result, Tracer, core_file};
+use super::{Result, Tracer, core_file, cut_calls};
 
 impl Tracer {
     /// Restores the details of a signal that was deferred during a migration and sent again by the
@@ -70,8 +70,11 @@ impl Tracer {
             };
             return self.resume_at_home(tid, rest);
         }
-        self.shortenings.signalled(tid)?;
         self.give_kept_details(tid, signal)?;
+        if self.shortenings.waits_through(tid, signal) {
+            return ptrace::resume_to_call_end(tid, signal);
+        }
+        self.shortenings.signalled(tid)?;
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return ptrace::resume(tid, signal);
         };
@@ -103,6 +106,8 @@ impl Tracer {
             }
             return self.receive_at_home(tid, signal);
         };
+        // If the signal is due in the body, the host interrupts the call.
+        cut_calls::resume(tid, thread)?;
         let is_recalled = self.processes.recall_mut(tracee.pid).is_some();
         if is_recalled && is_for_call(tid)? {
             return ptrace::resume(tid, 0);

@@ -1,15 +1,18 @@
 //! Calls that a migration interrupts: resumed with their rest where the thread arrives, and
 //! remembered where it leaves.
 
-use image::interrupted_calls::{self, Rest, Shortened, Unfinished};
+use image::interrupted_calls::{self, Rest, Shortened, Unfinished, copies};
 use sys::errno::RESTARTS;
 use sys::seccomp::Notification;
 use sys::thread::lock;
 
+use crate::forwarding::own_calls::STATUS;
 use crate::forwarding::receive_all;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::socket_timeout::{self, Limited};
 use crate::guest::{TemporaryMask, Thread};
+use crate::guest_memory::Scratch;
+use crate::handlers::mmsg;
 
 /// A notified call, and what must be known if it is interrupted.
 pub(crate) struct Resumed {
@@ -23,8 +26,10 @@ pub(crate) struct Resumed {
     limited: Option<Limited>,
     /// When the wait of a limited call has begun.
     since_ns: Option<u64>,
-    /// The wait of a call that overwrites its timeout with the time that is left.
+    /// The wait of a call whose timeout may be overwritten while it waits: by the kernel, or with its rest.
     wait: Option<Unfinished>,
+    /// The call continues a wait that had begun before.
+    is_continued: bool,
 }
 
 impl Resumed {
@@ -42,8 +47,10 @@ impl Resumed {
             let mut state = lock(&thread.state);
             state.restarting = false;
             state.minds_terminal = false;
-            state.interrupted = None;
-            let arrived = state.arrived.take().filter(|call| call.nr == nr);
+            // Without a handler in between, the kernel has restarted the interrupted call.
+            let restarted = state.interrupted.take();
+            let arrived = state.arrived.take().or(restarted);
+            let arrived = arrived.filter(|call| call.nr == nr);
             // Under the same lock: no signal may find the thread outside the call that it arrived
             // in.
             let mask = arrived.and_then(|call| call.mask);
@@ -54,11 +61,7 @@ impl Resumed {
             Some(Unfinished {
                 rest: Rest::Written(done),
                 ..
-            }) if receive_all::waits(thread, nr, &notified.args)
-                && !receive_all::goes_on(worker, thread, nr, &notified.args) =>
-            {
-                return Err(done);
-            }
+            }) if !can_transfer_rest(worker, thread, nr, &notified.args, done) => return Err(done),
             Some(unfinished) => shorten(thread, *notified, &unfinished)?,
             None => (*notified, 0),
         };
@@ -66,7 +69,10 @@ impl Resumed {
         let limited = arrived.and_then(|wait| socket_timeout::shorten(worker, thread, args, &wait));
         let is_limited = notified.is_native() && interrupted_calls::is_limited(nr);
         let since_ns = is_limited.then(interrupted_calls::now_ns);
-        let wait = since_ns
+        let continued = arrived
+            .filter(Unfinished::has_deadline)
+            .map(|call| Unfinished { mask: None, ..call });
+        let in_place = since_ns
             .filter(|_| interrupted_calls::is_told_in_place(nr))
             .and_then(|since| interrupted_calls::of_call(thread.outer, nr, args, since));
         Ok(Resumed {
@@ -75,7 +81,8 @@ impl Resumed {
             is_within,
             limited,
             since_ns,
-            wait,
+            wait: continued.or(in_place),
+            is_continued: continued.is_some(),
         })
     }
 
@@ -116,9 +123,41 @@ impl Resumed {
             // Interrupted before more was written: the write was short, and the program continues
             // it.
             true => self.done as i64,
+            false if self.is_continued => {
+                interrupted_calls::after_wait(self.notified.nr as u32, result)
+            }
             false => Shortened::whole(self.done, result),
         }
     }
+}
+
+/// Whether the rest of a transfer can be made, of which `done` is complete.
+fn can_transfer_rest(
+    worker: &mut Worker,
+    thread: &Thread,
+    nr: u32,
+    args: &[u64; 6],
+    done: u64,
+) -> bool {
+    if let Some(output) = copies::output(nr, args) {
+        return mode_of(worker, thread, output).is_some_and(copies::continues_into);
+    }
+    match receive_all::waits(thread, nr, args) {
+        true => receive_all::goes_on(worker, thread, nr, args),
+        false => mmsg::complete_last(worker, thread, nr, args, done),
+    }
+}
+
+/// Returns `st_mode` of a descriptor.
+fn mode_of(worker: &mut Worker, thread: &Thread, fd: u64) -> Option<u32> {
+    const AT: u64 = 0x1000;
+    let status = Scratch::new(AT, [0; size_of::<libc::stat>()]);
+    let Verdict::Answer(0) = worker.internal_call(thread, &STATUS, &[fd, AT, 0, 0, 0, 0], &status)
+    else {
+        return None;
+    };
+    let mode = *status.bytes()[std::mem::offset_of!(libc::stat, st_mode)..].first_chunk()?;
+    Some(u32::from_le_bytes(mode))
 }
 
 /// Shortens a call that the thread has arrived in to its rest. Returns it with the bytes that were

@@ -1,8 +1,8 @@
 //! The rest of a receive that waits for all of its bytes, on a socket at home: as in
 //! [`image::interrupted_calls::receive_all`], but by calls of the deputy.
 
+use image::interrupted_calls;
 use image::interrupted_calls::receive_all::{Source, receives, wanted};
-use image::interrupted_calls::{self, socket_timeout::Direction};
 
 use crate::forwarding::own_calls::POLL;
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -54,7 +54,7 @@ impl Worker {
         args: &[u64; 6],
         (done, began_ns): (u64, u64),
     ) -> Verdict {
-        debug_assert_eq!(Direction::of(row.nr), Some(Direction::Receives));
+        debug_assert!(receives(row.nr));
         let wait = socket_timeout::wait(self, thread, row.nr, args, began_ns);
         let limited = wait.and_then(|wait| socket_timeout::shorten(self, thread, args, &wait));
         let verdict = self.more_pieces(thread, row, args, done);

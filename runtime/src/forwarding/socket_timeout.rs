@@ -48,9 +48,20 @@ pub(crate) fn option(
     memory.bytes().first_chunk().copied()
 }
 
-/// Returns the timeout of the socket that a call uses, if it has one.
-fn limit(worker: &mut Worker, thread: &Thread, nr: u32, fd: u64) -> Option<(Direction, Duration)> {
-    let direction = Direction::of(nr)?;
+/// Returns the socket of a call with the timeout that it has, if it has one.
+fn limit(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6]) -> Option<Limited> {
+    Direction::of_sockets(nr, args).find_map(|(fd, direction)| {
+        let own = timeout(worker, thread, fd, direction)?;
+        Some(Limited { fd, direction, own })
+    })
+}
+
+fn timeout(
+    worker: &mut Worker,
+    thread: &Thread,
+    fd: u64,
+    direction: Direction,
+) -> Option<Duration> {
     let value = option(worker, thread, fd, direction.option())?;
     let word = |at: usize| {
         let mut word = [0; 8];
@@ -58,7 +69,7 @@ fn limit(worker: &mut Worker, thread: &Thread, nr: u32, fd: u64) -> Option<(Dire
         u64::from_le_bytes(word)
     };
     let limit = Duration::new(word(0), (word(8) as u32).checked_mul(1000)?);
-    (!limit.is_zero()).then_some((direction, limit))
+    (!limit.is_zero()).then_some(limit)
 }
 
 fn set(worker: &mut Worker, thread: &Thread, fd: u64, direction: Direction, limit: Duration) {
@@ -80,8 +91,7 @@ pub(crate) fn wait(
     args: &[u64; 6],
     since_ns: u64,
 ) -> Option<Unfinished> {
-    let (_, limit) = limit(worker, thread, nr, args[0])?;
-    interrupted_calls::of_socket(nr, limit, since_ns)
+    interrupted_calls::of_socket(nr, limit(worker, thread, nr, args)?.own, since_ns)
 }
 
 /// Sets the timeout of a call's socket to the rest of the wait.
@@ -94,14 +104,19 @@ pub(crate) fn shorten(
     let Rest::Until(deadline_ns) = unfinished.rest else {
         return None;
     };
-    if interrupted_calls::is_timed(unfinished.nr) {
+    if interrupted_calls::says_how_long(unfinished.nr, args) {
         return None;
     }
-    let fd = args[0];
-    let (direction, own) = limit(worker, thread, unfinished.nr, fd)?;
+    let limited = limit(worker, thread, unfinished.nr, args)?;
     let left = Duration::from_nanos(deadline_ns.saturating_sub(interrupted_calls::now_ns()));
-    set(worker, thread, fd, direction, as_limit(left));
-    Some(Limited { fd, direction, own })
+    set(
+        worker,
+        thread,
+        limited.fd,
+        limited.direction,
+        as_limit(left),
+    );
+    Some(limited)
 }
 
 /// The call is over: sets the socket's own timeout again.

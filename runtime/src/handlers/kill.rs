@@ -127,7 +127,7 @@ fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict
         // Natively no thread continues after a fatal signal. The wait is limited because another
         // thread may have set a handler.
         let deadline = Instant::now() + DEATH_TIMEOUT;
-        while signals::sets(process.outer).is_some() && Instant::now() < deadline {
+        while signals::sets(thread.outer).is_some() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }
     }

@@ -19,7 +19,7 @@ pub(crate) fn lock(
     args: &[u64; 6],
 ) -> Verdict {
     let process = &thread.process;
-    if process.unheld_locks.is_none() && is_within_limit(process.outer, row, args) {
+    if process.unheld_locks.is_none() && is_within_limit(thread.outer, row, args) {
         return Verdict::Native;
     }
     match worker.supervisor.migrate_home(process, row.name) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use image::interrupted_calls;
 use image::interrupted_calls::mmsg;
+use syscalls::GuestMemory;
 use syscalls::row::Row;
 
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -21,12 +22,18 @@ pub(crate) fn exchange(
         match worker.forward(thread, row, &rest) {
             Verdict::Answer(count) if count > 0 => {
                 done += count;
-                let read = interrupted_calls::memory_of(thread.outer);
-                let left = interrupted_calls::of_transfer(row.nr, args, done, &read);
                 // Home has received fewer messages than there was room for, and knows why.
                 let was_all = i64::from(row.nr) == libc::SYS_sendmmsg
                     || count as u64 == worker.call.argument(2);
-                if left.is_none() || !was_all || !worker.may_continue(thread) {
+                let read = interrupted_calls::memory_of(thread.outer);
+                let is_left =
+                    || interrupted_calls::of_transfer(row.nr, args, done, &read).is_some();
+                let goes_on = was_all
+                    && is_left()
+                    && worker.may_continue(thread)
+                    && complete_last(worker, thread, row.nr, args, done as u64)
+                    && is_left();
+                if !goes_on {
                     return Verdict::Answer(done);
                 }
                 mmsg::skip(&mut rest, count as u64);
@@ -36,4 +43,28 @@ pub(crate) fn exchange(
             other => return other,
         }
     }
+}
+
+/// Sends the rest of the last of the `done` messages of a call, if a stream has taken only a part of it. Returns
+/// whether no part is missing.
+pub(crate) fn complete_last(
+    worker: &mut Worker,
+    thread: &Thread,
+    nr: u32,
+    args: &[u64; 6],
+    done: u64,
+) -> bool {
+    let read = interrupted_calls::memory_of(thread.outer);
+    let partial = || mmsg::Last::if_partial(nr, args, done, &read);
+    let (Some(last), Some(sendmsg)) = (partial(), syscalls::row(libc::SYS_sendmsg as u32)) else {
+        return true;
+    };
+    let message = [args[0], last.at, args[3], 0, 0, 0];
+    let Verdict::Answer(sent @ 0..) =
+        worker.more_pieces(thread, sendmsg, &message, last.sent.into())
+    else {
+        return false;
+    };
+    let sent = (sent as u32).to_le_bytes();
+    thread.memory().write(last.count_at(), &sent).is_ok() && partial().is_none()
 }

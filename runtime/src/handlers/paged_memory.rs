@@ -3,14 +3,17 @@
 
 use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::Question;
+use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::row::{Arg, Row};
 
 use super::futex;
+use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
+use crate::tracer::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;
@@ -20,10 +23,13 @@ pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]
     let Some(apart) = thread.process.apart() else {
         return Verdict::Native;
     };
-    let is_paged = |at, bytes: u64| !apart.areas(thread.outer, at, bytes.max(1)).is_empty();
+    let is_paged = |at, bytes| is_paged(thread, at, bytes);
     let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
     let is_read_only =
         || lock(&apart.read_only).overlaps(&(args[0]..args[0].saturating_add(args[1].max(1))));
+    if would_pin(thread, row, args) && leaves_before(worker, thread, row.name) {
+        return Verdict::Answer(ERESTARTNOINTR);
+    }
     let needs_home = match i64::from(row.nr) {
         libc::SYS_futex => return futex::call(worker, thread, apart, args),
         libc::SYS_mprotect if is_read_only() => return Verdict::Answer(-i64::from(libc::EACCES)),
@@ -49,6 +55,18 @@ pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]
         libc::SYS_msync => return sync(thread, apart, args),
         libc::SYS_mlock | libc::SYS_mlock2 | libc::SYS_getrandom => is_paged(args[0], args[1]),
         libc::SYS_mlockall | libc::SYS_futex_waitv => true,
+        libc::SYS_mincore => is_paged(args[2], args[1].div_ceil(PAGE_BYTES)),
+        libc::SYS_sigaltstack if points_into(thread, row, args) => true,
+        libc::SYS_sigaltstack => {
+            // stack_t: address, flags, size.
+            let mut stack = [[0; 8]; 3];
+            let is_given = thread
+                .memory()
+                .read(args[0], stack.as_flattened_mut())
+                .is_ok();
+            let [at, _, bytes] = stack.map(u64::from_ne_bytes);
+            is_given && is_paged(at, bytes)
+        }
         _ if row.name == "futex_requeue" => true,
         _ => points_into(thread, row, args),
     };
@@ -58,17 +76,49 @@ pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]
     }
 }
 
+/// Whether a process cannot migrate any more after this call, or may not be able to.
+fn would_pin(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
+    const ARCH_REQ_XCOMP_PERM: u64 = 0x1023;
+    const ARCH_SHSTK_ENABLE: u64 = 0x5001;
+    match row.name {
+        "mseal" | "map_shadow_stack" => true,
+        "arch_prctl" => matches!(args[0], ARCH_REQ_XCOMP_PERM | ARCH_SHSTK_ENABLE),
+        "madvise" => {
+            args[2] as i32 == sys::guard_pages::INSTALL && is_paged(thread, args[0], args[1])
+        }
+        _ => false,
+    }
+}
+
+/// A thread is about to do `what`, after which its process could not follow its shared memory home. So a process
+/// that runs apart migrates home now. Returns whether it does: the thread then repeats its call there.
+pub(crate) fn leaves_before(worker: &Worker, thread: &Thread, what: &str) -> bool {
+    let leave = || {
+        let what = format!("{what} while it shares memory with other nodes");
+        worker.supervisor.migrate_home(&thread.process, &what)
+    };
+    thread.process.apart().is_some() && matches!(leave(), Decision::Leaves)
+}
+
+/// Names a call of the clone family that a process which runs apart makes at home.
+pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<&'static str> {
+    thread.process.apart()?;
+    let is_twin = birth.shares_memory() && !birth.is_thread() && !birth.is_vfork();
+    let uses_paged = birth.addresses().iter().any(|at| is_paged(thread, *at, 1));
+    (is_twin || uses_paged).then_some("clone with memory that it shares with other nodes")
+}
+
+/// Whether some of the `bytes` from address `at` on belong to a paged object.
+pub(crate) fn is_paged(thread: &Thread, at: u64, bytes: u64) -> bool {
+    let apart = thread.process.apart();
+    apart.is_some_and(|apart| !apart.areas(thread.outer, at, bytes.max(1)).is_empty())
+}
+
 /// Whether a call points into a paged object. The kernel here would not wait for the page.
 pub(crate) fn points_into(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
-    let Some(apart) = thread.process.apart() else {
-        return false;
-    };
     let is_pointer = |index: &usize| !matches!(row.arg(*index), Arg::Int | Arg::Int32 | Arg::Fd);
-    (0..row.args.len()).filter(is_pointer).any(|index| {
-        !apart
-            .areas(thread.outer, args[index], POINTED_BYTES)
-            .is_empty()
-    })
+    let mut pointers = (0..row.args.len()).filter(is_pointer);
+    pointers.any(|index| is_paged(thread, args[index], POINTED_BYTES))
 }
 
 /// Names a call that brings its process home, for the user.

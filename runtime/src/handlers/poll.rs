@@ -15,6 +15,7 @@ use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
+use super::paged_memory;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
@@ -56,6 +57,10 @@ pub(crate) fn wait(
         Ok(mask) if at != 0 && bytes == 8 => mask,
         _ => return worker.forward(thread, row, &args),
     };
+    if paged_memory::is_paged(thread, at, bytes) {
+        // The kernel here would read the mask for rt_sigsuspend.
+        return worker.migrate_home(thread, &paged_memory::reason(row));
+    }
     const NEVER_BLOCKED: u64 = 1 << (libc::SIGKILL - 1) | 1 << (libc::SIGSTOP - 1);
     let temporary = TemporaryMask {
         mask: mask & !NEVER_BLOCKED,

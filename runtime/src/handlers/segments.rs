@@ -91,7 +91,7 @@ pub(crate) fn attach(
 pub(crate) fn detach(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
     // The deputy of a process that has just left home has the segment attached until it drops its memory.
     thread.process.pages.wait_for(Stage::Alone);
-    let attached = attachments(worker, thread.process.outer, None);
+    let attached = attachments(worker, thread.outer, None);
     let ranges: Vec<_> = attached
         .into_iter()
         .filter(|(at, _)| *at == args[0])

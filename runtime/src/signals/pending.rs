@@ -5,6 +5,8 @@ use image::capture::status_field;
 /// Pending and blocked signals of a thread. Those pending for its process are included.
 pub(crate) struct Sets {
     pub(crate) pending: u64,
+    /// Those of `pending` that only this thread can receive.
+    pub(crate) own: u64,
     pub(crate) blocked: u64,
 }
 
@@ -14,6 +16,7 @@ pub(crate) fn sets(outer: i32) -> Option<Sets> {
     let set = |name| status_field(&status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
     Some(Sets {
         pending: set("SigPnd:")? | set("ShdPnd:")?,
+        own: set("SigPnd:")?,
         blocked: set("SigBlk:")?,
     })
 }

@@ -54,6 +54,7 @@ impl Tracer {
         if let Some(birth) = self.births.remove(&outer) {
             self.has_no_body(birth.pid);
         }
+        self.child_lanes.remove(&outer);
         self.newborn.remove(&outer);
         self.early.remove(&outer);
         self.shortenings.forget(outer);
@@ -61,6 +62,7 @@ impl Tracer {
             return self.prepared_ended(outer);
         };
         let process = Arc::clone(&thread.process);
+        lock(&process.receivers).forget(outer);
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
@@ -88,9 +90,8 @@ impl Tracer {
         self.leaders.remove(&outer);
         self.supervisor.objects.end_watch(outer);
         // What it has written must be at home before its end is known there.
-        let (home, left) = (&self.supervisor.home, self.leaders.keys().copied());
-        self.supervisor.objects.tell_changes(home);
-        self.supervisor.objects.tell_unused(home, left);
+        self.supervisor.objects.tell_changes(&self.supervisor.home);
+        self.supervisor.tell_unused_objects();
         self.frozen.remove(&process.pid);
         self.end_preceding(process.pid);
         let was_recalled = self.forget_recall(process.pid);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
+use image::capacity;
 use protocol::Kind;
 use protocol::messages::control::ToHome;
 use sys::errno::ERESTARTNOINTR;
@@ -13,13 +14,14 @@ use sys::thread::lock;
 use super::inbox::Order;
 use super::stopped_call::repeat;
 use super::{Result, Tracer, fork_memory};
-use crate::clone::{Birth, Refusal};
+use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
 use crate::files::readahead;
 use crate::files::turn;
-use crate::forwarding::client::{GONE, VFORKS_AT_HOME};
+use crate::forwarding::client::{GONE, Link, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
 use crate::guest::{Process, Thread};
 use crate::guest_memory::BodyMemory;
+use crate::handlers::paged_memory;
 use crate::inside::offers;
 use crate::migration::page_stage::Stage;
 use crate::signals;
@@ -62,22 +64,44 @@ impl Tracer {
         {
             return self.park(outer, &thread, "fork with more memory than its host has");
         }
+        if let Some(what) = paged_memory::hinders_birth(&thread, &birth)
+            && self.obstacle(&thread.process).is_none()
+        {
+            return self.park(outer, &thread, what);
+        }
+        if !capacity::suffices_for(self.supervisor.threads.count() + self.births.len() + 1) {
+            return self.fork_at_home(outer);
+        }
         self.births.insert(outer, birth);
         let supervisor = Arc::clone(&self.supervisor);
         let ask = move || {
             // The child gets the pipes of its parent.
             lock(&thread.state).making = Some((&CLONE, [0; 6]));
             thread.process.shortcuts.end();
-            let result = ask_home(&supervisor, &thread, &birth);
+            // The lane before the child: a child without one would have to end.
+            let lane = supervisor.unbound_link().ok().map(Box::new);
+            let result = match lane {
+                Some(_) => ask_home(&supervisor, &thread, &birth),
+                None => FORKS_AT_HOME,
+            };
             lock(&thread.state).making = None;
-            supervisor.inbox.send(Order::Born { outer, result });
+            supervisor.inbox.send(Order::Born {
+                outer,
+                result,
+                lane,
+            });
         };
         self.supervisor.helpers.run(Box::new(ask));
         Ok(())
     }
 
     /// Home has answered the fork.
-    pub(super) fn home_forked(&mut self, outer: i32, result: i64) -> Result<()> {
+    pub(super) fn home_forked(
+        &mut self,
+        outer: i32,
+        result: i64,
+        lane: Option<Box<Link>>,
+    ) -> Result<()> {
         let Some(birth) = self.births.get_mut(&outer) else {
             self.has_no_body(i32::try_from(result).unwrap_or(0));
             return Ok(());
@@ -85,6 +109,10 @@ impl Tracer {
         if result == VFORKS_AT_HOME {
             self.births.remove(&outer);
             return self.vfork_at_home(outer);
+        }
+        if result == FORKS_AT_HOME {
+            self.births.remove(&outer);
+            return self.fork_at_home(outer);
         }
         let answer = if result == GONE {
             -i64::from(libc::EAGAIN)
@@ -96,6 +124,7 @@ impl Tracer {
         }
         if let Some(pid) = i32::try_from(result).ok().filter(|pid| *pid > 1) {
             birth.pid = pid;
+            self.child_lanes.extend(lane.map(|lane| (outer, *lane)));
             return self.release(outer);
         }
         self.births.remove(&outer);
@@ -135,7 +164,7 @@ impl Tracer {
     }
 
     /// The body's fork has failed. If a pending signal was the reason, the kernel repeats the call
-    /// after the signal.
+    /// after the signal. Otherwise this host lacks something that home has.
     pub(super) fn not_forked(
         &mut self,
         outer: i32,
@@ -148,15 +177,10 @@ impl Tracer {
             ptrace::set_registers(outer, &regs)?;
         } else {
             birth.restore(&mut regs, memory);
+            regs.orig_rax = birth.nr();
             ptrace::set_registers(outer, &regs)?;
-            self.births.remove(&outer);
-            self.remind(outer);
-            let errno = -(regs.rax as i64);
-            let reason = format!("its body could not fork (errno {errno})");
-            self.supervisor.home.tell(&ToHome::Cannot {
-                pid: birth.pid,
-                reason,
-            });
+            self.undo_birth(outer, birth);
+            return Ok(());
         }
         ptrace::resume(outer, 0)
     }
@@ -214,7 +238,11 @@ impl Tracer {
             process
         };
         *lock(&thread.forking) = None;
-        let link = match self.supervisor.link(birth.pid) {
+        let link = match self.child_lanes.remove(&parent) {
+            Some(mut lane) => lane.bind(birth.pid).map(|()| lane),
+            None => self.supervisor.link(birth.pid),
+        };
+        let link = match link {
             Ok(link) => link,
             Err(error) => {
                 // Home ends the deputy, and with it the body.
@@ -247,7 +275,7 @@ impl Tracer {
     }
 
     /// Sends a thread the signals that were deferred until its child existed.
-    fn give_held_back(&self, thread: &Thread) {
+    pub(super) fn give_held_back(&self, thread: &Thread) {
         for sent in std::mem::take(&mut *lock(&thread.held_back)) {
             signals::inject(
                 &self.supervisor.home,

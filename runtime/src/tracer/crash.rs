@@ -1,6 +1,8 @@
 //! Processes that a signal is about to end with a core file, core(5). Only at home is the directory for
 //! it, and the program that home's kernel may hand it to: so the process migrates home with the
 //! signal pending, and ends there. Home decides, because most processes leave no core file.
+//!
+//! A signal whose handler would run on a stack in a paged object is received at home in the same way.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use sys::ptrace;
 
 use super::{Result, Tracer};
 use crate::guest::{Incoming, Thread};
+use crate::handlers::paged_memory;
 use sys::thread::lock;
 
 impl Tracer {
@@ -23,12 +26,37 @@ impl Tracer {
         thread: &Arc<Thread>,
         signal: i32,
     ) -> Result<bool> {
-        let process = &thread.process;
-        if !fatal_signals::dumps_core(outer, signal) || self.obstacle(process).is_some() {
+        let pid = thread.process.pid;
+        match fatal_signals::dumps_core(outer, signal) {
+            true => self.receive_at_home(outer, thread, &ToHome::Crashed { pid }),
+            false => Ok(false),
+        }
+    }
+
+    /// As [`Self::leaves_core`], for a signal with a handler: the kernel here would not wait for a page of the
+    /// stack that is on another node.
+    pub(super) fn has_paged_stack(&mut self, outer: i32, thread: &Thread) -> Result<bool> {
+        /// Enough for a signal frame with the largest registers.
+        const FRAME_BYTES: u64 = 16 << 10;
+        if thread.process.apart().is_none() {
+            return Ok(false);
+        }
+        let frame = ptrace::registers(outer)?.rsp.saturating_sub(FRAME_BYTES);
+        if !paged_memory::is_paged(thread, frame, FRAME_BYTES) {
+            return Ok(false);
+        }
+        let pid = thread.process.pid;
+        let reason = "it has a stack in memory that it shares with other nodes".to_owned();
+        self.receive_at_home(outer, thread, &ToHome::AskReturn { pid, reason })
+    }
+
+    /// Keeps a thread stopped before its signal and sends home `request`, unless the process cannot migrate.
+    fn receive_at_home(&mut self, outer: i32, thread: &Thread, request: &ToHome) -> Result<bool> {
+        if self.obstacle(&thread.process).is_some() {
             return Ok(false);
         }
         let info = ptrace::signal_info(outer)?;
-        let pid = process.pid;
+        let pid = thread.process.pid;
         let is_new = !self.leaving.contains_key(&pid);
         let leaving = self.leaving.entry(pid).or_default();
         leaving.asks = true;
@@ -37,7 +65,7 @@ impl Tracer {
             // It stops at once again, as all threads of the process.
             ptrace::resume(outer, 0)?;
         } else if is_new {
-            self.supervisor.home.tell(&ToHome::Crashed { pid });
+            self.supervisor.home.tell(request);
         }
         Ok(true)
     }

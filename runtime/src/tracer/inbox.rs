@@ -75,8 +75,12 @@ pub(crate) enum Order {
     Resume { outer: i32 },
     /// Make a body. An old one of the same pid is replaced.
     Arrive(Box<Arrival>),
-    /// Home's answer to a call of the clone family by this thread (outer id).
-    Born { outer: i32, result: i64 },
+    /// Home's answer to a call of the clone family by this thread (outer id), and the lane for its child.
+    Born {
+        outer: i32,
+        result: i64,
+        lane: Option<Box<Link>>,
+    },
     /// Home has checked the call at which this thread (outer id) is stopped.
     Checked {
         outer: i32,

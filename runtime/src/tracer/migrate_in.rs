@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use image::capacity;
 use image::deputy::CHILD_FLAGS;
 use image::postcopy::fault_handler::Filler;
 use image::process_state::clocks::Clocks;
@@ -105,6 +106,11 @@ impl Tracer {
     /// Makes the bodies and starts them; none starts if one cannot be made.
     fn make_bodies(&mut self, all: Vec<Arrival>) {
         let pids: Vec<i32> = all.iter().map(|arrival| arrival.image.pid).collect();
+        let threads: usize = all.iter().map(|arrival| arrival.links.len()).sum();
+        if !capacity::suffices_for(self.supervisor.threads.count() + threads) {
+            let reason = format!("its job would have {}", capacity::OUTGROWN);
+            return self.cannot_make(&pids, &reason);
+        }
         let images = all.iter().map(|arrival| &arrival.image);
         let at_home = |number| self.supervisor.object_file(number);
         let objects = match shared_memory::make(images, at_home) {

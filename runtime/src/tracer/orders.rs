@@ -14,8 +14,12 @@ impl Tracer {
     pub(super) fn obey(&mut self, order: Order) {
         match order {
             Order::Arrive(arrival) => self.arrive(arrival),
-            Order::Born { outer, result } => {
-                if let Err(error) = self.home_forked(outer, result) {
+            Order::Born {
+                outer,
+                result,
+                lane,
+            } => {
+                if let Err(error) = self.home_forked(outer, result, lane) {
                     tracing::debug!("fork of thread {outer}: {error}");
                 }
             }

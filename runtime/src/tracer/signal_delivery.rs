@@ -28,6 +28,14 @@ impl Tracer {
         if self.shortenings.is_not_ended_by(outer, signal) {
             return self.ignored(outer, signal);
         }
+        if self.shortenings.waits_through(outer, signal)
+            && let Some(thread) = self.supervisor.threads.get(outer)
+        {
+            signals::take_incoming(&thread.process, signal);
+            let pid = thread.process.pid;
+            self.supervisor.home.tell(&ToHome::StopSelf { pid, signal });
+            return self.shortenings.go_on(outer);
+        }
         self.shortenings.signalled(outer)?;
         let written = self.supervisor.threads.get(outer).and_then(|thread| {
             let arrived = &mut lock(&thread.state).arrived;
@@ -82,6 +90,7 @@ impl Tracer {
         self.end_suspension(outer, &thread)?;
         let mut regs = ptrace::registers(outer)?;
         if let libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 = regs.orig_rax as i64 {
+            lock(&thread.state).interrupted = None;
             regs.rax = -i64::from(libc::EINTR) as u64;
             ptrace::set_registers(outer, &regs)?;
         }
@@ -106,6 +115,9 @@ impl Tracer {
             return ptrace::resume(outer, 0);
         }
         if disposition == Disposition::Handled {
+            if self.has_paged_stack(outer, thread)? {
+                return Ok(());
+            }
             Self::end_call(outer, thread)?;
             let place = || process.vdso.clone();
             if let Some(end) = vdso::leave_before_signal(process.outer, outer, signal, place)? {

@@ -11,7 +11,7 @@ const PIECES_MAX: u64 = 1024;
 /// Bytes of a `struct iovec`.
 const PIECE_BYTES: usize = 16;
 /// Bytes of a `struct msghdr`.
-const HEADER_BYTES: usize = 56;
+pub(crate) const HEADER_BYTES: usize = 56;
 /// Offsets in a `struct msghdr`: address and number of the pieces, and address and length of the
 /// control data.
 const HEADER_PIECES: usize = 16;
@@ -34,26 +34,14 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl Vectors {
-    /// Whether the call writes or receives many pieces, and may move fewer bytes when it is
-    /// interrupted.
-    pub(crate) fn are_moved(nr: u32) -> bool {
-        matches!(
-            i64::from(nr),
-            libc::SYS_writev | libc::SYS_sendmsg | libc::SYS_recvmsg
-        )
-    }
-
-    /// Reads the pieces of a call that writes them.
-    pub(crate) fn of_write(nr: u32, args: &[u64; 6], read: Read) -> Option<Vectors> {
-        Vectors::are_moved(nr).then(|| Vectors::of(nr, args, read))?
-    }
-
     /// Reads the pieces of a call; `None` if the memory cannot be read.
     pub(crate) fn of(nr: u32, args: &[u64; 6], read: Read) -> Option<Vectors> {
         let (header, at, count) = match i64::from(nr) {
-            libc::SYS_writev | libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
-                (None, args[1], args[2])
-            }
+            libc::SYS_writev
+            | libc::SYS_pwritev2
+            | libc::SYS_readv
+            | libc::SYS_preadv
+            | libc::SYS_preadv2 => (None, args[1], args[2]),
             libc::SYS_sendmsg | libc::SYS_recvmsg => {
                 let mut header = [0; HEADER_BYTES];
                 read(args[1], &mut header).then_some(())?;

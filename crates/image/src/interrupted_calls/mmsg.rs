@@ -1,6 +1,12 @@
 //! Calls for many messages, sendmmsg(2) and recvmmsg(2), interrupted after some of them.
 
-use crate::interrupted_calls::iovec::{Read, Vectors};
+use nix::sys::socket::{getsockopt, sockopt};
+use sys::errno::ERESTARTSYS;
+use sys::vm;
+
+use crate::interrupted_calls::iovec::{HEADER_BYTES, Read, Vectors};
+use crate::interrupted_calls::socket_timeout::Socket;
+use crate::interrupted_calls::{memory_of, word_at};
 
 /// Most messages of one call (UIO_MAXIOV).
 const MESSAGES_MAX: u64 = 1024;
@@ -8,35 +14,109 @@ const MESSAGES_MAX: u64 = 1024;
 pub(crate) const MESSAGE_BYTES: u64 = 64;
 const SENT: u64 = 56;
 
-/// Whether call `nr` is one of them.
-pub(crate) fn are_many(nr: u32) -> bool {
-    [libc::SYS_sendmmsg, libc::SYS_recvmmsg].contains(&i64::from(nr))
+/// Whether a call must continue after `done` messages, because only an interruption has ended it. The flags
+/// MSG_DONTWAIT and MSG_WAITFORONE end recvmmsg for good, and so does a timeout of which nothing is left.
+pub(crate) fn goes_on(nr: u32, args: &[u64; 6], done: u64, read: Read) -> bool {
+    let has_more = done < (args[2] & 0xffff_ffff).min(MESSAGES_MAX);
+    if i64::from(nr) == libc::SYS_sendmmsg {
+        return has_more || Last::if_partial(nr, args, done, read).is_some();
+    }
+    let is_left = |at: u64| word_at(at, read).is_some_and(|time| time != 0);
+    has_more
+        && args[3] as i32 & (libc::MSG_WAITFORONE | libc::MSG_DONTWAIT) == 0
+        && (args[4] == 0 || is_left(args[4]) || is_left(args[4].wrapping_add(8)))
 }
 
-/// Returns how many messages a call in total wants that must continue after `done` of them, because
-/// only an interruption has ended it. A partly sent message ends the call for good, and so do a
-/// time limit and the flags MSG_DONTWAIT and MSG_WAITFORONE.
-pub(crate) fn wanted(nr: u32, args: &[u64; 6], done: u64, read: Read) -> Option<u64> {
-    let flags = args[3] as i32;
-    let all = (args[2] & 0xffff_ffff).min(MESSAGES_MAX);
-    let goes_on = match i64::from(nr) {
-        _ if done >= all => false,
-        libc::SYS_sendmmsg => was_sent_whole(args[1], done, read),
-        libc::SYS_recvmmsg => {
-            args[4] == 0 && flags & (libc::MSG_WAITFORONE | libc::MSG_DONTWAIT) == 0
+/// Returns whether an interruption has ended a recvmmsg of thread `tid` of this node after some messages. The kernel
+/// keeps that as the socket's error for the next call, recvmmsg(2) BUGS, from where this takes it.
+pub fn take_interruption(tid: i32, nr: u32, args: &[u64; 6]) -> bool {
+    let error = || getsockopt(&Socket::of(tid, nr, args)?, sockopt::SocketError).ok();
+    i64::from(nr) == libc::SYS_recvmmsg
+        && error().is_some_and(|errno| errno == libc::EINTR || i64::from(errno) == -ERESTARTSYS)
+}
+
+/// The last message of a sendmmsg on a stream, of which only a part was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Last {
+    /// Address of its header, which has the layout of that of sendmsg(2).
+    pub at: u64,
+    /// Bytes that were sent.
+    pub sent: u32,
+}
+
+impl Last {
+    /// Returns message number `done` of a call, counted from 1, if it was sent in part.
+    pub fn if_partial(nr: u32, args: &[u64; 6], done: u64, read: Read) -> Option<Last> {
+        if i64::from(nr) != libc::SYS_sendmmsg {
+            return None;
         }
-        _ => false,
-    };
-    goes_on.then_some(all)
+        let at = args[1].wrapping_add(done.checked_sub(1)?.wrapping_mul(MESSAGE_BYTES));
+        let last = Last {
+            at,
+            sent: sent_of(at, read)?,
+        };
+        (u64::from(last.sent) < last.pieces(read)?.bytes()).then_some(last)
+    }
+
+    /// Address of the number of bytes sent.
+    pub fn count_at(self) -> u64 {
+        self.at.wrapping_add(SENT)
+    }
+
+    fn pieces(self, read: Read) -> Option<Vectors> {
+        Vectors::of(libc::SYS_sendmsg as u32, &[0, self.at, 0, 0, 0, 0], read)
+    }
+
+    /// Returns the message as its rest, and the memory that it needs, which ends at `below` or earlier.
+    pub(crate) fn rest(self, below: u64, read: Read) -> Option<(PartMessage, (u64, Vec<u8>))> {
+        let mut own = [0; HEADER_BYTES];
+        read(self.at, &mut own).then_some(())?;
+        let mut pieces = self.pieces(read)?;
+        pieces.skip(self.sent.into());
+        let memory = pieces.give(&mut [0; 6], below)?;
+        let message = PartMessage {
+            last: self,
+            own,
+            rest: *memory.1.first_chunk()?,
+        };
+        Some((message, memory))
+    }
 }
 
-fn was_sent_whole(array: u64, done: u64, read: Read) -> bool {
-    let at = array.wrapping_add(done.wrapping_sub(1).wrapping_mul(MESSAGE_BYTES));
+fn sent_of(message: u64, read: Read) -> Option<u32> {
     let mut sent = [0; 4];
-    // The header of each message has the layout of a sendmsg(2).
-    let message = Vectors::of(libc::SYS_sendmsg as u32, &[0, at, 0, 0, 0, 0], read);
-    read(at.wrapping_add(SENT), &mut sent)
-        && message.is_some_and(|message| message.bytes() == u64::from(u32::from_ne_bytes(sent)))
+    read(message.wrapping_add(SENT), &mut sent).then(|| u32::from_ne_bytes(sent))
+}
+
+/// A message whose header describes only its rest, while that is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PartMessage {
+    last: Last,
+    /// The program's header.
+    own: [u8; HEADER_BYTES],
+    rest: [u8; HEADER_BYTES],
+}
+
+impl PartMessage {
+    /// Replaces the header in thread `tid` of this node. Returns whether that succeeded.
+    pub(crate) fn put(&self, tid: i32) -> bool {
+        vm::write(tid, self.last.at, &self.rest).is_ok()
+    }
+
+    /// Restores the header, and adds the earlier part to the bytes sent. Takes the result of the call, and returns
+    /// it without this message, which was counted before.
+    pub(crate) fn put_back(&self, tid: i32, result: i64) -> i64 {
+        // EFAULT: another thread has unmapped the messages.
+        let _ = vm::write(tid, self.last.at, &self.own);
+        if result <= 0 {
+            return result;
+        }
+        if let Some(more) = sent_of(self.last.at, &memory_of(tid)) {
+            let sent = self.last.sent.wrapping_add(more);
+            let _ = vm::write(tid, self.last.count_at(), &sent.to_ne_bytes());
+        }
+        result - 1
+    }
 }
 
 /// Changes the arguments of such a call to the rest after `done` messages.
@@ -74,28 +154,30 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_behind_a_message_that_is_sent_whole() {
+    fn goes_on_until_all_messages_are_sent_whole() {
         let nr = libc::SYS_sendmmsg as u32;
         let mut args = [3, ARRAY, 3, 0, 0, 0];
-        assert_eq!(wanted(nr, &args, 2, &sent(100)), Some(3));
-        assert_eq!(wanted(nr, &args, 2, &sent(99)), None);
-        assert_eq!(
-            wanted(nr, &[3, 0x8000_0000, 3, 0, 0, 0], 2, &sent(100)),
-            None
-        );
+        assert!(goes_on(nr, &args, 2, &sent(100)));
+        assert!(goes_on(nr, &args, 3, &sent(99)));
+        assert!(!goes_on(nr, &args, 3, &sent(100)));
+        let last = |args| Last::if_partial(nr, args, 2, &sent(99)).map(|last| (last.at, last.sent));
+        assert_eq!(last(&[3, ARRAY, 3, 0, 0, 0]), Some((ARRAY + 64, 99)));
+        assert_eq!(last(&[3, 0x8000_0000, 3, 0, 0, 0]), None);
         skip(&mut args, 2);
         assert_eq!(args[1..3], [ARRAY + 128, 1]);
     }
 
     #[test]
     fn waits_for_messages_that_are_wanted() {
-        let wanted = |flags: i32, limit| {
-            let args = [3, ARRAY, 5000, flags as u64, limit, 0];
-            wanted(libc::SYS_recvmmsg as u32, &args, 1, &sent(0))
+        let waits = |flags: i32, timeout| {
+            let args = [3, ARRAY, 5000, flags as u64, timeout, 0];
+            goes_on(libc::SYS_recvmmsg as u32, &args, 1, &sent(0))
         };
-        assert_eq!(wanted(0, 0), Some(1024));
-        assert_eq!(wanted(0, 0x2000), None);
-        assert_eq!(wanted(libc::MSG_WAITFORONE, 0), None);
-        assert_eq!(wanted(libc::MSG_DONTWAIT, 0), None);
+        assert!(waits(0, 0));
+        // The piece reads as 100 ns that are left.
+        assert!(waits(0, PIECE));
+        assert!(!waits(0, 0x2000));
+        assert!(!waits(libc::MSG_WAITFORONE, 0));
+        assert!(!waits(libc::MSG_DONTWAIT, 0));
     }
 }

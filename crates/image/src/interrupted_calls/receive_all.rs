@@ -71,7 +71,7 @@ impl Socket {
 
 /// Whether thread `tid` of this node, which is about to receive the rest of a call, can do so.
 pub(crate) fn goes_on(tid: i32, nr: u32, args: &[u64; 6], read: Read) -> bool {
-    let source = Socket::of(tid, nr, args[0]).and_then(|socket| socket.source().ok());
+    let source = Socket::of(tid, nr, args).and_then(|socket| socket.source().ok());
     source.is_some_and(|source| source.goes_on(nr, args, read))
 }
 

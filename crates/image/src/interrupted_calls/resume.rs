@@ -4,17 +4,18 @@ use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
-use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
+use sys::errno::{ERESTARTNOHAND, RESTARTS};
 use sys::ptrace::{self, Registers};
 use sys::seccomp::NOWHERE;
 
-use crate::interrupted_calls::short_reads::was_cut;
+use crate::interrupted_calls::mmsg::PartMessage;
 use crate::interrupted_calls::socket_timeout::{Limited, Socket};
 use crate::interrupted_calls::wait_start::Seen;
 use crate::interrupted_calls::{
-    FOREVER, Rest, Shortened, Unfinished, arguments, from_its_arguments, is_about_to_call,
-    keep_endless, memory_of, now_ns, of_call, of_socket, receive_all, return_from_call,
-    says_how_long, set_arguments, shorten, stand_before_rest, with_mask,
+    FOREVER, Rest, SYS_IO_PGETEVENTS, Shortened, Unfinished, after_wait, arguments, copies,
+    from_its_arguments, is_about_to_call, keep_endless, memory_of, mmsg, now_ns, of_call,
+    of_socket, receive_all, return_from_call, says_how_long, set_arguments, shorten,
+    stand_before_rest, with_mask,
 };
 use crate::proc_files::status_field;
 
@@ -29,34 +30,48 @@ fn limit_socket(tid: i32, unfinished: &Unfinished, args: &[u64; 6]) -> Option<Li
     if says_how_long(unfinished.nr, args) {
         return None;
     }
-    let socket = Socket::of(tid, unfinished.nr, args[0])?;
+    let socket = Socket::of(tid, unfinished.nr, args)?;
     let left = Duration::from_nanos(deadline_ns.saturating_sub(now_ns()));
     Limited::to(socket, left)
 }
 
-/// Whether only our interruption has ended the call of a stopped thread.
-fn is_ended_by_us(tid: i32, regs: &Registers) -> bool {
-    let (nr, result) = (regs.orig_rax as i64, regs.rax as i64);
-    // Some calls return EINTR after any interruption. No signal handler has run, or the thread
-    // would be stopped at its start.
-    let is_interrupted = nr >= 0 && result == -i64::from(libc::EINTR);
-    is_interrupted || was_cut(tid, nr, &arguments(regs), result)
+/// Whether only our interruption has ended the call of a stopped thread: some calls return EINTR after any. No
+/// signal handler has run, or the thread would be stopped at its start.
+fn is_ended_by_us(regs: &Registers) -> bool {
+    regs.orig_rax as i64 >= 0 && regs.rax as i64 == -i64::from(libc::EINTR)
+}
+
+/// Whether thread `tid` of this node can make the rest of a transfer.
+fn can_transfer_rest(tid: i32, nr: u32, args: &[u64; 6]) -> bool {
+    // Natively short or not, the rest may be tried; but it must not find the error of the interruption.
+    mmsg::take_interruption(tid, nr, args);
+    match copies::output(nr, args) {
+        Some(output) => copies::goes_on(tid, output),
+        None => !receive_all::receives(nr) || receive_all::goes_on(tid, nr, args, &memory_of(tid)),
+    }
+}
+
+/// Returns whether the program of thread `tid` of this node has chosen to ignore `signal`, and whether to catch it.
+fn disposition(tid: i32, signal: i32) -> [bool; 2] {
+    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
+    ["SigIgn:", "SigCgt:"].map(|set| {
+        let set = status_field(&status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        set.is_some_and(|set| set & 1 << (signal - 1) != 0)
+    })
 }
 
 /// Whether thread `tid` of this node ignores `signal`, by its program's choice or by default,
 /// signal(7).
 fn ignores(tid: i32, signal: i32) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
-    let has = |set| {
-        let set = status_field(&status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        set.is_some_and(|set| set & 1 << (signal - 1) != 0)
-    };
+    let [is_ignored, is_caught] = disposition(tid, signal);
     let by_default = [libc::SIGCHLD, libc::SIGCONT, libc::SIGURG, libc::SIGWINCH];
-    has("SigIgn:") || by_default.contains(&signal) && !has("SigCgt:")
+    is_ignored || by_default.contains(&signal) && !is_caught
 }
 
 /// Calls that return EINTR after any signal, even without a handler, signal(7).
-const ENDED_BY_ANY: [i64; 6] = [
+const ENDED_BY_ANY: [i64; 8] = [
+    libc::SYS_io_getevents,
+    libc::SYS_io_uring_enter,
     libc::SYS_epoll_wait,
     libc::SYS_epoll_pwait,
     libc::SYS_epoll_pwait2,
@@ -99,15 +114,6 @@ fn resume(tid: i32, is_watched: bool) -> io::Result<()> {
     }
 }
 
-/// A call with its original arguments.
-fn whole(args: [u64; 6]) -> Shortened {
-    Shortened {
-        args,
-        memory: None,
-        done: 0,
-    }
-}
-
 /// Traced threads that complete an interrupted call with changed arguments.
 pub struct Shortenings {
     running: HashMap<i32, Running>,
@@ -130,12 +136,32 @@ struct Running {
     mask: Option<u64>,
     /// Part of the call that was done before.
     done: u64,
+    /// The message whose header is replaced meanwhile.
+    message: Option<PartMessage>,
     /// Whether the thread has entered the call, according to its stops.
     inside: bool,
     /// Whether the program has made another call than this one, so that its filters are not to judge it.
     from_nowhere: bool,
     /// Where the program continues after such a call, while the thread is in it.
     behind: Option<u64>,
+}
+
+impl Running {
+    /// Sets the timeout of the call that thread `tid` is entering to what is left now. The thread may have been
+    /// stopped for any time, and may repeat the call after an interruption.
+    fn renew_timeout(&self, tid: i32) -> io::Result<()> {
+        if self.limited.is_some() || !self.unfinished.has_deadline() {
+            return Ok(());
+        }
+        let mut regs = ptrace::registers(tid)?;
+        let read = memory_of(tid);
+        let rest = shorten(&self.unfinished, &self.own, regs.rsp, now_ns(), &read);
+        match rest.filter(|rest| rest.put(tid)) {
+            Some(rest) => set_arguments(&mut regs, &rest.args),
+            None => return Ok(()),
+        }
+        ptrace::set_registers(tid, &regs)
+    }
 }
 
 impl Shortenings {
@@ -173,14 +199,9 @@ impl Shortenings {
         }
         let limited = limit_socket(tid, &unfinished, &own).filter(|_| is_here);
         let shortened = match unfinished.rest {
-            _ if limited.is_some() || !is_here => Some(whole(own)),
-            Rest::Until(FOREVER) => Some(whole(own)),
-            Rest::Written(_)
-                if receive_all::receives(unfinished.nr)
-                    && !receive_all::goes_on(tid, unfinished.nr, &own, &memory_of(tid)) =>
-            {
-                None
-            }
+            _ if limited.is_some() || !is_here => Some(Shortened::with(own)),
+            Rest::Until(FOREVER) => Some(Shortened::with(own)),
+            Rest::Written(_) if !can_transfer_rest(tid, unfinished.nr, &own) => None,
             _ => shorten(&unfinished, &own, regs.rsp, now_ns(), &memory_of(tid)),
         };
         let Some(shortened) = shortened.filter(|shortened| shortened.put(tid)) else {
@@ -205,6 +226,7 @@ impl Shortenings {
             own,
             mask,
             done: shortened.done,
+            message: shortened.message,
             inside: false,
             from_nowhere: false,
             behind: None,
@@ -253,6 +275,9 @@ impl Shortenings {
                 // From here on the call itself blocks signals.
                 ptrace::set_signal_mask(tid, mask)?;
             }
+            if (self.is_made_here)(running.unfinished.nr) {
+                running.renew_timeout(tid)?;
+            }
             if running.from_nowhere {
                 let mut regs = ptrace::registers(tid)?;
                 running.behind = Some(std::mem::replace(&mut regs.rip, NOWHERE));
@@ -269,19 +294,8 @@ impl Shortenings {
         if RESTARTS.contains(&(regs.rax as i64)) {
             // Interrupted: the thread repeats the call, or its next stop shows why not.
             running.inside = false;
-            if regs.rax as i64 == ERESTART_RESTARTBLOCK {
-                let (rest, own) = (&running.unfinished, running.own);
-                let shortened = match rest.rest {
-                    _ if running.limited.is_some() => Some(whole(own)),
-                    Rest::Until(FOREVER) => Some(whole(own)),
-                    _ => shorten(rest, &own, regs.rsp, now_ns(), &memory_of(tid)),
-                };
-                if let Some(shortened) = shortened.filter(|shortened| shortened.put(tid)) {
-                    set_arguments(&mut regs, &shortened.args);
-                    from_its_arguments(&mut regs);
-                    ptrace::set_registers(tid, &regs)?;
-                }
-            }
+            from_its_arguments(&mut regs);
+            ptrace::set_registers(tid, &regs)?;
             ptrace::resume_to_call_end(tid, 0)?;
             return Ok(true);
         }
@@ -306,11 +320,16 @@ impl Shortenings {
         let mut regs = ptrace::registers(tid)?;
         set_arguments(&mut regs, &running.own);
         let is_over = running.inside && !RESTARTS.contains(&(regs.rax as i64));
+        let mut result = if is_over { regs.rax as i64 } else { 0 };
+        if let Some(message) = running.message {
+            result = message.put_back(tid, result);
+        }
         if is_over {
             if regs.rax == 0 {
                 running.unfinished.put_back(tid, &running.own);
             }
-            regs.rax = Shortened::whole(running.done, regs.rax as i64) as u64;
+            let result = after_wait(running.unfinished.nr, result);
+            regs.rax = Shortened::whole(running.done, result) as u64;
         }
         ptrace::set_registers(tid, &regs)?;
         Ok((!is_over).then_some(running.unfinished))
@@ -321,6 +340,16 @@ impl Shortenings {
     /// the whole call.
     pub fn is_not_ended_by(&self, tid: i32, signal: i32) -> bool {
         self.running.contains_key(&tid) && ignores(tid, signal)
+    }
+
+    /// Whether thread `tid` makes the rest of a wait, and `signal` is about to stop its process. The wait keeps its
+    /// end then, restart_syscall(2).
+    pub fn waits_through(&self, tid: i32, signal: i32) -> bool {
+        let stops = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
+        let running = self.running.get(&tid);
+        stops.contains(&signal)
+            && running.is_some_and(|call| call.unfinished.has_deadline())
+            && disposition(tid, signal) == [false; 2]
     }
 
     /// Thread `tid`, whose program runs on this node, is about to receive `signal`. If the program
@@ -334,7 +363,10 @@ impl Shortenings {
         let mut regs = ptrace::registers(tid)?;
         let nr = regs.orig_rax as i64;
         // A stop followed by SIGCONT does end such a call.
-        if nr < 0 || regs.rax as i64 != -i64::from(libc::EINTR) || signal == libc::SIGCONT {
+        let is_woken = is_ended_by_us(&regs)
+            // The kernel would restart this one with its whole timeout.
+            || nr == SYS_IO_PGETEVENTS && regs.rax as i64 == ERESTARTNOHAND;
+        if !is_woken || signal == libc::SIGCONT {
             return Ok(None);
         }
         let (nr, args) = (nr as u32, arguments(&regs));
@@ -342,7 +374,7 @@ impl Shortenings {
         let seen = seen
             .and_then(|seen| seen.if_of(tid))
             .filter(|wait| wait.nr == nr);
-        let of_its_socket = || of_socket(nr, Socket::of(tid, nr, args[0])?.limit()?, now_ns());
+        let of_its_socket = || of_socket(nr, Socket::of(tid, nr, &args)?.limit()?, now_ns());
         let rest = seen
             .or_else(|| of_call(tid, nr, &args, now_ns()))
             .or_else(of_its_socket);
@@ -383,14 +415,11 @@ impl Shortenings {
         if let Some(rest) = stand_before_rest(tid, &mut regs) {
             ptrace::set_registers(tid, &regs)?;
             unfinished = Some(rest);
-        } else if is_ended_by_us(tid, &regs) {
+        } else if is_ended_by_us(&regs) {
             let seen = self.interrupted.remove(&tid);
             unfinished = unfinished.or(seen.and_then(|seen| seen.if_of(tid)));
-            regs.rax = match regs.rax as i64 == -i64::from(libc::EINTR) {
-                // A handler that runs before the call is repeated ends it.
-                true => ERESTARTNOHAND,
-                false => ERESTARTNOINTR,
-            } as u64;
+            // A handler that runs before the call is repeated ends it.
+            regs.rax = ERESTARTNOHAND as u64;
             ptrace::set_registers(tid, &regs)?;
         } else {
             keep_endless(tid)?;

@@ -1,10 +1,11 @@
-//! Reads of generated devices such as /dev/urandom, which can return short when interrupted. They
-//! are repeated from their start: the bytes read before are not needed.
+//! Reads of generated devices such as /dev/urandom, which can return short when interrupted.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
-use crate::interrupted_calls::iovec::Vectors;
+use syscalls::interruption::{Interruption, Partial};
+
+use crate::interrupted_calls::iovec::{Vectors, WRITE_BYTES_MAX};
 use crate::interrupted_calls::memory_of;
 
 /// Major number of the memory devices, and minor numbers of zero, full, random and urandom; see
@@ -14,19 +15,18 @@ const MINORS: [u64; 4] = [5, 7, 8, 9];
 
 /// Whether call `nr` of thread `tid` has returned short only because the tracer stopped it.
 pub fn was_cut(tid: i32, nr: i64, args: &[u64; 6], result: i64) -> bool {
-    let wanted = match nr {
-        libc::SYS_read | libc::SYS_pread64 => args[2],
-        libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
-            match Vectors::of(nr as u32, args, &memory_of(tid)) {
-                Some(pieces) => pieces.bytes(),
-                None => return false,
-            }
-        }
-        libc::SYS_getrandom => args[1],
-        _ => return false,
+    let Ok(nr) = u32::try_from(nr) else {
+        return false;
     };
-    let is_short = result > 0 && (result as u64) < wanted;
-    is_short && (nr == libc::SYS_getrandom || makes_what_is_read(tid, args[0]))
+    let wanted = match Interruption::of(nr).partial {
+        _ if result <= 0 => 0,
+        Some(Partial::DeviceBuffer) => args[2].min(WRITE_BYTES_MAX),
+        Some(Partial::DeviceVectors) => {
+            Vectors::of(nr, args, &memory_of(tid)).map_or(0, |pieces| pieces.bytes())
+        }
+        _ => 0,
+    };
+    (result as u64) < wanted && makes_what_is_read(tid, args[0])
 }
 
 fn makes_what_is_read(tid: i32, fd: u64) -> bool {
@@ -67,12 +67,6 @@ mod tests {
         }
         assert!(!of("/dev/null", libc::SYS_read, 100, 50));
         assert!(!of("/proc/self/stat", libc::SYS_read, 100, 50));
-        assert!(was_cut(
-            tid,
-            libc::SYS_getrandom,
-            &[0, 1000, 0, 0, 0, 0],
-            256
-        ));
         assert!(!was_cut(tid, libc::SYS_read, &[9999, 0, 100, 0, 0, 0], 50));
     }
 }

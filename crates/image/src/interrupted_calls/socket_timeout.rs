@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::sys::time::TimeVal;
 use sys::pidfd;
+use syscalls::interruption::Interruption;
 
 use crate::proc_files::status_field;
 
@@ -20,24 +21,15 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// Direction of call `nr`, if its first argument can be a socket.
-    pub fn of(nr: u32) -> Option<Direction> {
-        match i64::from(nr) {
-            libc::SYS_read
-            | libc::SYS_readv
-            | libc::SYS_recvfrom
-            | libc::SYS_recvmsg
-            | libc::SYS_recvmmsg
-            | libc::SYS_accept
-            | libc::SYS_accept4 => Some(Direction::Receives),
-            libc::SYS_write
-            | libc::SYS_writev
-            | libc::SYS_sendto
-            | libc::SYS_sendmsg
-            | libc::SYS_sendmmsg
-            | libc::SYS_connect => Some(Direction::Sends),
-            _ => None,
-        }
+    /// Returns the descriptors of a call that may be sockets, each with the direction of its timeout.
+    pub fn of_sockets(nr: u32, args: &[u64; 6]) -> impl Iterator<Item = (u64, Direction)> {
+        let column = Interruption::of(nr);
+        let both = [
+            (column.receives, Direction::Receives),
+            (column.sends, Direction::Sends),
+        ];
+        both.into_iter()
+            .filter_map(|(at, direction)| Some((args[usize::from(at?)], direction)))
     }
 
     /// Name of the option at level SOL_SOCKET.
@@ -66,15 +58,22 @@ impl AsFd for Socket {
     }
 }
 
+/// Returns a copy of descriptor `fd` of thread `tid`.
+fn descriptor_of(tid: i32, fd: i32) -> Option<OwnedFd> {
+    let status = sys::proc_text::read(format!("/proc/{tid}/status")).ok()?;
+    let pid = status_field(&status, "Tgid:")?.parse().ok()?;
+    let process = pidfd::open(pid).ok()?;
+    pidfd::getfd(process.as_fd(), fd).ok()
+}
+
 impl Socket {
-    /// The socket `fd` of call `nr` by thread `tid`.
-    pub(crate) fn of(tid: i32, nr: u32, fd: u64) -> Option<Socket> {
-        let direction = Direction::of(nr)?;
-        let status = sys::proc_text::read(format!("/proc/{tid}/status")).ok()?;
-        let pid = status_field(&status, "Tgid:")?.parse().ok()?;
-        let process = pidfd::open(pid).ok()?;
-        let file = pidfd::getfd(process.as_fd(), fd as i32).ok()?;
-        Some(Socket { file, direction })
+    /// The socket of call `nr` by thread `tid`.
+    pub(crate) fn of(tid: i32, nr: u32, args: &[u64; 6]) -> Option<Socket> {
+        Direction::of_sockets(nr, args).find_map(|(fd, direction)| {
+            let file = descriptor_of(tid, fd as i32)?;
+            getsockopt(&file, sockopt::SockType).ok()?;
+            Some(Socket { file, direction })
+        })
     }
 
     /// Returns the descriptor, for calls that take a number.

@@ -75,7 +75,7 @@ fn of_blocked_in(tid: i32, call: &str) -> Option<Unfinished> {
     {
         return Some(wait.with_what_is_overwritten(tid, &args));
     }
-    let limit = Socket::of(tid, nr, args[0])?.limit()?;
+    let limit = Socket::of(tid, nr, &args)?.limit()?;
     of_socket(nr, limit, since_ns())
 }
 

@@ -18,7 +18,8 @@ use crate::ImageError;
 use crate::capture::maps::{self, Line};
 use crate::capture::pagemap::PageMap;
 use crate::inject::{Injector, Loan, SCRATCH_BYTES};
-use crate::schema::{Backing, FIRST_AT_HOME, Image, PAGE_BYTES, PageRun};
+use crate::process_state::registers::from_words;
+use crate::schema::{Backing, FIRST_AT_HOME, Image, Lock, MemorySettings, PAGE_BYTES, PageRun};
 use crate::{page_runs, page_sums};
 
 /// Most pages that one call checks, a byte each: 4 GiB.
@@ -142,6 +143,28 @@ pub fn make<'a>(
     };
     let made: io::Result<_> = ends.into_iter().map(make).collect();
     made.map(Objects)
+}
+
+/// Returns why the shared memory of a process cannot become paged objects, as the end of a sentence about it.
+pub fn obstacle_to_paging(image: &Image) -> Option<&'static str> {
+    let shared = || image.mappings.iter().filter(|m| m.shared);
+    // The kernel fills locked memory at once, with zeros where a host has no page.
+    if image.new_memory != Lock::None || shared().any(|m| m.lock != Lock::None) {
+        return Some("has locked its shared memory (mlock)");
+    }
+    // With data in the tiles it could not follow its memory home.
+    if image.settings.registered & MemorySettings::AMX != 0 {
+        return Some("may use the tiles of AMX");
+    }
+    // The kernel writes there without a call, and does not wait for a page.
+    let mut written = image.threads.iter().flat_map(|thread| {
+        let stack = from_words(&thread.registers).rsp;
+        [stack, thread.altstack[0], thread.rseq.0, thread.clear_tid]
+    });
+    let is_shared = |at| shared().any(|m| (m.start..m.end).contains(&at));
+    written
+        .any(is_shared)
+        .then_some("has a stack or a thread in its shared memory")
 }
 
 /// Takes the pages of anonymous shared memory out of the images of a group whose processes are stopped,

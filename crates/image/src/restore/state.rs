@@ -21,8 +21,8 @@ use crate::process_state::extended_registers;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::registers::from_words;
 use crate::schema::{
-    Backing, Image, LOWEST_ADDRESS, Mapping, PAGE_BYTES, PIECE_BYTES, PageRun, READ_ONLY,
-    SignalAction, TASK_END, Thread, segment_of,
+    Backing, Image, LOWEST_ADDRESS, Mapping, NO_RESERVE, PAGE_BYTES, PIECE_BYTES, PageRun,
+    READ_ONLY, SignalAction, TASK_END, Thread, segment_of,
 };
 
 const ARCH_MAP_VDSO_64: u64 = 0x2003;
@@ -213,7 +213,10 @@ impl Maker<'_> {
             } else {
                 libc::MAP_PRIVATE
             };
-            let mut flags = kind | libc::MAP_FIXED_NOREPLACE | libc::MAP_NORESERVE;
+            let mut flags = kind | libc::MAP_FIXED_NOREPLACE;
+            if m.reserves_nothing() {
+                flags |= libc::MAP_NORESERVE;
+            }
             if m.grows_down {
                 flags |= libc::MAP_GROWSDOWN;
             }
@@ -250,7 +253,7 @@ impl Maker<'_> {
                     self.add(libc::SYS_mmap, &args, "map a file");
                 }
             }
-            for advice in &m.advice {
+            for advice in m.advice.iter().filter(|advice| **advice != NO_RESERVE) {
                 let args = [m.start, length, *advice as u64];
                 self.add(libc::SYS_madvise, &args, "give advice on memory");
             }
@@ -284,7 +287,7 @@ impl Maker<'_> {
 
     /// Maps memory that counts as a whole: the kernel allows each piece, and joins them.
     fn map_in_pieces(&mut self, m: &Mapping, flags: i32) {
-        let flags = (flags & !libc::MAP_NORESERVE | libc::MAP_ANONYMOUS) as u64;
+        let flags = (flags | libc::MAP_ANONYMOUS) as u64;
         let none = libc::PROT_NONE as u64;
         let args = [m.start, m.end - m.start, none, flags, u64::MAX, 0];
         self.add(libc::SYS_mmap, &args, "reserve addresses");

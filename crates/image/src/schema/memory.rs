@@ -53,7 +53,7 @@ pub struct Mapping {
     pub grows_down: bool,
     /// MAP_SHARED: anonymous memory of this process alone, or a file that is only read.
     pub shared: bool,
-    /// Advice given for it, `MADV_*` of madvise(2).
+    /// Advice given for it, `MADV_*` of madvise(2), and `NO_RESERVE`.
     pub advice: Vec<i32>,
     /// Memory policy, if it is not the default.
     pub policy: Option<Policy>,
@@ -88,6 +88,13 @@ impl Mapping {
     /// locked none may be missing.
     pub(crate) fn may_arrive_later(&self) -> bool {
         self.may_arrive_apart() && self.lock != Lock::Full
+    }
+
+    /// Whether it is made with MAP_NORESERVE. So is a large one of which the flags are unknown, as after an execve
+    /// and in older checkpoints: counted as a whole it may exceed what a node has.
+    pub(crate) fn reserves_nothing(&self) -> bool {
+        let is_large = self.prot & libc::PROT_WRITE != 0 && self.end - self.start > PIECE_BYTES;
+        self.advice.contains(&NO_RESERVE) || is_large && !self.is_made_in_pieces()
     }
 
     /// Whether it must be made in pieces: counted as a whole it may exceed what a node has.
@@ -257,6 +264,9 @@ impl MemorySettings {
     pub const AMX: u64 = 1 << 32;
 }
 
+/// Stands among the advice of a mapping for MAP_NORESERVE, which only mmap(2) can set.
+pub(crate) const NO_RESERVE: i32 = -1;
+
 /// Flags of mappings in smaps, and the advice of madvise(2) that sets them.
 pub(crate) const ADVICE: &[(&[u8; 2], i32)] = &[
     (b"dc", libc::MADV_DONTFORK),
@@ -267,4 +277,5 @@ pub(crate) const ADVICE: &[(&[u8; 2], i32)] = &[
     (b"mg", libc::MADV_MERGEABLE),
     (b"sr", libc::MADV_SEQUENTIAL),
     (b"rr", libc::MADV_RANDOM),
+    (b"nr", NO_RESERVE),
 ];

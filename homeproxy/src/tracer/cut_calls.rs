@@ -1,0 +1,53 @@
+//! Calls of a deputy that a stop has cut short. The guest does not see the stop, so they continue.
+
+use std::sync::atomic::Ordering;
+
+use image::interrupted_calls::{
+    arguments, copies, memory_of, mmsg, of_transfer, set_arguments, short_reads,
+};
+use sys::ptrace::{self, Registers};
+use sys::stub;
+
+use super::Result;
+use crate::deputy::DeputyThread;
+
+/// Has the stopped thread of a deputy make its call again, or the rest of it, if the stop has cut it short.
+pub(super) fn resume(tid: i32, thread: &DeputyThread) -> Result<()> {
+    let mut regs = ptrace::registers(tid)?;
+    let offset = regs.rip.wrapping_sub(thread.place.address);
+    if offset != stub::calling_offset() || regs.rax as i64 <= 0 {
+        return Ok(());
+    }
+    if let Some(rest) = rest_of_copy(tid, &regs).or_else(|| rest_of_messages(tid, &regs)) {
+        thread.copied.fetch_add(regs.rax, Ordering::SeqCst);
+        set_arguments(&mut regs, &rest);
+    } else if !is_cut_read(tid, &regs) {
+        return Ok(());
+    }
+    regs.rip -= 2;
+    regs.rax = regs.orig_rax;
+    regs.orig_rax = u64::MAX;
+    ptrace::set_registers(tid, &regs)
+}
+
+/// Whether the thread was stopped in a read that can be made again from its start.
+pub(super) fn is_cut_read(tid: i32, regs: &Registers) -> bool {
+    short_reads::was_cut(tid, regs.orig_rax as i64, &arguments(regs), regs.rax as i64)
+}
+
+fn rest_of_copy(tid: i32, regs: &Registers) -> Option<[u64; 6]> {
+    let (nr, args) = (u32::try_from(regs.orig_rax).ok()?, arguments(regs));
+    let output = copies::output(nr, &args)?;
+    copies::rest(nr, args, regs.rax).filter(|_| copies::goes_on(tid, output))
+}
+
+fn rest_of_messages(tid: i32, regs: &Registers) -> Option<[u64; 6]> {
+    let (nr, mut args) = (u32::try_from(regs.orig_rax).ok()?, arguments(regs));
+    if i64::from(nr) != libc::SYS_recvmmsg {
+        return None;
+    }
+    of_transfer(nr, &args, regs.rax as i64, &memory_of(tid))?;
+    let was_interrupted = mmsg::take_interruption(tid, nr, &args);
+    mmsg::skip(&mut args, regs.rax);
+    was_interrupted.then_some(args)
+}

@@ -1,0 +1,20 @@
+//! exit(2), the end of one thread.
+
+use sys::errno::ERESTARTNOINTR;
+
+use super::paged_memory;
+use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::guest::Thread;
+use crate::signals::receivers;
+
+pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
+    let (supervisor, process) = (&worker.supervisor, &thread.process);
+    let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
+    let what = "exit in its leading thread";
+    if loses_leader && paged_memory::leaves_before(worker, thread, what)
+        || !receivers::may_exit(supervisor, thread)
+    {
+        return Verdict::Answer(ERESTARTNOINTR);
+    }
+    Verdict::Native
+}

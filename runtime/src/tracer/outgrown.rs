@@ -1,0 +1,79 @@
+//! Forks beyond a limit of Homenode or of this host. Natively they would succeed, so the process makes them at home.
+
+use std::sync::Arc;
+
+use image::capacity;
+use protocol::messages::control::ToHome;
+use sys::ptrace;
+use sys::thread::lock;
+
+use super::inbox::Order;
+use super::stopped_call::repeat;
+use super::{Result, Tracer};
+use crate::clone::{Birth, FORKS_AT_HOME};
+use crate::forwarding::remote_call::Worker;
+
+impl Tracer {
+    /// A thread is stopped at such a fork, and its deputy has no child. If the process cannot migrate, the call fails
+    /// as at a limit of the kernel.
+    pub(super) fn fork_at_home(&mut self, outer: i32) -> Result<()> {
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return Ok(());
+        };
+        *lock(&thread.forking) = None;
+        self.give_held_back(&thread);
+        let mut regs = ptrace::registers(outer)?;
+        if thread.process.is_leaving() {
+            return repeat(outer, regs);
+        }
+        let what = format!("clone, for {}", capacity::OUTGROWN);
+        let Some(why) = self.obstacle(&thread.process) else {
+            return self.park(outer, &thread, &what);
+        };
+        let pid = thread.process.pid;
+        if lock(&thread.process.said).insert(what.clone()) {
+            let text = format!(
+                "process {pid} calls {what}, and cannot come home since {why}: answered EAGAIN (run it with --home)"
+            );
+            self.supervisor.home.tell(&ToHome::Say { pid, text });
+        }
+        (regs.rax, regs.orig_rax) = (-i64::from(libc::EAGAIN) as u64, u64::MAX);
+        ptrace::set_registers(outer, &regs)?;
+        self.remind(outer);
+        ptrace::resume(outer, 0)
+    }
+
+    /// The deputy has forked, but the body could not: removes the deputy's child, which has run no code of the
+    /// program. The thread stays stopped, and then forks at home.
+    pub(super) fn undo_birth(&mut self, outer: i32, birth: &Birth) {
+        self.child_lanes.remove(&outer);
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return;
+        };
+        let (supervisor, birth) = (Arc::clone(&self.supervisor), *birth);
+        self.supervisor.helpers.run(Box::new(move || {
+            if birth.is_thread() {
+                let (pid, tid) = (thread.process.pid, birth.pid);
+                supervisor.home.tell(&ToHome::ThreadExited { pid, tid });
+            } else {
+                let mut worker = Worker::new(Arc::clone(&supervisor));
+                let child = birth.pid as u64;
+                let calls = [
+                    (libc::SYS_kill, [child, libc::SIGKILL as u64, 0, 0, 0, 0]),
+                    (libc::SYS_wait4, [child, 0, libc::__WALL as u64, 0, 0, 0]),
+                ];
+                for (nr, args) in calls {
+                    // ECHILD: the process does not wait for its children.
+                    if let Some(row) = syscalls::row(nr as u32) {
+                        worker.internal_call(&thread, row, &args, &thread.memory());
+                    }
+                }
+            }
+            supervisor.inbox.send(Order::Born {
+                outer,
+                result: FORKS_AT_HOME,
+                lane: None,
+            });
+        }));
+    }
+}
