@@ -47,6 +47,13 @@ fn memory_of_every_kind_and_calls_that_use_it() {
 }
 
 #[test]
+fn waits_keep_their_end_and_no_call_or_pin_ends_a_process() {
+    let migrate = mosexec().with_file_name("migrate");
+    let case = guest("apart_pins").env("MIGRATE", &migrate.to_string_lossy());
+    ends_with(Running::start(&case, Way::AmongThree), "OK apart_pins\n");
+}
+
+#[test]
 fn programs_for_one_machine_are_shuffled_apart() {
     for name in [
         "shared_calls",

@@ -75,11 +75,11 @@ guests! {
         errors_number errors_order errors_partial errors_path errors_pointer exec_arguments exec_errors
         exec_keeps exec_scripts exec_ways families files_at files_basic files_big files_copy files_directory
         files_habits files_names files_rewritten files_seeks files_small files_special files_stat files_vectors files_xattr fork_memory fork_refused fresh_looks fork_tree
-        fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inherited inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_forks memory_lock_limits memory_locked memory_policy guard_pages
+        fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inherited inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_flags memory_forks memory_lock_limits memory_locked memory_policy guard_pages
         mmap_anonymous mmap_errors mmap_file mmap_large moving_target names_of_bytes orphans own_filter pipe_basic pipe_large pipe_splice proc_maps proc_self
         process_state protection_keys registers restart_codes rlimits rows_attributes rows_data rows_devices rows_gone rows_host rows_ids rows_ioctl rows_ipc
-        rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_terminal settings signal_child signal_default
-        signal_ends_wait signal_fault signal_fd signal_group
+        rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_sizes rows_terminal settings signal_child signal_default
+        signal_ends_wait signal_leaderless signal_fault signal_fd signal_group
         shared_calls shared_duplicate shared_files shared_news shared_reading shared_results shared_turns signal_handler signal_mask signal_refused signal_restart signal_siginfo signal_stack signal_storm signal_toggled
         segments segments_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_waits
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
@@ -99,9 +99,101 @@ guests! {
 fn every_guest_program_is_listed() {
     let mut listed = LISTED.to_vec();
     listed.sort_unstable();
-    // Guests of `apart.rs`, `scale.rs`, `checkpoints.rs` and `hosts/clocks.rs` have tests of their own.
+    // Guests of `apart.rs`, `scale.rs`, `checkpoints.rs` and `hosts/clocks.rs`, and those below, have tests of their own.
     let mut names = guest_names();
     names.retain(|name| !name.starts_with("scale_") && !name.starts_with("checkpoint_"));
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
+    names.retain(|name| name != "interrupted_calls" && name != "outgrown");
     assert_eq!(names, listed);
+}
+
+/// Every timeout and every partial result of the table of system calls. The guest fails for one that it has no case
+/// for.
+mod interrupted_calls {
+    use homenode_tests::{Way, check, guest};
+    use syscalls::{Route, X86_64};
+
+    /// Runs the cases of the calls that work only at home, or of all others, under interruptions of this kind.
+    fn all(way: Way, by: &str, only_at_home: bool) {
+        let mut case = guest("interrupted_calls").argument(by);
+        for row in X86_64 {
+            // Natively a stop cuts a transfer short, too.
+            let is_kept = |property: &&str| by != "stops" || *property != "count";
+            for property in row.interruption.properties().filter(is_kept) {
+                if (row.route == Route::GoHome) == only_at_home {
+                    case = case.argument(format!("{}:{property}", row.name));
+                }
+            }
+        }
+        check(way, &case);
+    }
+
+    #[test]
+    fn moved() {
+        all(Way::Wandering, "moves", false);
+    }
+
+    #[test]
+    fn stopped_elsewhere() {
+        all(Way::Elsewhere, "stops", false);
+    }
+
+    #[test]
+    fn stopped_and_moved() {
+        all(Way::Wandering, "stops", false);
+    }
+
+    #[test]
+    fn ignored_signals_at_home() {
+        all(Way::AtHome, "ignored", false);
+    }
+
+    #[test]
+    fn ignored_signals_elsewhere() {
+        all(Way::Elsewhere, "ignored", false);
+    }
+
+    #[test]
+    fn that_work_only_at_home() {
+        all(Way::Wandering, "ignored", true);
+    }
+}
+
+/// Processes at and beyond the limits of Homenode.
+mod outgrown {
+    use homenode_tests::{Case, Way, check, guest};
+
+    fn many(what: &str, count: u32) -> Case {
+        let case = guest("outgrown").argument(what);
+        case.argument(count.to_string()).time_limit(600)
+    }
+
+    #[test]
+    fn few_descriptors_for_many_guests() {
+        for what in ["processes", "threads"] {
+            // Root may raise a hard limit, unless it lacks that capability.
+            let limited = r#"ulimit -n 300; [ $UID != 0 ] || set -- setpriv --bounding-set -sys_resource "$@"; "$@""#;
+            check(Way::Elsewhere, &many(what, 120).around(limited));
+        }
+    }
+
+    #[test]
+    fn campaign_processes() {
+        check(Way::Elsewhere, &many("processes", 3000));
+    }
+
+    #[test]
+    fn campaign_threads() {
+        check(Way::Elsewhere, &many("threads", 3000));
+    }
+
+    #[test]
+    fn campaign_descriptors() {
+        check(Way::Stirred, &many("descriptors", 10_000));
+    }
+
+    #[test]
+    fn campaign_mappings() {
+        check(Way::EverySecond, &many("mappings", 10_000));
+    }
 }
