@@ -446,7 +446,9 @@ impl Tracer {
             return self.end_at_stop(tid, &thread, ending);
         }
         match interrupt {
-            Some(request) if thread.is_executing(request) => {
+            Some(request)
+                if thread.is_executing(request) && cut_calls::may_end(tid, &thread, request)? =>
+            {
                 Self::interrupt_call(tid, &thread)?;
             }
             // The guest does not see what it was stopped for.

@@ -30,6 +30,17 @@ pub(super) fn resume(tid: i32, thread: &DeputyThread) -> Result<()> {
     ptrace::set_registers(tid, &regs)
 }
 
+/// Whether the call of a stopped thread may be interrupted. Unless its host has asked for that, one that has
+/// transferred a part may not: the host would return that part to the guest.
+pub(super) fn may_end(tid: i32, thread: &DeputyThread, request: u64) -> Result<bool> {
+    if thread.interrupt.load(Ordering::SeqCst) == request {
+        return Ok(true);
+    }
+    let regs = ptrace::registers(tid)?;
+    let is_cut = regs.rax as i64 > 0 && rest_of_copy(tid, &regs).is_some();
+    Ok(!is_cut && thread.copied.load(Ordering::SeqCst) == 0)
+}
+
 /// Whether the thread was stopped in a read that can be made again from its start.
 pub(super) fn is_cut_read(tid: i32, regs: &Registers) -> bool {
     short_reads::was_cut(tid, regs.orig_rax as i64, &arguments(regs), regs.rax as i64)
