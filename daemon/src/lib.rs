@@ -35,6 +35,7 @@ mod gossip;
 mod guests;
 mod http;
 pub mod identity;
+pub mod init;
 mod link_probes;
 mod measure;
 pub mod members;
