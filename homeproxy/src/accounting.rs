@@ -1,7 +1,13 @@
 //! Resources used by processes, and their history.
 
+pub(crate) mod advice;
 pub(crate) mod call_counts;
 pub(crate) mod cpu_time;
 pub(crate) mod journal;
+pub(crate) mod lane_meter;
 pub(crate) mod narrator;
+pub(crate) mod profile;
+pub(crate) mod report;
 pub(crate) mod stats;
+pub(crate) mod timeline;
+pub(crate) mod waits;

@@ -72,6 +72,12 @@ pub(crate) struct Args {
     /// At the end, write statistics as JSON to FILE (-: standard error)
     #[arg(long, value_name = "FILE")]
     pub(crate) stats: Option<PathBuf>,
+    /// At the end, say on standard error where the time went, and what would help most
+    #[arg(long)]
+    pub(crate) report: bool,
+    /// At the end, write programs, moves and waits to FILE as a Chrome trace, which Perfetto opens (-: standard error)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) timeline: Option<PathBuf>,
     /// Send no content of files before it is asked for: no leases are taken at home
     #[arg(long)]
     pub(crate) no_read_ahead: bool,
@@ -141,6 +147,11 @@ impl Args {
     /// Whether each program begins where it is best.
     pub(crate) fn best(&self) -> bool {
         self.best || (self.slurm && !self.home && self.on.is_none())
+    }
+
+    /// Whether a report or a timeline is wanted.
+    pub(crate) fn is_profiled(&self) -> bool {
+        self.report || self.timeline.is_some()
     }
 
     /// Seed of a shuffle; a random one is short enough to be typed.

@@ -1,12 +1,13 @@
 //! Starting the home proxy of this command.
 
+use std::fs::File;
 use std::io::Read;
 use std::net::Shutdown;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use node::api::job::Sharers;
 use node::api::job_setup::{Channel, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
@@ -30,18 +31,26 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
             "mosexec --restart and --checkpoint work only outside of a job of mosexec: start them there"
         )
     };
+    let join = || {
+        if args.is_profiled() {
+            eprintln!(
+                "mosexec: no report and no timeline of a command within another job: ask the outer mosexec for them"
+            );
+        }
+        Ok(args.withheld(None))
+    };
     if process::is_guest() {
         if alone {
             return refuse();
         }
         // Inside a running job: the command joins it.
-        return Ok(args.withheld(None));
+        return join();
     }
     match tracer()? {
         None => {}
         // Inside a running job: the command joins it.
         Some((_, name)) if PROXY.starts_with(&name) && alone => return refuse(),
-        Some((_, name)) if PROXY.starts_with(&name) => return Ok(args.withheld(None)),
+        Some((_, name)) if PROXY.starts_with(&name) => return join(),
         Some((pid, name)) => bail!(
             "process {pid} ({name}) traces mosexec, and only one can trace a process: start it under \
              mosexec instead (mosexec ... {name} ... COMMAND)"
@@ -61,6 +70,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         .ok()
         .filter(|filter| !filter.is_empty());
     let stats = args.stats.as_ref().map(|path| absolute(path)).transpose()?;
+    let timeline = args.timeline.as_deref().map(timeline_file).transpose()?;
     let setup = Setup {
         target: std::process::id() as i32,
         node,
@@ -75,6 +85,8 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         log,
         verbose: args.verbose,
         stats: stats.map(|path| path.to_string_lossy().into_owned()),
+        report: args.report,
+        timeline: timeline.as_ref().map(File::as_raw_fd),
         read_ahead: !args.no_read_ahead,
         path_cache: args.path_cache,
         write_behind: !args.no_write_behind,
@@ -117,7 +129,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         why => match why.strip_prefix(UNABLE) {
             // The command needs nothing of it there.
             Some(why) if args.home => {
-                if args.verbose || args.stats.is_some() {
+                if args.verbose || args.stats.is_some() || args.is_profiled() {
                     eprintln!("mosexec: runs without Homenode: {why}");
                 }
                 Ok(withheld)
@@ -206,6 +218,24 @@ fn in_words(path: &Path) -> anyhow::Result<String> {
     let text = whole.to_str();
     let text = text.with_context(|| format!("the name {} is not UTF-8", whole.display()))?;
     Ok(text.to_owned())
+}
+
+/// Creates the file for the timeline. The home proxy takes the descriptor, so that names such as `/dev/fd/63` work.
+fn timeline_file(path: &Path) -> anyhow::Result<File> {
+    let file = match path.as_os_str() == "-" {
+        true => std::io::stderr()
+            .as_fd()
+            .try_clone_to_owned()
+            .map(File::from),
+        false => File::create(path),
+    };
+    // Without the errno as a cause: some would let the command run without Homenode.
+    file.map_err(|error| {
+        anyhow!(
+            "the timeline cannot be written to {}: {error}",
+            path.display()
+        )
+    })
 }
 
 /// `-` stays; other paths are made independent of the working directory.

@@ -1,23 +1,27 @@
-//! The journal: events of the job's processes, for the log and the statistics. Neither costs
-//! anything unless it was asked for. How a living process came to its present node is always
+//! The journal: events of the job's processes, for the log, the statistics and the profile. None
+//! costs anything unless it was asked for. How a living process came to its present node is always
 //! recorded.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use image::process_state::cpu_time::CpuTime;
 use nix::sys::signal::Signal;
 use node::api::job::{HOME_NODE, STAYS_MAX};
 use node::api::job_setup::Setup;
+use protocol::Traffic;
 use protocol::log::CALL;
 use protocol::messages::control::Latencies;
 use sys::thread::lock;
 
-use crate::accounting::stats::{Program, Statistics};
+use crate::accounting::profile::{Profile, cpu_time_us};
+use crate::accounting::stats::{Program, Statistics, Totals};
+use crate::accounting::timeline::Timeline;
+use crate::accounting::waits::Wait;
 
 /// Longest command line in the log, in bytes.
 const COMMAND_BYTES_MAX: usize = 4096;
@@ -30,6 +34,10 @@ pub(crate) struct Journal {
     file: Option<String>,
     /// Statistics until they are written; `None` also if they were not asked for.
     statistics: Mutex<Option<Statistics>>,
+    /// Whether a report or a timeline was asked for. Both build on the statistics.
+    is_profiled: bool,
+    /// The profile, until it is written.
+    profile: Mutex<Option<Profile>>,
     /// Of processes that live.
     stays: Mutex<HashMap<i32, Stay>>,
     /// Nodes on which living processes ran before, and how long; oldest first.
@@ -60,28 +68,61 @@ impl Journal {
                 setup.shuffle_ms.map(|_| setup.seed),
             )
         };
+        let is_profiled = setup.is_profiled();
         Journal {
             started: OnceLock::new(),
             file: setup.stats.clone(),
-            statistics: Mutex::new(setup.stats.as_ref().map(|_| statistics())),
+            statistics: Mutex::new((setup.stats.is_some() || is_profiled).then(statistics)),
+            is_profiled,
+            profile: Mutex::new(Profile::of(setup)),
             stays: Mutex::default(),
             earlier: Mutex::default(),
             last: OnceLock::new(),
         }
     }
 
-    /// Whether statistics are to be written.
+    /// Whether statistics are kept, to be written or for the profile.
     pub(crate) fn keeps_statistics(&self) -> bool {
-        self.file.is_some()
+        self.file.is_some() || self.is_profiled
+    }
+
+    /// Whether the waits of guests on `node` are timed. To its user the near host is home.
+    pub(crate) fn times_waits_on(&self, node: u32) -> bool {
+        self.is_profiled && node != HOME_NODE
+    }
+
+    /// Returns the counter for the lanes of `node`, if their bytes are counted.
+    pub(crate) fn traffic_of(&self, node: u32) -> Option<Arc<Traffic>> {
+        let profile = self.times_waits_on(node).then(|| lock(&self.profile))?;
+        profile.as_ref().map(|profile| Arc::clone(&profile.traffic))
+    }
+
+    fn now_us(&self) -> u64 {
+        self.started.get_or_init(Instant::now).elapsed().as_micros() as u64
     }
 
     fn note(&self, entry: impl FnOnce(&mut Statistics, u64)) {
         if self.keeps_statistics()
             && let Some(statistics) = lock(&self.statistics).as_mut()
         {
-            let started = self.started.get_or_init(Instant::now);
-            entry(statistics, started.elapsed().as_micros() as u64);
+            entry(statistics, self.now_us());
         }
+    }
+
+    fn note_in_profile(&self, entry: impl FnOnce(&mut Profile)) {
+        if self.is_profiled
+            && let Some(profile) = lock(&self.profile).as_mut()
+        {
+            entry(profile);
+        }
+    }
+
+    fn note_in_timeline(&self, entry: impl FnOnce(&mut Timeline, u64)) {
+        self.note_in_profile(|profile| {
+            if let Some(timeline) = &mut profile.timeline {
+                entry(timeline, self.now_us());
+            }
+        });
     }
 
     /// How process `pid`, which lives, came to its present node.
@@ -119,6 +160,7 @@ impl Journal {
     fn forget(&self, pid: i32) {
         lock(&self.stays).remove(&pid);
         lock(&self.earlier).remove(&pid);
+        self.note_in_timeline(|timeline, now_us| _ = timeline.ended(pid, now_us));
     }
 
     fn moves(&self, pid: i32, node: u32) {
@@ -158,6 +200,7 @@ impl Journal {
         self.forget(pid);
         self.comes(pid, node, 0);
         self.note(|statistics, now_us| statistics.born(pid, parent, node, now_us));
+        self.note_in_timeline(|timeline, now_us| timeline.born(pid, parent, node, now_us));
     }
 
     /// A process that has executed a program goes to `node`.
@@ -168,6 +211,9 @@ impl Journal {
         };
         let name = &program.command;
         tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: to node {node}, {page_bytes} bytes of pages +++");
+        self.note_in_timeline(|timeline, now_us| {
+            timeline.executed(pid, &program, node, true, now_us)
+        });
         self.note(|statistics, now_us| statistics.executed(pid, program, node, None, now_us));
     }
 
@@ -179,6 +225,9 @@ impl Journal {
         };
         let name = &program.command;
         tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: at home, {reason} +++");
+        self.note_in_timeline(|timeline, now_us| {
+            timeline.executed(pid, &program, HOME_NODE, false, now_us);
+        });
         let stays = Some(reason.to_owned());
         self.note(|statistics, now_us| {
             statistics.executed(pid, program, HOME_NODE, stays, now_us);
@@ -194,6 +243,7 @@ impl Journal {
             statistics.moved(pid, node, None, 0, now_us);
             statistics.stopped(pid, before(now_us, since));
         });
+        self.note_in_timeline(|timeline, now_us| timeline.moves(pid, node, before(now_us, since)));
     }
 
     /// Records that a process, told to stop at `since`, goes from its host to `node` with
@@ -220,6 +270,11 @@ impl Journal {
                 statistics.running(pid, now_us);
             }
         });
+        self.note_in_timeline(|timeline, now_us| {
+            let stopped_us = since.map_or(now_us, |since| before(now_us, since));
+            timeline.moves(pid, HOME_NODE, stopped_us);
+            timeline.running(pid, now_us);
+        });
     }
 
     /// All of its memory is where it runs.
@@ -242,6 +297,29 @@ impl Journal {
     /// Records that its body runs.
     pub(crate) fn running(&self, pid: i32) {
         self.note(|statistics, now_us| statistics.running(pid, now_us));
+        self.note_in_timeline(|timeline, now_us| timeline.running(pid, now_us));
+    }
+
+    /// Counts a request of a host that waits for the answer.
+    pub(crate) fn round_trip(&self, call: &'static str) {
+        self.note_in_profile(|profile| profile.waits.round_trip(call));
+    }
+
+    /// Records a wait of a guest that began `ago`.
+    pub(crate) fn waited(&self, wait: &Wait, ago: Duration) {
+        self.note_in_profile(|profile| profile.waits.add(wait));
+        self.note_in_timeline(|timeline, now_us| {
+            let ago_us = u64::try_from(ago.as_micros()).unwrap_or(u64::MAX);
+            timeline.waited(wait, now_us.saturating_sub(ago_us), now_us);
+        });
+    }
+
+    /// Records the CPU time of a body on `node` that has ended or left.
+    pub(crate) fn computed(&self, node: u32, used: CpuTime) {
+        self.note_in_profile(|profile| {
+            let sum_us = profile.cpu_us.entry(node).or_default();
+            *sum_us = sum_us.saturating_add(used.total_ns() / 1000);
+        });
     }
 
     /// Records calls that the host on `node` has counted.
@@ -255,9 +333,12 @@ impl Journal {
         self.note(|statistics, _| statistics.called(pid, node, forwarded, native));
     }
 
-    /// Records the user CPU time of a process that is about to end.
+    /// Records the CPU time of a process that is about to end.
     pub(crate) fn used(&self, pid: i32, elsewhere: CpuTime) {
-        if self.keeps_statistics() {
+        if self.is_profiled {
+            self.note(|statistics, _| statistics.used_at_home(pid, cpu_time_us(pid)));
+        }
+        if self.file.is_some() {
             let home = CpuTime::in_ticks(pid).unwrap_or_default();
             let [home, away] = [home, elsewhere].map(|time| time.user_ns / 1000);
             self.note(|statistics, _| statistics.used(pid, home, away));
@@ -280,6 +361,27 @@ impl Journal {
         if let Some((pid, status)) = self.last.get() {
             log_end(*pid, *status);
         }
+    }
+
+    /// Writes the timeline when process `command` is about to end, and returns the lines for the user: errors, and
+    /// the report. Call this before [`Journal::finish`]. Only the first call does anything.
+    pub(crate) fn finish_profile(
+        &self,
+        command: i32,
+        node_name: &dyn Fn(u32) -> String,
+    ) -> Vec<String> {
+        let Some(profile) = lock(&self.profile).take() else {
+            return Vec::new();
+        };
+        let living: Vec<i32> = lock(&self.stays).keys().copied().collect();
+        let mut totals = Totals::default();
+        self.note(|statistics, _| {
+            for pid in living {
+                statistics.used_at_home(pid, cpu_time_us(pid));
+            }
+            totals = statistics.totals(command);
+        });
+        profile.finish(totals, node_name, self.now_us())
     }
 
     /// Records the end of the command and writes the statistics; processes that have not ended are

@@ -1,8 +1,9 @@
-//! `mosexec --verbose`: where the command runs, and when and why its processes move, on its standard
-//! error.
+//! Writes to the standard error that the command began with: for `mosexec --verbose` where the command runs, and when
+//! and why its processes move; at its end the report.
 //!
 //! A thread of its own writes: the reader may be slow, or a process that waits for the tracer.
 
+use std::fs::File;
 use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -21,6 +22,7 @@ const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Narrator(Option<Writer>);
 
 struct Writer {
+    is_verbose: bool,
     lines: SyncSender<Word>,
     /// Closed when all lines before the command's end are written.
     written: Mutex<Receiver<()>>,
@@ -28,33 +30,51 @@ struct Writer {
 
 enum Word {
     Line(String),
+    /// The last lines. The writer ends behind them.
+    Last(Vec<String>),
     /// The command has ended. Whoever reads its standard error may wait for that to be closed.
     Over,
 }
 
 impl Narrator {
     pub(crate) fn of(setup: &Setup) -> Narrator {
-        if !setup.verbose {
+        if !setup.verbose && !setup.is_profiled() {
             return Narrator(None);
         }
+        // Take it before the command runs, which may replace or close it.
+        let Ok(stderr) = user_message::standard_error(setup.target) else {
+            return Narrator(None);
+        };
         let (lines, words) = sync_channel(LINES_MAX);
         let (writing, written) = mpsc::channel();
-        let command = setup.target;
         let started = sys::thread::spawn("narrator", SMALL_STACK_BYTES, move || {
-            write(command, &words);
+            write(stderr, &words);
             drop(writing);
             // Processes that go on without the command have nobody to tell.
             words.into_iter().for_each(drop);
         });
         let written = Mutex::new(written);
-        Narrator(started.ok().map(|_| Writer { lines, written }))
+        Narrator(started.ok().map(|_| Writer {
+            is_verbose: setup.verbose,
+            lines,
+            written,
+        }))
     }
 
     /// Says a line soon.
     pub(crate) fn say(&self, line: impl FnOnce() -> String) {
-        if let Some(writer) = &self.0 {
+        if let Some(writer) = self.0.as_ref().filter(|writer| writer.is_verbose) {
             // Fails if the reader is too slow.
             let _ = writer.lines.try_send(Word::Line(line()));
+        }
+    }
+
+    /// Says the last lines. Returns when they are written, or the reader is too slow.
+    pub(crate) fn conclude(&self, lines: Vec<String>) {
+        if let Some(writer) = self.0.as_ref().filter(|_| !lines.is_empty())
+            && writer.lines.try_send(Word::Last(lines)).is_ok()
+        {
+            let _ = lock(&writer.written).recv_timeout(LAST_LINES_TIMEOUT);
         }
     }
 
@@ -77,13 +97,17 @@ impl Narrator {
 
 /// Writes lines to the command's standard error until the command is over. It is kept open: a command may end
 /// right after a line was said.
-fn write(command: i32, words: &Receiver<Word>) {
-    let Ok(mut stderr) = user_message::standard_error(command) else {
-        return;
-    };
-    while let Ok(Word::Line(line)) = words.recv() {
-        if user_message::write_to(&mut stderr, &line).is_err() {
-            return;
+fn write(mut stderr: File, words: &Receiver<Word>) {
+    let mut say = |line: &String| user_message::write_to(&mut stderr, line).is_ok();
+    loop {
+        match words.recv() {
+            Ok(Word::Line(line)) if say(&line) => {}
+            Ok(Word::Last(lines)) => {
+                // Nobody is left to hear of an error.
+                let _ = lines.iter().all(say);
+                return;
+            }
+            _ => return,
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use node::api::job::HOME_NODE;
 use protocol::messages::control::{BUCKETS_MAX, Latencies};
 use serde::Serialize;
 
@@ -62,6 +63,35 @@ struct Process {
     /// Start of the present transfer, until its memory has arrived.
     #[serde(skip)]
     transfer_from_us: Option<u64>,
+    /// Whether the process is stopped for the start of a program on a host, and not for a move.
+    #[serde(skip)]
+    is_starting: bool,
+    /// Number of programs that were started on hosts, and the part of the downtime that they took.
+    #[serde(skip)]
+    starts: u64,
+    #[serde(skip)]
+    start_us: u64,
+    /// User and system CPU time at home, exactly.
+    #[serde(skip)]
+    all_cpu_home_us: u64,
+}
+
+/// Sums over all processes of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) processes: u64,
+    /// Processes that outlive the command, or are beyond [`PROCESSES_MAX`].
+    pub(crate) unfinished: u64,
+    /// User and system CPU time at home.
+    pub(crate) cpu_home_us: u64,
+    /// Programs that were started on hosts, and the time until they ran.
+    pub(crate) starts: u64,
+    pub(crate) start_us: u64,
+    /// Moves of running processes, and the time for which these were stopped.
+    pub(crate) moves: u64,
+    pub(crate) downtime_us: u64,
+    /// The program with the most CPU time among those that stayed at home, and why it stayed.
+    pub(crate) busiest_at_home: Option<(String, String)>,
 }
 
 /// Memory of a private node, in bytes.
@@ -179,6 +209,8 @@ impl Statistics {
         process.comm = program.comm;
         process.command = program.command;
         process.stopped_us = stays.is_none().then_some(now_us);
+        process.is_starting = stays.is_none();
+        process.starts += u64::from(stays.is_none() && node != HOME_NODE);
         process.stays = stays;
         if process.hosts.last().is_some_and(|stay| stay.node == node) {
             return;
@@ -195,6 +227,7 @@ impl Statistics {
     pub(crate) fn stopped(&mut self, pid: i32, stopped_us: u64) {
         if let Some(process) = self.process(pid) {
             process.stopped_us = Some(stopped_us);
+            process.is_starting = false;
             process.transfer_from_us = Some(stopped_us);
         }
     }
@@ -242,7 +275,11 @@ impl Statistics {
         if let Some(process) = self.process(pid)
             && let Some(stopped_us) = process.stopped_us.take()
         {
-            process.downtime_us += now_us.saturating_sub(stopped_us);
+            let downtime_us = now_us.saturating_sub(stopped_us);
+            process.downtime_us += downtime_us;
+            if process.is_starting {
+                process.start_us += downtime_us;
+            }
         }
     }
 
@@ -281,6 +318,32 @@ impl Statistics {
         if let Some(process) = self.process(pid) {
             process.cpu_home_us = process.cpu_home_us.max(home_us);
             process.cpu_away_us = process.cpu_away_us.max(away_us);
+        }
+    }
+
+    /// Records the user and system CPU time that the process has used at home so far.
+    pub(crate) fn used_at_home(&mut self, pid: i32, us: u64) {
+        if let Some(process) = self.process(pid) {
+            process.all_cpu_home_us = process.all_cpu_home_us.max(us);
+        }
+    }
+
+    /// Returns the sums over all processes, when process `command` is about to end.
+    pub(crate) fn totals(&self, command: i32) -> Totals {
+        let all = || self.processes.iter();
+        let sum = |of: fn(&Process) -> u64| all().map(of).sum();
+        let running = all().filter(|process| process.status.is_none() && process.pid != command);
+        let at_home = all().filter_map(|process| Some((process, process.stays.as_ref()?)));
+        let busiest = at_home.max_by_key(|(process, _)| process.all_cpu_home_us);
+        Totals {
+            processes: self.processes.len() as u64 + self.left_out,
+            unfinished: running.count() as u64 + self.left_out,
+            cpu_home_us: sum(|process| process.all_cpu_home_us),
+            starts: sum(|process| process.starts),
+            start_us: sum(|process| process.start_us),
+            moves: sum(|process| process.migrations.into()),
+            downtime_us: sum(|process| process.downtime_us - process.start_us),
+            busiest_at_home: busiest.map(|(process, why)| (process.comm.clone(), why.clone())),
         }
     }
 
@@ -435,6 +498,32 @@ mod tests {
             (&"setuid".into(), &serde_json::Value::Null)
         );
         assert_eq!(child["hosts"][1]["to_us"], serde_json::Value::Null);
+    }
+
+    #[test]
+    fn totals_tell_starts_from_moves() {
+        let mut statistics = Statistics::new(Vec::new(), 2, None);
+        statistics.born(10, None, 1, 0);
+        statistics.executed(10, cat(), 2, None, 100);
+        statistics.running(10, 130);
+        statistics.moved(10, 3, None, 0, 500);
+        statistics.stopped(10, 450);
+        statistics.running(10, 520);
+        statistics.used_at_home(10, 7);
+        statistics.born(11, Some(10), 3, 600);
+        statistics.executed(11, cat(), 1, Some("setuid".into()), 700);
+        statistics.used_at_home(11, 5);
+        let expected = Totals {
+            processes: 2,
+            unfinished: 1,
+            cpu_home_us: 12,
+            starts: 1,
+            start_us: 30,
+            moves: 1,
+            downtime_us: 70,
+            busiest_at_home: Some(("cat".into(), "setuid".into())),
+        };
+        assert_eq!(statistics.totals(10), expected);
     }
 
     #[test]

@@ -1,17 +1,20 @@
-//! Latencies of a process's calls, kept only for statistics.
+//! Latencies of a process's calls, kept only for statistics, and the [`Stopwatch`] of a lane, which runs only
+//! for a report or a timeline.
 //!
-//! They are measured as the guest sees them: from the notification to its answer. Each system call
+//! Latencies are measured as the guest sees them: from the notification to its answer. Each system call
 //! has a histogram of fixed size; home receives the buckets and adds them up.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::mem;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use protocol::messages::control::{BUCKETS_MAX, Latencies, ToHome};
-use sys::thread::lock;
+use protocol::messages::control::{BUCKETS_MAX, Latencies, ToHome, encode};
+use protocol::messages::waited::Waited;
+use protocol::{Kind, Sender};
+use sys::thread::{Ranked, lock};
 
 use crate::home::Home;
 
@@ -19,6 +22,8 @@ use crate::home::Home;
 const LATENCY_US_MAX: u64 = 3_600_000_000;
 /// Significant digits of a latency: a histogram has 13 KiB then.
 const DIGITS: u8 = 2;
+/// Most time spent waiting for content that home does not know of: a reader may never make another request.
+const UNREPORTED_US_MAX: u64 = 10_000;
 
 /// Outcome of a notified call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,6 +114,58 @@ pub(crate) fn report(home: &Home, pid: i32, calls: Option<&Mutex<Calls>>) {
     let calls = mem::take(&mut *lock(calls));
     for part in calls.parts(pid) {
         home.tell(&part);
+    }
+}
+
+/// Times the waits of one lane for home. A report leaves with the next request, so it costs no packet.
+#[derive(Default)]
+pub(crate) struct Stopwatch {
+    pub(crate) is_on: bool,
+    /// When the last request began.
+    asked: Option<Instant>,
+    unreported: Waited,
+}
+
+impl Stopwatch {
+    /// Begins to time a request, and queues the report of earlier waits before it.
+    pub(crate) fn asks(&mut self, sender: &Ranked<Sender>) {
+        if self.is_on {
+            self.report(sender, Sender::queue);
+            self.asked = Some(Instant::now());
+        }
+    }
+
+    /// Notes that the answer, or a further part of it, has arrived.
+    pub(crate) fn answered(&mut self) {
+        self.unreported.answer_us = self.asked.map(|asked| asked.elapsed().as_micros() as u64);
+    }
+
+    /// Notes that a read of `fd` has waited for content that is read ahead.
+    pub(crate) fn has_read(&mut self, fd: i32, stalled: Duration, sender: &Ranked<Sender>) {
+        if !self.is_on || stalled.is_zero() {
+            return;
+        }
+        self.unreported.fd = fd;
+        self.unreported.content_us += stalled.as_micros() as u64;
+        if self.unreported.content_us > UNREPORTED_US_MAX {
+            self.report(sender, Sender::send);
+        }
+    }
+
+    fn report<E>(
+        &mut self,
+        sender: &Ranked<Sender>,
+        send: fn(&mut Sender, Kind, u64) -> Result<(), E>,
+    ) {
+        let waited = mem::take(&mut self.unreported);
+        if waited == Waited::default() {
+            return;
+        }
+        let mut sender = lock(sender);
+        if encode(&waited, sender.begin()).is_ok() {
+            // The next request finds that the lane is lost.
+            let _ = send(&mut sender, Kind::Waited, 0);
+        }
     }
 }
 

@@ -52,6 +52,12 @@ pub struct Setup {
     pub verbose: bool,
     /// File for the statistics; `-`: standard error.
     pub stats: Option<String>,
+    /// Whether the user is told at the end where the time went.
+    #[serde(default)]
+    pub report: bool,
+    /// Descriptor of [`target`](Self::target) for the timeline: open until the answer to this setup.
+    #[serde(default)]
+    pub timeline: Option<RawFd>,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
     /// Who answers from the path cache.
@@ -78,6 +84,13 @@ pub struct Setup {
     pub command: Vec<String>,
     /// Directory of Homenode's programs.
     pub programs: String,
+}
+
+impl Setup {
+    /// Whether a report or a timeline is wanted.
+    pub fn is_profiled(&self) -> bool {
+        self.report || self.timeline.is_some()
+    }
 }
 
 /// A job's view of the cluster at its beginning.

@@ -1,0 +1,103 @@
+//! What `mosexec --report` and `--timeline` need beyond the statistics, and their output at the end of a job.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use nix::time::{ClockId, clock_getcpuclockid};
+use nix::unistd::Pid;
+use node::api::job::HOME_NODE;
+use node::api::job_setup::{Answering, Setup};
+use protocol::Traffic;
+use sys::pidfd;
+
+use crate::accounting::report::{Figures, Options};
+use crate::accounting::stats::Totals;
+use crate::accounting::timeline::Timeline;
+use crate::accounting::waits::Waits;
+
+/// The profile of one job.
+pub(crate) struct Profile {
+    /// `None`: no report was asked for.
+    report: Option<Options>,
+    pub(super) timeline: Option<Timeline>,
+    /// The file for the timeline.
+    file: Option<io::Result<File>>,
+    pub(super) waits: Waits,
+    /// CPU time of bodies that have ended or left, by node.
+    pub(super) cpu_us: BTreeMap<u32, u64>,
+    /// Bytes of all lanes to other nodes.
+    pub(super) traffic: Arc<Traffic>,
+}
+
+impl Profile {
+    /// Begins the profile of a job, if one was asked for. mosexec has not become the command yet.
+    pub(super) fn of(setup: &Setup) -> Option<Profile> {
+        let options = Options {
+            best: setup.best,
+            begins_away: setup.node != HOME_NODE,
+            shuffle: setup.shuffle_ms.is_some(),
+            no_path_cache: setup.path_cache == Answering::Off,
+            no_read_ahead: !setup.read_ahead,
+            no_write_behind: !setup.write_behind,
+            no_post_copy: !setup.post_copy,
+        };
+        let take = |fd| pidfd::getfd(pidfd::open(setup.target)?.as_fd(), fd).map(File::from);
+        setup.is_profiled().then(|| Profile {
+            report: setup.report.then_some(options),
+            timeline: setup.timeline.map(|_| Timeline::default()),
+            file: setup.timeline.map(take),
+            waits: Waits::default(),
+            cpu_us: BTreeMap::new(),
+            traffic: Arc::default(),
+        })
+    }
+
+    /// Writes the timeline, and returns the lines for the user: why that failed, and the report.
+    pub(super) fn finish(
+        mut self,
+        mut totals: Totals,
+        node_name: &dyn Fn(u32) -> String,
+        elapsed_us: u64,
+    ) -> Vec<String> {
+        let cpu_proxy_us = cpu_time_us(std::process::id() as i32);
+        let mut lines = Vec::new();
+        if let Some((timeline, file)) = self.timeline.zip(self.file)
+            && let Err(error) = file.and_then(|file| timeline.write(file, node_name, elapsed_us))
+        {
+            lines.push(format!("the timeline cannot be written: {error}"));
+        }
+        let Some(options) = self.report else {
+            return lines;
+        };
+        // To its user the near host is home.
+        let near_us = self.cpu_us.remove(&HOME_NODE).unwrap_or_default();
+        totals.cpu_home_us = totals.cpu_home_us.saturating_add(near_us);
+        let away = self.cpu_us.into_iter();
+        let mut cpu_away_us: Vec<_> = away.map(|(node, us)| (node_name(node), us)).collect();
+        cpu_away_us.sort_by_key(|(_, us)| std::cmp::Reverse(*us));
+        let figures = Figures {
+            elapsed_us,
+            home: node_name(HOME_NODE),
+            cpu_away_us,
+            cpu_proxy_us,
+            totals,
+            calls: self.waits.by_call(),
+            targets: self.waits.by_target(),
+            sent_bytes: self.traffic.sent_bytes(),
+            received_bytes: self.traffic.received_bytes(),
+            options,
+        };
+        lines.extend(figures.report());
+        lines
+    }
+}
+
+/// Returns the CPU time of process `pid` on this node; 0 if it is gone. In ticks, as /proc has it, most
+/// programs of a script would use none.
+pub(super) fn cpu_time_us(pid: i32) -> u64 {
+    let time = clock_getcpuclockid(Pid::from_raw(pid)).and_then(ClockId::now);
+    time.map_or(0, |time| std::time::Duration::from(time).as_micros() as u64)
+}

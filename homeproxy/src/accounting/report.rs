@@ -1,0 +1,211 @@
+//! `mosexec --report`: where the time of a job went, in about ten lines. Pure.
+
+use crate::accounting::advice::advice;
+use crate::accounting::stats::Totals;
+use crate::accounting::waits::{CallCost, Target};
+
+/// Most entries of a list in one line.
+const LISTED_MAX: usize = 4;
+
+/// The figures of a job that has ended.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Figures {
+    pub(crate) elapsed_us: u64,
+    /// Name of the home node.
+    pub(crate) home: String,
+    /// CPU time by the name of each other node that was used, the most first.
+    pub(crate) cpu_away_us: Vec<(String, u64)>,
+    /// CPU time of the home proxy.
+    pub(crate) cpu_proxy_us: u64,
+    pub(crate) totals: Totals,
+    /// Cost of the distance by call, the costliest first.
+    pub(crate) calls: Vec<(&'static str, CallCost)>,
+    /// The same by directory.
+    pub(crate) targets: Vec<(Target, u64)>,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    pub(crate) options: Options,
+}
+
+/// The options of mosexec that the advice depends on.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Options {
+    pub(crate) best: bool,
+    /// Whether the command was to begin on another node.
+    pub(crate) begins_away: bool,
+    pub(crate) shuffle: bool,
+    pub(crate) no_path_cache: bool,
+    pub(crate) no_read_ahead: bool,
+    pub(crate) no_write_behind: bool,
+    pub(crate) no_post_copy: bool,
+}
+
+impl Figures {
+    /// Returns the CPU time on all other nodes.
+    pub(crate) fn away_us(&self) -> u64 {
+        let times = self.cpu_away_us.iter().map(|(_, us)| *us);
+        times.fold(0, u64::saturating_add)
+    }
+
+    /// Returns how many cores were busy on average.
+    pub(crate) fn cores(&self) -> f64 {
+        let cpu_us = self.away_us().saturating_add(self.totals.cpu_home_us);
+        cpu_us as f64 / self.elapsed_us.max(1) as f64
+    }
+
+    /// Returns the sums of all calls.
+    pub(crate) fn waited(&self) -> CallCost {
+        let add = |sum: CallCost, (_, cost): &(_, CallCost)| CallCost {
+            round_trips: sum.round_trips.saturating_add(cost.round_trips),
+            distance_us: sum.distance_us.saturating_add(cost.distance_us),
+        };
+        self.calls.iter().fold(CallCost::default(), add)
+    }
+
+    /// Returns the lines of the report.
+    pub(crate) fn report(&self) -> Vec<String> {
+        let (totals, waited) = (&self.totals, self.waited());
+        let mut elapsed = format!(
+            "{}, processes: {}, busy cores: {:.1}",
+            time(self.elapsed_us),
+            totals.processes,
+            self.cores()
+        );
+        if totals.unfinished > 0 {
+            elapsed += &format!(" ({} not counted in full)", totals.unfinished);
+        }
+        let home = format!("{} on node {} (home)", time(totals.cpu_home_us), self.home);
+        let away = self.cpu_away_us.iter();
+        let away = away.map(|(node, us)| format!("{} on node {node}", time(*us)));
+        let cpu = list([home].into_iter().chain(away));
+        let calls = self.calls.iter().map(|(call, cost)| {
+            format!("{call} {} ({})", time(cost.distance_us), cost.round_trips)
+        });
+        let targets = self.targets.iter();
+        let targets = targets.map(|(target, us)| format!("{} {}", name(target), time(*us)));
+        let (starts, moves) = (totals.starts, totals.moves);
+        let (sent, received) = (size(self.sent_bytes), size(self.received_bytes));
+        let (distance, proxy) = (time(waited.distance_us), time(self.cpu_proxy_us));
+        let (start, downtime) = (time(totals.start_us), time(totals.downtime_us));
+        let lines = [
+            ("elapsed", elapsed),
+            ("CPU time", format!("{cpu}; home proxy {proxy}")),
+            (
+                "waited for home",
+                format!("{distance}, round trips: {}", waited.round_trips),
+            ),
+            ("  by call", list(calls)),
+            ("  by directory", list(targets)),
+            ("carried", format!("{sent} from home, {received} to home")),
+            ("remote starts", format!("{starts}, which took {start}")),
+            ("moves", format!("{moves}, stopped for {downtime}")),
+            ("would help most", advice(self)),
+        ];
+        let line = |(label, text): (&str, String)| format!("{label:<16} {}", printable(&text));
+        lines.map(line).into()
+    }
+}
+
+/// Joins the first entries, and counts the others.
+fn list(entries: impl Iterator<Item = String>) -> String {
+    let mut entries: Vec<String> = entries.collect();
+    if entries.len() > LISTED_MAX {
+        let more = entries.drain(LISTED_MAX..).count();
+        entries.push(format!("{more} more"));
+    }
+    match entries.is_empty() {
+        true => "none".to_owned(),
+        false => entries.join(", "),
+    }
+}
+
+/// Names of files and programs may hold anything, also commands to the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
+
+/// Returns a target in words.
+pub(crate) fn name(target: &Target) -> String {
+    match target {
+        Target::Directory(path) => path.display().to_string(),
+        Target::Pipe => "pipes".to_owned(),
+        Target::Socket => "sockets".to_owned(),
+        Target::None => "others".to_owned(),
+    }
+}
+
+/// Returns a time with its unit.
+pub(crate) fn time(us: u64) -> String {
+    match us {
+        0 => "0 s".to_owned(),
+        1..9_950 => format!("{:.2} ms", us as f64 / 1e3),
+        9_950..999_500 => format!("{:.0} ms", us as f64 / 1e3),
+        _ => format!("{:.1} s", us as f64 / 1e6),
+    }
+}
+
+/// Returns a number of bytes with its unit.
+pub(crate) fn size(bytes: u64) -> String {
+    let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, unit)| bytes >= *unit) {
+        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_of_a_build() {
+        let cost = |round_trips, distance_us| CallCost {
+            round_trips,
+            distance_us,
+        };
+        let calls = ["openat", "read", "write", "close", "mmap", "wait4"];
+        let figures = Figures {
+            elapsed_us: 5_000_000,
+            home: "near".into(),
+            cpu_away_us: vec![("far".into(), 3_500_000)],
+            cpu_proxy_us: 250_000,
+            totals: Totals {
+                processes: 104,
+                cpu_home_us: 4_500_000,
+                starts: 12,
+                start_us: 90_000,
+                moves: 1,
+                downtime_us: 8_500,
+                ..Totals::default()
+            },
+            calls: calls.map(|call| (call, cost(100, 200_000))).into(),
+            targets: vec![
+                (Target::Directory("/src/\x1b[2J\n".into()), 700_000),
+                (Target::Pipe, 1_000),
+            ],
+            sent_bytes: 3 << 19,
+            received_bytes: 900,
+            options: Options::default(),
+        };
+        let expected = [
+            "elapsed          5.0 s, processes: 104, busy cores: 1.6",
+            "CPU time         4.5 s on node near (home), 3.5 s on node far; home proxy 250 ms",
+            "waited for home  1.2 s, round trips: 600",
+            "  by call        openat 200 ms (100), read 200 ms (100), write 200 ms (100), close 200 ms (100), 2 more",
+            "  by directory   /src/?[2J? 700 ms, pipes 1.00 ms",
+            "carried          1.5 MiB from home, 900 B to home",
+            "remote starts    12, which took 90 ms",
+            "moves            1, stopped for 8.50 ms",
+        ];
+        let report = figures.report();
+        assert_eq!(report[..8], expected);
+        assert!(report[8].starts_with("would help most  fewer") && !report[8].contains('\x1b'));
+    }
+
+    #[test]
+    fn a_job_that_did_nothing_has_all_lines() {
+        let report = Figures::default().report();
+        assert_eq!(report.len(), 9);
+        assert_eq!(report[3], "  by call        none");
+    }
+}
