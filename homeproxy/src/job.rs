@@ -143,6 +143,13 @@ impl Job {
         }
     }
 
+    /// Writes the timeline and the report, if they were asked for and have not been written.
+    pub(crate) fn finish_profile(&self) {
+        let name = |node| self.hosts.nodes.name(node);
+        let lines = self.journal.finish_profile(self.setup.target, &name);
+        self.narrator.conclude(lines);
+    }
+
     /// Returns a number for another migration to a host.
     pub(crate) fn next_placement(&self) -> u64 {
         self.placements.fetch_add(1, Ordering::SeqCst) + 1

@@ -121,6 +121,8 @@ pub fn run() -> anyhow::Result<()> {
             tracer.run()?;
             job.inbox.close();
             answers.finish();
+            // A command that something else traces has not ended here.
+            job.finish_profile();
             job.narrator.finish();
             // A checkpoint that is being written is whole, or gone.
             drop(sys::thread::lock(&job.saving));

@@ -68,6 +68,8 @@ pub(crate) struct Supervisor {
     pub(crate) ids_changed: AtomicBool,
     /// Whether statistics are kept.
     pub(crate) stats: bool,
+    /// Whether lanes report how long their threads have waited.
+    times_waits: bool,
     /// Whether single calls are timed, for statistics or the log.
     pub(crate) observed: bool,
     /// Home's vDSO, if it differs from this node's.
@@ -158,6 +160,7 @@ impl Supervisor {
             uid: setup.uid,
             ids_changed: false.into(),
             stats: setup.stats,
+            times_waits: setup.times_waits,
             observed: setup.stats || trace::is_logged(),
             vdso,
             keeps,
@@ -333,6 +336,7 @@ impl Supervisor {
             Some(link) => link,
             None => Link::over(self.home.lane()?, &self.objects, &self.paths)?,
         };
+        link.stopwatch.is_on = self.times_waits;
         link.bind(tid)?;
         Ok(link)
     }

@@ -48,6 +48,7 @@ pub use transport::lane::{Closer, Lane};
 pub use transport::receiver::Receiver;
 pub use transport::secret::Secret;
 pub use transport::sender::Sender;
+pub use transport::traffic::Traffic;
 
 /// Number of an internal call that no kernel has: home notes a seccomp filter of the process.
 pub const NOTES_FILTER: u32 = 0x3fff_0001;

@@ -15,4 +15,5 @@ pub mod readahead;
 pub mod shared_objects;
 pub mod small_files;
 pub mod supervisor_setup;
+pub mod waited;
 pub mod with_data;

@@ -13,3 +13,4 @@ pub(crate) mod receiver;
 pub(crate) mod seal;
 pub(crate) mod secret;
 pub(crate) mod sender;
+pub(crate) mod traffic;

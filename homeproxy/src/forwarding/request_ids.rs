@@ -31,7 +31,13 @@ impl Requests {
     pub(crate) fn heed(&mut self, kind: Kind, request: u64) -> Result<Belongs, &'static str> {
         if matches!(
             kind,
-            Kind::Bind | Kind::Ahead | Kind::After | Kind::Owed | Kind::Objects | Kind::Deferred
+            Kind::Bind
+                | Kind::Ahead
+                | Kind::After
+                | Kind::Owed
+                | Kind::Objects
+                | Kind::Deferred
+                | Kind::Waited
         ) {
             return Ok(Belongs::Aside);
         }

@@ -30,6 +30,7 @@ use sys::thread::RankedGuard;
 use sys::window::{Call, Slot};
 use syscalls::wire::WireCall;
 
+use crate::accounting::lane_meter::LaneMeter;
 use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
 use crate::files::readahead::Reading;
 use crate::files::{lease_breaks, pipes};
@@ -66,6 +67,8 @@ struct Server<'a> {
     objects_told: u64,
     /// The generation of the path cache that was last sent on this lane.
     generation: u64,
+    /// Times the requests for the report and the timeline.
+    meter: LaneMeter<'a>,
 }
 
 /// Serves a lane of `host`, bound to thread `tid`, until it ends.
@@ -88,6 +91,7 @@ pub(crate) fn serve(
         willing: Willing::default(),
         objects_told: 0,
         generation: 0,
+        meter: LaneMeter::new(&job.journal, host.node),
     };
     // A guest that has just got an answer may make the next call at once.
     let mut patience = Patience::new(PERHAPS);
@@ -116,6 +120,7 @@ impl Server<'_> {
         };
         let call = WireCall::parse(encoded)?;
         thread.deputy.call_counts.add(call.nr);
+        self.meter.call(&call, thread.tid);
         if !extras.closes()
             && let Some(result) = getppid::answer(&thread.deputy, &call)
         {
@@ -202,6 +207,7 @@ impl Server<'_> {
         result: i64,
         mut slot: RankedGuard<'_, Slot>,
     ) -> Result<(), End> {
+        self.meter.executed();
         self.put_after_changes()?;
         let signals = self.job.deputies.last_signal(thread);
         let mut signals = signals | high_descriptors::flag(&thread.deputy);

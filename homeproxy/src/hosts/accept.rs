@@ -94,6 +94,9 @@ fn admit(
 /// Serves a lane for the purpose that its first frame names.
 fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open) {
     let (sender, mut receiver) = lane;
+    if let Some(traffic) = job.journal.traffic_of(host.node) {
+        sender.count_in(traffic);
+    }
     let first = match receiver.recv() {
         Ok(frame) if frame.kind == Kind::Control => decode::<ToHome>(frame.payload),
         Ok(frame) if frame.kind == Kind::Bind => {

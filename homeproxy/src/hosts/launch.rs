@@ -110,6 +110,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
         guard_pages: sys::guard_pages::are_supported(),
         stats: setup.stats.is_some(),
+        times_waits: job.journal.times_waits_on(host.node),
         read_ahead: setup.read_ahead,
         path_cache: setup.path_cache,
         write_behind: setup.write_behind,

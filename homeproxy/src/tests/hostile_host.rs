@@ -69,6 +69,8 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         log: None,
         verbose: false,
         stats: None,
+        report: false,
+        timeline: None,
         post_copy: false,
         pre_copy: false,
         later_min: None,

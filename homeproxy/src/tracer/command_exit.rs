@@ -123,6 +123,7 @@ impl Tracer {
     /// Writes the statistics of the command, which ends with `status`.
     pub(super) fn finish_journal(&self, status: i32) {
         self.note_cpu_time(self.command);
+        self.job.finish_profile();
         if let Err(error) = self.job.journal.finish(self.command, status) {
             self.message(self.command, &error);
         }

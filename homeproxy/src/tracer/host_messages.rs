@@ -34,6 +34,7 @@ impl Tracer {
             } if self.was_at(pid, host) => {
                 let used = CpuTime { user_ns, system_ns };
                 self.job.accounts.used(pid, used);
+                self.job.journal.computed(host.node, used);
                 self.needs.used(pid, host.node, used, peak_bytes);
                 Ok(())
             }

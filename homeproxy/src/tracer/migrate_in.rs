@@ -262,6 +262,7 @@ impl Tracer {
         let _ = returned.answer.send(Ok(()));
         self.job.accounts.came_home(image);
         let old = &returned.deputy;
+        self.job.journal.computed(old.host.node, image.spent);
         old.proc_files.continue_at_home(old.pidfd.as_fd());
         let calls = old.calls.load(Ordering::Relaxed);
         self.needs.left(pid, old.host.node, image.spent, calls);

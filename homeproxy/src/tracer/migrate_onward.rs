@@ -71,6 +71,7 @@ impl Tracer {
         }
         let calls = old.calls.load(Ordering::Relaxed);
         self.needs.left(pid, old.host.node, image.spent, calls);
+        self.job.journal.computed(old.host.node, image.spent);
         self.job.accounts.passes_on(&mut image);
         image.pending.extend(came);
         let signals = self.tell_pending(to, &image);

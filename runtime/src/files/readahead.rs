@@ -70,7 +70,10 @@ pub(crate) fn read(
         memory: &thread.memory(),
         await_signals: &|number| thread.process.await_signals(number),
     };
-    link.reader.read(&mut link.receiver, &wanted)
+    let begun = link.reader.read(&mut link.receiver, &wanted);
+    let stalled = std::mem::take(&mut link.reader.stalled);
+    link.stopwatch.has_read(fd, stalled, &link.sender);
+    begun
 }
 
 /// Learns from a forwarded call, which has returned `result`, whether it has opened a file or reads

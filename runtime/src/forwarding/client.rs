@@ -26,6 +26,7 @@ use crate::files::readahead::reader::Reader;
 use crate::files::readahead::streams::Descriptors;
 use crate::files::shared_objects::SharedObjects;
 use crate::files::small_files::Opened;
+use crate::forwarding::latency::Stopwatch;
 use crate::forwarding::prefetch::{Foretold, Guess, Last, Step};
 use crate::lock_order::SENDER;
 use crate::migration::home_clocks::RoundTrip;
@@ -57,6 +58,8 @@ pub(crate) struct Link {
     objects_told: u64,
     /// Descriptors that the thread's process does not have.
     pub(crate) absent: Absent,
+    /// Times the waits for home.
+    pub(crate) stopwatch: Stopwatch,
 }
 
 /// Answer to a call.
@@ -116,6 +119,7 @@ impl Link {
             objects_told: 0,
             paths: Arc::clone(paths),
             absent: Absent::default(),
+            stopwatch: Stopwatch::default(),
         })
     }
 
@@ -218,6 +222,7 @@ impl Link {
                 _ => break,
             }
         }
+        self.stopwatch.answered();
         self.receiver.last().ok_or(LaneError::Closed)
     }
 
@@ -241,6 +246,7 @@ impl Link {
     /// Begins a request: discards answers that came in advance with the last one, and first tells
     /// home what it is owed.
     fn begin_request(&mut self) {
+        self.stopwatch.asks(&self.sender);
         self.opened.debt.pay_with_request();
         self.request += 1;
         self.foretold.clear();

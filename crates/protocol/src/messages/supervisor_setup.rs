@@ -38,6 +38,9 @@ pub struct RuntimeSetup {
     pub guard_pages: bool,
     /// Whether statistics are kept and reported to home.
     pub stats: bool,
+    /// Whether lanes report how long their threads have [waited](super::waited).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub times_waits: bool,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
     /// Who answers from the path cache.

@@ -33,6 +33,7 @@ use crate::transport::lane::Lane;
 use crate::transport::outgoing::{Outgoing, WAIT_BYTES};
 use crate::transport::receiver::Receiver;
 use crate::transport::sender::Sender;
+use crate::transport::traffic::Traffic;
 
 /// Names a lasting connection: the random bytes of its client's hello.
 pub(crate) type Id = [u8; 32];
@@ -71,6 +72,8 @@ pub(crate) struct Connection {
     /// Lower half of the number of bytes received, and of those that the other end has.
     received: AtomicU32,
     acknowledged: AtomicU32,
+    /// Counter of the bytes, if they are counted.
+    pub(crate) traffic: OnceLock<Arc<Traffic>>,
 }
 
 struct State {
@@ -131,6 +134,7 @@ impl Connection {
             outgoing: Mutex::new(Outgoing::new(stream)),
             received: 0.into(),
             acknowledged: 0.into(),
+            traffic: OnceLock::new(),
         })
     }
 
@@ -538,6 +542,9 @@ impl Reader {
         incoming.bytes += bytes as u64;
         let received = incoming.bytes as u32;
         self.connection.received.store(received, Ordering::Relaxed);
+        if let Some(traffic) = self.connection.traffic.get() {
+            traffic.received.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
         Ok(bytes)
     }
 }

@@ -164,6 +164,8 @@ pub enum Kind {
     /// Is answered when home has handled so many frames [`Owed`](Kind::Owed) and [`Deferred`](Kind::Deferred) of a
     /// thread, or that has ended. Its id and the number, eight bytes each.
     Settled = 45,
+    /// Host to home: how long the lane's thread has [waited](crate::messages::waited). No answer.
+    Waited = 46,
 }
 
 impl Kind {
@@ -230,7 +232,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8];
-        let expected = (1..=45).filter(|number| !reserved.contains(number));
+        let expected = (1..=46).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

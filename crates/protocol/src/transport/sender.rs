@@ -2,6 +2,7 @@
 
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use zerocopy::IntoBytes;
@@ -14,6 +15,7 @@ use crate::transport::frame::{
 };
 use crate::transport::receiver::KEPT_BYTES;
 use crate::transport::seal::DirectionKey;
+use crate::transport::traffic::Traffic;
 
 /// Initial size of the buffer in bytes; most calls fit.
 const INITIAL_BYTES: usize = 2048;
@@ -54,6 +56,11 @@ impl Sender {
     /// The present TCP connection, to ask the kernel about it.
     pub fn stream(&self) -> Arc<TcpStream> {
         self.connection.stream().0
+    }
+
+    /// Adds the bytes of this lane, both ways, to `traffic` from now on. Only the first call has an effect.
+    pub fn count_in(&self, traffic: Arc<Traffic>) {
+        let _ = self.connection.traffic.set(traffic);
     }
 
     /// The buffer for the next payload: append to it, then [`send`](Self::send).
@@ -257,6 +264,11 @@ impl Sender {
         self.buffer[LENGTH_BYTES..PAYLOAD_START].copy_from_slice(header.as_bytes());
         let tag = self.key.seal(length, &mut self.buffer[LENGTH_BYTES..])?;
         self.buffer.extend_from_slice(&tag);
+        if let Some(traffic) = self.connection.traffic.get() {
+            traffic
+                .sent
+                .fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
+        }
         Ok(())
     }
 

@@ -59,6 +59,7 @@ impl Server<'_> {
             Kind::Part => return self.part(frame),
             Kind::Clocks => return self.clocks(frame),
             Kind::Objects => return self.after_changes(frame),
+            Kind::Waited => return self.waited(frame),
             _ => {}
         }
         self.thread
@@ -78,6 +79,7 @@ impl Server<'_> {
             thread.deputy.calls.fetch_add(1, Ordering::Relaxed);
             self.job.calls.fetch_add(1, Ordering::Relaxed);
         }
+        self.meter.begin(frame, thread.tid);
         let served = match frame.kind {
             Kind::Call | Kind::Calls | Kind::Exec => self.call(frame, &thread),
             Kind::Fork => self.fork(frame, &thread),
@@ -147,6 +149,14 @@ impl Server<'_> {
         Ok(())
     }
 
+    /// Records how long the lane's thread has waited.
+    fn waited(&mut self, frame: &Frame<'_>) -> Result<(), End> {
+        let waited = protocol::messages::control::decode(frame.payload)?;
+        let tid = self.thread.as_ref().map(|thread| thread.tid);
+        self.meter.waited(waited, tid);
+        Ok(())
+    }
+
     /// Sends what the clocks show at home.
     fn clocks(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let out = self.sender.begin();
@@ -167,7 +177,7 @@ impl Server<'_> {
     }
 
     /// Waits until home has processed what other lanes of the process say about files.
-    fn after_others(&self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
+    fn after_others(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let count = frame.payload.first_chunk::<8>();
         let count = count.ok_or(End::Malformed("no count of words"))?;
         // While its process is stopped this may take any time.
@@ -176,6 +186,7 @@ impl Server<'_> {
                 break;
             }
         }
+        self.meter.held_up();
         Ok(())
     }
 
@@ -200,6 +211,7 @@ impl Server<'_> {
         result: i64,
         thread: Option<&DeputyThread>,
     ) -> Result<(), End> {
+        self.meter.executed();
         let signals = thread.map_or(0, |thread| self.job.deputies.last_signal(thread));
         begin_answer(&mut self.sender, result, signals);
         Ok(self.sender.send(Kind::Result, frame.request)?)

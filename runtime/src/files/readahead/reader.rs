@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use protocol::messages::readahead::{End, Pushed};
 use protocol::{Kind, LaneError, Receiver};
@@ -27,6 +28,8 @@ pub(crate) struct Reader {
     /// told before it is asked for another stream, but not during the call: home would read the
     /// message only after the call, and other threads of the process would wait for that.
     owed: Option<Arc<Stream>>,
+    /// Time in which the present read has waited for content.
+    pub(super) stalled: Duration,
 }
 
 /// A stream that home has not ended yet.
@@ -298,7 +301,9 @@ impl Reader {
 
     /// Waits for more of the stream, which stays in the lane's buffer.
     fn receive(&mut self, receiver: &mut Receiver) -> Result<(), LaneError> {
+        let began = Instant::now();
         let frame = receiver.recv()?;
+        self.stalled += began.elapsed();
         if frame.kind != Kind::Pushed {
             return Err(LaneError::Refused("an answer to no request"));
         }
