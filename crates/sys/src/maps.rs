@@ -235,7 +235,10 @@ mod tests {
                 .map_mut(&file)
         }?;
         let areas = match shared_areas(File::open("/proc/self/maps")?.as_fd()) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => return Ok(()),
+            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
+                eprintln!("NOT RUN: this kernel lacks PROCMAP_QUERY");
+                return Ok(());
+            }
             areas => areas?,
         };
         let inode = file.metadata()?.ino();
@@ -258,7 +261,10 @@ mod tests {
         let constant = "text";
         let area = |address: *const u8| at(maps.as_fd(), address as u64);
         let stack = match area(&raw const local) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => return Ok(()),
+            Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
+                eprintln!("NOT RUN: this kernel lacks PROCMAP_QUERY");
+                return Ok(());
+            }
             other => other?,
         };
         assert!(stack.is_some_and(|a| a.readable && a.writable && a.end > &raw const local as u64));

@@ -201,6 +201,7 @@ mod tests {
     #[test]
     fn pages_are_told_in_runs() {
         if known() == 0 {
+            eprintln!("NOT RUN: this kernel lacks PAGEMAP_SCAN");
             return;
         }
         let page = 4096;

@@ -319,6 +319,7 @@ mod tests {
     #[test]
     fn written_pages_are_remembered() {
         if !watches_writes() {
+            eprintln!("NOT RUN: this kernel does not tell what was written");
             return;
         }
         let watch = own_write_watch().unwrap();
@@ -365,6 +366,7 @@ mod tests {
     #[test]
     fn pages_written_in_shared_memory_are_reported_whatever_happens_to_them() {
         if !watches_writes() {
+            eprintln!("NOT RUN: this kernel does not tell what was written");
             return;
         }
         let page = 4096;
@@ -419,6 +421,7 @@ mod tests {
         let Ok(device) = device() else {
             // Only root may, as a rule.
             assert_ne!(crate::process::ids().uid, 0);
+            eprintln!("NOT RUN: /dev/userfaultfd needs root");
             return;
         };
         // SAFETY: no pointers are passed.

@@ -204,6 +204,7 @@ mod tests {
     #[test]
     fn guard_pages_are_found_where_they_show_as_swapped() {
         if page_map::known() == 0 || !guard_pages::are_supported() {
+            eprintln!("NOT RUN: this kernel lacks PAGEMAP_SCAN or guard pages");
             return;
         }
         let script = "import ctypes, mmap, sys\n\
