@@ -4,8 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::fs;
 
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
 
 /// One process as /proc shows it.
@@ -79,6 +80,16 @@ pub(crate) fn descendants() -> Vec<Process> {
         }
     }
     found
+}
+
+/// Whether a child of ours waits to be reaped. One system call, where [`reap`] reads all of /proc.
+pub(crate) fn has_zombie() -> bool {
+    let peek =
+        WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;
+    !matches!(
+        waitid(Id::All, peek),
+        Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD)
+    )
 }
 
 /// Takes the dead among our children off the kernel's hands, but for `keep`, and answers who is

@@ -284,7 +284,9 @@ impl Running {
         let mut problems = Vec::new();
         // The run: its first process and every holder of its output.
         while !(self.take_status() && self.stdout.at_end() && self.stderr.at_end()) {
-            processes::reap(self.unended().as_slice());
+            if processes::has_zombie() {
+                processes::reap(self.unended().as_slice());
+            }
             if Instant::now() >= self.deadline {
                 problems.push(self.describe_hang());
                 processes::kill_all(self.unended().as_slice());
