@@ -8,20 +8,9 @@ use std::path::Path;
 use homenode_tests::Way;
 use homenode_tests::fuzz::{Difference, Sequence, compare, generate};
 
-/// A difference caused by a loaded machine does not show again.
-fn differences(sequences: &[Sequence]) -> Vec<Difference> {
-    let again: Vec<Sequence> = compare(Way::Elsewhere, sequences)
-        .into_iter()
-        .map(|difference| difference.sequence)
-        .collect();
-    if again.is_empty() {
-        return Vec::new();
-    }
-    compare(Way::Elsewhere, &again)
-}
-
+/// Nothing is tried a second time: a difference that shows only once is how a race looks.
 fn check(sequences: &[Sequence]) {
-    let found = differences(sequences);
+    let found = compare(Way::Elsewhere, sequences);
     let text: String = found.iter().map(Difference::to_string).collect();
     assert!(found.is_empty(), "{text}");
 }
@@ -29,6 +18,13 @@ fn check(sequences: &[Sequence]) {
 #[test]
 fn fixed_seeds() {
     check(&(1..=40).map(generate).collect::<Vec<_>>());
+}
+
+#[test]
+fn campaign_more_seeds() {
+    for first in (41..2000).step_by(40) {
+        check(&(first..first + 40).map(generate).collect::<Vec<_>>());
+    }
 }
 
 /// Sequences that once failed: `fuzz/found/`, one a file.

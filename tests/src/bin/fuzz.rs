@@ -103,17 +103,11 @@ fn main() -> ExitCode {
         way: arguments.way.into(),
     };
     let start = Instant::now();
-    let (mut found, mut once) = (0, Vec::new());
-    let done = campaign.run(|difference| match difference {
-        Ok(difference) => {
-            found += 1;
-            println!("{difference}");
-        }
-        Err(seed) => once.push(seed),
+    let mut found = 0;
+    let done = campaign.run(|difference| {
+        found += 1;
+        println!("{difference}");
     });
-    if !once.is_empty() {
-        println!("differed once and not again: seeds {once:?}");
-    }
     println!(
         "{done} sequences from seed {} on in {:?}: {found} differ",
         arguments.seed,

@@ -21,11 +21,16 @@ pub struct Difference {
     pub sequence: Sequence,
     native: Seen,
     guest: Seen,
+    /// Whether it did not show again when its sequence ran alone.
+    is_rare: bool,
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}", self.sequence.seed())?;
+        if self.is_rare {
+            writeln!(f, "differed once and not again: probably a race")?;
+        }
         write!(f, "{}", self.sequence.text(0))?;
         let (native, guest) = (&self.native.lines, &self.guest.lines);
         let same = native.iter().zip(guest).take_while(|(a, b)| a == b).count();
@@ -70,6 +75,7 @@ pub fn compare(way: Way, sequences: &[Sequence]) -> Vec<Difference> {
             sequence: sequence.clone(),
             native: first.get(&name).cloned().unwrap_or_default(),
             guest: guest.get(&name).cloned().unwrap_or_default(),
+            is_rare: false,
         })
         .collect()
 }
@@ -90,10 +96,8 @@ pub struct Campaign {
 }
 
 impl Campaign {
-    /// Runs it; gives every difference to `report`, and answers how many sequences were run. One that
-    /// does not show again when its sequence runs alone comes as its seed only: the load of the
-    /// machine may have made it.
-    pub fn run(&self, mut report: impl FnMut(Result<&Difference, u64>)) -> u64 {
+    /// Runs it; gives every difference to `report`, and answers how many sequences were run.
+    pub fn run(&self, mut report: impl FnMut(&Difference)) -> u64 {
         let start = Instant::now();
         let mut done = 0;
         while done < self.count && start.elapsed() < self.limit {
@@ -102,28 +106,27 @@ impl Campaign {
                 .map(|index| generate(self.seed + done + index))
                 .collect();
             for difference in compare(self.way, &sequences) {
-                let seed = difference.sequence.seed();
-                match self.looked_at(difference) {
-                    Some(difference) => report(Ok(&difference)),
-                    None => report(Err(seed)),
-                }
+                report(&self.shortened(difference));
             }
             done += count;
         }
         done
     }
 
-    /// Finds the shortest sequence with the same difference, if it shows again.
-    fn looked_at(&self, difference: Difference) -> Option<Difference> {
+    /// Finds the shortest sequence with the same difference, if it shows again; else keeps it as it is.
+    fn shortened(&self, difference: Difference) -> Difference {
         let alone = std::slice::from_ref(&difference.sequence);
         if !(0..CONFIRMATIONS).any(|_| !compare(self.way, alone).is_empty()) {
-            return None;
+            return Difference {
+                is_rare: true,
+                ..difference
+            };
         }
         if !self.shrinks {
-            return Some(difference);
+            return difference;
         }
         let shrunk = shrink(self.way, &difference.sequence);
         let shown = compare(self.way, std::slice::from_ref(&shrunk)).pop();
-        Some(shown.unwrap_or(difference))
+        shown.unwrap_or(difference)
     }
 }
