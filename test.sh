@@ -2,14 +2,21 @@
 # All tests of the workspace, with one command. Checks for what it needs first, installs what is
 # missing where it may (Debian packages as root, cargo-nextest through cargo), and says so.
 #
-#   ./test.sh                      everything
-#   ./test.sh FILTER...            only the tests that cargo-nextest finds by these words or options
+#   ./test.sh                      everything but the campaigns
+#   ./test.sh --long               the campaigns, too
+#   ./test.sh [--long] FILTER...   only the tests that cargo-nextest finds by these words or options
 #
-# With CI=true nothing is skipped silently: what cannot run here is a failure or is named at the end.
+# Tests that cannot run here are named at the end. With CI=true they fail, unless tests/optional.txt lists the reason.
 set -euo pipefail
 cd "$(dirname "$0")"
 
-say() { printf '\n== %s\n' "$*"; }
+long=
+if [ "${1:-}" = --long ]; then
+    long=yes
+    shift
+fi
+
+say() { printf '\n== %s (at %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 fail() { printf 'test.sh: %s\n' "$*" >&2; exit 1; }
 
 # The tests give this PATH to what they run (tests/src/lib.rs), so tools must be there.
@@ -21,9 +28,7 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
         unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
         qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
-        musl-gcc:musl-tools sqlite3:sqlite3'
-optional='node:nodejs java:default-jdk-headless parallel:parallel snakemake:snakemake slurmctld:slurmctld slurmd:slurmd
-          munged:munge kubernetes-validate:kubernetes-validate'
+        musl-gcc:musl-tools sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
 
 is_missing() {
     case $2 in
@@ -67,14 +72,18 @@ if ! { cargo fmt --version && cargo clippy --version; } > /dev/null 2>&1; then
 fi
 echo 'everything is here'
 
+# Nothing is built twice in a fresh clone, so incremental compilation would only cost time.
+[ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
+
 say 'cargo fmt --check'
 cargo fmt --all --check
 say 'cargo clippy'
 cargo clippy --workspace --all-targets -- -D warnings
+say 'cargo doc'
+RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
 say 'cargo build --release'
 cargo build --release --workspace
 target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
-archive=
 if [ $# = 0 ]; then
     say 'packaging/tarball'
     # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
@@ -83,18 +92,35 @@ if [ $# = 0 ]; then
     if [ -e "$(rustc --print target-libdir --target $static)" ] || rustup target add $static; then
         packaging/tarball "$target"
     else
-        archive="Rust's libraries for $static are missing, and rustup cannot add them"
+        echo "no archive: Rust's libraries for $static are missing, and rustup cannot add them"
     fi
 fi
 
 say 'cargo nextest run'
 export HOMENODE_BIN_DIR="$target/release"
+# Many tests mostly wait.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 3 / 2))}
 profile=default
 [ "${CI:-}" != true ] || profile=ci
-cargo nextest run --workspace --profile "$profile" "$@"
-
-for pair in $optional; do
-    has "${pair%%:*}" || echo "NOT RUN: the tests of ${pair%%:*}, which is optional and not installed (package ${pair#*:})"
+campaigns='test(/(^|::)campaign_/)'
+# Each other way of running a program begins with the same native run.
+native='(package(homenode-tests) and test(/^native::/))'
+selection=(-E "not $campaigns")
+[ $# != 0 ] || selection=(-E "not $campaigns and not $native")
+# nextest runs the union of several filtersets.
+for word in "$@"; do
+    case $word in -E* | --filterset* | --filter-expr*) selection=() ;; esac
 done
-[ -z "$archive" ] || echo "NOT RUN: the test of the archive for machines without root: $archive"
-say 'all tests have passed'
+[ -z "$long" ] || selection=()
+# nextest keeps it below the workspace, wherever the target directory is.
+results=target/nextest/$profile/junit.xml
+rm -f "$results"
+status=0
+cargo nextest run --workspace --profile "$profile" "${selection[@]}" "$@" || status=$?
+
+if [ -e "$results" ]; then
+    say 'the longest tests, and those that were skipped'
+    tests/summary "$results"
+fi
+[ $status = 0 ] || exit $status
+say 'all tests that ran have passed'

@@ -159,7 +159,7 @@ fn foreign(dir: &Path) -> Option<String> {
     match native.map(|status| status.code()) {
         Ok(Some(7)) => Some(file.to_string_lossy().into_owned()),
         other => {
-            eprintln!("not tested: this kernel has no 32-bit programs ({other:?})");
+            eprintln!("NOT RUN: this kernel has no 32-bit programs ({other:?})");
             None
         }
     }

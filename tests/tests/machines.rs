@@ -11,22 +11,29 @@ const UNTRIED: i32 = 3;
 
 #[test]
 fn programs_move_between_machines_that_differ() {
+    run(&["instructions", "clocks_by_vdso"]);
+}
+
+#[test]
+fn campaign_more_programs_move_between_machines_that_differ() {
+    run(&[
+        "threads_sync",
+        "instructions",
+        "clock_jumps",
+        "clocks_by_vdso",
+        "clocks_deadlines",
+        "mmap_large",
+        "apart_mappings",
+    ]);
+}
+
+/// Runs the scenario `moves`, which moves Python and whichever of its guest programs it is given.
+fn run(guests: &[&str]) {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("machines");
     let programs = mosexec();
     let done = Command::new(scripts.join("run"))
         .args(["moves", "jumps", "clocks.py"].map(|name| scripts.join(name)))
-        .args(
-            [
-                "threads_sync",
-                "instructions",
-                "clock_jumps",
-                "clocks_by_vdso",
-                "clocks_deadlines",
-                "mmap_large",
-                "apart_mappings",
-            ]
-            .map(guest_program),
-        )
+        .args(guests.iter().copied().map(guest_program))
         .env("HOMENODE_BIN_DIR", programs.parent().expect("a directory"))
         .env("PATH", PATH)
         .output()

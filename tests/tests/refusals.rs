@@ -50,7 +50,10 @@ fn a_program_of_ours_that_is_missing() {
 
 #[test]
 fn a_debugger_in_the_way() {
-    let Some(strace) = tool("strace") else { return };
+    let Some(strace) = tool("strace") else {
+        eprintln!("NOT RUN: it needs strace");
+        return;
+    };
     let program = mosexec();
     let own = program.to_str().expect("a path in UTF-8");
     let arguments = [
