@@ -59,8 +59,9 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("export ", "is of no use without that"),
 ];
 
-/// Options in the text that belong to programs of others.
+/// Options in the text that belong to programs of others, or to `./test.sh`.
 const OPTIONS_OF_OTHERS: &[&str] = &[
+    "--long",
     "--timer",
     "--git",
     "--now",
