@@ -81,7 +81,7 @@ pub(crate) enum Verb {
     Undrain,
     /// Call all of your processes home, for root everybody's of this node
     ///
-    /// The node daemon may move them away again, unless it is configured otherwise ([balance] migrate).
+    /// The node daemon may move them away again, unless it is configured otherwise (`[balance] migrate`).
     Bring,
     /// Leave the cluster: the daemon ends, and its state is removed
     Leave,

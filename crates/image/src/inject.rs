@@ -1,7 +1,7 @@
 //! System calls that a stopped thread makes for the tracer, one at a time.
 //!
 //! They read state that only the thread itself can read, and map the first window. Larger numbers
-//! of calls go through the stub ([`batches`]). The thread executes a `syscall` instruction of its
+//! of calls go through the stub (`batches`). The thread executes a `syscall` instruction of its
 //! own code by a single step, so the code stays unchanged.
 
 pub(crate) mod answers;
@@ -31,7 +31,7 @@ const SEARCHED_BYTES_MAX: usize = 1 << 20;
 pub struct Loan {
     /// Address of a `syscall` instruction.
     pub instruction: u64,
-    /// Address of [`SCRATCH_BYTES`] that may be written, aligned to a page.
+    /// Address of `SCRATCH_BYTES` that may be written, aligned to a page.
     pub scratch: u64,
     /// Whether calls are to come from [`NOWHERE`], which filters of a guest let pass.
     pub from_nowhere: bool,
@@ -252,7 +252,7 @@ impl Injector {
             .map(drop)
     }
 
-    /// Puts `bytes`, at most [`SCRATCH_BYTES`], into the scratch memory.
+    /// Puts `bytes`, at most `SCRATCH_BYTES`, into the scratch memory.
     pub fn put(&mut self, bytes: &[u8]) -> io::Result<u64> {
         let at = self.scratch()?;
         vm::write(self.tid, at, bytes)?;

@@ -1,7 +1,7 @@
 //! Capture, ship, rebuild: the one mechanism behind every movement.
 //!
 //! [`capture`] reads a stopped process into an [`Image`]; [`deputy`] turns what
-//! is left of it into a deputy; [`rebuild`] makes a body from the image under
+//! is left of it into a deputy; [`restore`] makes a body from the image under
 //! the stub of another node. All of it runs on the tracer's thread.
 
 pub mod capture;

@@ -103,7 +103,7 @@ pub struct Image {
     /// Runs of pages, as `later`, whose contents arrived before the image, under the number of its
     /// departure: [`crate::precopy`].
     pub before: Vec<PageRun>,
-    /// Checksums of all these pages, by mapping: [`crate::page_sums`]. Empty in release builds.
+    /// Checksums of all these pages, by mapping: `crate::page_sums`. Empty in release builds.
     pub sums: Vec<PageSum>,
 }
 

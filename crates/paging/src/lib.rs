@@ -1,6 +1,6 @@
 //! Both ends of post-copy: pages that follow a process which runs already.
 //!
-//! The process is stopped on its old node, which serves two lanes ([`send`]): one on which all
+//! The process is stopped on its old node, which serves two lanes (`send`): one on which all
 //! pages travel in order, one for those that are asked for. The new node receives both until
 //! nothing is missing ([`take`]); from host to host the pages pass through home ([`relay_all`]). It
 //! is the same in either direction: for a process that leaves home, and for one that comes home.

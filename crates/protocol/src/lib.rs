@@ -2,7 +2,7 @@
 //! and its deputy thread.
 //!
 //! A lane is one TCP connection at a time, served by one blocking thread at each end. The runtime connects,
-//! the home proxy accepts; afterwards both ends are equal. Both send a sequence of [frames](frame),
+//! the home proxy accepts; afterwards both ends are equal. Both send a sequence of frames,
 //! each sealed into one record:
 //!
 //! ```text

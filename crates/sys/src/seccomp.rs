@@ -3,7 +3,7 @@
 //!
 //! The filter is assembled by seccompiler, which knows two actions and no USER_NOTIF: its mismatch
 //! action is built as a TRACE placeholder and rewritten. Calls that need no conditions are found
-//! before, by [`search`].
+//! before, by `search`.
 #![allow(unsafe_code, reason = "ioctls with raw structures")]
 
 mod search;

@@ -165,7 +165,7 @@ impl Marshalled {
 
     /// As [`marshal`](Self::marshal), for the next piece of a call of which
     /// `done_bytes` have been read or written already. `args` are the
-    /// guest's, unchanged. Call only for rows that have [`pieces`](fn@crate::splitting).
+    /// guest's, unchanged. Call only for rows that have `pieces`.
     pub fn marshal_rest(
         &mut self,
         row: &Row,

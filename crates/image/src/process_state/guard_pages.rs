@@ -1,7 +1,7 @@
 //! Guard pages, madvise(2) `MADV_GUARD_INSTALL`, on a host whose kernel has none: there they are
 //! mappings without access.
 //!
-//! Such a mapping has [`MARK`], by which it is a guard page again when the process leaves. So
+//! Such a mapping has `MARK`, by which it is a guard page again when the process leaves. So
 //! nothing has to be remembered while the process forks, or unmaps its memory.
 
 use crate::page_runs;

@@ -62,7 +62,7 @@ pub fn inode_of_large(digest: &[u8; 32]) -> (u64, u64) {
 pub enum Mappable {
     /// The host maps a file with the same content.
     Copied(FileIdentity),
-    /// The host maps its copy of a [shared object](protocol::messages::shared_objects).
+    /// The host maps its copy of a shared object.
     Shared {
         /// Number of the object.
         object: u64,

@@ -52,7 +52,7 @@ pub struct Returning<'a> {
 
 impl Returning<'_> {
     /// Takes the pending signals in `set` from the deputy. They must be passed to
-    /// [`Self::queue_signals`] or sent to another host.
+    /// `Self::queue_signals` or sent to another host.
     ///
     /// # Errors
     /// The kernel refuses, or the deputy has ended.

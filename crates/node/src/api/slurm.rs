@@ -62,7 +62,7 @@ pub struct Held {
 /// Waits until all nodes of the job are there, and keeps their cluster running. `None`: no daemon runs, or it is ending.
 ///
 /// # Errors
-/// The nodes do not come, with the reason; or as for [`connect`].
+/// The nodes do not come, with the reason; or as for `connect`.
 pub fn hold() -> anyhow::Result<Option<Held>> {
     let Some(client) = connect()? else {
         return Ok(None);

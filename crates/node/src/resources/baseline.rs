@@ -1,7 +1,7 @@
 //! What programs may use of processors: all, a level that many have, or what some nodes have in common.
 //!
 //! Programs choose their code when they start, by what the processor there has. Libraries let themselves be
-//! told in the environment to leave something out: [`Baseline::variables`].
+//! told in the environment to leave something out: [`variables`].
 
 use anyhow::bail;
 pub use cluster::load::Features;

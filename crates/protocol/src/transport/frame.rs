@@ -48,7 +48,7 @@ pub struct FrameHeader {
     pub magic: u32,
     /// [`VERSION`] of the sender.
     pub version: u16,
-    /// Number of a [`Kind`]; with its highest bit: the payload is [packed](crate::transport::compression).
+    /// Number of a [`Kind`]; with its highest bit: the payload is packed.
     pub kind: u16,
     /// Bytes that follow the header, at most [`PAYLOAD_BYTES_MAX`].
     pub payload_bytes: u32,
