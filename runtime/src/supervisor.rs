@@ -69,6 +69,8 @@ pub(crate) struct Supervisor {
     pub(crate) ids_changed: AtomicBool,
     /// Whether statistics are kept.
     pub(crate) stats: bool,
+    /// Whether lanes report how long their threads have waited.
+    times_waits: bool,
     /// Whether single calls are timed, for statistics or the log.
     pub(crate) observed: bool,
     /// Home's vDSO, if it differs from this node's.
@@ -159,6 +161,7 @@ impl Supervisor {
             uid: setup.uid,
             ids_changed: false.into(),
             stats: setup.stats,
+            times_waits: setup.times_waits,
             observed: setup.stats || trace::is_logged(),
             vdso,
             keeps,
@@ -333,6 +336,7 @@ impl Supervisor {
     /// A lane bound to thread `tid`.
     pub(crate) fn link(&self, tid: i32) -> Result<Link, LaneError> {
         let mut link = self.unbound_link()?;
+        link.stopwatch.is_on = self.times_waits;
         link.bind(tid)?;
         Ok(link)
     }

@@ -76,6 +76,8 @@ pub(crate) fn read(
         // The content may be newer than the prefetched answers of another thread.
         thread.process.next_step();
     }
+    let stalled = std::mem::take(&mut link.reader.stalled);
+    link.stopwatch.has_read(fd, stalled, &link.sender);
     begun
 }
 
