@@ -1,6 +1,6 @@
 //! What distance costs: the time that starting, moving and forwarding take over a link.
 //!
-//! Each is some CPU time, some round trips, and some bytes. `tests/tests/cable.rs` holds the product to the round trips.
+//! Each is some CPU time, some round trips, and some bytes.
 
 use crate::link::{Link, Traffic};
 use crate::load::Load;

@@ -1,0 +1,105 @@
+//! Two nodes with a cable between them: what the daemon measures, how many round trips typical work takes, and where
+//! programs run. Counts are stable where times are not.
+
+use bench::cable::Shape;
+use bench::pair::{Pair, Setup, output};
+use serde_json::Value;
+
+/// Starts the nodes; `None` without root, which is said.
+fn pair(shape: Shape, lacks_files: bool) -> Option<Pair> {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("NOT RUN: a cable needs root, to make network namespaces");
+        return None;
+    }
+    let mosexec = homenode_tests::mosexec();
+    let setup = Setup {
+        programs: mosexec.parent().expect("a directory"),
+        shape,
+        is_pinned: true,
+        lacks_files,
+    };
+    Some(Pair::start(setup).expect("two nodes"))
+}
+
+fn sh(pair: &Pair, script: &str) -> String {
+    pair.near.sh(script).expect("a script that succeeds")
+}
+
+/// Returns the round trips of a command on the far node, by its report.
+fn round_trips(pair: &Pair, command: &str) -> u64 {
+    let report = sh(
+        pair,
+        &format!("mosexec --on far --lock --report -- {command} 2>&1 > /dev/null"),
+    );
+    let after = report.split_once("round trips: ").unwrap_or_default().1;
+    let count = after.lines().next().unwrap_or_default();
+    count.parse().unwrap_or_else(|_| panic!("{report}"))
+}
+
+/// A busy machine makes a link seem slower, never faster: only those bounds are asserted.
+#[test]
+fn the_link_is_measured_in_both_directions_and_shown() {
+    let Some(pair) = pair("20,40,4".parse().expect("a shape"), false) else {
+        return;
+    };
+    let ask = |words: &[&str]| output(&mut pair.near.mosctl(words)).expect("an answer");
+    let nodes: Value = serde_json::from_str(&ask(&["nodes", "--json"])).expect("JSON");
+    let [round_trip, outbound, inbound] = ["round_trip", "outbound", "inbound"]
+        .map(|key| nodes[1]["link"][key].as_f64().expect("a figure"));
+    assert!(
+        round_trip >= 0.02 && outbound < 2e7 && inbound < 2e6,
+        "{nodes}"
+    );
+    assert!(
+        ask(&["nodes"])
+            .lines()
+            .any(|line| line.starts_with("far ") && line.contains("ms "))
+    );
+    let doctor = pair.near.mosctl(&["doctor"]).output().expect("mosctl");
+    let doctor = String::from_utf8_lossy(&doctor.stdout);
+    assert!(doctor.contains("ok    link to far: RTT "), "{doctor}");
+}
+
+#[test]
+fn typical_work_takes_few_round_trips() {
+    let Some(pair) = pair(Shape::new(2.0, 1000.0), true) else {
+        return;
+    };
+    sh(
+        &pair,
+        "head -c 32M /dev/urandom > large; echo '#include <stdio.h>' > small.c",
+    );
+    for (command, most) in [
+        ("true", 30),
+        ("sha256sum large", 100),
+        ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
+        ("gcc -c small.c", 1000),
+    ] {
+        let count = round_trips(&pair, command);
+        eprintln!("{command}: {count} round trips");
+        assert!((1..=most).contains(&count), "{command}: {count}");
+    }
+}
+
+#[test]
+fn over_a_slow_link_only_programs_that_compute_are_sent() {
+    let Some(pair) = pair(Shape::new(20.0, 100.0), false) else {
+        return;
+    };
+    let guests = |program: &str| {
+        let job = format!("for n in 1 2 3 4; do {program} & done; wait");
+        let script = format!(
+            "mosexec --best --stats stats.json -- sh -c \"{job}\" > /dev/null; cat stats.json"
+        );
+        let stats = sh(&pair, &script);
+        stats.contains("\"node\": 2") || stats.contains("\"node\":2")
+    };
+    let (chatty, computing) = (
+        "dd if=/dev/zero of=/dev/null bs=1 count=500000 status=none",
+        "awk 'BEGIN { for (i = 0; i < 4e7; i++); }'",
+    );
+    assert_eq!([guests(chatty), guests(chatty)], [false; 2]);
+    // The first run shows what the program needs.
+    guests(computing);
+    assert!(guests(computing));
+}
