@@ -138,8 +138,9 @@ pub(crate) fn explain(daemon: &Daemon, pid: i32) -> Option<String> {
 struct Surroundings {
     /// Load of this node, as others see it.
     own: Load,
-    /// Processes that want a core here, damped for what leaves.
+    /// Sustained demand for the cores here, and the guests' part of it.
     wanting: f32,
+    guests: f32,
     known: Vec<Known>,
     links: SharedLinks,
     nodes: usize,
@@ -155,7 +156,8 @@ impl Surroundings {
         let own = view.own?;
         Some(Surroundings {
             own,
-            wanting: view.wanting as f32,
+            wanting: view.wanting.all as f32,
+            guests: view.wanting.guests as f32,
             known,
             links,
             nodes: view.alive.len() + 1,
@@ -168,6 +170,7 @@ impl Surroundings {
         if node == self.own.node {
             let load = Load {
                 runnable: self.wanting,
+                runnable_own: (self.wanting - self.guests).max(0.0),
                 ..self.own
             };
             let taken = self.now.saturating_sub(OWN_AGE);
@@ -328,7 +331,7 @@ impl Mover {
             let stay = pids.iter().filter(wants).count() as f32;
             let go = self.flights.values().filter(|flight| flight.from == me);
             let gone = (go.count() + self.left.len()) as f32;
-            surroundings.wanting = (surroundings.wanting - gone).max(stay);
+            surroundings.wanting = (surroundings.wanting - gone).max(stay + surroundings.guests);
         }
         let Some(Known { load: here, taken }) = surroundings.load(node) else {
             return Vec::new();

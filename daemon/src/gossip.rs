@@ -7,7 +7,7 @@
 //!            the rest is a datagram of the cluster's protocol
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ use sys::thread::lock;
 use tokio::time::{Instant as Moment, sleep_until};
 
 use crate::identity::PublicKey;
-use crate::measure::Meter;
+use crate::measure::{Meter, Wanting};
 use crate::members::Member;
 use crate::placement;
 use crate::{Daemon, STACK_BYTES, link_probes, own_address, peers, unix_seconds};
@@ -39,6 +39,8 @@ const TOLD: usize = 2;
 const MEASURED_EACH: u32 = 10;
 /// Load measurements for each measurement of memory.
 const MEMORY_EACH: u32 = 2;
+/// Load measurements for which demand must have lasted before anything leaves because of it. A move is dearer than a burst.
+const SUSTAINED: usize = 8;
 /// Load measurements for each echo request to a node that this node's jobs use.
 const ECHO_EACH: u32 = 3;
 /// Shortest time between two requests for a member list to one node.
@@ -73,8 +75,8 @@ pub(crate) struct View {
     pub(crate) loads: HashMap<NodeId, (Load, Instant)>,
     /// Load vector of this node.
     pub(crate) own: Option<Load>,
-    /// Processes that want a core here, damped for decisions about what leaves.
-    pub(crate) wanting: f64,
+    /// Sustained demand for the cores here, for decisions about what leaves.
+    pub(crate) wanting: Wanting,
 }
 
 impl View {
@@ -117,6 +119,8 @@ struct Gossip {
     /// has gone, since others may follow.
     guest_jobs: u32,
     damped: Damped,
+    /// The last [`SUSTAINED`] measurements of demand.
+    recent: VecDeque<Wanting>,
     seq: u64,
     keys: HashMap<NodeId, Keys>,
     exchanged: HashMap<NodeId, Instant>,
@@ -166,6 +170,7 @@ impl Gossip {
             memory: Memory::default(),
             guest_jobs: 0,
             damped: Damped::default(),
+            recent: VecDeque::new(),
             // Mostly higher than in the life before: then its vectors count at once.
             seq: unix_seconds() << 20,
             keys: HashMap::new(),
@@ -455,8 +460,11 @@ impl Gossip {
         placement::demand(&self.daemon).measure(at);
         self.damped.measure(wanting.all);
         let own = self.vector(wanting.all - wanting.guests);
+        self.recent.push_front(wanting);
+        self.recent.truncate(SUSTAINED);
+        let least = self.recent.iter().min_by(|a, b| a.all.total_cmp(&b.all));
         let mut view = lock(&self.daemon.view);
-        (view.own, view.wanting) = (Some(own), self.damped.local());
+        (view.own, view.wanting) = (Some(own), *least.unwrap_or(&wanting));
         own
     }
 

@@ -74,8 +74,6 @@ struct AtHome {
     of_job: f64,
     /// Of all jobs.
     of_jobs: f64,
-    /// What the same processes would demand if all of them ran.
-    recorded: f64,
 }
 
 fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
@@ -91,7 +89,6 @@ fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
     };
     let mut sums = AtHome::default();
     for (index, (pid, demand)) in here.into_iter().enumerate() {
-        sums.recorded += demand.cores;
         // A parent that has just forked mostly is about to wait.
         let is_passing = Some(pid) == context.pid || Some(pid) == parent && !demand.is_sampled;
         let runs =
@@ -132,14 +129,16 @@ pub(crate) fn place(
         };
     };
     let at_home = at_home(daemon, context);
-    // One runnable thread of a sample may be any that passes: a shell, or the home proxy.
-    let runnable = (at_home.of_jobs + (wanting - at_home.recorded - 1.0).max(0.0)) as f32;
-    let guests = own
-        .runnable_guests()
-        .min(f64::from(runnable) - at_home.of_jobs) as f32;
+    // The measured load still shows those of our processes that have just ended.
+    let measured = Load {
+        runnable: wanting.all as f32,
+        ..own
+    };
+    let others = demand(daemon).of_others(&measured, daemon.began.elapsed());
+    let runnable = at_home.of_jobs as f32 + others;
     let home = Load {
         runnable,
-        runnable_own: runnable - guests.max(0.0),
+        runnable_own: runnable - others.min(wanting.guests as f32),
         ..own
     };
     let (hosts, lacking) = hosts(daemon, context, &known);

@@ -19,7 +19,7 @@ const MUCH_FASTER: f32 = 2.0;
 /// The job that a new program belongs to.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Job<'a> {
-    /// Seconds for which the job has run. It is expected to run about as long again.
+    /// Seconds for which the job has run. The longer that is, the longer it will run.
     pub age: f64,
     /// Its other processes that want a core at home.
     pub at_home: f64,

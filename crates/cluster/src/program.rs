@@ -112,11 +112,11 @@ pub struct Need {
 impl Need {
     /// Remaining CPU time of a process that has already used `used` seconds.
     ///
-    /// Lifetimes have heavy tails: a process needs about as much again as it has used, or as it has used beyond the learned
-    /// time. Near that time it is nearly done.
+    /// Lifetimes have heavy tails: an unknown process needs twice what it has used, and a known one as much again as it has
+    /// used beyond its learned time. Near that time it is nearly done.
     pub fn remaining(&self, used: f64) -> f64 {
         match self.basis {
-            Basis::Guess => used,
+            Basis::Guess => 2.0 * used,
             _ => (self.cpu - used).abs().max(used / 4.0),
         }
     }
