@@ -43,7 +43,7 @@ pub fn measure(product: &Product, runs: u32) -> Result<Vec<Row>> {
             programs,
             shape,
             is_pinned: true,
-            lacks_files: false,
+            lacks_compiler: false,
         })?;
         let turn = |_| Ok((raw_tcp(&pair)?.ns_per_op, call(&pair, product)?.ns_per_op));
         let turns: Vec<(f64, f64)> = (0..runs).map(turn).collect::<Result<_>>()?;

@@ -27,8 +27,8 @@ pub struct Setup<'a> {
     pub shape: Shape,
     /// Whether each node has one core of its own.
     pub is_pinned: bool,
-    /// Whether the far node behaves as if it had none of the files that guests map.
-    pub lacks_files: bool,
+    /// Whether the far node has to copy the programs of gcc.
+    pub lacks_compiler: bool,
 }
 
 /// The nodes `near` and `far`, whose daemons run.
@@ -110,11 +110,10 @@ impl Pair {
         output(&mut near.mosctl(&["init"]))?;
         let invitation = output(&mut near.mosctl(&["invite"]))?;
         let words: Vec<&str> = invitation.split_whitespace().skip(1).take(3).collect();
-        let mut join = far.mosctl(&words);
-        if setup.lacks_files {
-            join.env("HOMENODE_FAULT", "local-file");
+        output(&mut far.mosctl(&words))?;
+        if setup.lacks_compiler {
+            far.sh("mount -t tmpfs none /usr/lib/gcc")?;
         }
-        output(&mut join)?;
         let pair = Pair {
             near,
             far,

@@ -70,6 +70,8 @@ pub(crate) fn answer(sender: &mut Sender, receiver: &mut Receiver) -> anyhow::Re
 
 /// Sends frames for a limited time; an empty one is the last.
 fn send(sender: &mut Sender) -> anyhow::Result<()> {
+    // Otherwise the socket would take all frames at once, and occupy a slow link for long.
+    socket2::SockRef::from(&sender.stream()).set_tcp_notsent_lowat(FRAME_BYTES as u32)?;
     let began = Instant::now();
     for frame in 0..FRAMES_MAX {
         if frame >= FRAMES_MIN && began.elapsed() > SENDING_MAX {

@@ -6,7 +6,7 @@ use bench::pair::{Pair, Setup, output};
 use serde_json::Value;
 
 /// Starts the nodes; `None` without root, which is said.
-fn pair(shape: Shape, lacks_files: bool) -> Option<Pair> {
+fn pair(shape: Shape, lacks_compiler: bool) -> Option<Pair> {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("NOT RUN: a cable needs root, to make network namespaces");
         return None;
@@ -16,7 +16,7 @@ fn pair(shape: Shape, lacks_files: bool) -> Option<Pair> {
         programs: mosexec.parent().expect("a directory"),
         shape,
         is_pinned: true,
-        lacks_files,
+        lacks_compiler,
     };
     Some(Pair::start(setup).expect("two nodes"))
 }
@@ -70,10 +70,10 @@ fn typical_work_takes_few_round_trips() {
         "head -c 32M /dev/urandom > large; echo '#include <stdio.h>' > small.c",
     );
     for (command, most) in [
-        ("true", 30),
-        ("sha256sum large", 100),
+        ("true", 20),
+        ("sha256sum large", 60),
         ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
-        ("gcc -c small.c", 1000),
+        ("gcc -c small.c", 800),
     ] {
         let count = round_trips(&pair, command);
         eprintln!("{command}: {count} round trips");

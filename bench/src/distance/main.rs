@@ -43,9 +43,9 @@ struct Options {
     /// Time these ways, in this order, in a cluster that is new in each run
     #[arg(long, value_delimiter = ',', default_value = "first,again,distcc")]
     ways: Vec<Way>,
-    /// Let the far node copy all files that guests map
+    /// Hide gcc from the far node, which has to copy it
     #[arg(long)]
-    lacks_files: bool,
+    lacks_compiler: bool,
     /// Repetitions
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
@@ -106,7 +106,7 @@ fn bench(options: &Options) -> Result<()> {
             programs,
             shape: *shape,
             is_pinned: true,
-            lacks_files: options.lacks_files,
+            lacks_compiler: options.lacks_compiler,
         };
         for job in &jobs {
             compare(job, setup, &lua, options)?;

@@ -75,7 +75,7 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
         return print_json(&status.nodes);
     }
     println!(
-        "{:<20} {:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>6} {:>7} {:>11}",
+        "{:<20} {:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>7} {:>11} {:>6}",
         "NODE",
         "ADDRESS",
         "STATE",
@@ -84,33 +84,26 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
         "LOAD",
         "MEM",
         "FREE",
-        "GUESTS",
         "RTT",
-        "MBIT/S"
+        "MBIT/S",
+        "GUESTS"
     );
     for node in &status.nodes {
         let address = node.address;
         let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
-        print!("{:<20} {address:<22} {:<8}", node.name, node.state());
-        match &node.load {
-            Some(load) => print!(
-                " {:>5} {:>6.2} {:>6.2} {:>9} {:>9} {:>6}",
-                load.cores,
-                load.speed,
-                load.runnable,
-                mebibytes(load.memory),
-                mebibytes(load.memory_free),
-                load.guests
-            ),
-            None => print!(
-                " {:>5} {:>6} {:>6} {:>9} {:>9} {:>6}",
-                "-", "-", "-", "-", "-", "-"
-            ),
-        }
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         println!(
-            " {:>7} {:>11}",
+            "{:<20} {address:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>7} {:>11} {:>6}",
+            node.name,
+            node.state(),
+            or_dash(node.load.map(|load| load.cores.to_string())),
+            or_dash(node.load.map(|load| format!("{:.2}", load.speed))),
+            or_dash(node.load.map(|load| format!("{:.2}", load.runnable))),
+            or_dash(node.load.map(|load| mebibytes(load.memory))),
+            or_dash(node.load.map(|load| mebibytes(load.memory_free))),
             node.link.round_trip_text(),
-            node.link.throughput_text()
+            node.link.throughput_text(),
+            or_dash(node.load.map(|load| load.guests.to_string())),
         );
     }
     Ok(())

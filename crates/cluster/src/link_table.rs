@@ -17,6 +17,8 @@ const UNMEASURED: Link = Link::new(1.0, 500.0);
 const UNUSED_PROBED_MAX: usize = 4;
 /// Shortest time between two probes of the throughput of one link.
 const PROBE_AGAIN: Duration = Duration::from_secs(5);
+/// Probes of a link that jobs do not use, if all of them fail.
+const ATTEMPTS_MAX: u32 = 3;
 /// Age at which the throughput of a link in use is probed again.
 const STALE: Duration = Duration::from_secs(60);
 /// The throughput is probed again when the round-trip time has changed by this factor, and by [`CHANGE_MIN`].
@@ -39,6 +41,8 @@ struct Entry {
     echoed: Option<Duration>,
     /// Time of the last probe of throughput, and the round-trip time then.
     probed: Option<(Duration, f64)>,
+    /// Number of probes of throughput.
+    attempts: u32,
     /// Share of its mapped files that the node had to copy for the last new program.
     lacked: Option<f64>,
 }
@@ -60,7 +64,7 @@ impl Entry {
             return true;
         };
         let has_changed = round_trip.max(then) > CHANGE_FACTOR * round_trip.min(then) + CHANGE_MIN;
-        let is_doubtful = has_changed || self.inbound.is_none();
+        let is_doubtful = has_changed || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
         now >= at + PROBE_AGAIN && is_doubtful || is_used && now >= at + STALE
     }
 }
@@ -135,6 +139,7 @@ impl LinkTable {
                 .is_some_and(|entry| entry.wants_probe(*is_used, now))
         })?;
         let entry = self.0.get_mut(&node)?;
+        entry.attempts = entry.attempts.saturating_add(1);
         entry.probed = Some((now, entry.measurement().round_trip?));
         Some(node)
     }

@@ -31,6 +31,11 @@ impl Topology {
         }
     }
 
+    /// The slowest link that does not leave the first site.
+    pub(crate) fn slowest_near(&self) -> Link {
+        self.between(NodeId(0), NodeId(self.far_from.saturating_sub(1)))
+    }
+
     /// The route of a process of `home` that runs on `node`; `None` at home.
     pub(crate) fn route(&self, home: u32, node: u32) -> Option<Route> {
         let [home, node] = [home, node].map(|number| NodeId(number.into()));

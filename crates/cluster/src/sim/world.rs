@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use crate::candidates::Rules;
+use crate::distance::THROUGHPUT_MAX;
 use crate::load::{Damped, JOBS_VERSION, Known, Load, NodeId};
 use crate::load_gossip::{Aged, Board, partner};
 use crate::random::Random;
@@ -108,7 +109,11 @@ impl World {
         mut settings: Settings,
     ) -> World {
         // All memory follows as fast as it moves.
-        settings.usher_pace = scenario.topology.site.outbound;
+        settings.usher_pace = scenario
+            .topology
+            .slowest_near()
+            .outbound
+            .min(THROUGHPUT_MAX);
         let mut random = Random::new(scenario.seed ^ 0x5eed);
         let nodes: Vec<Node> = plan.machines.iter().map(|m| Node::new(*m)).collect();
         let ids: Vec<NodeId> = (0..nodes.len() as u64).map(NodeId).collect();
