@@ -200,8 +200,7 @@ fn pause() {
 }
 
 /// Computes until it is told to stop, and looks for that seldom.
-const COMPUTES: &str =
-    "while [ ! -e stop ]; do i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done; done; echo $i";
+const COMPUTES: &str = "while [ ! -e stop ] && [ -d \"$PWD\" ]; do i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done; done; echo $i";
 
 /// Starts so many of these jobs.
 fn compute(node: &Node, options: &[&str], count: usize) -> Vec<Child> {

@@ -214,7 +214,9 @@ impl Maker<'_> {
                 libc::MAP_PRIVATE
             };
             let mut flags = kind | libc::MAP_FIXED_NOREPLACE;
-            if m.reserves_nothing() {
+            // Memory that was copied ahead has this flag. The rest needs it too: otherwise the kernel does not join
+            // the parts, and mremap(2) of the whole fails.
+            if m.reserves_nothing() || !page_runs::common(&[m.pages()], kept).is_empty() {
                 flags |= libc::MAP_NORESERVE;
             }
             if m.grows_down {
