@@ -1,5 +1,5 @@
 """What hosts cache of files does not show. CASE names a function; each asserts what Linux does."""
-import ctypes, errno, fcntl, mmap, os, socket, struct, subprocess, time
+import ctypes, errno, fcntl, mmap, os, resource, socket, struct, subprocess, time
 
 MIB = 1 << 20
 
@@ -175,21 +175,52 @@ def writers_by_mapping():
     assert mapping[:1] == b"c"
 
 
+def open_until(path, refusal):
+    """Opens a cached file again and again, and uses it at home a moment later."""
+    try:
+        while True:
+            fd = os.open(path, os.O_RDONLY)
+            time.sleep(0.003)
+            fcntl.fcntl(fd, fcntl.F_GETFL)
+            assert os.read(fd, 999) == b"a" * 100
+            os.close(fd)
+    except OSError as error:
+        assert error.errno == refusal, error
+
+
 def lost_rights():
     paths = [make(f"case{number}") for number in range(6)]
     settle()
     for path in paths:
         cache(first_byte, path)
         assert outside(f"{{ sleep .03; chmod 0 {path}; }} &") == 0
-        try:
-            while True:
-                fd = os.open(path, os.O_RDONLY)
-                time.sleep(0.003)
-                fcntl.fcntl(fd, fcntl.F_GETFL)
-                assert os.read(fd, 999) == b"a" * 100
-                os.close(fd)
-        except PermissionError:
-            os.chmod(path, 0o600)
+        open_until(path, errno.EACCES)
+        os.chmod(path, 0o600)
+
+
+def lowered_limit():
+    path, limits = make("file"), resource.getrlimit(resource.RLIMIT_NOFILE)
+    settle()
+    for _ in range(6):
+        cache(first_byte, path)
+        assert outside(f"{{ sleep .03; prlimit --nofile=3: --pid {os.getpid()}; }} &") == 0
+        open_until(path, errno.EMFILE)
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 3
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+def late_opens():
+    """Home would close a deleted file before it answers the child, while the parent's open is held up."""
+    paths, _ = [make("host"), make("deputy")], os.mkfifo("wake")
+    settle()
+    for path, stopped in zip(paths, ["$(cat runtime)", os.getpid()]):
+        if os.fork() == 0:
+            os._exit(len(open("wake").read()))
+        cache(first_byte, path)
+        steps = f"kill -STOP {stopped}; rm {path}; : > wake; sleep 2.5; kill -CONT {stopped}"
+        assert outside(f"{{ sleep .03; {steps}; }} &") == 0
+        open_until(path, errno.ENOENT)
+        assert os.wait()[1] == 0
 
 
 def writes_after_shutdown():

@@ -16,7 +16,10 @@ fn run(name: &str, under: &str, prepare: &str) {
         .env("HOMENODE_FAULT", "local-file")
         .env("AROUND", &format!("{prepare}\n{SERVE}"))
         .around(&format!(r#"exec {under} bash -c "$AROUND" bash "$@""#));
-    let outcome = Running::start(&case, Way::Inside).finish();
+    let running = Running::start(&case, Way::Inside);
+    let runtime = running.await_processes("homenode-runtime")[0].pid;
+    std::fs::write(running.work().join("runtime"), runtime.to_string()).expect("a file");
+    let outcome = running.finish();
     assert_eq!(String::from_utf8_lossy(&outcome.stderr), "");
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.stdout, b"right\n");
@@ -91,6 +94,16 @@ for letter in b"abc":
     open("done", "w").close()' &
 write() { : > go; cat done; }; write"#;
     with_mounts("writers_by_mapping", prepare);
+}
+
+#[test]
+fn a_deleted_file_stays_open_however_late_home_opens_it() {
+    run("late_opens", "", "");
+}
+
+#[test]
+fn a_file_stays_open_when_the_limit_of_descriptors_is_lowered() {
+    run("lowered_limit", "", "");
 }
 
 #[test]

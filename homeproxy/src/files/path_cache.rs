@@ -7,6 +7,7 @@ mod kept;
 mod view;
 mod watches;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -21,23 +22,27 @@ use protocol::{Kind, LaneError, Receiver, Sender};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::deputies::Deputies;
+use crate::deputy::DeputyThread;
 use crate::hosts::Host;
-use kept::{AFTERLIFE, KeptFiles};
+use kept::KeptFiles;
 use watches::Watches;
 
 /// Time after which all is forgotten: watches and open files are scarce, and keep file systems busy.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// Longest wait for hosts to release the files of an old generation.
+/// Longest wait for hosts to release the files of an old generation. Those of a late host stay open.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Least time between two looks of the thread that tells hosts of changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Threads of stopped deputies that have yet to open a cached file, by tid, and their count of deferred calls after that.
+type Late = BTreeMap<i32, (Arc<DeputyThread>, u64)>;
 
 /// The path cache of a job.
 pub(crate) struct PathCache {
     generation: AtomicU64,
     /// Whether there are watches: spares other jobs the lock.
     is_watching: AtomicBool,
-    /// Whether files of an old generation are open.
+    /// Whether answers have to wait until files of an old generation are closed.
     has_retired: AtomicBool,
     closed: Condvar,
     deputies: Arc<Deputies>,
@@ -52,6 +57,8 @@ struct State {
     files: KeptFiles,
     /// Hosts that have a cache, each with the generation before which it has released all files.
     hosts: Vec<(Arc<Host>, u64)>,
+    /// Files from before this generation were not released in time. While one is open, nobody waits for files again.
+    overdue: u64,
 }
 
 impl PathCache {
@@ -101,8 +108,9 @@ impl PathCache {
         state
             .files
             .close_before(released.fold(generation, u64::min));
-        self.has_retired
-            .store(state.files.has_open_before(generation), SeqCst);
+        let is_awaited =
+            state.files.has_open_before(generation) && !state.files.has_open_before(state.overdue);
+        self.has_retired.store(is_awaited, SeqCst);
         self.closed.notify_all();
     }
 
@@ -116,24 +124,25 @@ impl PathCache {
                 self.closed
                     .wait_timeout_while(lock(&self.state), RELEASE_TIMEOUT, is_open);
             let state = &mut waited.unwrap_or_else(PoisonError::into_inner).0;
-            state.files.close_before(generation);
+            state.overdue = generation.max(state.overdue);
             self.close_released(state);
         }
         generation
     }
 
-    /// Records that `host` has released the files from before `generation`, once its deferred opens are executed.
-    fn release(&self, host: &Arc<Host>, generation: u64, after: &[(i32, u64)]) {
+    /// Waits until the deputies of these threads have executed so many deferred calls. Returns those that are late.
+    fn await_opens(&self, host: &Arc<Host>, after: Vec<(i32, u64)>) -> Late {
         let since = Instant::now();
-        for (tid, count) in after
-            .iter()
-            .take_while(|_| since.elapsed() < RELEASE_TIMEOUT)
-        {
-            if let Some(thread) = self.deputies.thread_at(host, *tid) {
-                // A stopped deputy opens the file by its name later.
-                thread.settled.wait(*count);
-            }
-        }
+        let late = after.into_iter().filter_map(|(tid, count)| {
+            let thread = self.deputies.thread_at(host, tid)?;
+            let is_done = since.elapsed() < RELEASE_TIMEOUT && thread.settled.wait(count);
+            (!is_done).then_some((tid, (thread, count)))
+        });
+        late.collect()
+    }
+
+    /// Records that `host` needs no file from before `generation` any more.
+    fn release(&self, host: &Arc<Host>, generation: u64) {
         let mut state = lock(&self.state);
         for (_, released) in state
             .hosts
@@ -161,8 +170,7 @@ impl PathCache {
 
     /// Returns the file with this number, and its identity if guests may map it.
     pub(crate) fn file(&self, number: u64) -> Option<(Arc<File>, Option<FileIdentity>)> {
-        let kept = lock(&self.state).files.get(number)?;
-        kept.open()
+        lock(&self.state).files.get(number)
     }
 
     /// Answers the questions of `host` until its lane ends. `watcher` is the thread that hears of broken leases.
@@ -188,11 +196,18 @@ impl PathCache {
             .hosts
             .push((Arc::clone(host), self.generation.load(SeqCst)));
         drop(state);
+        let mut late = Late::new();
         loop {
             let asked = match control::decode(receiver.recv()?.payload)? {
                 Request::Examine(asked) => asked,
                 Request::Release { generation, after } => {
-                    self.release(host, generation, &after);
+                    late.extend(self.await_opens(host, after));
+                    late.retain(|_, (thread, count)| {
+                        !thread.is_over.load(SeqCst) && thread.settled.count() < *count
+                    });
+                    if late.is_empty() {
+                        self.release(host, generation);
+                    }
                     continue;
                 }
             };
@@ -243,7 +258,5 @@ impl PathCache {
         drop((state, alarm));
         self.tell_all();
         self.close_retired();
-        std::thread::sleep(AFTERLIFE);
-        self.close_released(&mut lock(&self.state));
     }
 }

@@ -12,6 +12,7 @@ use protocol::messages::deferred::{Deferred, WRITE_BYTES_MAX};
 use protocol::messages::small_files::Owed;
 use protocol::messages::with_data;
 use sys::errno::RESTARTS;
+use sys::limits::{RLIMIT_NOFILE, Raised};
 use sys::maps::MappedInode;
 use sys::window::Call;
 use sys::{pidfd, ptrace};
@@ -128,7 +129,18 @@ fn open(job: &Job, thread: &DeputyThread, file: u64, flags: i32, (fd, position):
         .paths
         .file(file)
         .map_or(-i64::from(libc::ESTALE), |(file, _)| match reopen(&file) {
-            // The right to read has been taken away since, which does not concern a file that is open.
+            // Another process has lowered the limit since, which does not concern a file that is open.
+            full if full == -i64::from(libc::EMFILE) => {
+                let (pid, why) = (
+                    thread.deputy.pid,
+                    "its limit of open files has been lowered".to_owned(),
+                );
+                // Its host would go on opening files.
+                job.inbox.order(Order::FileChanges { pid, why });
+                let _raised = Raised::to(pid, RLIMIT_NOFILE, fd as u64 + 1);
+                reopen(&file)
+            }
+            // Neither does the loss of the right to read.
             refused @ -4095..0 => copy_of(&file).map_or(refused, |copy| reopen(&copy)),
             result => result,
         });

@@ -77,7 +77,7 @@ impl PathCache {
         let (watch, file) = self.watch_whole(&real)?;
         let meta = fs::metadata(path);
         let content = match (&meta, file) {
-            (Ok(meta), Some(file)) if asked.is_read => self.keep((file, real), meta, facts),
+            (Ok(meta), Some(file)) if asked.is_read => self.keep(file, meta, facts),
             _ => None,
         };
         // After the read, which may have changed the time of access.
@@ -179,7 +179,7 @@ impl PathCache {
     /// Keeps a file for guests that open it. Returns its first bytes.
     fn keep(
         &self,
-        (file, real): (Arc<File>, PathBuf),
+        file: Arc<File>,
         meta: &Metadata,
         facts: &mut Facts<FileIdentity>,
     ) -> Option<Vec<u8>> {
@@ -202,10 +202,10 @@ impl PathCache {
         // No host would release a file of an old generation.
         (facts.generation == self.generation.load(SeqCst)).then_some(())?;
         facts.open = Some(Ok(state.files.add(
-            (file, real),
+            file,
             facts.mapped.clone(),
             facts.generation,
-        )?));
+        )));
         Some(content)
     }
 }

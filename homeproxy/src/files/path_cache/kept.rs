@@ -6,38 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use image::capture::status_field;
-use image::process_state::mapped_files::{self, FileIdentity};
-use protocol::SILENCE_MAX;
-
-/// Time for which the name of a closed file is remembered, for a host that is late.
-pub(super) const AFTERLIFE: Duration = SILENCE_MAX.saturating_mul(2);
+use image::process_state::mapped_files::FileIdentity;
 
 /// A file that guests may have opened.
-#[derive(Clone)]
-pub(super) struct Kept {
-    file: Option<Arc<File>>,
-    path: PathBuf,
-    inode: (u64, u64),
+struct Kept {
+    file: Arc<File>,
+    /// Its identity, if guests may map it.
     mapped: Option<FileIdentity>,
     generation: u64,
-    closed: Option<Instant>,
-}
-
-impl Kept {
-    /// Returns the file, and its identity if guests may map it.
-    pub(super) fn open(self) -> Option<(Arc<File>, Option<FileIdentity>)> {
-        let by_name = || {
-            let file = mapped_files::open(&self.path).ok()?;
-            (inode(&file)? == self.inode).then(|| Arc::new(file))
-        };
-        Some((self.file.clone().or_else(by_name)?, self.mapped))
-    }
 }
 
 /// All of them, by number.
@@ -58,50 +39,40 @@ impl KeptFiles {
         self.mounts.contains(&mount)
     }
 
-    /// Keeps the file at `path` for this `generation`. Returns its number.
+    /// Keeps `file` for this `generation`. Returns its number.
     pub(super) fn add(
         &mut self,
-        (file, path): (Arc<File>, PathBuf),
+        file: Arc<File>,
         mapped: Option<FileIdentity>,
         generation: u64,
-    ) -> Option<u64> {
-        let kept = Kept {
-            inode: inode(&file)?,
-            file: Some(file),
-            path,
-            mapped,
-            generation,
-            closed: None,
-        };
+    ) -> u64 {
         self.last += 1;
-        self.files.insert(self.last, kept);
-        Some(self.last)
+        self.files.insert(
+            self.last,
+            Kept {
+                file,
+                mapped,
+                generation,
+            },
+        );
+        self.last
     }
 
-    pub(super) fn get(&self, number: u64) -> Option<Kept> {
-        self.files.get(&number).cloned()
+    /// Returns a file, and its identity if guests may map it.
+    pub(super) fn get(&self, number: u64) -> Option<(Arc<File>, Option<FileIdentity>)> {
+        let kept = self.files.get(&number)?;
+        Some((Arc::clone(&kept.file), kept.mapped.clone()))
     }
 
     /// Whether a file from before `generation` is open.
     pub(super) fn has_open_before(&self, generation: u64) -> bool {
-        self.files
-            .values()
-            .any(|kept| kept.generation < generation && kept.file.is_some())
+        self.files.values().any(|kept| kept.generation < generation)
     }
 
-    /// Closes the files from before `generation`, and forgets those that were closed long ago.
+    /// Closes the files from before `generation`.
     pub(super) fn close_before(&mut self, generation: u64) {
-        self.files.retain(|_, kept| {
-            if kept.generation < generation && kept.file.take().is_some() {
-                kept.closed = Some(Instant::now());
-            }
-            kept.closed.is_none_or(|at| at.elapsed() < AFTERLIFE)
-        });
+        self.files.retain(|_, kept| kept.generation >= generation);
     }
-}
-
-fn inode(file: &File) -> Option<(u64, u64)> {
-    file.metadata().ok().map(|meta| (meta.dev(), meta.ino()))
 }
 
 /// Returns the id of the mount that `path` leads to.
