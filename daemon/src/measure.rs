@@ -185,15 +185,6 @@ fn guests_of(runtime: u32) -> u32 {
     running.sum::<usize>() as u32
 }
 
-/// A chain of multiplications, each of which waits for the one before and none of which can be done
-/// together with another.
-fn chain(steps: u32) -> u64 {
-    (0..steps).fold(1, |x: u64, _| {
-        let next = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        black_box(next)
-    })
-}
-
 /// Speed of a core, by the CPU time of a fixed piece of work: others' load does not count. The best of some tries: what a
 /// virtual machine is not given of its core's time counts as CPU time.
 fn speed() -> f64 {
@@ -203,7 +194,7 @@ fn speed() -> f64 {
     };
     let measure = || {
         let began = now()?;
-        black_box(chain(black_box(STEPS)));
+        black_box(cluster::load::reference_work(black_box(STEPS)));
         Some(now()? - began).filter(|took| *took > 0.0)
     };
     let times = (0..TRIES).filter_map(|_| measure());

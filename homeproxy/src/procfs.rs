@@ -106,25 +106,36 @@ pub(crate) fn file_system(slot: &mut Slot) -> Option<u64> {
     word.filter(|_| slot.result(1) == 0).map(u64::from_ne_bytes)
 }
 
-/// Notes which descriptors `call` has opened or duplicated.
-pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot: &mut Slot) {
-    let Ok(fd) = i32::try_from(result) else {
-        return;
-    };
+/// Notes which descriptors `call` has opened or duplicated. Returns the thread whose `fdinfo` it has opened, if any.
+pub(crate) fn note(
+    thread: &DeputyThread,
+    call: &WireCall<'_>,
+    result: i64,
+    slot: &mut Slot,
+) -> Option<i32> {
+    let fd = i32::try_from(result).ok().filter(|fd| *fd >= 0)?;
     let files = &thread.deputy.proc_files;
     match family(call) {
-        Family::Opens if fd >= 0 => {
+        Family::Opens => {
             let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
-            files.note(fd, is_proc && is_of_a_process(thread, fd));
+            let link =
+                is_proc.then(|| fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid)).ok());
+            let link = link.flatten().unwrap_or_default();
+            let link = link.to_string_lossy();
+            files.note(fd, Named::parse(&link).is_some());
+            link.split_once("/fdinfo/")?
+                .0
+                .rsplit('/')
+                .next()?
+                .parse()
+                .ok()
         }
-        Family::Duplicates if fd >= 0 => files.note(fd, files.is_noted(call.args[0] as i32)),
-        _ => {}
+        Family::Duplicates => {
+            files.note(fd, files.is_noted(call.args[0] as i32));
+            None
+        }
+        _ => None,
     }
-}
-
-fn is_of_a_process(thread: &DeputyThread, fd: i32) -> bool {
-    let link = fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid));
-    link.is_ok_and(|link| Named::parse(&link.to_string_lossy()).is_some())
 }
 
 /// State for reads and writes of such files.

@@ -32,8 +32,8 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             Ok(ToHost::Prepare { pid, departure }) => precopy::start(supervisor, pid, departure),
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
             Ok(ToHost::Recall { stream }) => {
-                supervisor.streams.recall(stream);
-                supervisor.home.tell(&ToHome::Recalled { stream });
+                let told = supervisor.streams.recall(stream);
+                supervisor.home.tell(&ToHome::Recalled { stream, told });
             }
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files, &supervisor.home);

@@ -137,19 +137,25 @@ int main(void)
     ZERO(pthread_join(thread, NULL));
     OKAY(close(fd));
 
-    /* A process that is told by the reader. */
-    fd = opened();
+    /* A process that is told by the reader, in the end by a pipe that has a shortcut. */
     pid_t reader = getpid();
+    fd = opened();
     pid_t child = CHILD({
-        for (int i = 0; i < 20; i++) {
+        for (int i = 0; i < 200; i++) {
             await(to_thread[0]);
-            EQUAL(shown_position(reader, fd + 1), (i + 1) * 3 * PIECE);
+            if (i % 10 == 9)
+                EQUAL(shown_position(reader, fd + 1), 7 * PIECE);
             tell(to_main[1]);
         }
     });
-    EQUAL(opened(), fd + 1);
-    for (int i = 0; i < 20; i++) {
-        STREAMS(fd + 1, 3, (long)i * 3 * PIECE);
+    /* Its failure ends our wait. The number stays taken. */
+    OKAY(dup2(fd, to_main[1]));
+    for (int i = 0; i < 200; i++) {
+        if (i % 10 == 9) {
+            close(fd + 1);
+            EQUAL(opened(), fd + 1);
+            STREAMS(fd + 1, 7, 0);
+        }
         tell(to_thread[1]);
         await(to_main[0]);
     }

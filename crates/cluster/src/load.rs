@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
-pub const JOBS_VERSION: u16 = 10;
+pub const JOBS_VERSION: u16 = 11;
 
 /// Largest number of cores and guests that a load vector may claim.
 const COUNT_MAX: u32 = 1 << 20;
@@ -228,6 +228,14 @@ impl Damped {
     pub fn exported(&self) -> f64 {
         self.exported
     }
+}
+
+/// The work by which a node measures its [speed](Load::speed): a chain of multiplications, each of which waits for the one
+/// before.
+pub fn reference_work(steps: u32) -> u64 {
+    (0..steps).fold(1, |x: u64, _| {
+        std::hint::black_box(x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
+    })
 }
 
 #[cfg(test)]

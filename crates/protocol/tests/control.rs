@@ -81,7 +81,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
         (int(), int()).prop_map(|(pid, signal)| ToHome::StopSelf { pid, signal }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::Cannot { pid, reason }),
         (int(), any::<u64>()).prop_map(|(pid, placement)| ToHome::Running { pid, placement }),
-        any::<u64>().prop_map(|stream| ToHome::Recalled { stream }),
+        any::<(u64, u64)>().prop_map(|(stream, told)| ToHome::Recalled { stream, told }),
         (int(), any::<u64>()).prop_map(|(pid, stream)| ToHome::ReadOver { pid, stream }),
         (int(), ".*").prop_map(|(pid, text)| ToHome::Say { pid, text }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::AskReturn { pid, reason }),
@@ -285,7 +285,7 @@ fn numbers_of_messages_do_not_change() {
             pid,
             reason: String::new(),
         },
-        ToHome::Recalled { stream: 0 },
+        ToHome::Recalled { stream: 0, told: 0 },
         ToHome::ReadOver { pid, stream: 0 },
         ToHome::Starved {
             pid,

@@ -228,6 +228,18 @@ impl Leases {
         }
     }
 
+    /// Recalls the leases of `deputy`, and waits until the positions of its descriptors are right.
+    pub(crate) fn settle(&self, deputy: &Deputy) {
+        lock(&self.state).recall_where(|lease| lease.pid == deputy.pid);
+        self.await_recalled();
+        deputy.file_messages.await_expected();
+    }
+
+    /// Returns the process for which `stream` has a lease.
+    pub(crate) fn holder(&self, stream: StreamId) -> Option<i32> {
+        lock(&self.state).held.get(&stream).map(|lease| lease.pid)
+    }
+
     /// Recalls all leases.
     pub(crate) fn recall_all(&self) {
         lock(&self.state).recall_where(|_| true);

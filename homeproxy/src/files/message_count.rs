@@ -4,7 +4,7 @@
 //! have happened before another thread's next call. So the host counts these messages and has a
 //! lane wait until home has processed as many.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct MessageCount {
     count: Mutex<u64>,
+    /// Number that the host has said it has sent.
+    expected: AtomicU64,
     changed: Condvar,
     /// Threads that wait, nearly always none: waking nobody costs a system call, too.
     waiting: AtomicU32,
@@ -34,6 +36,16 @@ impl MessageCount {
     /// How many messages have been processed.
     pub(crate) fn count(&self) -> u64 {
         *lock(&self.count)
+    }
+
+    /// Records that the host has sent `count` messages.
+    pub(crate) fn expect(&self, count: u64) {
+        self.expected.store(count, Ordering::SeqCst);
+    }
+
+    /// Waits for those, but not for a deputy that is stopped.
+    pub(crate) fn await_expected(&self) {
+        self.wait(self.expected.load(Ordering::SeqCst));
     }
 
     /// Waits until `count` messages have been processed. Returns `false` if that takes longer than

@@ -275,7 +275,12 @@ impl Server<'_> {
     /// Records the effects of `call`, after the deputy has executed it.
     fn after(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot, result: i64) {
         getppid::learn(&thread.deputy, call, result);
-        procfs::note(thread, call, result, slot);
+        let examined =
+            procfs::note(thread, call, result, slot).and_then(|tid| self.job.deputies.thread(tid));
+        // A process's own calls follow what it has read anyway.
+        if let Some(other) = examined.filter(|other| other.deputy.pid != thread.deputy.pid) {
+            self.job.leases.settle(&other.deputy);
+        }
         self.job.mapped.shared.note(call, thread.deputy.pid);
         let (accounts, pid) = (&self.job.accounts, thread.deputy.pid);
         accounts.add_to(pid, call, result, slot.data());

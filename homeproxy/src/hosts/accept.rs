@@ -197,7 +197,13 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
             Err(error) => break error.to_string(),
         };
         match message {
-            Ok(ToHome::Recalled { stream }) => job.leases.release(host.stream(stream)),
+            Ok(ToHome::Recalled { stream, told }) => {
+                let holder = job.leases.holder(host.stream(stream));
+                if let Some(deputy) = holder.and_then(|pid| job.deputies.deputy_at(host, pid)) {
+                    deputy.file_messages.expect(told);
+                }
+                job.leases.release(host.stream(stream));
+            }
             Ok(ToHome::ReadOver { pid, stream }) => {
                 job.leases.release_early(host.stream(stream));
                 if let Some(deputy) = job.deputies.deputy_at(host, pid) {

@@ -283,6 +283,8 @@ pub enum ToHome {
     Recalled {
         /// Number of the stream, as in [`crate::messages::readahead`].
         stream: u64,
+        /// Frames of [`Kind::Ahead`](crate::Kind::Ahead) of its process after which its position at home is right.
+        told: u64,
     },
     /// Nothing of this stream will be read any more, since another thread than the reader makes a
     /// call that the stream must not see. Counts as a frame of [`Kind::Ahead`](crate::Kind::Ahead).

@@ -302,15 +302,17 @@ impl Streams {
         descriptors.streaming.store(streams.len(), Ordering::SeqCst);
     }
 
-    /// Ends a stream because another process wants to write the file. When this returns, no guest
-    /// reads any more what home has sent.
-    pub(crate) fn recall(&self, number: u64) {
-        let stream = lock(&self.by_number).get(&number).cloned();
-        if let Some(stream) = stream {
-            let mut state = lock(&stream.state);
-            state.is_over = true;
-            state.is_recalled = true;
-        }
+    /// Ends a stream because another process wants to write the file, or to see its position. When this returns, no guest
+    /// reads any more what home has sent. Returns [`Descriptors::told`], with all that was read.
+    pub(crate) fn recall(&self, number: u64) -> u64 {
+        let Some(stream) = lock(&self.by_number).get(&number).cloned() else {
+            return 0;
+        };
+        let mut state = lock(&stream.state);
+        (state.is_over, state.is_recalled) = (true, true);
+        drop(state);
+        stream.tell_on_lane(false);
+        stream.by.descriptors.told()
     }
 
     /// Reads nothing ahead from now on: processes share descriptors in ways that are not tracked.
@@ -454,7 +456,7 @@ impl Descriptors {
         }
     }
 
-    /// Descriptor `fd` was opened by a thread that is alone.
+    /// Descriptor `fd` was opened by a thread that is alone, or home has found that nobody shares it.
     pub(crate) fn opened_alone(&self, fd: i32) {
         lock(&self.private).open.insert(fd);
     }
