@@ -11,6 +11,7 @@ pub(crate) mod message_count;
 pub(crate) mod parts;
 pub(crate) mod path_cache;
 pub(crate) mod pipes;
+pub(crate) mod private_descriptors;
 pub(crate) mod readahead;
 pub(crate) mod shared_files;
 pub(crate) mod small_files;

@@ -22,6 +22,7 @@ use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::leases::Leases;
 use crate::files::mapped_files::Mapped;
 use crate::files::path_cache::PathCache;
+use crate::files::private_descriptors::Inherited;
 use crate::files::readahead;
 use crate::files::shared_files::SharedFiles;
 use crate::files::transfer::FilesAhead;
@@ -84,6 +85,8 @@ pub(crate) struct Job {
     placements: AtomicU64,
     /// From how many bytes on pages may follow a process that migrates.
     pub(crate) later_bytes_min: u64,
+    /// Files that the command had open from its start.
+    pub(crate) inherited: Inherited,
     /// Maps and unmaps memory in deputies.
     pub(crate) memory: Arc<DeputyMemory>,
     /// Post-copy of processes that have come home.
@@ -135,6 +138,7 @@ impl Job {
             files_ahead: FilesAhead::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
+            inherited: Inherited::of(setup.target),
             memory: Arc::new(DeputyMemory {
                 deputies: Arc::clone(&deputies),
                 inbox: Arc::clone(&inbox),

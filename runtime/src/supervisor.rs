@@ -189,7 +189,8 @@ impl Supervisor {
 
     /// Receives the image that home sends on `link`, and finds or fetches its files.
     pub(crate) fn arrival(&self, mut link: Link) -> Result<Arrival, LaneError> {
-        let ([signals, free_descriptors], image, pages) = link.receive_image()?;
+        let ([signals, free_descriptors, private_descriptors], image, pages) =
+            link.receive_image()?;
         let files = image
             .files
             .iter()
@@ -207,6 +208,7 @@ impl Supervisor {
             view: None,
             equipment: None,
             free_descriptors,
+            private_descriptors,
             is_apart,
             signals: signals & !HIGH_DESCRIPTORS,
             has_high: signals & HIGH_DESCRIPTORS != 0,
@@ -336,7 +338,6 @@ impl Supervisor {
     /// A lane bound to thread `tid`.
     pub(crate) fn link(&self, tid: i32) -> Result<Link, LaneError> {
         let mut link = self.unbound_link()?;
-        link.stopwatch.is_on = self.times_waits;
         link.bind(tid)?;
         Ok(link)
     }
@@ -344,10 +345,12 @@ impl Supervisor {
     /// A lane that is to be bound to a thread.
     pub(crate) fn unbound_link(&self) -> Result<Link, LaneError> {
         let spare = lock(&self.spare).pop();
-        match spare {
-            Some(link) => Ok(link),
-            None => Link::over(self.home.lane()?, &self.objects, &self.paths),
-        }
+        let mut link = match spare {
+            Some(link) => link,
+            None => Link::over(self.home.lane()?, &self.objects, &self.paths)?,
+        };
+        link.stopwatch.is_on = self.times_waits;
+        Ok(link)
     }
 
     /// Takes back the lane of a thread that has ended.

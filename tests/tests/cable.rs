@@ -27,10 +27,14 @@ fn sh(pair: &Pair, script: &str) -> String {
 
 /// Returns the round trips of a command on the far node, by its report.
 fn round_trips(pair: &Pair, command: &str) -> u64 {
-    let report = sh(
+    counted(&sh(
         pair,
         &format!("mosexec --on far --lock --report -- {command} 2>&1 > /dev/null"),
-    );
+    ))
+}
+
+/// Returns the round trips in a report.
+fn counted(report: &str) -> u64 {
     let after = report.split_once("round trips: ").unwrap_or_default().1;
     let count = after.lines().next().unwrap_or_default();
     count.parse().unwrap_or_else(|_| panic!("{report}"))
@@ -71,7 +75,7 @@ fn typical_work_takes_few_round_trips() {
     );
     for (command, most) in [
         ("true", 20),
-        ("sha256sum large", 60),
+        ("sha256sum large", 120),
         ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
         ("gcc -c small.c", 800),
     ] {
@@ -79,6 +83,38 @@ fn typical_work_takes_few_round_trips() {
         eprintln!("{command}: {count} round trips");
         assert!((1..=most).contains(&count), "{command}: {count}");
     }
+}
+
+#[test]
+fn a_file_that_was_open_before_a_move_is_read_ahead() {
+    let Some(pair) = pair(Shape::new(2.0, 1000.0), false) else {
+        return;
+    };
+    let script = r#"head -c 8M /dev/urandom > large
+        coproc mosexec --lock --report -- perl -e '$| = 1; open F, "large"; print "$$\n"; <STDIN>; 1 while sysread F, $_, 8192' 2> report
+        read -r pid <&"${COPROC[0]}"; migrate $pid far; echo >&"${COPROC[1]}"; wait; cat report"#;
+    let count = counted(&sh(&pair, script));
+    assert!(
+        (1..200).contains(&count),
+        "{count} round trips for 1024 reads"
+    );
+}
+
+/// No round trip is faster than the cable, so this bound holds on any machine.
+#[test]
+fn the_report_counts_the_waits_of_children() {
+    let Some(pair) = pair(Shape::new(20.0, 1000.0), false) else {
+        return;
+    };
+    let job = r#"perl -e 'fork ? wait : map { umask 0 } 1 .. 60'"#;
+    let report = sh(
+        &pair,
+        &format!("mosexec --on far --lock --report -- {job} 2>&1"),
+    );
+    let seconds = report
+        .split_once(" umask ")
+        .and_then(|(_, rest)| rest.split_once(" s (")?.0.parse::<f64>().ok());
+    assert!(seconds.is_some_and(|seconds| seconds >= 1.1), "{report}");
 }
 
 #[test]

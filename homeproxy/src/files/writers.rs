@@ -51,7 +51,7 @@ pub(super) fn has_hidden_writer(file: &File) -> bool {
     })
 }
 
-fn processes() -> impl Iterator<Item = i32> {
+pub(super) fn processes() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }

@@ -13,6 +13,7 @@ use paging::PagesError;
 use protocol::{Frame, Kind, Sender};
 
 use crate::deputy::{Captured, Contents, Deputy};
+use crate::files::private_descriptors::Inherited;
 use crate::forwarding::high_descriptors;
 
 /// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its
@@ -20,7 +21,7 @@ use crate::forwarding::high_descriptors;
 /// `later_bytes_min` bytes or more, pages may follow later. `ships` is told before how many bytes are
 /// sent with the image: the process may run, and be listed, as soon as they are there.
 pub(crate) fn send_image(
-    later_bytes_min: u64,
+    (later_bytes_min, inherited): (u64, &Inherited),
     ships: impl FnOnce(u64),
     deputy: &Deputy,
     captured: &Captured,
@@ -45,11 +46,16 @@ pub(crate) fn send_image(
     let signals = deputy.signals.load(Ordering::SeqCst);
     let free = high_descriptors::find(deputy);
     // Right after an execve no other process has the same descriptors.
-    let free = if image.departure == 0 { free } else { 0 };
+    let (free, private) = match image.departure {
+        0 => (free, 0),
+        _ => (0, inherited.private_descriptors(deputy.pid)),
+    };
     let signals = signals | high_descriptors::flag(deputy);
-    sender
-        .begin()
-        .extend_from_slice([signals, free].map(u64::to_le_bytes).as_flattened());
+    sender.begin().extend_from_slice(
+        [signals, free, private]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
     sender.queue(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
     if let Contents::Bytes(pages) = &captured.contents {

@@ -12,6 +12,7 @@ use protocol::{Frame, Kind, Lane, Secret};
 
 use super::hostile_host::{BOUND, Served, job};
 use crate::deputy::{Captured, Contents};
+use crate::files::private_descriptors::Inherited;
 use crate::migration::image_sender::send_image;
 
 /// The smallest image that there is.
@@ -87,8 +88,15 @@ fn an_image_is_recorded_before_it_is_sent() {
         assert!(!receiver.is_ready(), "the host has a part of it already");
         recorded.set(bytes);
     };
-    send_image(1 << 20, ships, deputy, &captured, &frame, &mut sender)
-        .unwrap_or_else(|_| panic!("an image that is sent"));
+    send_image(
+        (1 << 20, &Inherited::of(deputy.pid)),
+        ships,
+        deputy,
+        &captured,
+        &frame,
+        &mut sender,
+    )
+    .unwrap_or_else(|_| panic!("an image that is sent"));
     assert!(recorded.get() > 0);
     assert_eq!(receiver.recv().expect("a part").kind, Kind::ImagePart);
 }

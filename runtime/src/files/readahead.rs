@@ -12,7 +12,7 @@
 //!   [`flush_interval`](crate::files::debt::flush_interval).
 //!
 //! Only descriptors with a private position are read ahead: those that the process has opened
-//! itself, until it forks, duplicates them or sends messages that might carry them. A stream ends
+//! on this host, or that nobody else had when it came, until it forks, duplicates them or sends messages that might carry them. A stream ends
 //! with the first call that might move the position in another way.
 
 mod invalidation;

@@ -367,7 +367,7 @@ impl Link {
 
     /// Receives the number of the last signal that home has sent for the bound process and the set of its first free
     /// descriptors, its image, and the contents of its pages.
-    pub(crate) fn receive_image(&mut self) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
+    pub(crate) fn receive_image(&mut self) -> Result<([u64; 3], Image, Vec<u8>), LaneError> {
         self.absent = Absent::default();
         // execve may have closed any of them.
         self.opened.leave();

@@ -39,6 +39,8 @@ pub(crate) struct Arrival {
     pub(crate) has_high: bool,
     /// Its first free descriptors, a bit each.
     pub(crate) free_descriptors: u64,
+    /// Its descriptors whose position nobody else shares, a bit each.
+    pub(crate) private_descriptors: u64,
     /// With this it answers calls itself.
     pub(crate) equipment: Option<Arc<Equipment>>,
 }

@@ -222,6 +222,7 @@ impl Tracer {
             view,
             equipment,
             free_descriptors,
+            private_descriptors,
             ..
         } = arrival;
         let pid = image.pid;
@@ -279,6 +280,9 @@ impl Tracer {
         }
         let is_alone = links.len() == 1;
         process.ahead.set_alone(is_alone);
+        for fd in (0..64).filter(|fd| private_descriptors >> fd & 1 == 1) {
+            process.ahead.opened_alone(fd);
+        }
         let process = Arc::new(process);
         self.leaders.insert(body.pid, Arc::clone(&process));
         for (index, link) in links.into_iter().enumerate() {

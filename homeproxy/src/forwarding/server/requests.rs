@@ -275,8 +275,8 @@ impl Server<'_> {
         self.tell_generation()?;
         let (job, deputy) = (self.job, &thread.deputy);
         let ships = |bytes| job.journal.shipped(deputy.pid, bytes);
-        let (later_bytes_min, sender) = (job.later_bytes_min, &mut self.sender);
-        image_sender::send_image(later_bytes_min, ships, deputy, &captured, frame, sender)?;
+        let (of_job, sender) = ((job.later_bytes_min, &job.inherited), &mut self.sender);
+        image_sender::send_image(of_job, ships, deputy, &captured, frame, sender)?;
         Ok(())
     }
 
