@@ -426,7 +426,7 @@ impl Mover {
                 .by_name(name)
                 .map(|member| member.key.node_id());
             if let Some(node) = node {
-                lock(&self.daemon.links).add_throughput(node, Some(*rate), None);
+                lock(&self.daemon.links).add_transfer(node, *rate);
             }
         }
         // A job can say anything: it has a say over its user's processes only.

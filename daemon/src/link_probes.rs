@@ -55,9 +55,7 @@ pub(crate) fn probe(daemon: &Daemon, member: &Member) {
         })
     });
     match measured {
-        Ok((out, back)) => {
-            lock(&daemon.links).add_throughput(member.key.node_id(), Some(out), Some(back))
-        }
+        Ok((out, back)) => lock(&daemon.links).add_probe(member.key.node_id(), out, back),
         Err(error) => tracing::debug!("probe the link to {}: {error:#}", member.name),
     }
 }

@@ -141,13 +141,22 @@ pub(crate) fn place(
         runnable_own: runnable - others.min(wanting.guests as f32),
         ..own
     };
-    let (hosts, lacking) = hosts(daemon, context, &known);
+    let hosts = hosts(daemon, context, known.len());
+    let warm = Vec::from_iter(
+        hosts
+            .iter()
+            .filter(|(_, has_run)| *has_run)
+            .map(|(node, _)| *node),
+    );
+    let hosts = Vec::from_iter(hosts.iter().map(|(node, _)| *node));
+    let lacking = lacking(daemon, &known);
     let start = Start {
         need: &need,
         job: Job {
             age: process_samples::seconds(context.age).as_secs_f64(),
             at_home: at_home.of_job,
             hosts: &hosts,
+            warm: &warm,
             lacking: &lacking,
         },
         rules: &Rules {
@@ -189,32 +198,22 @@ pub(crate) fn place(
     }
 }
 
-/// Returns the nodes on which a job has a runtime, and the share of a program's files that each known node lacks.
-fn hosts(
-    daemon: &Daemon,
-    context: &StartContext,
-    known: &[Known],
-) -> (Vec<NodeId>, Vec<(NodeId, f64)>) {
-    let hosts: Vec<(NodeId, bool)> = {
-        let members = lock(&daemon.members);
-        let named = context.hosts.iter().take(known.len());
-        named
-            .filter_map(|(name, has)| Some((members.by_name(name)?.key.node_id(), *has)))
-            .collect()
-    };
+/// Returns at most `count` nodes on which a job has a runtime, and whether it has run the program there.
+fn hosts(daemon: &Daemon, context: &StartContext, count: usize) -> Vec<(NodeId, bool)> {
+    let members = lock(&daemon.members);
+    let named = context.hosts.iter().take(count);
+    named
+        .filter_map(|(name, has_run)| Some((members.by_name(name)?.key.node_id(), *has_run)))
+        .collect()
+}
+
+/// Returns the nodes that lack only a share of a program's files, with that share.
+fn lacking(daemon: &Daemon, known: &[Known]) -> Vec<(NodeId, f64)> {
     let links = lock(&daemon.links);
-    let lacks = |node| {
-        if hosts.contains(&(node, true)) {
-            0.0
-        } else {
-            links.lacks(node)
-        }
-    };
-    let lacking = known
+    let shares = known
         .iter()
-        .map(|known| (known.load.node, lacks(known.load.node)));
-    let lacking = lacking.filter(|(_, share)| *share < 1.0).collect();
-    (hosts.iter().map(|(node, _)| *node).collect(), lacking)
+        .map(|known| (known.load.node, links.lacks(known.load.node)));
+    shares.filter(|(_, share)| *share < 1.0).collect()
 }
 
 /// Returns the share of its time in which a process of `home` computes on `node`, rather than waits for home.

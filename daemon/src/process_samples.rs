@@ -20,7 +20,7 @@ const TELLING_SECONDS: f64 = 0.05;
 const YOUNG: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(2);
 /// Resolution of CPU times in seconds.
 const TICK: f64 = 0.01;
-/// A process that stays within this factor of its program's measured CPU time and round trips is expected to end as usual.
+/// A process that stays within this factor of its program's learned CPU time and round trips is expected to end as usual.
 const USUAL: f64 = 2.0;
 /// Traffic that is assumed of a process whose shared pages would go to and fro: it leaves home only if it must.
 const TIED: Traffic = Traffic::of_round_trips(1e6);
@@ -133,10 +133,17 @@ impl Looks {
         }
         record.add(look);
         let (wants, expected) = (record.wants == Some(true), look.expected);
-        // Programs read their inputs first: early samples overstate the traffic of the rest.
-        let is_usual = expected.basis == Basis::Measurement
+        // Programs read their inputs first, and the first on a host fills its caches: early samples overstate the traffic
+        // of the rest.
+        let cold = look
+            .route
+            .and_then(|route| route.cold_round_trips())
+            .unwrap_or(0.0);
+        let is_usual = expected.basis != Basis::Guess
+            && (look.route.is_some() || expected.basis == Basis::Measurement)
             && record.used <= USUAL * expected.cpu
-            && look.traffic.round_trips <= USUAL * expected.cpu * expected.traffic.round_trips;
+            && look.traffic.round_trips
+                <= cold + USUAL * expected.cpu * expected.traffic.round_trips;
         // One that has stayed when its sharers left rests, too: parting makes its node look busy for a moment.
         let has_moved =
             process.sharing.is_some() || process.moves > 0 || process.node != job::HOME_NODE;

@@ -6,7 +6,7 @@ use crate::link::{Link, Traffic};
 use crate::load::Load;
 
 /// CPU time of a forwarded call at both ends, beyond that of the call itself, in seconds.
-const CALL: f64 = 60e-6;
+const CALL: f64 = 100e-6;
 /// CPU time of starting a program on a host, in seconds.
 const START: f64 = 0.012;
 /// Share of both that is spent at home.
@@ -14,7 +14,7 @@ const AT_HOME: f64 = 0.5;
 /// CPU time of starting a job's runtime on a host, in seconds.
 const RUNTIME: f64 = 0.015;
 /// CPU time of a move without its memory, in seconds.
-const MOVE: f64 = 0.005;
+const MOVE: f64 = 0.01;
 /// Most bytes a second that two cores encrypt, copy and put in place.
 pub const THROUGHPUT_MAX: f64 = 450e6;
 
@@ -24,6 +24,10 @@ pub const START_ROUND_TRIPS: f64 = 4.0;
 pub const RUNTIME_ROUND_TRIPS: f64 = 12.0;
 /// Round trips until a process runs at full speed again after a move.
 pub const MOVE_ROUND_TRIPS: f64 = 10.0;
+/// Round trips that a program with many files needs beyond its usual ones, until its host has cached what it looks up.
+const COLD_ROUND_TRIPS: f64 = 500.0;
+/// Longest time for those that is tolerated, in seconds.
+const COLD_SECONDS_MAX: f64 = 1.5;
 /// Bytes of the image of a program that has just been executed.
 const START_BYTES: f64 = 50e3;
 
@@ -78,6 +82,11 @@ impl Route {
     /// Seconds that it takes to start a job's runtime on the host.
     pub fn starting_runtime(&self) -> f64 {
         RUNTIME + self.sending(RUNTIME_ROUND_TRIPS, 0.0)
+    }
+
+    /// Round trips that a guest may spend on filling its host's caches. `None`: that would take too long.
+    pub fn cold_round_trips(&self) -> Option<f64> {
+        (COLD_ROUND_TRIPS * self.link.round_trip <= COLD_SECONDS_MAX).then_some(COLD_ROUND_TRIPS)
     }
 
     /// Seconds that it takes to copy so many bytes of mapped files to the host.

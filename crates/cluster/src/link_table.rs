@@ -24,6 +24,8 @@ const STALE: Duration = Duration::from_secs(60);
 /// The throughput is probed again when the round-trip time has changed by this factor, and by [`CHANGE_MIN`].
 const CHANGE_FACTOR: f64 = 4.0;
 const CHANGE_MIN: f64 = 0.005;
+/// It is also probed again after a transfer that was slower by this factor.
+const SLOW_TRANSFER: f64 = 8.0;
 /// Plausible throughputs in bytes a second.
 const RATES: std::ops::RangeInclusive<f64> = 1e2..=1e12;
 
@@ -41,6 +43,8 @@ struct Entry {
     echoed: Option<Duration>,
     /// Time of the last probe of throughput, and the round-trip time then.
     probed: Option<(Duration, f64)>,
+    /// Whether a transfer has been much slower since.
+    was_slow: bool,
     /// Number of probes of throughput.
     attempts: u32,
     /// Share of its mapped files that the node had to copy for the last new program.
@@ -64,7 +68,8 @@ impl Entry {
             return true;
         };
         let has_changed = round_trip.max(then) > CHANGE_FACTOR * round_trip.min(then) + CHANGE_MIN;
-        let is_doubtful = has_changed || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
+        let is_doubtful =
+            has_changed || self.was_slow || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
         now >= at + PROBE_AGAIN && is_doubtful || is_used && now >= at + STALE
     }
 }
@@ -85,12 +90,23 @@ impl LinkTable {
         samples.truncate(SAMPLES);
     }
 
-    /// Records the throughputs of a transfer. Implausible ones are ignored.
-    pub fn add_throughput(&mut self, node: NodeId, outbound: Option<f64>, inbound: Option<f64>) {
+    /// Records the result of a probe. Implausible figures are ignored.
+    pub fn add_probe(&mut self, node: NodeId, outbound: f64, inbound: f64) {
         let entry = self.0.entry(node).or_default();
-        let sane = |rate: Option<f64>| rate.filter(|rate| RATES.contains(rate));
+        let sane = |rate| RATES.contains(&rate).then_some(rate);
         entry.outbound = sane(outbound).or(entry.outbound);
         entry.inbound = sane(inbound).or(entry.inbound);
+    }
+
+    /// Records the throughput of a job's transfer to `node`. That is a lower bound: TCP starts slowly, and transfers share
+    /// the link.
+    pub fn add_transfer(&mut self, node: NodeId, rate: f64) {
+        if RATES.contains(&rate) {
+            let entry = self.0.entry(node).or_default();
+            let known = entry.outbound.unwrap_or(0.0);
+            entry.outbound = Some(known.max(rate));
+            entry.was_slow |= rate * SLOW_TRANSFER < known;
+        }
     }
 
     /// Records which share of a new program's mapped files `node` had to copy.
@@ -140,6 +156,7 @@ impl LinkTable {
         })?;
         let entry = self.0.get_mut(&node)?;
         entry.attempts = entry.attempts.saturating_add(1);
+        entry.was_slow = false;
         entry.probed = Some((now, entry.measurement().round_trip?));
         Some(node)
     }
@@ -245,7 +262,7 @@ mod tests {
         let mut table = LinkTable::default();
         for (node, (ms, rate)) in (1..).map(NodeId).zip(links) {
             table.add_round_trip(node, MS * *ms);
-            table.add_throughput(node, Some(*rate), Some(*rate));
+            table.add_probe(node, *rate, *rate);
         }
         table
     }
@@ -257,7 +274,7 @@ mod tests {
             table.add_round_trip(node, 100 * MS);
             assert_eq!(table.measurement(node).round_trip, Some(expected));
         }
-        table.add_throughput(node, Some(f64::NAN), Some(0.0));
+        table.add_probe(node, f64::NAN, 0.0);
         assert_eq!(table.measurement(node).inbound, Some(1e8));
     }
 
@@ -299,7 +316,7 @@ mod tests {
             let node = table.next_echo(&alive, now).expect("a node");
             table.add_round_trip(node, MS);
             if let Some(node) = table.next_probe(&[], &alive, now) {
-                table.add_throughput(node, Some(1e8), Some(1e8));
+                table.add_probe(node, 1e8, 1e8);
                 probed += 1;
             }
         }
@@ -311,12 +328,32 @@ mod tests {
         );
         let (used, now) = (NodeId(77), Duration::from_secs(600));
         assert_eq!(table.next_probe(&[used], &alive, now), Some(used));
-        table.add_throughput(used, Some(1e8), Some(1e8));
+        table.add_probe(used, 1e8, 1e8);
         assert_eq!(table.next_probe(&[used], &alive, now + PROBE_AGAIN), None);
         (0..SAMPLES).for_each(|_| table.add_round_trip(used, 100 * MS));
         assert_eq!(
             table.next_probe(&[used], &alive, now + PROBE_AGAIN),
             Some(used)
         );
+    }
+
+    #[test]
+    fn a_slow_transfer_lowers_no_throughput_but_has_it_probed() {
+        let (mut table, node) = (LinkTable::default(), NodeId(2));
+        let is_probed = |table: &mut LinkTable, seconds| {
+            table
+                .next_probe(&[node], &[node], Duration::from_secs(seconds))
+                .is_some()
+        };
+        table.add_round_trip(node, Duration::from_millis(20));
+        assert!(is_probed(&mut table, 0));
+        table.add_probe(node, 1e7, 1e7);
+        [2e7, 5e6]
+            .into_iter()
+            .for_each(|rate| table.add_transfer(node, rate));
+        assert!(!is_probed(&mut table, 10));
+        table.add_transfer(node, 1e6);
+        assert_eq!(table.measurement(node).outbound, Some(2e7));
+        assert!(is_probed(&mut table, 10) && !is_probed(&mut table, 20));
     }
 }

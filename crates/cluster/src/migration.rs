@@ -79,6 +79,8 @@ pub struct Order {
 
 /// Most processes that leave in one step only to be done sooner.
 const BALANCED_MAX: usize = 16;
+/// Factor by which a guest must be done sooner at a home without a free core, to be fetched for its calls.
+const BUSY_HOME_GAIN: f64 = 2.0;
 /// Most triplings of the shortest stay: some four minutes.
 const TRIPLINGS_MAX: u32 = 5;
 
@@ -424,7 +426,9 @@ fn too_many_calls(
         .query(process, taken, settings)
         .candidate(&home_load.load, None)
         .ok()?;
-    if there.seconds >= order.decision.figures.here {
+    // At a busy home it takes from others what it gains, and what it gets done here is lost.
+    let is_busy = home_load.load.runnable >= home_load.load.cores as f32;
+    if there.seconds * if is_busy { BUSY_HOME_GAIN } else { 1.0 } >= order.decision.figures.here {
         return None;
     }
     taken.push(process.home);

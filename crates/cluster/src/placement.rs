@@ -6,7 +6,7 @@ use rand::Rng;
 
 use crate::candidates::{As, Origin, Query, Rules, Staying, THRASHING, seconds, share};
 use crate::cost::Scale;
-use crate::distance::Route;
+use crate::distance::{self, Route};
 use crate::explanation::{Action, Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{Known, Load, NodeId};
@@ -15,6 +15,8 @@ use crate::settings::Settings;
 
 /// Speed of a node, against that of home, from which it is worth trying any program there.
 const MUCH_FASTER: f32 = 2.0;
+/// Most memory that a program is expected to have when a wrong placement is noticed, in bytes.
+const EARLY_MEMORY: u64 = 32 << 20;
 
 /// The job that a new program belongs to.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,6 +27,8 @@ pub struct Job<'a> {
     pub at_home: f64,
     /// Nodes on which its runtime has been started.
     pub hosts: &'a [NodeId],
+    /// Those of them on which it has run this program.
+    pub warm: &'a [NodeId],
     /// Nodes that lack only this share of the files that the program maps. Others lack all.
     pub lacking: &'a [(NodeId, f64)],
 }
@@ -38,13 +42,24 @@ impl Job<'_> {
         need: &Need,
         settings: &Settings,
     ) -> f64 {
+        if self.warm.contains(&node) {
+            return 0.0;
+        }
         let lacking = self.lacking.iter().find(|(known, _)| *known == node);
-        let mut seconds =
+        let mut invested =
             route.copying(need.files as f64 * lacking.map_or(1.0, |(_, share)| *share));
         if !self.hosts.contains(&node) {
-            seconds += route.starting_runtime();
+            invested += route.starting_runtime();
         }
-        (seconds - settings.investment * self.age).max(0.0)
+        // Where caches fill too slowly, a program that needs them is fetched home.
+        let risked = match route.cold_round_trips() {
+            Some(_) => 0.0,
+            None => {
+                settings.trial + distance::moving(need.memory.min(EARLY_MEMORY), Some(*route), None)
+            }
+        };
+        (invested - settings.investment * self.age).max(0.0)
+            + (risked - settings.risk * self.age).max(0.0)
     }
 
     /// Seconds by which a program may be done later elsewhere. While the job keeps home's cores busy without it, its
@@ -302,6 +317,31 @@ mod tests {
         assert_eq!(over(lan, &compiler, aged(0.0)), Why::Sooner);
         assert_eq!(over(wan, &compiler, aged(1000.0)), Why::TooFar);
         assert_eq!(over(wan, &compressor, aged(0.0)), Why::Sooner);
+    }
+
+    #[test]
+    fn cold_caches_behind_a_wan_keep_a_short_program_at_home() {
+        let (wan, node) = (Link::new(20.0, 100.0), &[NodeId(2)]);
+        let compiler = Need {
+            cpu: 0.45,
+            memory: 40 * MIB,
+            traffic: Traffic::of_round_trips(130.0),
+            ..cc1()
+        };
+        assert_eq!(over(wan, &compiler, aged(15.0)), Why::TooFar);
+        assert_eq!(over(wan, &compiler, aged(60.0)), Why::Sooner);
+        assert_eq!(
+            over(
+                wan,
+                &compiler,
+                Job {
+                    hosts: node,
+                    warm: node,
+                    ..aged(15.0)
+                }
+            ),
+            Why::Sooner
+        );
     }
 
     #[test]

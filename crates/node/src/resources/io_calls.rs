@@ -8,6 +8,8 @@ const SEQUENTIAL_BYTES: f64 = 4096.0;
 const READ_AHEAD: f64 = 16.0;
 /// Reads that are not taken to be sequential whatever their size: those of a program's start.
 const FIRST_READS: f64 = 200.0;
+/// Descriptors below this one are examined for files that are being read.
+const STREAMS_END: u32 = 8;
 /// Calls that the kernel serves in a clock tick of system time, such as stat and open.
 const CALLS_IN_TICK: f64 = 2000.0;
 
@@ -18,8 +20,15 @@ pub fn at_home(pid: i32) -> Traffic {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten();
-    let of_thread =
-        |task: std::fs::DirEntry| counted(&read(format!("task/{}/io", task.file_name().display())));
+    let streamed: f64 = (0..STREAMS_END)
+        .map(|fd| read_of(&read(format!("fdinfo/{fd}"))))
+        .sum();
+    let of_thread = |task: std::fs::DirEntry| {
+        counted(
+            &read(format!("task/{}/io", task.file_name().display())),
+            streamed,
+        )
+    };
     let counted = threads
         .flatten()
         .map(of_thread)
@@ -27,8 +36,18 @@ pub fn at_home(pid: i32) -> Traffic {
     counted + Traffic::of_round_trips(uncounted(&read("stat".to_owned())))
 }
 
-/// Traffic of reads and writes.
-fn counted(io: &str) -> Traffic {
+/// Position of a descriptor that only reads, by its `fdinfo`.
+fn read_of(fdinfo: &str) -> f64 {
+    let field = |name, radix| {
+        let text = fdinfo.lines().find_map(|line| line.strip_prefix(name))?;
+        u64::from_str_radix(text.trim(), radix).ok()
+    };
+    let only_reads = field("flags:", 8).is_some_and(|flags| flags & 3 == 0);
+    field("pos:", 10).filter(|_| only_reads).unwrap_or(0) as f64
+}
+
+/// Traffic of reads and writes; `streamed` bytes came from files that are still open.
+fn counted(io: &str, streamed: f64) -> Traffic {
     let count = |name: &str| {
         let line = io.lines().find_map(|line| line.strip_prefix(name));
         line.and_then(|count| count.trim().parse::<u64>().ok())
@@ -36,7 +55,8 @@ fn counted(io: &str) -> Traffic {
     };
     let (outbound, mut reads) = (count("rchar:"), count("syscr:"));
     if outbound >= reads * SEQUENTIAL_BYTES {
-        reads = reads.min(FIRST_READS + reads / READ_AHEAD);
+        let others = reads * (1.0 - streamed / outbound.max(1.0)).max(0.0);
+        reads = reads.min(others.min(FIRST_READS) + reads / READ_AHEAD);
     }
     Traffic {
         round_trips: reads + count("syscw:"),
@@ -66,14 +86,21 @@ mod tests {
 
     #[test]
     fn sequential_reads_share_round_trips_and_writes_do_not() {
-        let io = |bytes: u64| {
-            counted(&format!(
-                "rchar: {bytes}\nwchar: 20\nsyscr: 1600\nsyscw: 4\n"
-            ))
+        let io = |bytes: u64, streamed| {
+            counted(
+                &format!("rchar: {bytes}\nwchar: 20\nsyscr: 1600\nsyscw: 4\n"),
+                streamed,
+            )
         };
-        assert_eq!((io(1600).round_trips, io(1600).inbound), (1604.0, 20.0));
-        assert_eq!(io(1600 * 8192).round_trips, 304.0);
-        assert_eq!(counted("syscr: x"), Traffic::default());
+        assert_eq!(
+            (io(1600, 0.0).round_trips, io(1600, 0.0).inbound),
+            (1604.0, 20.0)
+        );
+        assert_eq!(io(1600 * 8192, 0.0).round_trips, 304.0);
+        let streamed =
+            read_of("pos:\t13107200\nflags:\t0104000\n") + read_of("pos:\t9\nflags:\t0100001\n");
+        assert_eq!(io(1600 * 8192, streamed).round_trips, 104.0);
+        assert_eq!(counted("syscr: x", 0.0), Traffic::default());
     }
 
     #[test]
