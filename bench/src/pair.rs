@@ -129,6 +129,15 @@ impl Pair {
         self.directory.path().join("work")
     }
 
+    /// The cores of both nodes, as a list for taskset(1); empty unless they are pinned.
+    pub fn cores(&self) -> String {
+        let cores = [self.near.core, self.far.core].into_iter().flatten();
+        cores
+            .map(|core| core.to_string())
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
     fn await_link(&self) -> Result<()> {
         let since = Instant::now();
         loop {

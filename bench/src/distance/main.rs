@@ -1,5 +1,6 @@
 //! `homenode-bench-cable`: what a second machine is worth. Two nodes have one core each, and a cable between them.
 
+mod costs;
 mod jobs;
 
 use std::path::{Path, PathBuf};
@@ -7,33 +8,40 @@ use std::process::{Command, ExitCode};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use bench::cable::Shape;
 use bench::pair::{Pair, Setup, output};
 use bench::product::Product;
 use bench::spread::Spread;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
-use jobs::{JOBS, Job};
+use jobs::Job;
 
-/// Selects the migration of a process, which is no job.
+/// Select what is no job: the throughput of a move, and the check of the balancer's costs.
 const MOVE: &str = "move";
-/// Memory of that process, in MiB.
+const COSTS: &str = "costs";
+/// Memory of the process that moves, in MiB.
 const MOVED_MIB: u32 = 256;
 /// Time after the start of a job at which `--becomes` changes the cable.
 const CHANGE_AFTER: Duration = Duration::from_secs(2);
+/// Time in which the load of the last run fades, and inputs get old enough to be cached.
+const SETTLE: Duration = Duration::from_secs(2);
 const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Times jobs with a second node / on the first node alone; 0.5 is ideal. Needs root.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// make, pool, xz, two-builds, small-files, walks, pipeline; move: 256 MiB of random memory / the cable's rate
+    /// make, pool, xz, two-builds, small-files, walks, pipeline; move: 256 MiB of random memory / the cable's rate;
+    /// costs: measured times / what the balancer and the simulator charge
     #[arg(default_values = ["make", "pool", "xz", MOVE])]
     jobs: Vec<String>,
     /// Time this shell command instead, in an empty directory
     #[arg(long, conflicts_with = "jobs")]
     command: Option<String>,
+    /// Time each NAME.sh of this directory instead, beside a copy of what DIR/files holds
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["jobs", "command"])]
+    scripts: Option<PathBuf>,
     /// A cable (may be repeated)
     #[arg(long, value_name = "MS,MBIT[,MBIT_BACK[,LOSS_PERCENT]]", default_values = ["0.3,1000", "2,1000", "20,100"])]
     cable: Vec<Shape>,
@@ -43,6 +51,9 @@ struct Options {
     /// Time these ways, in this order, in a cluster that is new in each run
     #[arg(long, value_delimiter = ',', default_value = "first,again,distcc")]
     ways: Vec<Way>,
+    /// Compare with this way
+    #[arg(long, default_value = "native")]
+    against: Way,
     /// Hide gcc from the far node, which has to copy it
     #[arg(long)]
     lacks_compiler: bool,
@@ -52,8 +63,12 @@ struct Options {
 }
 
 /// A way to run a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Way {
+    /// Without Homenode
+    Native,
+    /// Without Homenode, on the cores of both nodes: the ideal
+    BothCores,
     /// mosexec --best
     First,
     /// The same once more
@@ -64,6 +79,13 @@ enum Way {
     Home,
     /// distcc, for builds, if it is installed
     Distcc,
+}
+
+impl Way {
+    fn name(self) -> String {
+        self.to_possible_value()
+            .map_or_else(String::new, |value| value.get_name().to_owned())
+    }
 }
 
 fn main() -> ExitCode {
@@ -81,24 +103,17 @@ fn bench(options: &Options) -> Result<()> {
     let programs = product.mosexec().and_then(Path::parent);
     let programs =
         programs.context("there is no mosexec: run `cargo build --release --workspace`")?;
-    let command = options.command.as_ref();
-    let script =
-        command.map(|command| format!("$RUN bash -c '{}'", command.replace('\'', r"'\''")));
-    let own = script.as_deref().map(|run| Job {
-        name: "command",
-        prepare: "",
-        run,
-        compiles: false,
-    });
-    let find = |name: &String| {
-        let job = JOBS.iter().find(|job| job.name == name).copied();
-        job.with_context(|| format!("no job is called {name}: --help lists them"))
+    let jobs = match (&options.command, &options.scripts) {
+        (Some(command), _) => vec![Job::of_command(command)],
+        (_, Some(directory)) => Job::of_scripts(directory)?,
+        _ => options
+            .jobs
+            .iter()
+            .filter(|name| ![MOVE, COSTS].contains(&name.as_str()))
+            .map(|name| Job::named(name))
+            .collect::<Result<_>>()?,
     };
-    let names = options.jobs.iter().filter(|name| *name != MOVE);
-    let jobs: Vec<Job<'_>> = match own {
-        Some(job) => vec![job],
-        None => names.map(find).collect::<Result<_>>()?,
-    };
+    let has_own_jobs = options.command.is_some() || options.scripts.is_some();
     let lua = lua_sources()?;
     for shape in &options.cable {
         println!("{shape}");
@@ -111,63 +126,123 @@ fn bench(options: &Options) -> Result<()> {
         for job in &jobs {
             compare(job, setup, &lua, options)?;
         }
-        if own.is_none() && options.jobs.iter().any(|name| name == MOVE) {
+        let is_wanted = |what| !has_own_jobs && options.jobs.iter().any(|name| name == what);
+        if is_wanted(MOVE) {
             let pair = Pair::start(setup)?;
-            let shares = (0..options.runs).map(|_| share_of_rate(&pair, shape));
+            let least = f64::from(MOVED_MIB << 20) * 8.0 / (shape.mbits[0] * 1e6);
+            let shares =
+                (0..options.runs).map(|_| Ok(least / costs::large_move(&pair, MOVED_MIB)?));
             show(MOVE, "/ rate", &shares.collect::<Result<Vec<_>>>()?, "");
+        }
+        if is_wanted(COSTS) {
+            let pair = Pair::start(setup)?;
+            for (name, check) in costs::CHECKS {
+                let ratios = (0..options.runs).map(|_| check(&pair, costs::route(shape)));
+                show(COSTS, name, &ratios.collect::<Result<Vec<_>>>()?, "");
+            }
         }
     }
     Ok(())
 }
 
-/// Times a job natively and in each way, in turns.
-fn compare(job: &Job<'_>, setup: Setup<'_>, lua: &Path, options: &Options) -> Result<()> {
+/// One run of a job.
+struct Run {
+    seconds: f64,
+    said: String,
+    /// Bytes from the near node, and back.
+    carried: [u64; 2],
+    moves: usize,
+}
+
+/// Times a job in each way. The speed of a machine drifts, so each round is compared with the runs before and after it.
+fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result<()> {
     let has_distcc = output(Command::new("distccd").arg("--version")).is_ok();
     let is_possible = |way: &&Way| **way != Way::Distcc || job.compiles && has_distcc;
     let ways: Vec<Way> = options.ways.iter().filter(is_possible).copied().collect();
-    let (mut natives, mut ratios) = (Vec::new(), vec![Vec::new(); ways.len()]);
-    let mut carried = vec![[0; 2]; ways.len()];
+    let (mut bases, mut rounds) = (Vec::new(), Vec::new());
     for _ in 0..options.runs {
         let pair = Pair::start(setup)?;
-        let script = |script| {
-            let mut command = pair.near.command(&["bash", "-ec", script]);
-            command.env("TOP", TOP).env("LUA", lua).env("CC", "gcc");
-            command
-        };
-        output(&mut script(job.prepare))?;
-        let (native, expected) = time(&pair, &mut script(job.run), None)?;
-        natives.push(native);
-        for (index, way) in ways.iter().enumerate() {
-            let mut command = script(job.run);
-            match way {
-                Way::First | Way::Again => command.env("RUN", "mosexec --best --"),
-                Way::Plain => command.env("RUN", "mosexec --"),
-                Way::Home => command.env("RUN", "mosexec --home --"),
-                Way::Distcc => {
-                    command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(&pair)?)])
-                }
-            };
-            pair.cable.reshape(setup.shape);
-            // The load of the last run fades.
-            std::thread::sleep(Duration::from_secs(2));
-            pair.cable.take_carried();
-            let (seconds, said) = time(&pair, &mut command, options.becomes)?;
-            ensure!(
-                said == expected,
-                "{} prints {said:?} instead of {expected:?}",
-                job.name
-            );
-            ratios[index].push(seconds / native);
-            carried[index] = pair.cable.take_carried();
+        let run = |way| run(&pair, job, lua, way, (setup.shape, options.becomes));
+        if bases.is_empty() {
+            bases.push(run(options.against)?);
         }
+        rounds.push(ways.iter().copied().map(run).collect::<Result<Vec<_>>>()?);
+        bases.push(run(options.against)?);
     }
-    show(job.name, "natively, s", &natives, "");
-    for ((way, ratios), bytes) in ways.iter().zip(&ratios).zip(carried) {
-        let [out, back] = bytes.map(|bytes| bytes as f64 / 1e6);
-        let note = format!("  {out:.1} MB out, {back:.1} back");
-        show(job.name, &format!("{way:?}").to_lowercase(), ratios, &note);
+    let (name, expected) = (&job.name, &bases[0].said);
+    if let Some(Run { said, .. }) = rounds.iter().flatten().find(|run| run.said != *expected) {
+        bail!("{name} prints {said:?} instead of {expected:?}");
+    }
+    let seconds: Vec<f64> = bases.iter().map(|run| run.seconds).collect();
+    show(
+        name,
+        &format!("{}, s", options.against.name()),
+        &seconds,
+        "",
+    );
+    for (index, way) in ways.iter().enumerate() {
+        let runs: Vec<&Run> = rounds.iter().map(|round| &round[index]).collect();
+        let ratio = |(run, around): (&&Run, &[f64])| run.seconds / around[0].midpoint(around[1]);
+        let ratios: Vec<f64> = runs.iter().zip(seconds.windows(2)).map(ratio).collect();
+        let mean = |of: &dyn Fn(&Run) -> f64| {
+            runs.iter().map(|run| of(run)).sum::<f64>() / runs.len() as f64
+        };
+        let [out, back] = [0, 1].map(|end| mean(&|run| run.carried[end] as f64 / 1e6));
+        let note = format!(
+            "  {out:.1} MB out, {back:.1} back, {:.1} moves",
+            mean(&|run| run.moves as f64)
+        );
+        show(name, &way.name(), &ratios, &note);
     }
     Ok(())
+}
+
+/// Runs a job once, in a directory that is prepared anew. The cable has the first shape, and becomes the second.
+fn run(
+    pair: &Pair,
+    job: &Job,
+    lua: &Path,
+    way: Way,
+    (shape, becomes): (Shape, Option<Shape>),
+) -> Result<Run> {
+    let script = |script| {
+        let mut command = pair.near.command(&["bash", "-ec", script]);
+        command.env("TOP", TOP).env("LUA", lua).env("CC", "gcc");
+        command
+    };
+    pair.cable.reshape(shape);
+    pair.near
+        .sh("chmod -R u+rwx .; find . -mindepth 1 -delete")?;
+    output(&mut script(&job.prepare))?;
+    let mut command = script(&job.run);
+    match way {
+        Way::Native => &mut command,
+        Way::BothCores => command.env("RUN", format!("taskset --cpu-list {}", pair.cores())),
+        Way::First | Way::Again => command.env("RUN", "mosexec --best --"),
+        Way::Plain => command.env("RUN", "mosexec --"),
+        Way::Home => command.env("RUN", "mosexec --home --"),
+        Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),
+    };
+    if matches!(way, Way::First | Way::Again | Way::Plain) {
+        std::thread::sleep(SETTLE);
+    }
+    let moves = || {
+        Ok::<_, anyhow::Error>(
+            output(&mut pair.near.mosctl(&["events"]))?
+                .matches(" has moved ")
+                .count(),
+        )
+    };
+    let before = moves()?;
+    pair.cable.take_carried();
+    let (seconds, said) = time(pair, &mut command, becomes)?;
+    let carried = pair.cable.take_carried();
+    Ok(Run {
+        seconds,
+        said,
+        carried,
+        moves: moves()?.saturating_sub(before),
+    })
 }
 
 /// Returns the seconds that a command takes, and its output.
@@ -195,25 +270,6 @@ fn distccd(pair: &Pair) -> Result<String> {
         "distccd --daemon --allow {near} --listen {far} --jobs 3 --enable-tcp-insecure"
     ))?;
     Ok(format!("{far}/3 localhost/1"))
-}
-
-/// Moves a process with random memory. Returns its throughput, from `migrate` until home has dropped that memory, as a
-/// share of the cable's bandwidth.
-fn share_of_rate(pair: &Pair, shape: &Shape) -> Result<f64> {
-    let times = pair.near.sh(&format!(
-        r#"coproc mosexec --lock -- python3 -Sc 'import os; memory = os.urandom({MOVED_MIB} << 20); print(os.getpid(), flush=True); input()'
-        read -r pid <&"${{COPROC[0]}}"
-        echo $EPOCHREALTIME
-        migrate $pid far
-        while read -r _ pages _ < /proc/$pid/statm && ((pages > {MOVED_MIB} * 128)); do sleep 0.02; done
-        echo $EPOCHREALTIME
-        echo >&"${{COPROC[1]}}"; wait"#
-    ))?;
-    let times: Vec<f64> = times.lines().filter_map(|line| line.parse().ok()).collect();
-    let [began, ended] = times[..] else {
-        anyhow::bail!("the move has printed {times:?}");
-    };
-    Ok(f64::from(MOVED_MIB << 20) * 8.0 / (ended - began) / (shape.mbits[0] * 1e6))
 }
 
 fn show(job: &str, what: &str, values: &[f64], note: &str) {

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::{fs, io};
 
 use homenode_tests::Way;
-use homenode_tests::corpus::{LISTS, Program};
+use homenode_tests::corpus::{FILES, LISTS, Program};
 
+const SCRIPTS: &str = "corpus-jobs";
 const USAGE: &str = "usage: corpus [OPTION] [WORD...]
 Runs the programs in whose name a WORD occurs natively and on node 2.
   --jobs      only the jobs that compute; each runs a third time, moved every second
   --both      runs them with all early answers of the host, and with those turned off
   --shuffle   moves the programs every 250 ms
-  --packages  prints the Debian packages that the jobs need";
+  --packages  prints the Debian packages that the jobs need
+  --scripts   writes the jobs into the directory corpus-jobs, for homenode-bench-cable";
 
 fn main() -> ExitCode {
     let (options, words): (Vec<String>, Vec<String>) = std::env::args()
@@ -36,11 +39,31 @@ fn main() -> ExitCode {
             println!("{}", Vec::from_iter(all).join(" "));
             ExitCode::SUCCESS
         }
+        "--scripts" => match write_scripts(named.filter(|program| program.is_job())) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("corpus: write into {SCRIPTS}: {error}");
+                ExitCode::FAILURE
+            }
+        },
         _ => {
             eprintln!("{USAGE}");
             ExitCode::from(2)
         }
     }
+}
+
+fn write_scripts(jobs: impl Iterator<Item = &'static Program>) -> io::Result<()> {
+    fs::create_dir_all(format!("{SCRIPTS}/files"))?;
+    for (name, content) in FILES {
+        fs::write(format!("{SCRIPTS}/files/{name}"), content)?;
+    }
+    for job in jobs {
+        let words = job.name.split(|letter: char| !letter.is_alphanumeric());
+        let name = Vec::from_iter(words.filter(|word| !word.is_empty()).take(3)).join("-");
+        fs::write(format!("{SCRIPTS}/{name}.sh"), job.script)?;
+    }
+    Ok(())
 }
 
 fn compare(programs: impl Iterator<Item = &'static Program>, ways: &[Way]) -> ExitCode {

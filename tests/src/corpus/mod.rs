@@ -31,6 +31,12 @@ pub const LISTS: &[&[Program]] = &[
     servers::SERVERS,
 ];
 
+/// Names and contents of the files that each script finds in its working directory.
+pub const FILES: [(&str, &str); 2] = [
+    ("cases.py", include_str!("../../corpus/cases.py")),
+    ("helpers.sh", include_str!("../../corpus/helpers.sh")),
+];
+
 /// A program that must not differ.
 const fn same(name: &'static str, tools: &'static [&'static str], script: &'static str) -> Program {
     Program {
@@ -107,10 +113,10 @@ impl Program {
         if let Some(missing) = lacks_tool.or_else(lacks_package) {
             return Err(format!("{missing} is not installed"));
         }
-        let mut case = Case::script("bash", self.script)
-            .file("cases.py", include_str!("../../corpus/cases.py"))
-            .file("helpers.sh", include_str!("../../corpus/helpers.sh"))
-            .time_limit(TIME_LIMIT_SECONDS);
+        let case = Case::script("bash", self.script).time_limit(TIME_LIMIT_SECONDS);
+        let mut case = FILES
+            .iter()
+            .fold(case, |case, (name, content)| case.file(name, content));
         if !self.source.is_empty() {
             case = case.env("SOURCE", &sources::source(self.source)?.to_string_lossy());
         }
