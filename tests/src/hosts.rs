@@ -12,7 +12,6 @@ use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
@@ -20,47 +19,13 @@ use nix::unistd::{Pid, geteuid};
 use crate::{PATH, tool};
 
 /// Required programs, besides root.
-const TOOLS: [&str; 8] = [
-    "bash", "unshare", "nsenter", "ip", "ss", "tc", "nft", "python3",
-];
-
-/// Passes frames from one TAP device to another and back, each so many seconds late.
-const DELAYS: &str = r#"
-import collections, fcntl, os, select, struct, sys, time
-TUNSETIFF, TAP_WITHOUT_HEADER = 0x400454ca, 0x1002
-def tap(name):
-    device = os.open("/dev/net/tun", os.O_RDWR)
-    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", name.encode(), TAP_WITHOUT_HEADER))
-    return device
-seconds, frames = float(sys.argv[1]), collections.deque()
-ends = [tap(name) for name in sys.argv[2:]]
-print("ready", flush=True)
-while True:
-    wait = max(0, frames[0][0] - time.monotonic()) if frames else None
-    for end in select.select(ends, [], [], wait)[0]:
-        frames.append((time.monotonic() + seconds, ends[1 - ends.index(end)], os.read(end, 65536)))
-    while frames and frames[0][0] <= time.monotonic():
-        _, end, frame = frames.popleft()
-        os.write(end, frame)
-"#;
+const TOOLS: [&str; 7] = ["bash", "unshare", "nsenter", "ip", "ss", "tc", "nft"];
 
 /// Some hosts with numbers from 1 on, each with a link to the same switch.
 pub struct Network {
     switch: Namespaces,
     /// `None`: switched off.
     hosts: Vec<Option<Namespaces>>,
-    /// Programs that delay frames; they end with the switch.
-    delays: Vec<Child>,
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        for delay in &mut self.delays {
-            // Can fail only if it has ended.
-            let _ = delay.kill();
-            let _ = delay.wait();
-        }
-    }
 }
 
 impl Network {
@@ -91,7 +56,6 @@ impl Network {
         let mut network = Network {
             switch,
             hosts: Vec::new(),
-            delays: Vec::new(),
         };
         for number in 1..=count {
             network.switch.run(&format!(
@@ -253,34 +217,21 @@ impl Network {
         }
     }
 
-    /// What passes a host's link takes so long, in each direction.
-    ///
-    /// # Panics
-    /// The link is slow already, or this machine has no TAP devices.
-    pub fn delay(&mut self, number: usize, time: Duration) {
-        let target = self.switch.first.to_string();
-        let ends = ["near", "far"].map(|end| format!("{end}{number}"));
-        let mut delay = Command::new("nsenter")
-            .args(["--target", &target, "--net", "--pid", "--"])
-            .args(["python3", "-c", DELAYS, &time.as_secs_f64().to_string()])
-            .args(&ends)
-            .env_clear()
-            .env("PATH", PATH)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("nsenter");
-        let output = delay.stdout.take().expect("a pipe");
-        self.delays.push(delay);
-        let mut said = String::new();
-        let read = BufReader::new(output).read_line(&mut said);
-        assert!(read.is_ok() && said == "ready\n", "there is no TAP device");
-        let [near, far] = ends;
+    /// Puts a cable into a host's link. `plug` gets its ends: a process in their network namespace, and a name for each.
+    pub fn splice<Cable>(
+        &self,
+        number: usize,
+        plug: impl FnOnce([(u32, &str); 2]) -> Cable,
+    ) -> Cable {
+        let [near, far] = ["near", "far"].map(|end| format!("{end}{number}"));
+        let switch = self.switch.first.cast_unsigned();
+        let cable = plug([(switch, &near), (switch, &far)]);
         self.switch.run(&format!(
             "ip link add name lan{number} type bridge && ip link set lan{number} up && \
              ip link set {near} master lan{number} up && ip link set {far} master lan up && \
              ip link set v{number} master lan{number}"
         ));
+        cable
     }
 
     /// A host's link has this rate in each direction, in the words of tc(8): `2mbit`.

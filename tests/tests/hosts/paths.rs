@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bench::cable::{Cable, Shape};
 use homenode_tests::cluster::{Cluster, Said};
 
 use crate::{await_nothing_left, stop};
@@ -54,10 +55,11 @@ fn programs_move_where_packets_are_small() {
 
 #[test]
 fn programs_move_over_long_ways_with_losses() {
-    let Some(mut cluster) = Cluster::of_hosts(2, "") else {
+    let Some(cluster) = Cluster::of_hosts(2, "") else {
         return;
     };
-    cluster.hosts_mut().delay(2, Duration::from_millis(25));
+    let plug = |ends: [(u32, &str); 2]| Cable::between(ends, Shape::new(50.0, 1000.0));
+    let _cable = cluster.hosts().splice(2, plug).expect("a cable");
     cluster.hosts().lossy(2, 1);
     moves_to_and_fro(&cluster);
 }
