@@ -2,8 +2,8 @@
 # All tests of the workspace, with one command. Checks for what it needs first, installs what is
 # missing where it may (Debian packages as root, cargo-nextest through cargo), and says so.
 #
-#   ./test.sh                      everything but the campaigns
-#   ./test.sh --long               the campaigns, too
+#   ./test.sh                      everything but the campaigns, with the programs of a debug build
+#   ./test.sh --long               the campaigns, too, with those of a release build
 #   ./test.sh [--long] FILTER...   only the tests that cargo-nextest finds by these words or options
 #
 # Tests that cannot run here are named at the end. With CI=true they fail, unless tests/optional.txt lists the reason.
@@ -81,23 +81,28 @@ say 'cargo clippy'
 cargo clippy --workspace --all-targets -- -D warnings
 say 'cargo doc'
 RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
-say 'cargo build --release'
-cargo build --release --workspace
+say 'cargo build'
+cargo build --workspace --all-targets
 target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
-if [ $# = 0 ]; then
+export HOMENODE_BIN_DIR="$target/debug"
+if [ -n "$long" ]; then
+    say 'cargo build --release'
+    cargo build --release --workspace
+    HOMENODE_BIN_DIR="$target/release"
+fi
+if [ -n "$long" ] && [ $# = 0 ]; then
     say 'packaging/tarball'
     # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
     rm -f "$target"/homenode-*.tar.gz
     static=x86_64-unknown-linux-musl
     if [ -e "$(rustc --print target-libdir --target $static)" ] || rustup target add $static; then
-        packaging/tarball "$target"
+        HOMENODE_BIN_DIR='' packaging/tarball "$target"
     else
         echo "no archive: Rust's libraries for $static are missing, and rustup cannot add them"
     fi
 fi
 
 say 'cargo nextest run'
-export HOMENODE_BIN_DIR="$target/release"
 # Many tests mostly wait.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 3 / 2))}
 profile=default

@@ -72,7 +72,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// A command and its arguments. By default: no input, an empty directory, a minute, exit code 0.
+    /// A command and its arguments. By default: no input, an empty directory, two minutes, exit code 0.
     pub fn new<I: IntoIterator<Item = A>, A: Into<OsString>>(command: I) -> Self {
         Case {
             command: command.into_iter().map(Into::into).collect(),
@@ -82,7 +82,7 @@ impl Case {
             around: None,
             options: Vec::new(),
             on_terminal: false,
-            time_limit: Duration::from_secs(60),
+            time_limit: Duration::from_secs(120),
             ignored_files: Vec::new(),
             status: Status::Exited(0),
             stdout: Vec::new(),

@@ -66,11 +66,20 @@ fn programs_for_one_machine_are_shuffled_apart() {
     }
 }
 
-#[test]
-fn pools_of_python_and_writers_of_sqlite() {
+fn pools(way: Way) {
     let case =
         Case::new(["python3", "pools.py"]).file("pools.py", include_str!("../programs/pools.py"));
-    check(Way::Wandering, &case.option("--apart").time_limit(120));
+    check(way, &case.option("--apart").time_limit(600));
+}
+
+#[test]
+fn pools_of_python_and_writers_of_sqlite() {
+    pools(Way::Stirred);
+}
+
+#[test]
+fn campaign_pools_that_move_all_the_time() {
+    pools(Way::Wandering);
 }
 
 /// Starts two processes that add to a shared counter under a lock, with `pause` seconds in between, until there is

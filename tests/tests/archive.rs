@@ -66,7 +66,7 @@ fn run(network: &Network, host: usize, script: &str) -> Said {
     Said::at_end_of(job.expect("nsenter"))
 }
 
-/// The archive that `./test.sh` has left in the target directory: building it takes minutes. `./test.sh` says so
+/// The archive that `./test.sh --long` has left in the target directory: building it takes minutes. That says so
 /// if there can be none.
 fn archive() -> Option<PathBuf> {
     let name = concat!("homenode-", env!("CARGO_PKG_VERSION"), "-x86_64.tar.gz");
@@ -79,7 +79,7 @@ fn archive() -> Option<PathBuf> {
 }
 
 #[test]
-fn the_archive_makes_a_cluster_of_machines_without_a_c_library() {
+fn campaign_the_archive_makes_a_cluster_of_machines_without_a_c_library() {
     let (Some(archive), Some(network)) = (archive(), Network::of(2)) else {
         return;
     };

@@ -53,7 +53,7 @@ macro_rules! guests {
             )*
         }
         // From host to host, too.
-        mod wandering {
+        mod campaign_wandering {
             $(#[test] fn $name() { super::check(super::Way::Wandering, &super::guest(stringify!($name))) })*
             $(#[test] fn $bound() { super::check(super::Way::Wandering, &super::guest(stringify!($bound))) })*
         }

@@ -17,16 +17,16 @@ fn check(name: &str) {
 }
 
 #[test]
-fn a_pool_of_workers() {
+fn campaign_a_pool_of_workers() {
     check("multiprocessing");
 }
 
 #[test]
-fn a_database_with_several_writers() {
+fn campaign_a_database_with_several_writers() {
     check("sqlite");
 }
 
 #[test]
-fn threads_that_compress() {
+fn campaign_threads_that_compress() {
     check("xz");
 }

@@ -310,7 +310,7 @@ fn git_clone() -> Program {
 }
 
 fn lua_make() -> Program {
-    let script = "make -j4 2>&1 | grep -c -e '-c -o'; ./lua script.lua; make; touch lua.h; make -n | wc -l; make -s clean; ls | wc -l";
+    let script = "make -j4 CFLAGS=-DLUA_USE_LINUX 2>&1 | grep -c -e '-c -o'; ./lua script.lua; make; touch lua.h; make -n | wc -l; make -s clean; ls | wc -l";
     let case = Case::script("bash", script)
         .prepare(lua_sources)
         .says("Lua 5.4")
