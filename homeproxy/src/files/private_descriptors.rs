@@ -14,11 +14,12 @@ use super::writers::processes;
 /// Smallest file that is worth a search of all processes, in bytes.
 const FILE_BYTES_MIN: u64 = 256 << 10;
 
-/// A large file that a process has open.
+/// A regular file that a process has open.
 #[derive(Debug, Clone, Copy)]
 struct Open {
     fd: u32,
     inode: (u64, u64),
+    bytes: u64,
 }
 
 /// Files that the job has inherited. Whoever has started it may hide that it has them, too.
@@ -28,7 +29,7 @@ impl Inherited {
     /// Records the files of the job's first process, before it executes the command.
     pub(crate) fn of(pid: i32) -> Inherited {
         Inherited(
-            large_files(pid)
+            regular_files(pid)
                 .into_iter()
                 .flatten()
                 .map(|open| open.inode)
@@ -38,13 +39,14 @@ impl Inherited {
 
     /// Returns the descriptors of the stopped process `pid` that are the only ones of their file, a bit each.
     pub(crate) fn private_descriptors(&self, pid: i32) -> u64 {
-        let all = large_files(pid).unwrap_or_default();
+        let all = regular_files(pid).unwrap_or_default();
         let is_single =
             |open: &Open| all.iter().filter(|other| other.inode == open.inode).count() == 1;
         let mut private: Vec<Open> = all
             .iter()
             .copied()
-            .filter(|open| open.fd < u64::BITS && is_single(open) && !self.0.contains(&open.inode))
+            .filter(|open| open.fd < u64::BITS && open.bytes >= FILE_BYTES_MIN)
+            .filter(|open| is_single(open) && !self.0.contains(&open.inode))
             .collect();
         let own = std::process::id().cast_signed();
         let mut others = processes().filter(|other| *other != own);
@@ -54,7 +56,7 @@ impl Inherited {
             let theirs = if other == pid {
                 Ok(Vec::new())
             } else {
-                large_files(other)
+                regular_files(other)
             };
             private.retain(|open| {
                 theirs
@@ -71,11 +73,12 @@ impl Inherited {
     }
 }
 
-fn large_files(pid: i32) -> io::Result<Vec<Open>> {
+fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
     let open = |link: fs::DirEntry| {
         let fd = link.file_name().to_str()?.parse().ok()?;
         let file = fs::metadata(link.path()).ok()?;
-        (file.is_file() && file.len() >= FILE_BYTES_MIN).then(|| Open {
+        file.is_file().then(|| Open {
+            bytes: file.len(),
             fd,
             inode: (file.dev(), file.ino()),
         })
