@@ -137,14 +137,6 @@ impl Cluster {
         self.hosts.as_ref().expect("hosts of their own")
     }
 
-    /// The same, to change what their links are made of.
-    ///
-    /// # Panics
-    /// They have none of their own.
-    pub fn hosts_mut(&mut self) -> &mut Network {
-        self.hosts.as_mut().expect("hosts of their own")
-    }
-
     /// Switches off the host of the node `n{number}`.
     ///
     /// # Panics

@@ -40,7 +40,7 @@ impl MessageCount {
 
     /// Records that the host has sent `count` messages.
     pub(crate) fn expect(&self, count: u64) {
-        self.expected.store(count, Ordering::SeqCst);
+        self.expected.fetch_max(count, Ordering::SeqCst);
     }
 
     /// Waits for those, but not for a deputy that is stopped.
