@@ -17,22 +17,31 @@ fn guests(home: &Node) -> [Child; 2] {
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("a fifo of our own");
     let jobs = [GOES_ON, WAITS].map(|script| start(home, "n2", script, &["busy"]));
     await_on(home, &jobs, &["n2", "n2"]);
-    pause(0.5);
+    wait_for(|| numbers(home).len() > 3, || "it stands still".to_owned());
     jobs
+}
+
+/// Returns what the busy guest has counted so far.
+fn numbers(home: &Node) -> Vec<usize> {
+    let text = fs::read_to_string(home.directory().join("numbers.busy")).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 /// Both end as they would have without that, having done everything once.
 fn end_right(cluster: &Cluster, jobs: [Child; 2]) {
     let home = cluster.node(1);
     fs::write(home.directory().join("fifo"), "awaited\n").expect("a fifo with a reader");
+    let before = numbers(home).len();
+    wait_for(
+        || numbers(home).len() > before + 5,
+        || "it stands still".to_owned(),
+    );
     stop(home);
     let [busy, waiting] = jobs;
     assert_eq!(Said::at_end_of(waiting).ok(), "awaited\n");
     assert_eq!(Said::at_end_of(busy).ok(), "ends\n");
-    let text = fs::read_to_string(home.directory().join("numbers.busy")).expect("its numbers");
-    let numbers: Vec<usize> = text.lines().filter_map(|line| line.parse().ok()).collect();
+    let numbers = numbers(home);
     assert_eq!(numbers, (1..=numbers.len()).collect::<Vec<_>>());
-    assert!(numbers.len() > 5, "{numbers:?}");
     await_nothing_left(cluster, &[1, 2]);
 }
 
