@@ -26,7 +26,7 @@ has() { PATH=$tools_path command -v "$1" > /dev/null; }
 # tool:package, of Debian 12.
 needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl:perl bash:bash dash:dash busybox:busybox-static
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
-        unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
+        chrt:util-linux unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
         qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
         musl-gcc:musl-tools sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
 
@@ -77,10 +77,6 @@ echo 'everything is here'
 
 say 'cargo fmt --check'
 cargo fmt --all --check
-say 'cargo clippy'
-cargo clippy --workspace --all-targets -- -D warnings
-say 'cargo doc'
-RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps
 say 'cargo build'
 cargo build --workspace --all-targets
 target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -102,7 +98,14 @@ if [ -n "$long" ] && [ $# = 0 ]; then
     fi
 fi
 
-say 'cargo nextest run'
+# The lints take the time of the cores that the tests leave idle, and hold no lock that a test needs.
+lint() {
+    export CARGO_TARGET_DIR=$target/lints
+    chrt --idle 0 cargo clippy --workspace --all-targets -- -D warnings &&
+        RUSTDOCFLAGS='-D warnings' chrt --idle 0 cargo doc --workspace --no-deps
+}
+
+say 'cargo nextest run, beside cargo clippy and cargo doc'
 # Many tests mostly wait.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 3 / 2))}
 profile=default
@@ -120,12 +123,18 @@ done
 # nextest keeps it below the workspace, wherever the target directory is.
 results=target/nextest/$profile/junit.xml
 rm -f "$results"
-status=0
-cargo nextest run --workspace --profile "$profile" "${selection[@]}" "$@" || status=$?
+status=(0 0)
+# As a pipeline, so that Ctrl-C ends both.
+lint > "$target/lints.log" 2>&1 |
+    cargo nextest run --workspace --profile "$profile" "${selection[@]}" "$@" || status=("${PIPESTATUS[@]}")
 
 if [ -e "$results" ]; then
     say 'the longest tests, and those that were skipped'
     tests/summary "$results"
 fi
-[ $status = 0 ] || exit $status
-say 'all tests that ran have passed'
+if [ "${status[0]}" != 0 ]; then
+    grep -v '^ *\(Compiling\|Checking\|Documenting\) ' "$target/lints.log" >&2 || true
+    fail 'cargo clippy or cargo doc has failed'
+fi
+[ "${status[1]}" = 0 ] || exit "${status[1]}"
+say 'the lints and all tests that ran have passed'
