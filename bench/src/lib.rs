@@ -15,7 +15,7 @@
 //! | `calls`, `files`, `processes`, `work` | the operations |
 //! | `raw` | raw TCP, the yardstick of forwarded calls |
 //! | `raw_calls` | the only unsafe code: fork, exec, bare system calls, file mapping, a filter |
-//! | `scratch`, `tiny` | the files the operations work on |
+//! | `scratch`, `tiny`, `temporary` | the files the operations work on, and their directory |
 //! | `placement` | which core runs what |
 //! | `product` | where `mosexec` and the guest are, and the command line of each mode |
 //! | `child` | running a command with a time limit, leaving nothing behind |
@@ -44,5 +44,6 @@ pub mod schedule;
 pub mod scratch;
 pub mod spread;
 pub mod targets;
+pub mod temporary;
 mod tiny;
 mod work;

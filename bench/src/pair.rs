@@ -10,10 +10,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use tempfile::TempDir;
 
 use crate::cable::{self, Cable, Shape};
 use crate::placement::{Cores, Placement};
+use crate::temporary::Temporary;
 
 /// Longest time until the nodes have met and measured their link.
 const MEET_WITHIN: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub struct Pair {
     pub far: Node,
     /// The link.
     pub cable: Cable,
-    directory: TempDir,
+    directory: Temporary,
 }
 
 /// One node of a pair.
@@ -82,9 +82,7 @@ impl Pair {
             nix::unistd::geteuid().is_root(),
             "a cable needs network namespaces: run this as root"
         );
-        let directory = tempfile::Builder::new()
-            .prefix("homenode-pair-")
-            .tempdir()?;
+        let directory = Temporary::new("homenode-pair-")?;
         fs::create_dir(directory.path().join("work"))?;
         let (first, second) = match setup.is_pinned {
             true => Cores::available()?.of_raw_tcp(Placement::Across),

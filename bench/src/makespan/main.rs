@@ -175,7 +175,7 @@ impl Bench<'_> {
     fn ratio(&self, kind: Kind) -> Result<f64> {
         let sizes = kind.sizes(self.jobs);
         let before = self.alone()?;
-        let directory = tempfile::tempdir()?;
+        let directory = bench::temporary::Temporary::new("homenode-makespan-")?;
         let (home, mut others) = self.cluster(directory.path(), &kind.places(self.cores))?;
         let late = others.pop_if(|_| kind == Kind::Late);
         let mut daemons = start_all(&home, others)?;
@@ -203,7 +203,7 @@ impl Bench<'_> {
     /// How long `make -j4` takes on two nodes of one core when it is run for the second time, by how long it takes
     /// natively on one.
     fn ratio_of_make(&self, program: &Path) -> Result<f64> {
-        let directory = tempfile::tempdir()?;
+        let directory = bench::temporary::Temporary::new("homenode-makespan-")?;
         let copies = ["native", "first", "second"];
         let [native, first, second] = copies.map(|name| directory.path().join(name));
         for copy in [&native, &first, &second] {
