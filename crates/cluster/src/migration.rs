@@ -616,6 +616,29 @@ pub(crate) mod tests {
         assert!(decide(&here(1.0, 0.0), &[chatty], &[], &[]).is_empty());
     }
 
+    #[test]
+    fn a_home_without_a_free_core_fetches_a_guest_only_for_a_twofold_gain() {
+        let rules = Rules::default();
+        let is_fetched = |runnable, round_trips| {
+            let mut guest = running(10, 9, &rules);
+            guest.need.traffic.round_trips = round_trips;
+            guest.home_load = Some(known(Load {
+                cores: 8,
+                runnable,
+                runnable_own: runnable,
+                ..idle(9)
+            }));
+            let orders = decide(&here(1.0, 0.0), &[guest], &[], &[]);
+            orders.iter().any(|(_, _, why)| *why == Why::Forwarding)
+        };
+        // It waits for as long as it computes, or three times as long.
+        let once = 1.0
+            / crate::distance::Route::new(Link::LOOPBACK).waiting(&Traffic::of_round_trips(1.0));
+        assert!(is_fetched(7.0, 1.1 * once));
+        assert!(!is_fetched(8.0, 1.1 * once));
+        assert!(is_fetched(8.0, 3.0 * once));
+    }
+
     /// Whether a process leaves a node with two runnable ones; the other node, or its home, is idle behind `link`.
     fn leaves_over(link: Link, process: Running<'_>) -> bool {
         let step = Step {
