@@ -190,25 +190,34 @@ pub fn raise(pid: i32, resource: Resource, wanted: u64) -> io::Result<Limit> {
     Ok(old)
 }
 
-/// A limit of another process that is raised for a moment; falls back when dropped.
+/// A limit of another process that is raised for a moment; falls back when dropped, unless somebody has set it meanwhile.
 pub struct Raised {
     pid: i32,
     resource: Resource,
     old: Limit,
+    raised: Limit,
 }
 
 impl Raised {
     /// Raises the limit to `wanted`, or as far as we may.
     pub fn to(pid: i32, resource: Resource, wanted: u64) -> io::Result<Raised> {
         let old = raise(pid, resource, wanted)?;
-        Ok(Raised { pid, resource, old })
+        let raised = get(pid, resource)?;
+        Ok(Raised {
+            pid,
+            resource,
+            old,
+            raised,
+        })
     }
 }
 
 impl Drop for Raised {
     fn drop(&mut self) {
-        // Fails only if the process is gone.
-        let _ = set(self.pid, self.resource, self.old);
+        if get(self.pid, self.resource).map_or(true, |now| now == self.raised) {
+            // Fails only if the process is gone.
+            let _ = set(self.pid, self.resource, self.old);
+        }
     }
 }
 
@@ -239,5 +248,13 @@ mod tests {
         );
         drop(raised);
         assert_eq!(get(0, RLIMIT_CORE).expect("a limit"), low);
+        let raised = Raised::to(0, RLIMIT_CORE, before.hard).expect("up to the hard limit");
+        let other = Limit {
+            soft: before.hard.min(1),
+            ..before
+        };
+        set(0, RLIMIT_CORE, other).expect("lowering is always allowed");
+        drop(raised);
+        assert_eq!(get(0, RLIMIT_CORE).expect("a limit"), other);
     }
 }
