@@ -143,6 +143,8 @@ pub(crate) struct DeputyThread {
     pub(crate) interrupt: AtomicU64,
     /// Bytes or messages that the call under way had transferred when stops cut it short: its result counts only the rest.
     pub(crate) copied: AtomicU64,
+    /// A stop has ended the read under way below its low-water mark.
+    pub(crate) is_below_low_water: AtomicBool,
     /// Slot and kind (thread or process) of the child that the call under way makes.
     pub(crate) newborn: Mutex<Option<(Place, Slot)>>,
     /// Whether that child is a thread.
@@ -253,6 +255,7 @@ impl DeputyThread {
             request: AtomicU64::new(0),
             interrupt: AtomicU64::new(0),
             copied: AtomicU64::new(0),
+            is_below_low_water: AtomicBool::new(false),
             newborn: Mutex::new(None),
             newborn_is_thread: AtomicBool::new(false),
             is_forking: AtomicBool::new(false),

@@ -488,6 +488,7 @@ impl Tracer {
                 regs.orig_rax = u64::MAX;
                 return ptrace::set_registers(tid, &regs);
             }
+            cut_calls::note_low_water(tid, thread, &regs);
             if cut_calls::is_cut_read(tid, &regs) {
                 regs.rax = ERESTARTNOINTR as u64;
                 regs.orig_rax = u64::MAX;

@@ -7,6 +7,7 @@ pub(crate) mod dispatch;
 mod forward;
 mod interrupted;
 pub(crate) mod latency;
+mod low_water;
 pub(crate) mod own_calls;
 pub(crate) mod piped;
 pub(crate) mod prefetch;

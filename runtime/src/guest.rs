@@ -11,7 +11,7 @@ use image::interrupted_calls::Unfinished;
 use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
-use protocol::messages::control::{HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE};
+use protocol::messages::control::{BELOW_LOW_WATER, HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE};
 use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
@@ -291,7 +291,7 @@ impl Process {
         if number & HIGH_DESCRIPTORS != 0 {
             self.has_high.store(true, Ordering::SeqCst);
         }
-        self.await_signals(number & !(HIGH_DESCRIPTORS | OPENED_PIPE));
+        self.await_signals(number & !(HIGH_DESCRIPTORS | OPENED_PIPE | BELOW_LOW_WATER));
     }
 
     /// Waits until all signals up to `seq` have been sent into the body: a result must not overtake

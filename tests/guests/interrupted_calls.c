@@ -15,8 +15,9 @@
 #include <sys/epoll.h>
 #include <sys/sem.h>
 #include <sys/un.h>
+#include <termios.h>
 
-enum { TIMEOUT_MS = 600, CASES_MAX = 128, PIECE = 1 << 16, STREAMED = 6 * PIECE, LARGE = 4 << 20 };
+enum { TIMEOUT_MS = 600, CASES_MAX = 128, LOW_WATER = 4, PIECE = 1 << 16, STREAMED = 6 * PIECE, LARGE = 4 << 20 };
 enum { FUTEX_WAITV = 449, FUTEX2_WAIT = 455, FUTEX2_PRIVATE_U32 = 128 | 2, EPOLL_PWAIT2 = 441 };
 
 #define IS(name) (strcmp(call, name) == 0)
@@ -334,8 +335,75 @@ static void without_waiting(const char *call)
     }
 }
 
+static void *write_bytes_slowly(void *fd)
+{
+    for (int at = 1; at < LOW_WATER; at++) {
+        pause_ms(TIMEOUT_MS / 3);
+        write_all(*(int *)fd, pattern + at, 1);
+    }
+    return NULL;
+}
+
+/* A read of `ends[0]` waits for its low-water mark, though a first byte is there at once. */
+static void up_to_low_water(const char *call, int ends[2])
+{
+    char data[2 * LOW_WATER];
+    struct iovec pieces[2] = {{data, 2}, {data + 2, sizeof data - 2}};
+    pthread_t writer;
+    write_all(ends[1], pattern, 1);
+    ZERO(pthread_create(&writer, NULL, write_bytes_slowly, &ends[1]));
+    long result = IS("recvfrom") ? recv(ends[0], data, sizeof data, 0)
+        : IS("recvmsg") ? recvmsg(ends[0], &(struct msghdr){.msg_iov = pieces, .msg_iovlen = 2}, 0)
+        : transfer(call, ends[0], data, sizeof data);
+    EXPECT(result == LOW_WATER);
+    EXPECT(memcmp(data, pattern, LOW_WATER) == 0);
+    ZERO(pthread_join(writer, NULL));
+}
+
+static void low_water_marks(const char *call)
+{
+    int ends[2];
+    char name[64];
+    struct termios raw;
+    OKAY(socketpair(AF_UNIX, SOCK_STREAM, 0, ends));
+    OKAY(setsockopt(ends[0], SOL_SOCKET, SO_RCVLOWAT, &(int){LOW_WATER}, sizeof(int)));
+    up_to_low_water(call, ends);
+    if (strstr(call, "recv"))
+        return;
+    OKAY(unlockpt(ends[1] = OKAY(posix_openpt(O_RDWR | O_NOCTTY))));
+    ZERO(ptsname_r(ends[1], name, sizeof name));
+    OKAY(tcgetattr(ends[0] = OKAY(open(name, O_RDWR | O_NOCTTY)), &raw));
+    cfmakeraw(&raw);
+    raw.c_cc[VMIN] = LOW_WATER;
+    OKAY(tcsetattr(ends[0], TCSANOW, &raw));
+    up_to_low_water(call, ends);
+}
+
+/* The first event is there at once, the second comes late. */
+static void least_events(const char *call)
+{
+    int pair[2];
+    pthread_t sender;
+    aio_context_t context = 0;
+    struct io_event done[3];
+    OKAY(socketpair(AF_UNIX, SOCK_STREAM, 0, pair));
+    OKAY(syscall(SYS_io_setup, 2, &context));
+    for (int i = 0; i < 2; i++) {
+        struct iocb poll = {.aio_data = i, .aio_lio_opcode = IOCB_CMD_POLL, .aio_fildes = pair[0], .aio_buf = i ? POLLIN : POLLOUT};
+        EQUAL(syscall(SYS_io_submit, context, 1L, &(struct iocb *){&poll}), 1);
+    }
+    ZERO(pthread_create(&sender, NULL, send_late, &pair[1]));
+    long result = syscall(IS("io_getevents") ? SYS_io_getevents : SYS_io_pgetevents, context, 2L, 3L, done, NULL, NULL);
+    EXPECT(result == 2 && done[0].data == 0 && done[1].data == 1);
+    ZERO(pthread_join(sender, NULL));
+}
+
 static void whole_count(const char *call)
 {
+    if (strstr(call, "getevents"))
+        return least_events(call);
+    if (IS("read") || IS("readv") || IS("preadv2") || IS("recvfrom") || IS("recvmsg"))
+        low_water_marks(call);
     bool receives = strstr(call, "recv");
     bool streams = receives || strstr(call, "send") || IS("write") || IS("writev") || IS("pwritev2") || IS("splice");
     if (streams)

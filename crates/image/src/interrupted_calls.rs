@@ -8,6 +8,7 @@
 
 pub mod copies;
 pub mod iovec;
+pub mod low_water;
 pub mod mmsg;
 pub mod receive_all;
 pub mod resume;
@@ -65,6 +66,11 @@ impl Unfinished {
         wait
     }
 
+    /// The rest of a transfer of which `done` is complete.
+    pub fn transfer(nr: u32, done: u64) -> Unfinished {
+        Unfinished::new(nr, Rest::Written(done))
+    }
+
     fn new(nr: u32, rest: Rest) -> Unfinished {
         Unfinished {
             nr,
@@ -98,6 +104,12 @@ impl Rest {
 /// the gap before a signal frame.
 pub const SCRATCH_BELOW: u64 = 1024;
 
+fn scratch_below(stack: u64) -> Option<u64> {
+    (stack & !15).checked_sub(SCRATCH_BELOW)
+}
+
+/// Bytes of a `struct io_event`.
+const EVENT_BYTES: u64 = 32;
 /// Number of io_pgetevents(2), which `libc` lacks.
 const SYS_IO_PGETEVENTS: i64 = 333;
 /// Bytes of a `struct io_uring_getevents_arg`, and the offset of its pointer to the timeout.
@@ -251,7 +263,7 @@ pub fn memory_of(tid: i32) -> impl Fn(u64, &mut [u8]) -> bool {
 /// more; `read` reads the program's memory.
 pub fn of_transfer(nr: u32, args: &[u64; 6], bytes: i64, read: Read) -> Option<Unfinished> {
     let written = u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)?;
-    let rest = Unfinished::new(nr, Rest::Written(written));
+    let rest = Unfinished::transfer(nr, written);
     let wanted = match Interruption::of(nr).partial? {
         _ if receive_all::receives(nr) => receive_all::wanted(nr, args, read)?,
         // Only -1 stands for the position of a stream.
@@ -260,7 +272,11 @@ pub fn of_transfer(nr: u32, args: &[u64; 6], bytes: i64, read: Read) -> Option<U
         Partial::Vectors => Vectors::of(nr, args, read)?.bytes(),
         Partial::Messages => return mmsg::goes_on(nr, args, written, read).then_some(rest),
         Partial::Copy { count, .. } => args[usize::from(count)].min(WRITE_BYTES_MAX),
-        Partial::DeviceBuffer | Partial::DeviceVectors | Partial::Never => return None,
+        // With a timeout the call is short natively, too.
+        Partial::Events if duration(nr, args).is_none() => args[1],
+        Partial::Events | Partial::DeviceBuffer | Partial::DeviceVectors | Partial::Never => {
+            return None;
+        }
     };
     (written < wanted).then_some(rest)
 }
@@ -318,7 +334,7 @@ pub fn shorten(
     now_ns: u64,
     read: Read,
 ) -> Option<Shortened> {
-    let scratch = (stack & !15).checked_sub(SCRATCH_BELOW);
+    let scratch = scratch_below(stack);
     match unfinished.rest {
         Rest::Until(FOREVER) => None,
         Rest::Until(deadline_ns) => {
@@ -398,6 +414,10 @@ fn rest_of_transfer(
             None => mmsg::skip(&mut rest.args, done),
         },
         Partial::Copy { .. } => rest.args = copies::rest(nr, args, done)?,
+        Partial::Events => {
+            (rest.args[1], rest.args[2]) = (args[1].checked_sub(done)?, args[2].checked_sub(done)?);
+            rest.args[3] = args[3].wrapping_add(done.wrapping_mul(EVENT_BYTES));
+        }
         Partial::Never => return None,
     }
     Some(rest)
@@ -503,8 +523,10 @@ pub fn will_be_traced(thread: &Thread) -> bool {
 pub(crate) fn stand_before_rest(tid: i32, regs: &mut Registers) -> Option<Unfinished> {
     let nr = u32::try_from(regs.orig_rax).ok()?;
     let (args, result) = (arguments(regs), regs.rax as i64);
-    let unfinished = match short_reads::was_cut(tid, nr.into(), &args, result) {
-        true => Unfinished::new(nr, Rest::Written(regs.rax)),
+    let is_cut_read = short_reads::was_cut(tid, nr.into(), &args, result)
+        || low_water::was_cut(tid, nr, &args, result);
+    let unfinished = match is_cut_read {
+        true => Unfinished::transfer(nr, regs.rax),
         false => of_transfer(nr, &args, result, &memory_of(tid))?,
     };
     regs.rax = ERESTARTNOINTR as u64;

@@ -35,6 +35,7 @@ pub mod room;
 pub mod scatter;
 pub mod seccomp;
 pub mod segments;
+pub mod socket;
 pub mod stub;
 pub mod tcp;
 pub mod thread;

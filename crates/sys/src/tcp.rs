@@ -1,8 +1,7 @@
 //! State of a TCP connection as the kernel knows it: `TCP_INFO`, tcp(7).
-#![allow(unsafe_code, reason = "raw getsockopt with a buffer of our own")]
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 /// Positions in `struct tcp_info`, in units of four bytes.
@@ -17,19 +16,7 @@ const CLOSED: u8 = 7;
 
 /// Reads the first `WORDS` words of `struct tcp_info`.
 fn info<const WORDS: usize>(socket: BorrowedFd<'_>) -> io::Result<[u32; WORDS]> {
-    let mut info = [0_u32; WORDS];
-    let mut length = size_of_val(&info) as libc::socklen_t;
-    // SAFETY: `info` and `length` are live locals, and the kernel writes at most `length` bytes.
-    let ret = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &raw mut length,
-        )
-    };
-    crate::check(i64::from(ret)).map(|_| info)
+    crate::socket::option(socket, libc::IPPROTO_TCP, libc::TCP_INFO)
 }
 
 /// For how long the other side has acknowledged nothing, while something that was sent to it is not

@@ -38,6 +38,8 @@ pub enum Partial {
         /// Argument with the number of bytes.
         count: u8,
     },
+    /// Events of io_getevents(2), which waits for a minimum of them.
+    Events,
     /// The call transfers data, but once it has begun to, only a fatal signal ends it.
     Never,
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::deputy::GEOMETRY;
-use protocol::messages::control::OPENED_PIPE;
+use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
 use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
 use smallvec::smallvec;
 use sys::errno::ERESTARTNOINTR;
@@ -220,6 +220,9 @@ impl Server<'_> {
             && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM)
         {
             signals |= OPENED_PIPE;
+        }
+        if thread.is_below_low_water.swap(false, Ordering::SeqCst) {
+            signals |= BELOW_LOW_WATER;
         }
         let out = begin_answer(&mut self.sender, result, signals);
         let kind = extras.collect(call, result, &mut slot, out);

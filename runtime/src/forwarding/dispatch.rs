@@ -87,6 +87,10 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         worker.supervisor.stop_behind_call(&thread);
     }
     let interrupted = call.end(worker, &thread, &verdict);
+    let verdict = match verdict {
+        Verdict::Answer(result) => Verdict::Answer(call.answer(worker, &thread, result)),
+        other => other,
+    };
     if thread.process.has_high.load(Ordering::SeqCst) {
         // The thread must not see a high descriptor before: it could not close it.
         guard(worker, &thread);
@@ -99,7 +103,6 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     hold(worker, listener, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {
-            let result = call.whole(result);
             if RESTARTS.contains(&result) {
                 let mut state = lock(&thread.state);
                 state.restarting = true;

@@ -2,10 +2,11 @@
 //! remembered where it leaves.
 
 use image::interrupted_calls::{self, Rest, Shortened, Unfinished, copies};
-use sys::errno::RESTARTS;
+use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::seccomp::Notification;
 use sys::thread::lock;
 
+use crate::forwarding::low_water;
 use crate::forwarding::own_calls::STATUS;
 use crate::forwarding::receive_all;
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -30,6 +31,8 @@ pub(crate) struct Resumed {
     wait: Option<Unfinished>,
     /// The call continues a wait that had begun before.
     is_continued: bool,
+    /// The call continues a read up to its low-water mark.
+    is_below_low_water: bool,
 }
 
 impl Resumed {
@@ -57,14 +60,22 @@ impl Resumed {
             state.temporary = mask.map(|mask| TemporaryMask { mask, at: 0 });
             (arrived, mask.is_some())
         };
+        let done = arrived.and_then(|call| match call.rest {
+            Rest::Written(done) => Some(done),
+            Rest::Until(_) => None,
+        });
+        let mark = done.and_then(|_| low_water::mark(worker, thread, nr, &notified.args));
+        if let Some(done) = done
+            && mark.is_none()
+            && !can_transfer_rest(worker, thread, nr, &notified.args, done)
+        {
+            return Err(done);
+        }
         let (notified, done) = match arrived {
-            Some(Unfinished {
-                rest: Rest::Written(done),
-                ..
-            }) if !can_transfer_rest(worker, thread, nr, &notified.args, done) => return Err(done),
-            Some(unfinished) => shorten(thread, *notified, &unfinished)?,
+            Some(unfinished) => shorten(thread, *notified, &unfinished, mark)?,
             None => (*notified, 0),
         };
+        worker.is_below_low_water = false;
         let args = &notified.args;
         let limited = arrived.and_then(|wait| socket_timeout::shorten(worker, thread, args, &wait));
         let is_limited = notified.is_native() && interrupted_calls::is_limited(nr);
@@ -83,6 +94,7 @@ impl Resumed {
             since_ns,
             wait: continued.or(in_place),
             is_continued: continued.is_some(),
+            is_below_low_water: mark.is_some(),
         })
     }
 
@@ -117,8 +129,24 @@ impl Resumed {
         interrupted
     }
 
+    /// Returns the answer to the call, whose rest had `result`. A read that was interrupted below its low-water mark is
+    /// made again for the rest, unless a signal comes first.
+    pub(crate) fn answer(&self, worker: &Worker, thread: &Thread, result: i64) -> i64 {
+        let whole = self.whole(result);
+        let is_cut = match RESTARTS.contains(&result) {
+            true => self.is_below_low_water,
+            false => result > 0 && worker.is_below_low_water,
+        };
+        if !is_cut || !(thread.process.is_leaving() || worker.supervisor.stop_behind_call(thread)) {
+            return whole;
+        }
+        let rest = Unfinished::transfer(self.notified.nr as u32, whole as u64);
+        lock(&thread.state).arrived = Some(rest);
+        ERESTARTNOINTR
+    }
+
     /// The result of the whole call, of which `result` is that of the rest.
-    pub(crate) fn whole(&self, result: i64) -> i64 {
+    fn whole(&self, result: i64) -> i64 {
         match self.done > 0 && RESTARTS.contains(&result) {
             // Interrupted before more was written: the write was short, and the program continues
             // it.
@@ -160,17 +188,23 @@ fn mode_of(worker: &mut Worker, thread: &Thread, fd: u64) -> Option<u32> {
     Some(u32::from_le_bytes(mode))
 }
 
-/// Shortens a call that the thread has arrived in to its rest. Returns it with the bytes that were
+/// Shortens a call that the thread has arrived in to its rest, a read to that up to `mark`. Returns it with the bytes that were
 /// written before; those alone as an error, if the rest of a write cannot be made.
 fn shorten(
     thread: &Thread,
     mut notified: Notification,
     unfinished: &Unfinished,
+    mark: Option<u64>,
 ) -> Result<(Notification, u64), u64> {
     let read = interrupted_calls::memory_of(thread.outer);
     let shortened = interrupted_calls::stack_pointer(thread.outer).and_then(|stack| {
-        let now_ns = interrupted_calls::now_ns();
-        interrupted_calls::shorten(unfinished, &notified.args, stack, now_ns, &read)
+        let (args, now_ns) = (&notified.args, interrupted_calls::now_ns());
+        match (unfinished.rest, mark) {
+            (Rest::Written(done), Some(mark)) => {
+                interrupted_calls::low_water::rest(unfinished.nr, args, (done, mark), stack, &read)
+            }
+            _ => interrupted_calls::shorten(unfinished, args, stack, now_ns, &read),
+        }
     });
     match (shortened, unfinished.rest) {
         (Some(shortened), _) if shortened.put(thread.outer) => {

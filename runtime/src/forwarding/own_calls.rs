@@ -139,6 +139,12 @@ pub(crate) static STATUS: Row = row(
     "fstat",
     &[Arg::Fd, Arg::Out(Size::Bytes(144))],
 );
+/// ioctl(TCGETS), with the kernel's `struct termios`.
+pub(crate) static GET_TERMINAL: Row = row(
+    libc::SYS_ioctl,
+    "ioctl",
+    &[Arg::Fd, Arg::Int32, Arg::Out(Size::Bytes(36))],
+);
 /// ioctl with an unknown command, on something that is not a device.
 pub(crate) static UNKNOWN_CONTROL: Row = row(
     libc::SYS_ioctl,

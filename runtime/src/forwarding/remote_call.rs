@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::control::{OPENED_PIPE, ToHome};
+use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE, ToHome};
 use protocol::messages::small_files::Look;
 use protocol::{Kind, LaneError};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
@@ -50,6 +50,8 @@ pub(crate) struct Worker {
     pub(crate) next_call: NextCall,
     /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
     pub(crate) has_waited: bool,
+    /// A stop of the deputy has ended the current read below its low-water mark.
+    pub(super) is_below_low_water: bool,
     /// The next round trip is to bring the content of the call's file.
     pub(super) rereads: bool,
     /// Data on their way into the shortcut of a pipe.
@@ -65,6 +67,7 @@ impl Worker {
             effects: CallEffects::default(),
             next_call: NextCall::default(),
             has_waited: false,
+            is_below_low_water: false,
             rereads: false,
             piece: Vec::new(),
         }
@@ -179,6 +182,7 @@ impl Worker {
                 // This result may tell of a change that is newer than what another thread has got in advance.
                 thread.process.next_step();
             }
+            self.is_below_low_water |= answer.signals & BELOW_LOW_WATER != 0;
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();
             }

@@ -39,7 +39,10 @@ impl Tracer {
         self.shortenings.signalled(outer)?;
         let written = self.supervisor.threads.get(outer).and_then(|thread| {
             let arrived = &mut lock(&thread.state).arrived;
-            arrived.take_if(|call| matches!(call.rest, Rest::Written(_)))
+            arrived.take_if(|call| {
+                matches!(call.rest, Rest::Written(_))
+                    && !interrupted_calls::resume::ignores(outer, signal)
+            })
         });
         if let Some(unfinished) = written {
             interrupted_calls::end_before_signal(outer, &unfinished)?;

@@ -76,7 +76,11 @@ impl Vectors {
 
     /// Removes the first `done` bytes, and the control data, which was sent with them.
     pub(crate) fn skip(&mut self, done: u64) {
-        let (mut skipped, mut room) = (done, self.bytes().saturating_sub(done));
+        self.keep(done, self.bytes().saturating_sub(done));
+    }
+
+    /// As [`Self::skip`], and keeps at most `room` bytes.
+    pub(crate) fn keep(&mut self, mut skipped: u64, mut room: u64) {
         for [at, length] in &mut self.pieces {
             let here = skipped.min(*length);
             skipped -= here;

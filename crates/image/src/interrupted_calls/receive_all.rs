@@ -56,7 +56,7 @@ impl Source {
 
 impl Socket {
     /// Facts about the socket for a receive that came back short.
-    fn source(&self) -> nix::Result<Source> {
+    pub(crate) fn source(&self) -> nix::Result<Source> {
         let address = getsockname::<SockaddrStorage>(self.as_raw())?;
         let mut polled = [PollFd::new(self.as_fd(), PollFlags::empty())];
         poll(&mut polled, PollTimeout::ZERO)?;

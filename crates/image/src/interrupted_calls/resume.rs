@@ -13,8 +13,8 @@ use crate::interrupted_calls::socket_timeout::{Limited, Socket};
 use crate::interrupted_calls::wait_start::Seen;
 use crate::interrupted_calls::{
     FOREVER, Rest, SYS_IO_PGETEVENTS, Shortened, Unfinished, after_wait, arguments, copies,
-    from_its_arguments, is_about_to_call, keep_endless, memory_of, mmsg, now_ns, of_call,
-    of_socket, receive_all, return_from_call, says_how_long, set_arguments, shorten,
+    from_its_arguments, is_about_to_call, keep_endless, low_water, memory_of, mmsg, now_ns,
+    of_call, of_socket, receive_all, return_from_call, says_how_long, set_arguments, shorten,
     stand_before_rest, with_mask,
 };
 use crate::proc_files::status_field;
@@ -62,7 +62,7 @@ fn disposition(tid: i32, signal: i32) -> [bool; 2] {
 
 /// Whether thread `tid` of this node ignores `signal`, by its program's choice or by default,
 /// signal(7).
-fn ignores(tid: i32, signal: i32) -> bool {
+pub fn ignores(tid: i32, signal: i32) -> bool {
     let [is_ignored, is_caught] = disposition(tid, signal);
     let by_default = [libc::SIGCHLD, libc::SIGCONT, libc::SIGURG, libc::SIGWINCH];
     is_ignored || by_default.contains(&signal) && !is_caught
@@ -201,6 +201,9 @@ impl Shortenings {
         let shortened = match unfinished.rest {
             _ if limited.is_some() || !is_here => Some(Shortened::with(own)),
             Rest::Until(FOREVER) => Some(Shortened::with(own)),
+            Rest::Written(done) if let Some(mark) = low_water::mark(tid, unfinished.nr, &own) => {
+                low_water::rest(unfinished.nr, &own, (done, mark), regs.rsp, &memory_of(tid))
+            }
             Rest::Written(_) if !can_transfer_rest(tid, unfinished.nr, &own) => None,
             _ => shorten(&unfinished, &own, regs.rsp, now_ns(), &memory_of(tid)),
         };

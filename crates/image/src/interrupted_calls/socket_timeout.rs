@@ -59,7 +59,7 @@ impl AsFd for Socket {
 }
 
 /// Returns a copy of descriptor `fd` of thread `tid`.
-fn descriptor_of(tid: i32, fd: i32) -> Option<OwnedFd> {
+pub(crate) fn descriptor_of(tid: i32, fd: i32) -> Option<OwnedFd> {
     let status = sys::proc_text::read(format!("/proc/{tid}/status")).ok()?;
     let pid = status_field(&status, "Tgid:")?.parse().ok()?;
     let process = pidfd::open(pid).ok()?;

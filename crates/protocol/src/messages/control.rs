@@ -34,6 +34,8 @@ pub const MORE_SIGNALS: u64 = 1 << 63;
 pub const HIGH_DESCRIPTORS: u64 = 1 << 62;
 /// In the same number: the call has opened a pipe by a path, such as `/dev/stdout`.
 pub const OPENED_PIPE: u64 = 1 << 61;
+/// In the same number: a stop of the deputy has ended a read below the low-water mark of its descriptor.
+pub const BELOW_LOW_WATER: u64 = 1 << 60;
 
 /// Signals that may wait at home until the body takes them, bit n-1 for signal n: not those that
 /// cannot be blocked, those that stop and continue a process, and faults, which are the body's.

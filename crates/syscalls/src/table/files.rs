@@ -228,7 +228,7 @@ pub(super) const ROWS: &[Row] = &[
         "io_getevents",
         &[Int, Int, Int, Addr, Addr],
         ELSEWHERE_AIO,
-    ).timed(Wait::Timespec(4)),
+    ).timed(Wait::Timespec(4)).partial(Partial::Events),
     go_home(209, "io_submit", &[Int, Int, Addr], ELSEWHERE_AIO),
     go_home(210, "io_cancel", &[Int, Addr, Addr], ELSEWHERE_AIO),
     gone(212, "lookup_dcookie"),
@@ -396,7 +396,7 @@ pub(super) const ROWS: &[Row] = &[
         "io_pgetevents",
         &[Int, Int, Int, Addr, Addr, Addr],
         ELSEWHERE_AIO,
-    ).timed(Wait::Timespec(4)),
+    ).timed(Wait::Timespec(4)).partial(Partial::Events),
     go_home(425, "io_uring_setup", &[Int32, Addr], RING),
     go_home(
         426,
