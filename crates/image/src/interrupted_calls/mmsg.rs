@@ -27,12 +27,12 @@ pub(crate) fn goes_on(nr: u32, args: &[u64; 6], done: u64, read: Read) -> bool {
         && (args[4] == 0 || is_left(args[4]) || is_left(args[4].wrapping_add(8)))
 }
 
-/// Returns whether an interruption has ended a recvmmsg of thread `tid` of this node after some messages. The kernel
-/// keeps that as the socket's error for the next call, recvmmsg(2) BUGS, from where this takes it.
+/// Returns whether no error, but at most an interruption, has ended a recvmmsg of thread `tid` of this node after some
+/// messages. Older kernels keep that as the socket's error for the next call, recvmmsg(2) BUGS, from where this takes it.
 pub fn take_interruption(tid: i32, nr: u32, args: &[u64; 6]) -> bool {
     let error = || getsockopt(&Socket::of(tid, nr, args)?, sockopt::SocketError).ok();
     i64::from(nr) == libc::SYS_recvmmsg
-        && error().is_some_and(|errno| errno == libc::EINTR || i64::from(errno) == -ERESTARTSYS)
+        && error().is_some_and(|errno| [0, libc::EINTR, -ERESTARTSYS as i32].contains(&errno))
 }
 
 /// The last message of a sendmmsg on a stream, of which only a part was sent.
