@@ -57,6 +57,9 @@ struct Options {
     /// Hide gcc from the far node, which has to copy it
     #[arg(long)]
     lacks_compiler: bool,
+    /// Print each move with its reason
+    #[arg(long)]
+    moves: bool,
     /// Repetitions
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
@@ -151,7 +154,8 @@ struct Run {
     said: String,
     /// Bytes from the near node, and back.
     carried: [u64; 2],
-    moves: usize,
+    /// The daemon's events that tell of moves.
+    moves: Vec<String>,
 }
 
 /// Times a job in each way. The speed of a machine drifts, so each round is compared with the runs before and after it.
@@ -190,9 +194,13 @@ fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result
         let [out, back] = [0, 1].map(|end| mean(&|run| run.carried[end] as f64 / 1e6));
         let note = format!(
             "  {out:.1} MB out, {back:.1} back, {:.1} moves",
-            mean(&|run| run.moves as f64)
+            mean(&|run| run.moves.len() as f64)
         );
         show(name, &way.name(), &ratios, &note);
+        if options.moves {
+            let moves = runs.iter().flat_map(|run| &run.moves);
+            moves.for_each(|event| println!("    {event}"));
+        }
     }
     Ok(())
 }
@@ -226,14 +234,12 @@ fn run(
     if matches!(way, Way::First | Way::Again | Way::Plain) {
         std::thread::sleep(SETTLE);
     }
-    let moves = || {
-        Ok::<_, anyhow::Error>(
-            output(&mut pair.near.mosctl(&["events"]))?
-                .matches(" has moved ")
-                .count(),
-        )
+    let moves = || -> Result<Vec<String>> {
+        let events = output(&mut pair.near.mosctl(&["events"]))?;
+        let moves = events.lines().filter(|event| event.contains(" has moved "));
+        Ok(moves.map(str::to_owned).collect())
     };
-    let before = moves()?;
+    let before = moves()?.len();
     pair.cable.take_carried();
     let (seconds, said) = time(pair, &mut command, becomes)?;
     let carried = pair.cable.take_carried();
@@ -241,7 +247,7 @@ fn run(
         seconds,
         said,
         carried,
-        moves: moves()?.saturating_sub(before),
+        moves: moves()?.into_iter().skip(before).collect(),
     })
 }
 
