@@ -206,6 +206,7 @@ impl Surroundings {
             home: self.own.node,
             need: looked.need,
             used: looked.used,
+            threads: looked.threads,
             came: looked.came,
             moves: looked.moves,
             home_load: (!at_home).then_some(Known {

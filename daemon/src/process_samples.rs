@@ -42,6 +42,8 @@ pub(crate) struct Looked {
     pub(crate) need: Need,
     /// CPU time it has used, in seconds at reference speed; none if it does not want a core.
     pub(crate) used: f64,
+    /// Its threads that want a core at the same time; at least 1.
+    pub(crate) threads: f64,
     /// When the process arrived there; `None`: it began there, and has never left.
     pub(crate) came: Option<Duration>,
     /// Number of its moves.
@@ -91,7 +93,9 @@ struct Record {
     told: (f64, Traffic),
     /// CPU time in seconds at reference speed.
     used: f64,
-    /// Traffic for each of those.
+    /// Runnable threads that the CPU time since the sample before stands for.
+    threads: f64,
+    /// Traffic for each second of `used`.
     rate: Option<Traffic>,
     /// Whether it wants a core; `None`: it has just begun or come.
     wants: Option<bool>,
@@ -164,6 +168,7 @@ impl Looks {
                 ..expected
             },
             used: if wants { record.used } else { 0.0 },
+            threads: record.threads.min(process.threads as f64).max(1.0),
             moves: process.moves,
             is_sampled: record.wants.is_some(),
             came: has_moved.then(|| look.now.saturating_sub(seconds(process.stay))),
@@ -220,6 +225,7 @@ impl Record {
             } else {
                 sane(process.cpu) * f64::from(look.here.speed)
             },
+            threads: 1.0,
             rate: None,
             wants: None,
             failures: 0,
@@ -247,6 +253,7 @@ impl Record {
         if !has_moved && passed > 0.0 {
             let more = cpu - self.cpu;
             self.used += more * speed;
+            self.threads = more / passed / each(look.here);
             // A guest that waits for the network would use a core at home.
             let busy = more + waited(self.traffic);
             self.wants = Some(busy / passed >= WANTS_SHARE * each(look.here));
@@ -389,6 +396,21 @@ pub(crate) mod tests {
         let idle = look(&mut looks, &process(10.26), &here, 100, 102);
         assert_eq!((idle.need.cpu, idle.used), (0.0, 0.0));
         assert_eq!(idle.need.traffic.round_trips, 200.0, "remembered");
+    }
+
+    #[test]
+    fn a_share_of_the_cores_tells_the_runnable_threads() {
+        // Eight want two cores, and it has got one of them.
+        let runnable = |threads| {
+            let (mut looks, here) = (Looks::default(), load(NODE, 8.0));
+            let with = |cpu| Process {
+                threads,
+                ..process(cpu)
+            };
+            let _ = look(&mut looks, &with(10.0), &here, 0, 100);
+            look(&mut looks, &with(11.0), &here, 0, 101).threads
+        };
+        assert_eq!([0, 1, 3, 20].map(runnable), [1.0, 1.0, 3.0, 4.0]);
     }
 
     #[test]

@@ -43,8 +43,10 @@ impl Rules {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Query<'a> {
     pub(crate) need: &'a Need,
-    /// Remaining CPU time in seconds at reference speed.
+    /// Remaining CPU time of each of `threads`, in seconds at reference speed.
     pub(crate) cpu: f64,
+    /// Threads that want a core at the same time; at least 1.
+    pub(crate) threads: f64,
     pub(crate) rules: &'a Rules,
     pub(crate) home: NodeId,
     /// Load of its home, if that is known.
@@ -133,14 +135,14 @@ pub(crate) enum As {
     GuestHere,
 }
 
-/// Speed of a process on a node, in reference cores.
-pub(crate) fn share(node: &Load, whose: As, settings: &Settings) -> f64 {
+/// Speed on a node of each of a process's runnable `threads`, in reference cores.
+pub(crate) fn share(node: &Load, whose: As, threads: f64, settings: &Settings) -> f64 {
     let (own, guests) = (f64::from(node.runnable_own), node.runnable_guests());
     let (own, guests) = match whose {
-        As::Own => (own + 1.0, guests),
-        As::OwnHere => (own.max(1.0), guests),
-        As::Guest => (own, guests + 1.0),
-        As::GuestHere => (own, guests.max(1.0)),
+        As::Own => (own + threads, guests),
+        As::OwnHere => (own.max(threads), guests),
+        As::Guest => (own, guests + threads),
+        As::GuestHere => (own, guests.max(threads)),
     };
     let shares = shares(f64::from(node.cores), own, guests, settings.own_priority);
     let of_core = match whose {
@@ -236,7 +238,10 @@ impl Query<'_> {
         } else {
             As::Guest
         };
-        let (share, moving) = (share(load, whose, self.settings), self.moving(load.node));
+        let (share, moving) = (
+            share(load, whose, self.threads, self.settings),
+            self.moving(load.node),
+        );
         let seconds = moving + seconds(self.cpu, share, self.waiting(load.node));
         let start = matches!(self.origin, Origin::Start(_));
         let loses =

@@ -29,6 +29,8 @@ pub struct Running<'a> {
     pub need: Need,
     /// CPU time used on all nodes, in seconds at reference speed.
     pub used: f64,
+    /// Its threads that want a core at the same time; at least 1. They are a load that moves with it.
+    pub threads: f64,
     /// When the process arrived on this node; `None`: it began here and has never left.
     pub came: Option<Duration>,
     /// Number of its moves so far.
@@ -156,14 +158,14 @@ impl Step<'_> {
         rivals as f32 / (self.known.len() - rivals).max(1) as f32
     }
 
-    /// Share of a core that this process gets here.
+    /// Share of a core that each thread of this process gets here.
     fn share(&self, process: &Running<'_>, settings: &Settings) -> f64 {
         let whose = if process.home == self.here.node {
             As::OwnHere
         } else {
             As::GuestHere
         };
-        share(self.here, whose, settings)
+        share(self.here, whose, process.threads, settings)
     }
 
     /// Possible new nodes: those known from gossip, and the process's home, whose load is known
@@ -188,7 +190,8 @@ impl Step<'_> {
     ) -> Query<'q> {
         Query {
             need: &process.need,
-            cpu: process.need.remaining(process.used),
+            cpu: process.need.remaining(process.used) / process.threads,
+            threads: process.threads,
             rules: process.rules,
             home: process.home,
             home_load: match &process.home_load {
@@ -211,7 +214,7 @@ impl Step<'_> {
             self.share(process, settings),
             self.query(process, &[], settings),
         );
-        let others = (f64::from(self.here.runnable) - 1.0).max(0.0);
+        let others = (f64::from(self.here.runnable) - process.threads).max(0.0);
         let used = self.here.memory_used().saturating_sub(process.need.memory);
         Figures {
             load: f64::from(self.here.runnable) / f64::from(self.here.cores),
@@ -222,7 +225,7 @@ impl Step<'_> {
             round_trip: query
                 .route(self.here.node)
                 .map_or(0.0, |route| route.round_trip()),
-            here: seconds(cpu, share, query.waiting(self.here.node)),
+            here: seconds(query.cpu, share, query.waiting(self.here.node)),
             cost_here: query
                 .scale
                 .marginal(self.here, others, used, process.need.memory),
@@ -306,13 +309,14 @@ fn balance(
         let Action::Go(to) = order.decision.action else {
             break;
         };
-        here.runnable = (here.runnable - 1.0).max(0.0);
+        let threads = process.threads as f32;
+        here.runnable = (here.runnable - threads).max(0.0);
         if process.home == here.node {
-            here.runnable_own = (here.runnable_own - 1.0).max(0.0);
+            here.runnable_own = (here.runnable_own - threads).max(0.0);
         }
         match known.iter_mut().find(|known| known.load.node == to) {
             Some(Known { load, .. }) => {
-                load.runnable += each;
+                load.runnable += each * threads;
                 load.guests += 1;
                 load.memory_free = load.memory_free.saturating_sub(process.need.memory);
                 load.memory_growth += process.growth as f32;
@@ -474,6 +478,7 @@ pub(crate) mod tests {
                 ..Need::default()
             },
             used: 1.0,
+            threads: 1.0,
             came: Some(Duration::ZERO),
             moves: 1,
             home_load: (home != ME.0).then(|| known(idle(home))),
@@ -533,6 +538,23 @@ pub(crate) mod tests {
             decide(&here(2.0, 2.0), &two, &idle2, &[NodeId(2)]).is_empty(),
             "one in flight to that node"
         );
+    }
+
+    #[test]
+    fn a_process_does_not_flee_from_its_own_threads() {
+        let rules = Rules::default();
+        let mut process = running(10, 1, &rules);
+        process.threads = 16.0;
+        let goes = |runnable, cores| {
+            let here = Load {
+                cores: 8,
+                ..here(runnable, runnable)
+            };
+            let there = known(Load { cores, ..idle(2) });
+            !decide(&here, &[process], &[there], &[]).is_empty()
+        };
+        assert!(!goes(16.0, 2) && !goes(16.0, 8) && !goes(32.0, 2));
+        assert!(goes(16.0, 16) && goes(32.0, 8));
     }
 
     #[test]

@@ -113,7 +113,7 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
             .chain(std::iter::once(home)),
     );
     let crowded = home.memory_free < need.memory;
-    let mut here = seconds(need.cpu, share(home, As::Own, settings), 0.0);
+    let mut here = seconds(need.cpu, share(home, As::Own, 1.0, settings), 0.0);
     if crowded {
         here *= THRASHING;
     }
@@ -158,6 +158,7 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     let query = Query {
         need,
         cpu: need.cpu,
+        threads: 1.0,
         rules,
         home: home.node,
         home_load: Some(home),

@@ -218,6 +218,7 @@ impl Usher {
             .map(|(process, rules)| Running {
                 process: number(process.pid),
                 home: node(HOME_NODE),
+                threads: 1.0,
                 need: Need {
                     memory: process.memory.unwrap_or(0),
                     ..Need::default()

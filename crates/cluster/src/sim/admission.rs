@@ -52,7 +52,7 @@ pub fn admit(here: &Load, offer: &Offer, settings: &Settings) -> Result<(), Refu
     if !fits(here, offer.need.memory, settings) {
         return Err(Refusal::Memory);
     }
-    let share = share(here, As::Guest, settings);
+    let share = share(here, As::Guest, 1.0, settings);
     let there = offer.moving + seconds(offer.cpu, share, offer.waiting);
     if offer.otherwise.is_infinite() || is_sooner(offer.otherwise, there, offer.start, settings) {
         Ok(())

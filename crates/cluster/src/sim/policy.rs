@@ -231,6 +231,7 @@ impl World {
                     need: p.expected(),
                     moves: p.moves,
                     used: p.got,
+                    threads: 1.0,
                     came: (p.moves > 0 || p.job.home != node)
                         .then(|| Duration::from_nanos(p.since)),
                     home_load: *home_load,
