@@ -61,6 +61,14 @@ pub struct Node {
 /// # Errors
 /// It cannot be started, or fails.
 pub fn output(command: &mut Command) -> Result<String> {
+    outputs(command).map(|[standard, _]| standard)
+}
+
+/// As [`output`], and returns the standard error, too.
+///
+/// # Errors
+/// Those of [`output`].
+pub fn outputs(command: &mut Command) -> Result<[String; 2]> {
     let done = command.stdin(Stdio::null()).output();
     let done = done.with_context(|| format!("start {command:?}"))?;
     let said = String::from_utf8_lossy(&done.stderr);
@@ -69,7 +77,10 @@ pub fn output(command: &mut Command) -> Result<String> {
         "{command:?}: {}: {said}",
         done.status
     );
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    Ok([
+        String::from_utf8_lossy(&done.stdout).into_owned(),
+        said.into_owned(),
+    ])
 }
 
 impl Pair {

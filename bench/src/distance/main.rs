@@ -1,6 +1,7 @@
 //! `homenode-bench-cable`: what a second machine is worth. Two nodes have one core each, and a cable between them.
 
 mod costs;
+mod cpu_time;
 mod jobs;
 
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bench::cable::Shape;
-use bench::pair::{Pair, Setup, output};
+use bench::pair::{Pair, Setup, output, outputs};
 use bench::product::Product;
 use bench::spread::Spread;
 use clap::{Parser, ValueEnum};
@@ -54,6 +55,10 @@ struct Options {
     /// Compare with this way
     #[arg(long, default_value = "native")]
     against: Way,
+    /// Compare with the CPU time that mosexec reports for the same run instead: the least that one core would take,
+    /// however the machine's speed drifts
+    #[arg(long, conflicts_with = "against")]
+    against_cpu_time: bool,
     /// Hide gcc from the far node, which has to copy it
     #[arg(long)]
     lacks_compiler: bool,
@@ -152,6 +157,8 @@ fn bench(options: &Options) -> Result<()> {
 struct Run {
     seconds: f64,
     said: String,
+    /// CPU time by `--report`, in seconds.
+    cpu: f64,
     /// Bytes from the near node, and back.
     carried: [u64; 2],
     /// The daemon's events that tell of moves.
@@ -161,20 +168,31 @@ struct Run {
 /// Times a job in each way. The speed of a machine drifts, so each round is compared with the runs before and after it.
 fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result<()> {
     let has_distcc = output(Command::new("distccd").arg("--version")).is_ok();
-    let is_possible = |way: &&Way| **way != Way::Distcc || job.compiles && has_distcc;
+    let is_possible = |way: &&Way| match way {
+        Way::Native | Way::BothCores | Way::Distcc if options.against_cpu_time => false,
+        Way::Distcc => job.compiles && has_distcc,
+        _ => true,
+    };
     let ways: Vec<Way> = options.ways.iter().filter(is_possible).copied().collect();
+    let against = (!options.against_cpu_time).then_some(options.against);
     let (mut bases, mut rounds) = (Vec::new(), Vec::new());
     for _ in 0..options.runs {
         let pair = Pair::start(setup)?;
-        let run = |way| run(&pair, job, lua, way, (setup.shape, options.becomes));
+        let run = |way| run(&pair, job, lua, way, setup.shape, options);
         if bases.is_empty() {
-            bases.push(run(options.against)?);
+            bases.extend(against.map(run).transpose()?);
         }
         rounds.push(ways.iter().copied().map(run).collect::<Result<Vec<_>>>()?);
-        bases.push(run(options.against)?);
+        bases.extend(against.map(run).transpose()?);
     }
-    let (name, expected) = (&job.name, &bases[0].said);
-    if let Some(Run { said, .. }) = rounds.iter().flatten().find(|run| run.said != *expected) {
+    let name = &job.name;
+    let mut outputs = bases
+        .iter()
+        .chain(rounds.iter().flatten())
+        .map(|run| &run.said);
+    if let Some(expected) = outputs.next()
+        && let Some(said) = outputs.find(|said| *said != expected)
+    {
         bail!("{name} prints {said:?} instead of {expected:?}");
     }
     let seconds: Vec<f64> = bases.iter().map(|run| run.seconds).collect();
@@ -186,8 +204,11 @@ fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result
     );
     for (index, way) in ways.iter().enumerate() {
         let runs: Vec<&Run> = rounds.iter().map(|round| &round[index]).collect();
-        let ratio = |(run, around): (&&Run, &[f64])| run.seconds / around[0].midpoint(around[1]);
-        let ratios: Vec<f64> = runs.iter().zip(seconds.windows(2)).map(ratio).collect();
+        let base = |round: usize| match against {
+            Some(_) => seconds[round].midpoint(seconds[round + 1]),
+            None => runs[round].cpu,
+        };
+        let ratios = Vec::from_iter((0..runs.len()).map(|round| runs[round].seconds / base(round)));
         let mean = |of: &dyn Fn(&Run) -> f64| {
             runs.iter().map(|run| of(run)).sum::<f64>() / runs.len() as f64
         };
@@ -205,13 +226,14 @@ fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result
     Ok(())
 }
 
-/// Runs a job once, in a directory that is prepared anew. The cable has the first shape, and becomes the second.
+/// Runs a job once, in a directory that is prepared anew.
 fn run(
     pair: &Pair,
     job: &Job,
     lua: &Path,
     way: Way,
-    (shape, becomes): (Shape, Option<Shape>),
+    shape: Shape,
+    options: &Options,
 ) -> Result<Run> {
     let script = |script| {
         let mut command = pair.near.command(&["bash", "-ec", script]);
@@ -223,12 +245,17 @@ fn run(
         .sh("chmod -R u+rwx .; find . -mindepth 1 -delete")?;
     output(&mut script(&job.prepare))?;
     let mut command = script(&job.run);
+    let report = if options.against_cpu_time {
+        "--report"
+    } else {
+        ""
+    };
     match way {
         Way::Native => &mut command,
         Way::BothCores => command.env("RUN", format!("taskset --cpu-list {}", pair.cores())),
-        Way::First | Way::Again => command.env("RUN", "mosexec --best --"),
-        Way::Plain => command.env("RUN", "mosexec --"),
-        Way::Home => command.env("RUN", "mosexec --home --"),
+        Way::First | Way::Again => command.env("RUN", format!("mosexec {report} --best --")),
+        Way::Plain => command.env("RUN", format!("mosexec {report} --")),
+        Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
         Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),
     };
     if matches!(way, Way::First | Way::Again | Way::Plain) {
@@ -241,18 +268,19 @@ fn run(
     };
     let before = moves()?.len();
     pair.cable.take_carried();
-    let (seconds, said) = time(pair, &mut command, becomes)?;
+    let (seconds, [said, errors]) = time(pair, &mut command, options.becomes)?;
     let carried = pair.cable.take_carried();
     Ok(Run {
         seconds,
         said,
+        cpu: cpu_time::of_reports(&errors),
         carried,
         moves: moves()?.into_iter().skip(before).collect(),
     })
 }
 
-/// Returns the seconds that a command takes, and its output.
-fn time(pair: &Pair, command: &mut Command, becomes: Option<Shape>) -> Result<(f64, String)> {
+/// Returns the seconds that a command takes, and its outputs.
+fn time(pair: &Pair, command: &mut Command, becomes: Option<Shape>) -> Result<(f64, [String; 2])> {
     let (done, is_done) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -263,7 +291,7 @@ fn time(pair: &Pair, command: &mut Command, becomes: Option<Shape>) -> Result<(f
             }
         });
         let began = Instant::now();
-        let said = output(command);
+        let said = outputs(command);
         drop(done);
         Ok((began.elapsed().as_secs_f64(), said?))
     })
