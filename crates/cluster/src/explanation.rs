@@ -29,7 +29,7 @@ pub enum Why {
     NoGain,
     /// Other nodes have free cores, but the network would cost more than those gain.
     TooFar,
-    /// The program is unknown, and its job is too young for a trial.
+    /// The program is unknown, so it begins at home.
     Unknown,
     /// The process would be done sooner elsewhere, but slow others there more than it slows others
     /// here.

@@ -149,8 +149,8 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     if !crowded && figures.load < settings.leave_above {
         return stay(Why::HomeIdle, figures);
     }
-    let may_try =
-        crowded || need.basis != Basis::Guess || settings.risk * start.job.age >= settings.trial;
+    // Most unknown programs are short and make many calls. A long one loses little by being sampled at home first.
+    let may_try = crowded || need.basis != Basis::Guess;
     let is_open = |known: &&Known| may_try || known.load.speed >= MUCH_FASTER * home.speed;
     if !start.known.is_empty() && !start.known.iter().any(|known| is_open(&known)) {
         return stay(Why::Unknown, figures);
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_old_job_risks_an_unknown_program_or_a_later_end() {
+    fn only_an_old_job_risks_a_later_end_and_none_an_unknown_program() {
         let link = Link::new(2.0, 1000.0);
         let unknown = Need {
             basis: Basis::Guess,
@@ -383,11 +383,9 @@ mod tests {
             traffic: Traffic::of_round_trips(1800.0),
             ..cc1()
         };
-        assert_eq!(over(link, &unknown, aged(1.0)), Why::Unknown);
+        assert_eq!(over(link, &unknown, aged(60.0)), Why::Unknown);
         assert_eq!(over(link, &later, aged(0.1)), Why::TooFar);
-        for need in [unknown, later] {
-            assert_eq!(over(link, &need, aged(60.0)), Why::Sooner);
-        }
+        assert_eq!(over(link, &later, aged(60.0)), Why::Sooner);
     }
 
     #[test]

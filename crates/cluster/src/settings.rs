@@ -13,8 +13,8 @@ pub struct Settings {
     pub gain: f64,
     /// … and earlier by at least this many seconds.
     pub gain_seconds: f64,
-    /// Share of the time for which a job has run that may be put at risk: by trying an unknown program elsewhere, or by a
-    /// program that ends later there but lets the job's others end sooner.
+    /// Share of the time for which a job has run that may be put at risk: by a program whose host has cold caches, or by
+    /// one that ends later there but lets the job's others end sooner.
     pub risk: f64,
     /// Share of that time that may be invested in a host: in starting the job's runtime, and in copying a program's
     /// files. Later programs gain by it.
