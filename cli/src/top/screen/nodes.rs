@@ -13,7 +13,7 @@ use crate::top::state::{Drawn, State, Target};
 const CELLS_MIN: u16 = 56;
 /// Most cells of a name.
 const NAME_MAX: usize = 14;
-/// Cells of a link, such as `0.35ms 940/940M`.
+/// Fewest cells of a link, such as `0.35ms 940/940M`.
 const LINK_CELLS: u16 = 17;
 /// Steps of a graph.
 const STEPS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
@@ -104,12 +104,16 @@ fn draw_node(
         buffer.set_stringn(x, y, node.state, rest.into(), name_style);
         return;
     }
-    let has_links = state.sample.nodes.iter().any(|node| node.link.is_some());
-    let link_cells = if has_links && rest >= 3 * LINK_CELLS {
-        LINK_CELLS
-    } else {
-        0
-    };
+    let links = state
+        .sample
+        .nodes
+        .iter()
+        .filter_map(|node| node.link.as_ref());
+    // Whole or not at all: a number that is cut would be a wrong one.
+    let link_cells = links
+        .map(|link| LINK_CELLS.max(link.len() as u16 + 1))
+        .max();
+    let link_cells = link_cells.filter(|cells| rest / 3 >= *cells).unwrap_or(0);
     let graph = (rest - link_cells) / 5;
     let bar = (rest - link_cells - graph) / 2;
     let cores = node.cores.max(1.0);

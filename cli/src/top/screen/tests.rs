@@ -92,6 +92,18 @@ fn nodes_and_processes_are_shown() {
 }
 
 #[test]
+fn a_fast_link_is_shown_whole_or_not_at_all() {
+    const LINK: &str = "0.08ms 14746/21797M";
+    let mut state = state(Vec::new(), 1);
+    state.sample.nodes[0].link = Some(LINK.to_owned());
+    assert!(shown(&mut state, 100, 12)[0].contains(LINK));
+    for width in 40..100 {
+        let line = &shown(&mut state, width, 12)[0];
+        assert_eq!(line.contains("ms"), line.contains(LINK), "{line}");
+    }
+}
+
+#[test]
 fn a_small_terminal_shows_the_most_important() {
     let mut state = state(vec![own(4_194_304, 3, 0), own(4711, 1, 0)], 3);
     let lines = shown(&mut state, 40, 12);
