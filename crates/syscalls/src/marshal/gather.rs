@@ -134,6 +134,7 @@ pub(super) fn gather(
         }
     }
     gather.finish_value_result();
+    gather.order_outputs();
     if let Some(index) = splitting::position(row.nr)
         && args[index] as i64 >= 0
     {

@@ -25,6 +25,9 @@ const LENGTH_FIRST: &[u32] = &[
     288, // accept4
 ];
 
+/// name_to_handle_at, which writes the mount's identifier before the handle.
+const LAST_FIRST: u32 = 303;
+
 /// Which way the bytes of a nested structure go, and what counts them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
@@ -121,6 +124,15 @@ impl Gather<'_> {
                 self.call.range_places[range..=at].rotate_right(1);
                 self.call.guests[range..=at].rotate_right(1);
             }
+        }
+    }
+
+    /// Reverses the outputs of a call that writes its last argument first: a wild pointer ends the writing.
+    pub(super) fn order_outputs(&mut self) {
+        if self.call.nr == LAST_FIRST {
+            self.call.ranges.reverse();
+            self.call.range_places.reverse();
+            self.call.guests.reverse();
         }
     }
 
