@@ -222,7 +222,11 @@ impl Query<'_> {
             Origin::Node(from) => {
                 let may_return = to.is_some() && self.need.basis != Basis::Measurement;
                 let back = self.settings.way_back * distance::moving(memory, to, None);
-                distance::moving(memory, self.route(from), to) + if may_return { back } else { 0.0 }
+                let there = distance::moving(memory, self.route(from), to);
+                // A process whose lifetime is a guess may end at once, and its job then waits for the whole move.
+                let is_bet = to.is_some() && self.need.basis == Basis::Guess;
+                let staked = (there - self.settings.stake).max(0.0);
+                there + if may_return { back } else { 0.0 } + if is_bet { staked } else { 0.0 }
             }
         }
     }

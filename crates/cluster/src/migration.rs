@@ -688,6 +688,20 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_long_move_is_not_staked_on_a_guess() {
+        let rules = Rules::default();
+        let leaves = |mib, used| {
+            let mut process = running(10, 1, &rules);
+            process.need.basis = crate::program::Basis::Guess;
+            process.need.traffic = Traffic::default();
+            (process.need.memory, process.used) = (mib * MIB, used);
+            leaves_over(Link::new(20.0, 100.0), process)
+        };
+        assert!(!leaves(72, 6.0));
+        assert!(leaves(72, 10.0) && leaves(12, 1.2));
+    }
+
+    #[test]
     fn the_way_back_counts_and_each_move_prolongs_the_next_stay() {
         let (rules, link) = (Rules::default(), Link::new(1.0, 1000.0));
         let own = running(10, 1, &rules);

@@ -21,6 +21,8 @@ pub struct Settings {
     pub investment: f64,
     /// Seconds that a program loses before a wrong placement is noticed and undone.
     pub trial: f64,
+    /// Seconds of a move that may be staked on a guessed lifetime. What it takes longer counts twice.
+    pub stake: f64,
     /// Probability that a process comes back whose traffic has only been estimated.
     pub way_back: f64,
     /// Shortest stay of a process after its first move, unless memory runs out. Each further move triples it.
@@ -66,6 +68,7 @@ impl Default for Settings {
             risk: 0.1,
             investment: 0.25,
             trial: 1.0,
+            stake: 2.0,
             way_back: 0.2,
             residency: Duration::from_secs(1),
             near_soonest: 0.1,
