@@ -449,6 +449,8 @@ pub(crate) struct CallState {
     pub(crate) suspend: Option<TemporaryMask>,
     /// At the next stop, the thread has taken a signal whose details go to this address.
     pub(crate) takes: Option<u64>,
+    /// Signals that it waits for in rt_sigtimedwait.
+    pub(crate) awaited: u64,
     /// At the next stop, install this filter: the thread has called seccomp(2).
     pub(crate) installs: Option<Filter>,
     /// At the next stop, install the filter for calls about high descriptors.

@@ -175,14 +175,18 @@ impl BodyMemory<'_> {
     }
 
     fn read_plain(&self, at: u64, into: &mut [u8]) -> usize {
-        if into.is_empty() {
-            return 0;
+        let mut got = 0;
+        while got < into.len() {
+            got += vm::read(self.pid, at.saturating_add(got as u64), &mut into[got..]).unwrap_or(0);
+            if got == into.len() {
+                break;
+            }
+            match self.read_on(at.saturating_add(got as u64), &mut into[got..]) {
+                0 => break,
+                more => got += more,
+            }
         }
-        let got = vm::read(self.pid, at, into).unwrap_or(0);
-        if got == into.len() {
-            return got;
-        }
-        got + self.read_on(at.saturating_add(got as u64), &mut into[got..])
+        got
     }
 
     fn write_plain(&self, at: u64, from: &[u8]) -> usize {

@@ -155,6 +155,12 @@ fn inject_first(
     if target.is_none() && is_of_terminal(sent) && refuse_to_terminal(home, &candidates) {
         return false;
     }
+    // The thread that is checked first takes a signal that it waits for, though it blocks it and another does not.
+    let is_awaited = target.is_some()
+        && candidates
+            .first()
+            .is_some_and(|t| !open(t) && lock(&t.0.state).awaited & bit(signal) != 0);
+    let target = target.filter(|_| !is_awaited);
     let disposition = lock(&process.dispositions).of[signal.clamp(0, 64) as usize];
     let ignored = match disposition {
         Disposition::Ignored => true,
@@ -165,7 +171,7 @@ fn inject_first(
         Some((thread, _)) => Some(thread),
         None => candidates
             .first()
-            .filter(|_| tid != 0)
+            .filter(|_| tid != 0 || is_awaited)
             .map(|(thread, _)| thread),
     };
     match sent {

@@ -44,6 +44,20 @@ pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Ve
         let time = Duration::new(seconds, nanoseconds as u32);
         deadline = Instant::now().checked_add(time);
     }
+    lock(&thread.state).awaited = set;
+    let verdict = await_pending(thread, set, deadline);
+    lock(&thread.state).awaited = 0;
+    if let Verdict::Native = verdict {
+        lock(&thread.state).takes = Some(info_at);
+        if !worker.supervisor.stop_behind_call(thread) {
+            return Verdict::Gone;
+        }
+    }
+    verdict
+}
+
+/// Waits until a signal of `set` is pending, for the kernel here to take it, or until the call ends otherwise.
+fn await_pending(thread: &Thread, set: u64, deadline: Option<Instant>) -> Verdict {
     loop {
         let Some(sets) = signals::sets(thread.outer) else {
             return Verdict::Gone;
@@ -53,7 +67,7 @@ pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Ve
             return Verdict::Answer(-i64::from(libc::EINTR));
         }
         if sets.pending & set != 0 {
-            break;
+            return Verdict::Native;
         }
         if sets.pending & !sets.blocked != 0 {
             return Verdict::Answer(-i64::from(libc::EINTR));
@@ -68,11 +82,6 @@ pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Ve
         let limit = left.map_or(LOOK_INTERVAL, |left| left.min(LOOK_INTERVAL));
         thread.process.await_change(limit);
     }
-    lock(&thread.state).takes = Some(info_at);
-    if !worker.supervisor.stop_behind_call(thread) {
-        return Verdict::Gone;
-    }
-    Verdict::Native
 }
 
 /// Whether one of these signals ends the process by its default action.
