@@ -213,6 +213,10 @@ impl Usher {
         let rules: Vec<(&Process, Rules)> = of_node
             .map(|process| (process, self.rules(process, listing.kept)))
             .collect();
+        // All nodes have the same limit, so none has more room for a process that is alone. Its arrival may look like growth.
+        if rules.len() < 2 {
+            return false;
+        }
         let processes: Vec<Running<'_>> = rules
             .iter()
             .map(|(process, rules)| Running {
