@@ -24,7 +24,7 @@ tools_path=/usr/local/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin
 has() { PATH=$tools_path command -v "$1" > /dev/null; }
 
 # tool:package, of Debian 12.
-needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl:perl bash:bash dash:dash busybox:busybox-static
+needed='gcc:gcc c++:g++ nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl:perl bash:bash dash:dash busybox:busybox-static
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
         chrt:util-linux unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
         qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
@@ -87,6 +87,8 @@ if [ -n "$long" ]; then
     HOMENODE_BIN_DIR="$target/release"
 fi
 if [ -n "$long" ] && [ $# = 0 ]; then
+    say 'tests/decoders/run'
+    tests/decoders/run
     say 'packaging/tarball'
     # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
     rm -f "$target"/homenode-*.tar.gz

@@ -9,14 +9,13 @@ trap 'rm -rf "$work"' EXIT
 . bench/turns.sh
 cd "$work"
 
-inside() { "$top/target/release/mosexec" --embedded 2 --on 2 --path-cache all -- "$@"; }
 gcc -O2 -pthread -o loops "$top/bench/streams/loops.c"
 for kind in pipe socket terminal; do
-    in_turns "200,000 small writes to a $kind" inside ./loops $kind ./loops write
+    in_turns "200,000 small writes to a $kind" '' ./loops $kind ./loops write
 done
-in_turns '500,000 times stat of one file' inside ./loops stat
-in_turns '500,000 times open, read and close' inside ./loops read
-in_turns 'the same beside a second thread' inside ./loops read threaded
+in_turns '500,000 times stat of one file' '' ./loops stat
+in_turns '500,000 times open, read and close' '' ./loops read
+in_turns 'the same beside a second thread' '' ./loops read threaded
 in_turns '1 GiB through a pipe between two guests, by 64 KiB' '' ./loops pass 65536
 in_turns 'the same by 8 KiB' '' ./loops pass 8192
 in_turns '256 MiB from a device at home through such a pipe to another' '' sh -c 'head -c 256M /dev/zero | cat > /dev/null'

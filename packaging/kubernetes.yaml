@@ -55,6 +55,8 @@ spec:
       # It asks Kubernetes nothing.
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # mosd sends its guests home before it ends.
+      terminationGracePeriodSeconds: 90
       # Root in the pod is nobody on the machine; unmasked /proc needs that.
       hostUsers: false
       securityContext:

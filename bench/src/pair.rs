@@ -217,6 +217,7 @@ impl Node {
             .env_clear()
             .env("PATH", path)
             .env("HOME", &self.work);
+        command.env("HOMENODE_CACHE", self.directory.join("cache"));
         command.env("HOMENODE_SOCKET", self.directory.join("socket"));
         command
     }

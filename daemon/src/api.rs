@@ -27,7 +27,7 @@ use crate::placement;
 use crate::program_profiles;
 use crate::slurm;
 use crate::wire::{self, Answer};
-use crate::{Daemon, STACK_BYTES, config, examine, peers};
+use crate::{Daemon, STACK_BYTES, config, examine, expel, peers};
 
 /// Longest time that a tool may take to say what it wants.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,12 +97,12 @@ impl Listener {
     ) -> anyhow::Result<()> {
         let socket = self.socket.try_clone().context("listen for tools")?;
         let serving = Arc::clone(daemon);
-        let signalled = end.clone();
+        let (signalled, own) = (end.clone(), Arc::clone(daemon));
         sys::thread::spawn("api", sys::thread::STACK_BYTES, move || {
             listen(&serving, &socket, &end)
         })?;
         sys::thread::spawn("signals", sys::thread::STACK_BYTES, move || {
-            await_signal(&signalled)
+            await_signal(&own, &signalled)
         })?;
         // A listener that fails has dropped its end: so has the daemon ended.
         let _ = ended.recv();
@@ -131,9 +131,15 @@ pub(crate) fn hold_signals() -> anyhow::Result<()> {
     ending().thread_block().context("block signals")
 }
 
-fn await_signal(end: &End) {
+fn await_signal(daemon: &Daemon, end: &End) {
     if let Ok(signal) = ending().wait() {
         tracing::info!("the daemon ends, by {signal}");
+        if signal == Signal::SIGTERM {
+            daemon.closed.store(true, Ordering::SeqCst);
+            if let Err(left) = expel::all(daemon, expel::AT_END_WITHIN) {
+                tracing::warn!("guests that have not left: {}", left.len());
+            }
+        }
         // Fails if the daemon is ending already.
         let _ = end.send(());
     }
@@ -168,7 +174,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
     match request {
         Ok(Request::Start { node, setup }) => {
             let started = node_permissions::check(daemon, peer.uid(), &node)
-                .and_then(|()| start(daemon, &node, *setup));
+                .and_then(|()| start(daemon, &node, *setup, peer.uid()));
             let reply = started.as_ref().map(|_| Reply::Done);
             tell(&mut stream, &reply.map_err(|error| format!("{error:#}")))?;
             match started {
@@ -230,7 +236,11 @@ fn start(
     daemon: &Daemon,
     node: &str,
     mut setup: protocol::messages::supervisor_setup::RuntimeSetup,
+    user: u32,
 ) -> anyhow::Result<protocol::Receiver> {
+    // The first release refuses fields that it does not know.
+    (setup.user, setup.storage) = ((setup.version != 0).then_some(user), Default::default());
+    setup.hosting = None;
     if let Some(address) = daemon.config.address {
         setup.home.set_ip(address);
     }
@@ -253,6 +263,7 @@ fn pass_log_on(mut receiver: protocol::Receiver, stream: &mut UnixStream) -> any
 fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<Reply> {
     match request {
         Request::Status => Ok(Reply::Status(Box::new(status(daemon)?))),
+        Request::Cache { clear } => Ok(Reply::Cache(crate::cache::show(daemon, clear))),
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => {
             let valid = Duration::from_secs(seconds);
@@ -292,6 +303,11 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 "this node takes guests again"
             });
             Ok(Reply::Done)
+        }
+        Request::Expel { seconds } => {
+            daemon.event("this node sends its guests home");
+            let left = expel::all(daemon, Duration::from_secs(seconds)).err();
+            Ok(left.map_or(Reply::Done, Reply::Guests))
         }
         Request::Events => Ok(Reply::Events(
             lock(&daemon.events).iter().cloned().collect(),

@@ -90,6 +90,10 @@ pub struct Guests {
     pub cpus: Option<Vec<u16>>,
     /// Nice value of guests, 0 to 19: this node's own programs come first.
     pub nice: u8,
+    /// Size limit of the cache of their files, in MiB; 0: none is kept.
+    pub cache_mib: u32,
+    /// Minutes for which guests are kept while their home does not answer, as when it sleeps.
+    pub keep_minutes: u32,
 }
 
 /// Decisions about where programs run.
@@ -132,6 +136,8 @@ impl Default for Guests {
             jobs_max: 256,
             cpus: None,
             nice: 5,
+            cache_mib: 4096,
+            keep_minutes: 120,
         }
     }
 }

@@ -17,13 +17,16 @@ const PAGE_BYTES: u64 = 4096;
 /// Returns the guests of all jobs, at most [`PROCESSES_MAX`].
 pub(crate) fn list(daemon: &Daemon) -> Vec<Guest> {
     let runtimes = lock(&daemon.runtimes).clone();
-    let of_runtime = |running: &crate::runtimes::Running| {
-        let pids = supervisor_process::guests(running.pid).into_iter();
-        let home = running.home.clone();
-        pids.filter_map(move |pid| read(pid, &home))
-    };
-    let guests = runtimes.iter().flat_map(of_runtime);
+    let guests = runtimes
+        .iter()
+        .flat_map(|running| of(running.pid, &running.home));
     guests.take(PROCESSES_MAX).collect()
+}
+
+/// Returns the guests of one runtime, whose job is of node `home`.
+pub(crate) fn of(runtime: u32, home: &str) -> impl Iterator<Item = Guest> {
+    let pids = supervisor_process::guests(runtime).into_iter();
+    pids.filter_map(move |pid| read(pid, home))
 }
 
 /// Reads what the kernel shows of a guest; `None`: it has ended.

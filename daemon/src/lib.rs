@@ -14,6 +14,7 @@
 //! | `link_probes.rs` | throughput of the links to other nodes |
 //! | `examine.rs` | tests of connections, for `mosctl doctor` |
 //! | `runtimes.rs`, `guests.rs` | runtimes for jobs of other nodes, and the guests that they run |
+//! | `expel.rs` | sending them home before this node goes down |
 //! | `placement.rs`, `program_profiles.rs` | where a program starts; what programs have needed |
 //! | `balancer.rs`, `process_samples.rs`, `core_demand.rs` | which process moves, and the samples that the decision needs |
 //! | `node_permissions.rs` | nodes that a user's processes may run on |
@@ -21,15 +22,17 @@
 //! | `metrics.rs`, `web.rs`, `http.rs` | figures for monitoring systems; the web page; the server of both |
 //!
 //! A daemon that ends takes no job with it: runtimes and home proxies have connections of their
-//! own.
+//! own. Only SIGTERM, which may announce the end of the machine, sends guests home first.
 #![forbid(unsafe_code)]
 
 mod api;
 mod balancer;
+mod cache;
 pub mod config;
 mod core_demand;
 mod discovery;
 mod examine;
+mod expel;
 mod fast_clocks;
 mod gossip;
 mod guests;

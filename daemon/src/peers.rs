@@ -242,6 +242,8 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             if setup.home.ip().is_unspecified() {
                 setup.home.set_ip(from);
             }
+            setup.storage = crate::cache::storage(daemon, member, setup.user);
+            setup.hosting = Some(runtimes::hosting(daemon, member));
             runtimes::start(daemon, &setup, &member.name, &mut sender)
         }
     }

@@ -8,10 +8,11 @@ use cluster::load::JOBS_VERSION;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 use node::{release, supervisor_process};
-use protocol::messages::supervisor_setup::RuntimeSetup;
+use protocol::messages::supervisor_setup::{Hosting, RuntimeSetup};
 use sys::thread::lock;
 
 use crate::Daemon;
+use crate::members::Member;
 use crate::wire::{self, Answer};
 
 /// A runtime, and the node whose job it serves.
@@ -23,6 +24,17 @@ pub(crate) struct Running {
     pub(crate) home: String,
 }
 
+/// Returns what a runtime has to know of this daemon and of `home`.
+pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
+    Hosting {
+        node: daemon.me.to_string(),
+        socket: daemon.config.socket.clone(),
+        home: home.name.clone(),
+        listed: home.address.map(|address| address.ip()),
+        keep_s: 60 * u64::from(daemon.config.guests.keep_minutes),
+    }
+}
+
 /// Starts a runtime, passes its messages on to the asking node, and returns when it has ended. The
 /// runtime continues if that node stops listening: its job has connections of its own.
 pub(crate) fn start(
@@ -31,6 +43,13 @@ pub(crate) fn start(
     home: &str,
     sender: &mut protocol::Sender,
 ) -> anyhow::Result<()> {
+    let changed = || {
+        std::fs::metadata(setup.storage.directory.as_ref()?)
+            .ok()?
+            .modified()
+            .ok()
+    };
+    let before = changed();
     let (mut child, log) = match launch(daemon, setup, home) {
         Ok(launched) => launched,
         Err(error) => {
@@ -54,6 +73,9 @@ pub(crate) fn start(
     if listening {
         // Fails if the asking node has stopped listening.
         let _ = wire::send(sender, &Answer::Ended(ended));
+    }
+    if before.is_none() || changed() != before {
+        crate::cache::trim(daemon);
     }
     Ok(())
 }

@@ -246,7 +246,14 @@ impl Coherence {
         self.look(number, Object::is_draining)
     }
 
-    /// Waits until that is so for no object.
+    /// Returns the objects for which that is so.
+    pub(crate) fn draining(&self) -> Vec<u64> {
+        let state = lock(&self.state);
+        let draining = state.objects.iter().filter(|(_, o)| o.is_draining());
+        draining.map(|(number, _)| *number).collect()
+    }
+
+    /// Waits until there is none.
     pub(crate) fn await_drained(&self) {
         self.wait_while(lock(&self.state), |state| {
             state.objects.values().any(Object::is_draining)

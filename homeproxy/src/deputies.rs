@@ -82,6 +82,25 @@ impl Deputies {
         own.cloned().collect()
     }
 
+    /// Returns the leading threads of the guests on `host`.
+    pub(crate) fn leaders_at(&self, host: &Arc<Host>) -> Vec<Arc<DeputyThread>> {
+        let threads = lock(&self.threads);
+        let leads = |thread: &&Arc<DeputyThread>| {
+            thread.tid == thread.deputy.pid && thread.deputy.is_at(host)
+        };
+        threads.all().filter(leads).cloned().collect()
+    }
+
+    /// Whether a deputy of `host` that is not stopped has yet to make calls that were answered there.
+    pub(crate) fn are_behind(&self, host: &Arc<Host>) -> bool {
+        let is_behind = |thread: &Arc<DeputyThread>| {
+            thread.deputy.is_at(host)
+                && !thread.is_stopped.load(Ordering::SeqCst)
+                && !thread.deputy.replay.is_empty()
+        };
+        lock(&self.threads).all().any(is_behind)
+    }
+
     /// Whether `thread` has ended, or is no deputy's any more: another one may have its id.
     pub(crate) fn is_gone(&self, thread: &DeputyThread) -> bool {
         let now = self.thread(thread.tid);

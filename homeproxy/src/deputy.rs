@@ -13,13 +13,15 @@ use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
 use crate::accounting::call_counts::CallCounts;
-use crate::files::message_count::MessageCount;
+use crate::delegations::replay::Replay;
+use crate::delegations::write_errors::WriteErrors;
 use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
 use crate::migration::retained_memory::Kept;
 use crate::pending_signals::set::{Waiting, has_due_signal};
 use crate::placement::traffic::GuestTraffic;
 use crate::procfs::open_files::OpenFiles;
+use crate::rerun::Rerun;
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
 const LOWEST_RESULT: i64 = -4095;
@@ -90,6 +92,8 @@ pub(crate) struct Deputy {
     pub(crate) parent: AtomicI32,
     /// Image of the process until its body runs: if that fails, the process resumes at home.
     pub(crate) image: Mutex<Option<Arc<Captured>>>,
+    /// Whether its program can start again if its host is lost.
+    pub(crate) rerun: Rerun,
     /// Memory retained until the body has all of it.
     pub(crate) kept: Kept,
     /// Whether it has been forked and its host has bound no lane to it yet: its body may not exist.
@@ -106,8 +110,12 @@ pub(crate) struct Deputy {
     pub(crate) is_leaving: AtomicBool,
     /// Open descriptors of procfs.
     pub(crate) proc_files: OpenFiles,
-    /// Messages of the host about files that are read ahead.
-    pub(crate) file_messages: MessageCount,
+    /// Calls that its host has answered, and that it has yet to make.
+    pub(crate) replay: Replay,
+    /// Errors of writes that its host has answered. The next program of the process inherits them.
+    pub(crate) write_errors: Arc<WriteErrors>,
+    /// Whether another process had the same descriptor table when it left: then nothing is delegated.
+    pub(crate) shares_descriptors: bool,
     /// Signals that stay pending at home until the body takes them.
     pub(crate) waiting: Waiting,
     /// Whether it has high descriptors ([`syscalls::descriptors`]), or may soon have some.
@@ -156,8 +164,6 @@ pub(crate) struct DeputyThread {
     /// Whether the thread no longer belongs to the deputy: the process has migrated home, or to
     /// another host.
     pub(crate) is_over: AtomicBool,
-    /// Messages about calls that its host has answered, as far as they are made here.
-    pub(crate) settled: MessageCount,
 }
 
 impl Deputy {
@@ -175,6 +181,7 @@ impl Deputy {
             signals: 0.into(),
             parent: 0.into(),
             image: Mutex::default(),
+            rerun: Rerun::default(),
             kept: Kept::default(),
             lacks_body: false.into(),
             has_begun: false.into(),
@@ -182,7 +189,9 @@ impl Deputy {
             is_withheld: false.into(),
             is_leaving: false.into(),
             proc_files: OpenFiles::default(),
-            file_messages: MessageCount::default(),
+            replay: Replay::default(),
+            write_errors: Arc::default(),
+            shares_descriptors: false,
             waiting: Waiting::new(0),
             has_high: false.into(),
             filters: Mutex::default(),
@@ -261,7 +270,6 @@ impl DeputyThread {
             is_forking: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             is_over: AtomicBool::new(false),
-            settled: MessageCount::default(),
         }
     }
 

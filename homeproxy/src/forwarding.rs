@@ -1,13 +1,10 @@
 //! A guest's system call, executed by its deputy.
 
 pub(crate) mod child_slots;
-pub(crate) mod deferred;
 pub(crate) mod end;
-mod extras;
 pub(crate) mod getppid;
 pub(crate) mod high_descriptors;
 pub(crate) mod large_calls;
 mod mappings;
-pub(crate) mod prefetch;
 pub(crate) mod request_ids;
 pub(crate) mod server;

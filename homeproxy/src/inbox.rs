@@ -65,7 +65,7 @@ pub(crate) enum Order {
         copy: Arc<Precopy>,
         result: Result<(), String>,
     },
-    /// A guest is about to attach a System V segment: check whether processes at home do.
+    /// A guest is about to map shared memory: check whether processes at home do.
     WatchAttachers { done: Sender<()> },
     /// A host is lost: end its guests.
     HostLost { host: Arc<Host>, reason: String },

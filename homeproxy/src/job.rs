@@ -16,14 +16,11 @@ use sys::thread::Ranked;
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
+use crate::delegations::history::History;
+use crate::delegations::{Delegations, Inherited};
 use crate::deputies::Deputies;
-use crate::files::changes::Changes;
 use crate::files::lease_breaks::LeaseBreaks;
-use crate::files::leases::Leases;
 use crate::files::mapped_files::Mapped;
-use crate::files::path_cache::PathCache;
-use crate::files::private_descriptors::Inherited;
-use crate::files::readahead;
 use crate::files::shared_files::SharedFiles;
 use crate::files::transfer::FilesAhead;
 use crate::hosts::Hosts;
@@ -68,16 +65,14 @@ pub(crate) struct Job {
     pub(crate) digests: Arc<Digests>,
     /// Files that guests have mapped.
     pub(crate) mapped: Arc<Mapped>,
-    /// Paths of which hosts keep the facts.
-    pub(crate) paths: Arc<PathCache>,
-    /// Leases on files that are read ahead.
-    pub(crate) leases: Arc<Leases>,
-    /// Invalidates both.
-    pub(crate) changes: Arc<Changes>,
+    /// Rights over files that hosts hold.
+    pub(crate) delegations: Arc<Delegations>,
+    /// What its programs have used the last time.
+    pub(crate) history: History,
+    /// The directory for what outlasts it, if it has one.
+    pub(crate) cache: Option<std::path::PathBuf>,
     /// Notices when another process wants to write a leased file.
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
-    /// State that lanes need to read files ahead.
-    pub(crate) readahead: Arc<readahead::Needs>,
     /// Mapped files that are copied to a host before their process.
     pub(crate) files_ahead: FilesAhead,
 
@@ -106,16 +101,13 @@ impl Job {
         let deputies = Arc::new(Deputies::new());
         let accounts = Arc::new(Accounts::default());
         let signal_watch = Arc::new(SignalWatch::new(&deputies, &inbox));
-        let digests = Arc::new(Digests::default());
-        let paths = Arc::new(PathCache::new(&digests, &deputies));
-        let leases = Arc::new(Leases::default());
-        let changes = Arc::new(Changes {
-            paths: Arc::clone(&paths),
-            leases: Arc::clone(&leases),
-        });
-        let shared = Arc::new(SharedFiles::new(&deputies, &inbox, &changes));
+        let cache = node::cache::of_user();
+        let digests = Arc::new(Digests::kept_in(cache.as_deref()));
+        let delegations = Arc::new(Delegations::new(&digests, cache.as_deref()));
+        let shared = Arc::new(SharedFiles::new(&deputies, &inbox, &delegations));
         let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
         let lease_breaks = Arc::new(LeaseBreaks::new(&mapped));
+        delegations.meet(&shared, &lease_breaks);
         Job {
             began: Instant::now(),
             hosts: Hosts::of(&setup, refusal),
@@ -128,13 +120,8 @@ impl Job {
                 accounts: Arc::clone(&accounts),
             },
             debuggers: debuggers::Known::default(),
-            readahead: Arc::new(readahead::Needs {
-                deputies: Arc::clone(&deputies),
-                signals: Arc::clone(&signal_watch),
-                leases: Arc::clone(&leases),
-                paths: Arc::clone(&paths),
-                breaks: Arc::clone(&lease_breaks),
-            }),
+            history: History::new(cache.as_deref()),
+            cache,
             files_ahead: FilesAhead::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
@@ -153,16 +140,15 @@ impl Job {
             signal_watch,
             digests,
             mapped,
-            paths,
-            leases,
-            changes,
+            delegations,
             lease_breaks,
             setup,
         }
     }
 
-    /// Writes the timeline and the report, if they were asked for and have not been written.
+    /// Saves the history. Writes the timeline and the report, if they were asked for and have not been written.
     pub(crate) fn finish_profile(&self) {
+        self.history.save();
         let name = |node| self.hosts.nodes.name(node);
         let lines = self.journal.finish_profile(self.setup.target, &name);
         self.narrator.conclude(lines);

@@ -12,7 +12,9 @@
 //! | features | `inbox.rs` | what other threads ask of the tracer |
 //! | | `deputies.rs`, `deputy.rs` | processes whose user code is elsewhere |
 //! | | `pending_signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
-//! | | `files` | content, leases and copies of files |
+//! | | `rerun` | programs that start again when their host is lost |
+//! | | `delegations` | what hosts may do with files, and their logs |
+//! | | `files` | mapped files, shared objects, shortcuts of pipes |
 //! | | `migration` | images and pages on the wire |
 //! | | `hosts` | the machines that run this job's guests |
 
@@ -20,6 +22,7 @@ mod accounting;
 mod api;
 mod checkpoint;
 mod coherence;
+mod delegations;
 mod deputies;
 mod deputy;
 mod files;
@@ -32,6 +35,7 @@ mod migration;
 mod pending_signals;
 mod placement;
 mod procfs;
+mod rerun;
 mod rlimits;
 #[cfg(test)]
 mod tests;
@@ -39,12 +43,16 @@ mod tracer;
 mod user_message;
 
 use std::io::Write;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use node::api::job::HOME_NODE;
 use node::api::{job_setup, slurm};
 use sys::ready::Bell;
+
+/// Descriptors that the delegations of a large program need.
+const DESCRIPTORS: u64 = 16 << 10;
 
 /// Serves one job from the setup on descriptor [`job_setup::DESCRIPTOR`] to its end.
 ///
@@ -62,6 +70,7 @@ pub fn run() -> anyhow::Result<()> {
     // The cluster of a Slurm job lasts as long as its jobs. Without one there is nothing to hold.
     let _held = setup.cluster.as_ref().map(|_| slurm::hold());
     let refusal = rlimits::raise().err();
+    sys::files::reserve_descriptors(channel.stream.as_fd(), DESCRIPTORS);
     if let Some(limit) = &refusal {
         tracing::info!("the job stays at home: {limit}");
         setup.node = HOME_NODE;

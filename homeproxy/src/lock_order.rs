@@ -9,8 +9,7 @@
 //!     Inspector::lane       while a host is asked about a body
 //!     SharedFiles::adding   while processes are checked for other users of a file
 //!       SharedFiles::telling  while the host is notified of changes
-//!         Leases::state     while hosts are sent recalls
-//!           Host::control
+//!         Host::control
 //!     Waiting::told         while the host is notified of signals
 //!       Deputies::last_signal
 //!         Host::control

@@ -87,12 +87,7 @@ fn family(call: &WireCall<'_>) -> Family {
 /// Returns the call that must follow `call` in its batch for [`note`]: fstatfs of the file that it
 /// opens.
 pub(crate) fn probe(call: &WireCall<'_>, base: u64) -> Option<Call> {
-    opens(call).then_some(probe_of(0, base).on_result())
-}
-
-/// Returns the same call for descriptor `fd`.
-pub(crate) fn probe_of(fd: u64, base: u64) -> Call {
-    Call::new(libc::SYS_fstatfs, &[fd, base + STATFS_AT as u64])
+    opens(call).then(|| Call::new(libc::SYS_fstatfs, &[0, base + STATFS_AT as u64]).on_result())
 }
 
 /// Whether `call` opens a file, and so has a [`probe`].
@@ -106,35 +101,25 @@ pub(crate) fn file_system(slot: &mut Slot) -> Option<u64> {
     word.filter(|_| slot.result(1) == 0).map(u64::from_ne_bytes)
 }
 
-/// Notes which descriptors `call` has opened or duplicated. Returns the thread whose `fdinfo` it has opened, if any.
-pub(crate) fn note(
-    thread: &DeputyThread,
-    call: &WireCall<'_>,
-    result: i64,
-    slot: &mut Slot,
-) -> Option<i32> {
-    let fd = i32::try_from(result).ok().filter(|fd| *fd >= 0)?;
+/// Notes which descriptors `call` has opened or duplicated.
+pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot: &mut Slot) {
+    let Ok(fd @ 0..) = i32::try_from(result) else {
+        return;
+    };
     let files = &thread.deputy.proc_files;
     match family(call) {
         Family::Opens => {
             let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
             let link =
                 is_proc.then(|| fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid)).ok());
-            let link = link.flatten().unwrap_or_default();
-            let link = link.to_string_lossy();
-            files.note(fd, Named::parse(&link).is_some());
-            link.split_once("/fdinfo/")?
-                .0
-                .rsplit('/')
-                .next()?
-                .parse()
-                .ok()
+            files.note(
+                fd,
+                link.flatten()
+                    .is_some_and(|link| Named::parse(&link.to_string_lossy()).is_some()),
+            );
         }
-        Family::Duplicates => {
-            files.note(fd, files.is_noted(call.args[0] as i32));
-            None
-        }
-        _ => None,
+        Family::Duplicates => files.note(fd, files.is_noted(call.args[0] as i32)),
+        _ => {}
     }
 }
 
@@ -181,7 +166,12 @@ pub(crate) fn execute(
 
 /// Returns `result` after the deputy has executed a call: it stops for signals first, so that a
 /// guest does not read of an event before it has the signal of it.
-fn after_signals(procfs: &Procfs, thread: &DeputyThread, slot: &mut Slot, result: i64) -> i64 {
+pub(crate) fn after_signals(
+    procfs: &Procfs,
+    thread: &DeputyThread,
+    slot: &mut Slot,
+    result: i64,
+) -> i64 {
     const ERRNO_MAX: i64 = 4095;
     match slot.call(Call::new(libc::SYS_getpid, &[])) {
         mark if mark < -ERRNO_MAX => mark,

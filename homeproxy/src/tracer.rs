@@ -17,8 +17,10 @@ pub(crate) mod debuggers;
 mod deferred_signals;
 mod deputy_exit;
 mod detach;
+mod evacuation;
 mod exec;
 mod gathering;
+mod host_loss;
 mod host_messages;
 mod memory_groups;
 mod migrate_in;
@@ -102,6 +104,8 @@ pub(crate) struct Tracer {
     beginnings: HashMap<i32, beginning::Beginning>,
     /// Threads at home that wait until guests are.
     attachers: attachers::Attachers,
+    /// Hosts that are about to end.
+    evacuations: Vec<evacuation::Evacuation>,
     /// When the processes that run apart were last looked at; `None`: there are none.
     apart_look: Option<Instant>,
 }
@@ -141,6 +145,7 @@ impl Tracer {
             has_placed: false,
             beginnings: HashMap::new(),
             attachers: attachers::Attachers::default(),
+            evacuations: Vec::new(),
             apart_look: None,
         };
         if setup.shuffle_ms.is_some() {
@@ -215,6 +220,7 @@ impl Tracer {
         self.send_back();
         self.send_begun();
         self.look_at_sharers();
+        self.continue_evacuations();
         let now = Instant::now();
         let Some((interval, next)) = self.shuffle else {
             return;
@@ -242,6 +248,7 @@ impl Tracer {
             self.beginnings_until(),
             self.attachers.until(),
             self.sharers_until(),
+            self.evacuations_until(),
             shuffle,
         ];
         let Some(next) = due.into_iter().flatten().min() else {
@@ -376,7 +383,10 @@ impl Tracer {
             self.job.deputies.remove(tid);
             thread.abandon();
             if tracee.pid == tid {
-                self.job.leases.release_of(tid);
+                self.job
+                    .delegations
+                    .reservations
+                    .end(|(pid, _)| *pid == tid);
                 thread.deputy.host.tell(&ToHost::Kill { pid: tid });
                 if let Some(captured) = lock(&thread.deputy.image).as_ref() {
                     Self::withdraw(&thread.deputy.host, &captured.image);

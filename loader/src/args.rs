@@ -9,7 +9,6 @@ use anyhow::bail;
 use clap::Parser;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
-use node::api::job_setup::Answering;
 use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster};
 use node::resources::baseline::{self, Baseline, Features};
 
@@ -78,12 +77,12 @@ pub(crate) struct Args {
     /// At the end, write programs, moves and waits to FILE as a Chrome trace, which Perfetto opens (-: standard error)
     #[arg(long, value_name = "FILE")]
     pub(crate) timeline: Option<PathBuf>,
-    /// Send no content of files before it is asked for: no leases are taken at home
+    /// Delegate no file to a host: home makes every call, and watches no file
     #[arg(long)]
     pub(crate) no_read_ahead: bool,
-    /// Who answers repeated looks at paths: off (home), host, compilers (these themselves, by a changed C library), all (every program itself)
-    #[arg(long, value_name = "WHO", default_value = "compilers", value_parser = answering)]
-    pub(crate) path_cache: Answering,
+    /// Who resolves paths: host, or off for home (compilers and all mean host)
+    #[arg(long, value_name = "WHO", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
+    pub(crate) path_cache: bool,
     /// Let every write wait until home has made it
     #[arg(long)]
     pub(crate) no_write_behind: bool,
@@ -275,12 +274,10 @@ pub(crate) struct Place {
     pub(crate) withheld: Features,
 }
 
-fn answering(word: &str) -> Result<Answering, String> {
+fn is_host(word: &str) -> Result<bool, String> {
     match word.to_lowercase().as_str() {
-        "off" => Ok(Answering::Off),
-        "host" => Ok(Answering::Host),
-        "compilers" => Ok(Answering::Compilers),
-        "all" => Ok(Answering::All),
+        "off" => Ok(false),
+        "host" | "compilers" | "all" => Ok(true),
         _ => Err("say off, host, compilers or all".to_owned()),
     }
 }

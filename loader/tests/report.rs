@@ -40,8 +40,7 @@ fn text(path: &Path) -> &str {
 fn the_report_names_calls_directories_and_bytes() {
     let dir = TempDir::new().expect("a directory");
     let place = dir.path().canonicalize().expect("a directory");
-    let script =
-        "for (1..3000) { mkdir $_ } open F, '>big'; syswrite F, 'x' x 3e6; close STDERR; exit 3";
+    let script = "for (1..3000) { mkdir $_ } open F, '>big'; syswrite F, pack 'N*', map rand 2**32, 1..6e5; close STDERR; exit 3";
     let output = run(mosexec(ELSEWHERE)
         .args(["--report", "--", "perl", "-e", script])
         .current_dir(&place));

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use image::process_state::mapped_files::LocalFiles;
@@ -30,7 +30,6 @@ use protocol::messages::with_data::encode;
 use protocol::{Kind, Sender};
 use sys::thread::lock;
 
-use crate::guest::Process;
 use pages::{Object, Revoked};
 use spaces::Space;
 
@@ -45,14 +44,15 @@ pub(crate) struct Coherence {
     /// Rings when a page that home wants may go.
     timer: TimerFd,
     files: Arc<LocalFiles>,
+    delegations: Arc<crate::files::delegations::Delegations>,
 }
 
 struct State {
     lane: Outgoing,
     objects: BTreeMap<u64, Object>,
     spaces: BTreeMap<u64, Space>,
-    /// Questions without an answer, with the process that waits for it.
-    asked: HashMap<u64, (Asked, Weak<Process>)>,
+    /// Questions without an answer, with what wakes those who wait for it.
+    asked: HashMap<u64, (Asked, Wake)>,
     /// The last number of a question or a space.
     last_id: u64,
     /// Pages that home wants, and that have only just arrived.
@@ -63,6 +63,8 @@ struct State {
     given: u64,
     confirmed: u64,
 }
+
+type Wake = Box<dyn FnOnce() + Send>;
 
 struct Outgoing(Sender);
 
@@ -97,14 +99,19 @@ impl Asked {
 }
 
 impl State {
-    /// Asks home. The threads of `process` that wait for a change are woken by the answer.
-    fn ask(&mut self, question: Question, data: &[u8], process: Weak<Process>) -> Asked {
+    /// Asks home. The answer calls `wake`.
+    fn ask(
+        &mut self,
+        question: Question,
+        data: &[u8],
+        wake: impl FnOnce() + Send + 'static,
+    ) -> Asked {
         self.last_id += 1;
         let asked = Asked {
             id: self.last_id,
             ..Asked::default()
         };
-        self.asked.insert(asked.id, (asked.clone(), process));
+        self.asked.insert(asked.id, (asked.clone(), Box::new(wake)));
         self.lane.send(
             &FromHost::Ask {
                 id: asked.id,
@@ -134,7 +141,7 @@ pub(crate) fn is_possible() -> bool {
 impl Coherence {
     /// Asks home, and waits for the result.
     pub(crate) fn ask(&self, question: Question) -> i64 {
-        let asked = lock(&self.state).ask(question, &[], Weak::new());
+        let asked = lock(&self.state).ask(question, &[], || ());
         asked.wait()
     }
 
@@ -152,7 +159,7 @@ impl Coherence {
             .collect();
         let asked: Vec<Asked> = new
             .into_iter()
-            .map(|number| state.ask(Question::Describe(number), &[], Weak::new()))
+            .map(|number| state.ask(Question::Describe(number), &[], || ()))
             .collect();
         drop(state);
         asked.last().map(Asked::wait);

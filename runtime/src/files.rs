@@ -1,12 +1,9 @@
-//! Reads that are answered from what home has sent.
+//! Files of guests on this host: delegations, mapped files and shared objects.
 
-pub(crate) mod absent;
-pub(crate) mod debt;
+pub(crate) mod contents;
+pub(crate) mod delegations;
 pub(crate) mod large;
-pub(crate) mod path_cache;
-pub(crate) mod readahead;
 pub(crate) mod shared_objects;
-pub(crate) mod small_files;
+pub(crate) mod threads;
 pub(crate) mod transfer;
-pub(crate) mod turn;
 pub(crate) mod unmapped;

@@ -12,29 +12,22 @@ use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
 use protocol::messages::control::{BELOW_LOW_WATER, HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE};
-use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
 use syscalls::Row;
-use syscalls::known_descriptors::KnownDescriptors;
+use vfs::client::TableId;
 
 use crate::coherence::spaces::{Apart, Change};
-use crate::files::debt::Debt;
-use crate::files::readahead::streams::Descriptors;
-use crate::files::turn::{Turn, UnderWay};
 use crate::files::unmapped::MappedData;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
-use crate::forwarding::piped::Reads;
-use crate::forwarding::prefetch::Step;
 use crate::forwarding::workers::Pool;
-use crate::forwarding::write_behind::Burst;
 use crate::guest_memory::{BodyMemory, Common, MemoryFiles};
-use crate::inside::Equipment;
 use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
 use crate::pipes::Shortcuts;
+use crate::pipes::reads::Reads;
 use crate::signals::pending;
 use crate::signals::receivers::Receivers;
 
@@ -70,6 +63,8 @@ impl Dispositions {
 
 /// A signal that was sent into the body and is not yet delivered, with its original details.
 pub(crate) struct Incoming {
+    /// The thread that it is meant for, by its id at home; 0: the process, whichever thread it was sent to.
+    pub(crate) tid: i32,
     pub(crate) signal: i32,
     pub(crate) info: SignalInfo,
 }
@@ -158,10 +153,10 @@ pub(crate) struct Process {
     pub(crate) calls: Option<Mutex<Calls>>,
     /// How far the pages have arrived. Shared by all processes that have the same memory.
     pub(crate) pages: Arc<Pages>,
-    /// Descriptors, as far as read-ahead needs them.
-    pub(crate) ahead: Arc<Descriptors>,
-    /// Which of its threads may use files without home.
-    pub(crate) turn: Arc<Turn>,
+    /// Its descriptor table.
+    pub(crate) table: TableId,
+    /// Whether it has ever had a second thread here.
+    pub(crate) has_threads: AtomicBool,
     /// CPU time that the process had used before it arrived.
     pub(crate) spent: CpuTime,
     /// Reads of CPU time are traced. Otherwise the process may read clocks without the tracer.
@@ -178,10 +173,6 @@ pub(crate) struct Process {
     pub(crate) is_guarded: AtomicBool,
     /// Seccomp filters that the program has installed itself.
     pub(crate) filters: Mutex<Vec<Filter>>,
-    /// How many calls may have changed how its threads see files.
-    pub(crate) view_changes: AtomicU64,
-    /// With this it answers calls itself ([`crate::inside`]).
-    pub(crate) equipment: Option<Arc<Equipment>>,
     /// Shortcuts of the pipes that it has open.
     pub(crate) shortcuts: Shortcuts,
     /// Place of the program's vDSO.
@@ -240,8 +231,8 @@ impl Process {
             began_here: false,
             calls: stats.then(Mutex::default),
             pages: Arc::default(),
-            ahead: Arc::default(),
-            turn: Arc::default(),
+            table: 0,
+            has_threads: false.into(),
             spent: CpuTime::default(),
             is_counted: false,
             asks_cpu_time: AtomicBool::new(false),
@@ -252,25 +243,13 @@ impl Process {
             filters: Mutex::default(),
             shortcuts: Shortcuts::default(),
             vdso: 0..0,
-            view_changes: AtomicU64::new(0),
-            equipment: None,
             rights: new_rights().into(),
         }
     }
 
-    /// How far the process has got.
-    pub(crate) fn step(&self) -> Step {
-        (
-            self.memory_shared.calls.load(Ordering::SeqCst),
-            self.arrivals.load(Ordering::SeqCst),
-        )
-    }
-
-    /// Counts a call that is about to be sent home. Returns how far the process has got then.
-    pub(crate) fn next_step(&self) -> Step {
-        // The call's own number, even if another thread sends one meanwhile.
-        let calls = self.memory_shared.calls.fetch_add(1, Ordering::SeqCst) + 1;
-        (calls, self.arrivals.load(Ordering::SeqCst))
+    /// Whether one thread uses its memory: a child of vfork has that of its parent.
+    pub(crate) fn is_alone(&self) -> bool {
+        !self.has_threads.load(Ordering::SeqCst) && Arc::strong_count(&self.memory_shared) == 1
     }
 
     /// Whether the program may know its CPU time, having used `spent` here.
@@ -344,10 +323,6 @@ impl Process {
     pub(crate) fn changed(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.shortcuts.disturb();
-        if let Some(equipment) = &self.equipment {
-            // The signal may say that the reader has ended.
-            equipment.ledger.close_room();
-        }
         self.wake();
     }
 
@@ -428,13 +403,50 @@ pub(crate) struct BegunCall {
     pub(crate) code: u64,
 }
 
+/// Work for the tracer at the next stop of a thread, in the order in which it is done.
+#[derive(Debug)]
+pub(crate) enum Errand {
+    /// Do this with a System V segment.
+    Attach(Attachment),
+    /// List the mappings of paged objects again.
+    Remap(Change),
+    /// The thread has taken a signal, whose details go to this address.
+    GiveDetails(u64),
+    /// Install this filter: the thread has called seccomp(2).
+    Install(Filter),
+    /// Install the filter for calls about high descriptors.
+    Guard,
+    /// Begin to watch what the process writes into shared objects.
+    WatchWrites,
+    /// Wait for a signal under this mask.
+    Suspend(TemporaryMask),
+}
+
+impl Errand {
+    fn rank(&self) -> u8 {
+        match self {
+            Errand::Attach(_) => 0,
+            Errand::Remap(_) => 1,
+            Errand::GiveDetails(_) => 2,
+            Errand::Install(_) => 3,
+            Errand::Guard => 4,
+            Errand::WatchWrites => 5,
+            Errand::Suspend(_) => 6,
+        }
+    }
+
+    /// Whether it changes mappings, which is done even for a thread that stays stopped.
+    pub(crate) fn is_mapping(&self) -> bool {
+        matches!(self, Errand::Attach(_) | Errand::Remap(_))
+    }
+}
+
+/// The state of a thread's current call.
 #[derive(Debug, Default)]
 pub(crate) struct CallState {
     /// The call that it is making.
     pub(crate) making: Option<(&'static Row, [u64; 6])>,
     pub(crate) reads: Reads,
-    /// How many of its last calls were small writes into a shortcut.
-    pub(crate) small_writes: u32,
     /// Request that is waiting at home.
     pub(crate) request: Option<u64>,
     /// Signal mask in force until the guest's call has returned.
@@ -445,35 +457,17 @@ pub(crate) struct CallState {
     pub(crate) restarting: bool,
     /// The thread blocks a signal that a terminal has sent to the deputy for this call.
     pub(crate) minds_terminal: bool,
-    /// At the next stop, wait for the signal under this mask.
-    pub(crate) suspend: Option<TemporaryMask>,
-    /// At the next stop, the thread has taken a signal whose details go to this address.
-    pub(crate) takes: Option<u64>,
+    /// What the tracer is to do at its next stop.
+    pub(crate) errands: Vec<Errand>,
     /// Signals that it waits for in rt_sigtimedwait.
     pub(crate) awaited: u64,
-    /// At the next stop, install this filter: the thread has called seccomp(2).
-    pub(crate) installs: Option<Filter>,
-    /// At the next stop, install the filter for calls about high descriptors.
-    pub(crate) guards: bool,
-    /// At the next stop, do this with a System V segment.
-    pub(crate) attachment: Option<Attachment>,
-    /// At the next stop, list the mappings of paged objects again.
-    pub(crate) remaps: Option<Change>,
-    /// How it sees files, with [`Process::view_changes`] at that time.
-    pub(crate) view: Option<(u64, Arc<View>)>,
-    /// Holds while it has the turn.
-    pub(crate) descriptors: KnownDescriptors,
     /// The descriptor that the body has got for its last mapping, and the file. Holds if it is alone.
     pub(crate) installed: Option<(i32, Weak<File>)>,
     pub(crate) mapped_data: MappedData,
-    /// Its last calls, if they were small writes.
-    pub(crate) burst: Option<Burst>,
     /// Whether the object that it maps next may only be read.
     pub(crate) maps_read_only: bool,
     /// Number of its last wait on a futex in a paged object.
     pub(crate) futex: Option<u64>,
-    /// At the next stop, begin to watch what the process writes into shared objects.
-    pub(crate) is_to_watch: bool,
     /// File for the mapping that the tracer makes in the thread's name.
     pub(crate) lent: Option<Arc<File>>,
     /// Registers of the thread while it waits so.
@@ -498,29 +492,31 @@ pub(crate) struct Thread {
     pub(crate) process: Arc<Process>,
     /// The thread's lane; empty only while the thread is being set up.
     pub(crate) link: Ranked<Option<Link>>,
-    /// Its pending operations, for others, who must not wait for the lane.
-    pub(crate) debt: Option<Arc<Debt>>,
     pub(crate) state: Mutex<CallState>,
     /// Signals that came between the deputy's fork and the body's.
     pub(crate) held_back: Mutex<Vec<Sent>>,
-    /// Its call of the clone family, until the child exists.
-    pub(crate) forking: Mutex<Option<UnderWay>>,
     /// CPU time that the thread had used before it arrived.
     pub(crate) spent: CpuTime,
     memory_files: MemoryFiles,
 }
 
 impl Thread {
-    pub(crate) fn new(tid: i32, outer: i32, process: Arc<Process>, link: Option<Link>) -> Thread {
+    pub(crate) fn new(
+        tid: i32,
+        outer: i32,
+        process: Arc<Process>,
+        mut link: Option<Link>,
+    ) -> Thread {
+        if let Some(link) = &mut link {
+            link.fences.table = process.table;
+        }
         Thread {
             tid,
             outer,
             process,
-            debt: link.as_ref().map(|link| Arc::clone(&link.opened.debt)),
             link: Ranked::new(&LINK, link),
             state: Mutex::new(CallState::default()),
             held_back: Mutex::new(Vec::new()),
-            forking: Mutex::default(),
             spent: CpuTime::default(),
             memory_files: MemoryFiles::default(),
         }
@@ -535,10 +531,25 @@ impl Thread {
         }
     }
 
-    /// How it sees files, unless a call of its process may have changed that since home was asked.
-    pub(crate) fn view(&self) -> Option<Arc<View>> {
-        let (at, view) = lock(&self.state).view.clone()?;
-        (at == self.process.view_changes.load(Ordering::SeqCst)).then_some(view)
+    /// Queues work for the tracer, in place of earlier work of its kind.
+    pub(crate) fn add_errand(&self, errand: Errand) {
+        let errands = &mut lock(&self.state).errands;
+        let replaced = errands
+            .extract_if(.., |old| old.rank() == errand.rank())
+            .next();
+        errands.insert(
+            errands.partition_point(|old| old.rank() < errand.rank()),
+            errand,
+        );
+        drop(replaced);
+    }
+
+    /// Takes the queued work that `is_meant`.
+    pub(crate) fn take_errands(&self, is_meant: impl Fn(&Errand) -> bool) -> Vec<Errand> {
+        lock(&self.state)
+            .errands
+            .extract_if(.., |errand| is_meant(errand))
+            .collect()
     }
 
     /// Records the request of a call that is about to wait at home.

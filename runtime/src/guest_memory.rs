@@ -4,12 +4,14 @@
 //! with a program's own calls: they do not let a stack grow, and do not read write-only memory. So
 //! accesses that they refuse are checked again.
 
+mod sharing;
+
 use std::cell::RefCell;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use protocol::messages::coherence::Spot;
@@ -20,7 +22,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
-use crate::forwarding::sharing::Sharing;
+use sharing::Sharing;
 
 const PAGE_BYTES: u64 = 4096;
 
@@ -34,8 +36,6 @@ pub(crate) struct MemoryFiles {
 /// State that is shared by processes with the same memory.
 #[derive(Default)]
 pub(crate) struct Common {
-    /// Number of calls that all of them have sent home.
-    pub(crate) calls: AtomicU64,
     pub(crate) sharing: Sharing,
     /// Locked, as a reader, while the runtime writes into their memory. The kernel looks up the
     /// pages before it writes: dirty tracking counts them as written at that moment, which is too
@@ -58,16 +58,14 @@ impl Common {
         }
     }
 
-    /// Records that another process can access the memory from now on, and invalidates prefetched answers.
+    /// Records that another process can access the memory from now on.
     pub(crate) fn share(&self) {
         self.sharing.set();
-        self.calls.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Records a fork. Returns the state for the child, which gets a copy of the memory.
     pub(crate) fn copied(&self) -> Common {
         self.sharing.count_fork();
-        self.calls.fetch_add(1, Ordering::SeqCst);
         let common = Common::new(self.apart.as_ref().map(|apart| &apart.coherence));
         if let (Some(own), Some(copy)) = (&self.apart, &common.apart) {
             *lock(&copy.read_only) = lock(&own.read_only).clone();

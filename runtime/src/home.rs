@@ -1,18 +1,21 @@
 //! The connection to the home proxy: the control lane, and lanes that are opened to it.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use node::api::daemon::Client;
 use protocol::messages::control::{self, ToHome};
 use protocol::messages::hello::{HELLO_BYTES, Id};
-use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup};
+use protocol::messages::supervisor_setup::{ByDaemon, Hosting, RuntimeSetup};
 use protocol::transport::key_bytes::from_hex;
 use protocol::{HANDSHAKE_TIMEOUT, Kind, Lane, LaneError, Receiver, SILENCE_MAX, Secret, Sender};
 use sys::thread::lock;
+
+use crate::files::delegations::Delegations;
 
 /// How long opening a lane is retried: until home counts as lost if it cannot be reached, but
 /// less than home waits for a lane with pages.
@@ -27,6 +30,8 @@ const DIRECT_WITHIN: Duration = Duration::from_millis(300);
 pub(crate) struct Home {
     ways: Arc<Ways>,
     control: Mutex<Sender>,
+    /// Each message follows what is in their log.
+    delegations: Arc<Delegations>,
     /// A message may wait in it for the next one.
     has_queued: AtomicBool,
     /// The control lane has failed.
@@ -36,12 +41,22 @@ pub(crate) struct Home {
 /// Ways to the home proxy: its own port, which needs no daemon, and the port of home's node daemon,
 /// which is open where a firewall lets only that pass.
 pub(crate) struct Ways {
-    direct: SocketAddr,
-    /// With the hello for the daemon.
-    by_daemon: Option<(SocketAddr, [u8; HELLO_BYTES])>,
+    address: Mutex<Address>,
+    port: u16,
+    /// The daemon's port, with the hello for it.
+    by_daemon: Option<(u16, [u8; HELLO_BYTES])>,
+    hosting: Option<Hosting>,
     /// The way that was open last.
     is_direct: AtomicBool,
     secret: Secret,
+}
+
+/// Where home is.
+#[derive(Clone, Copy)]
+struct Address {
+    used: IpAddr,
+    /// What this node's daemon has said last. Home may have asked for lanes at another address.
+    listed: IpAddr,
 }
 
 impl Ways {
@@ -50,15 +65,55 @@ impl Ways {
             None => None,
             Some(ByDaemon { port, id }) => {
                 let id = from_hex(id).context("the setup's id of this host")?;
-                let daemon = SocketAddr::new(setup.home.ip(), *port);
-                Some((daemon, Id::Lane(id).encode()))
+                Some((*port, Id::Lane(id).encode()))
             }
         };
+        let used = setup.home.ip();
+        let listed = setup
+            .hosting
+            .as_ref()
+            .and_then(|of| of.listed)
+            .unwrap_or(used);
         Ok(Ways {
-            direct: setup.home,
+            address: Mutex::new(Address { used, listed }),
+            port: setup.home.port(),
+            hosting: setup.hosting.clone(),
             by_daemon,
             is_direct: true.into(),
             secret: Secret::from_hex(&setup.secret).context("the setup's secret")?,
+        })
+    }
+
+    fn at(&self, port: u16) -> SocketAddr {
+        SocketAddr::new(lock(&self.address).used, port)
+    }
+
+    /// How long home may be silent: it may be a laptop that sleeps.
+    fn keep(&self) -> Duration {
+        Duration::from_secs(self.hosting.as_ref().map_or(0, |of| of.keep_s))
+    }
+
+    /// Asks this node's daemon whether home has got another address.
+    fn follow_home(&self) -> Option<()> {
+        let hosting = self.hosting.as_ref()?;
+        let status = Client::at(&hosting.socket)
+            .ok()?
+            .within(HANDSHAKE_TIMEOUT)
+            .ok()?
+            .status()
+            .ok()?;
+        let listed = status
+            .nodes
+            .iter()
+            .find(|node| node.name == hosting.home)?
+            .address?
+            .ip();
+        let mut address = lock(&self.address);
+        (address.listed != listed).then(|| {
+            *address = Address {
+                used: listed,
+                listed,
+            }
         })
     }
 
@@ -66,11 +121,11 @@ impl Ways {
     /// not.
     fn lane(self: &Arc<Self>) -> Result<Lane, LaneError> {
         let lane = self.open()?;
-        if self.direct.ip().to_canonical().is_loopback() {
+        if self.at(0).ip().to_canonical().is_loopback() {
             return Ok(lane);
         }
         let ways = Arc::clone(self);
-        lane.last_by(Arc::new(move || ways.open()))
+        lane.last_by(Arc::new(move || ways.open()), self.keep())
     }
 
     /// Opens a lane, and retries for [`CONNECT_PATIENCE`] unless home `is_lost`: home limits the
@@ -80,9 +135,13 @@ impl Ways {
         is_lost: impl Fn() -> bool,
     ) -> Result<Lane, LaneError> {
         let since = Instant::now();
+        let patience = |error: &LaneError| match error.is_silence() {
+            true => CONNECT_PATIENCE.max(self.keep()),
+            false => CONNECT_PATIENCE,
+        };
         loop {
             match self.lane() {
-                Err(error) if since.elapsed() < CONNECT_PATIENCE && !is_lost() => {
+                Err(error) if since.elapsed() < patience(&error) && !is_lost() => {
                     tracing::debug!("open a lane: {error}");
                     std::thread::sleep(CONNECT_INTERVAL);
                 }
@@ -94,15 +153,15 @@ impl Ways {
     /// Opens a lane by the way that was open last, else by the other one.
     fn open(&self) -> Result<Lane, LaneError> {
         let Some((daemon, hello)) = &self.by_daemon else {
-            return Lane::connect(self.direct, &self.secret);
+            return Lane::connect(self.at(self.port), &self.secret);
         };
         let open = |direct: bool| match direct {
-            true => Lane::connect_saying(&[], self.direct, DIRECT_WITHIN, &self.secret),
-            false => Lane::connect_saying(hello, *daemon, HANDSHAKE_TIMEOUT, &self.secret),
+            true => Lane::connect_saying(&[], self.at(self.port), DIRECT_WITHIN, &self.secret),
+            false => Lane::connect_saying(hello, self.at(*daemon), HANDSHAKE_TIMEOUT, &self.secret),
         };
         let is_direct = self.is_direct.load(Ordering::SeqCst);
         open(is_direct).or_else(|_| {
-            let lane = open(!is_direct)?;
+            let lane = open(!is_direct).inspect_err(|_| _ = self.follow_home())?;
             self.is_direct.store(!is_direct, Ordering::SeqCst);
             Ok(lane)
         })
@@ -112,12 +171,12 @@ impl Ways {
 impl fmt::Display for Ways {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.by_daemon {
-            None => write!(f, "{}", self.direct),
+            None => write!(f, "{}", self.at(self.port)),
             Some((daemon, _)) => write!(
                 f,
-                "{daemon}: home lets no connection from here pass; open its TCP port {}, or run \
+                "{}: home lets no connection from here pass; open its TCP port {daemon}, or run \
                  mosctl doctor there",
-                daemon.port()
+                self.at(*daemon)
             ),
         }
     }
@@ -125,7 +184,10 @@ impl fmt::Display for Ways {
 
 impl Home {
     /// Opens the control lane.
-    pub(crate) fn connect(setup: &RuntimeSetup) -> anyhow::Result<(Home, Receiver)> {
+    pub(crate) fn connect(
+        setup: &RuntimeSetup,
+        delegations: &Arc<Delegations>,
+    ) -> anyhow::Result<(Home, Receiver)> {
         let ways = Arc::new(Ways::of(setup)?);
         let lane = ways.lane().and_then(Lane::split);
         let (sender, receiver) =
@@ -134,6 +196,7 @@ impl Home {
         let home = Home {
             ways,
             control: Mutex::new(sender),
+            delegations: Arc::clone(delegations),
             has_queued: false.into(),
             is_lost: false.into(),
         };
@@ -144,7 +207,7 @@ impl Home {
     pub(crate) fn send(&self, message: &ToHome) -> Result<(), LaneError> {
         let mut control = lock(&self.control);
         control::encode(message, control.begin())?;
-        control.send(Kind::Control, 0)
+        control.send(Kind::Control, self.delegations.flush_soon())
     }
 
     /// Sends a message on the control lane. An error is only logged: it means that home is lost,
@@ -161,7 +224,7 @@ impl Home {
         let mut control = lock(&self.control);
         // An error means that home is lost, which ends the runtime.
         let _ = control::encode(message, control.begin())
-            .and_then(|()| control.queue(Kind::Control, 0));
+            .and_then(|()| control.queue(Kind::Control, self.delegations.flush_soon()));
         self.has_queued.store(true, Ordering::SeqCst);
     }
 
@@ -175,12 +238,6 @@ impl Home {
     /// Stops attempts to open lanes: home is lost.
     pub(crate) fn set_lost(&self) {
         self.is_lost.store(true, Ordering::SeqCst);
-    }
-
-    /// Returns a function by which another thread opens a lane.
-    pub(crate) fn opener(&self) -> impl FnOnce() -> Result<Lane, LaneError> + Send + use<> {
-        let ways = Arc::clone(&self.ways);
-        move || ways.lane_patiently(|| false)
     }
 
     /// Opens a lane that is bound to no thread.

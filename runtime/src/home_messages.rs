@@ -8,7 +8,6 @@ use protocol::messages::control::{self, ToHome, ToHost};
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
-use crate::inside::equip::equip;
 use crate::migration::precopy;
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
@@ -24,22 +23,18 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, receiver: Receiver) -> std::io
 
 fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
     loop {
-        let message = receiver
-            .recv()
-            .and_then(|frame| control::decode::<ToHost>(frame.payload));
+        let message = receiver.recv().and_then(|frame| {
+            supervisor.delegations.await_updates(frame.request);
+            control::decode::<ToHost>(frame.payload)
+        });
         match message {
             Ok(ToHost::Place { pid }) => place(supervisor, pid),
             Ok(ToHost::Prepare { pid, departure }) => precopy::start(supervisor, pid, departure),
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
-            Ok(ToHost::Recall { stream }) => {
-                let told = supervisor.streams.recall(stream);
-                supervisor.home.tell(&ToHome::Recalled { stream, told });
-            }
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files, &supervisor.home);
                 supervisor.objects.hear(object, news, files, home);
             }
-            Ok(ToHost::Generation(generation)) => supervisor.paths.advance(generation),
             Ok(message) => supervisor.inbox.send(Order::Home(message)),
             Err(error) => {
                 tracing::debug!("control lane: {error}");
@@ -60,8 +55,7 @@ fn place(supervisor: &Arc<Supervisor>, pid: i32) {
         let compared = own.compare_clocks(pid, CLOCKS_MAX);
         let arrived = compared.and_then(|(mut link, seen)| {
             link.ask_for_image(own.userfaults.is_some())?;
-            let mut arrival = own.arrival(link)?;
-            equip(&own, &mut arrival);
+            let arrival = own.arrival(link)?;
             Ok(Arrival { seen, ..arrival })
         });
         match arrived {

@@ -5,15 +5,15 @@
 //! |---|---|
 //! | `forwarding/` | a guest's system call, from the notification to the answer |
 //! | `handlers/` | calls with a handler of their own |
-//! | `files/` | reads that are answered from what home has sent in advance; mapped files |
+//! | `files/` | delegations, the cache of contents, mapped files |
 //! | `coherence/` | memory that guests share with guests of other hosts |
 //! | `pipes/` | pipes between guests of this host |
-//! | `inside/` | calls that guests answer themselves |
 //! | `migration/` | pages on the wire, both directions |
 //! | `tracer/` | the one thread that traces all bodies |
 //! | `signals/` | signals from home into bodies |
 //! | `supervisor.rs` | state that all threads share |
 //! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
+//! | `closing.rs` | the planned end: guests go home first |
 //! | `guest.rs`, `guest_memory.rs` | processes and threads of guests, and their memory |
 //! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
 //! | `procfs.rs` | home's questions for `/proc/PID` |
@@ -25,6 +25,7 @@
 
 mod background;
 mod clone;
+mod closing;
 mod coherence;
 mod files;
 mod forwarding;
@@ -33,7 +34,6 @@ mod guest_memory;
 mod handlers;
 mod home;
 mod home_messages;
-mod inside;
 mod lock_order;
 mod migration;
 mod pipes;
@@ -43,12 +43,15 @@ mod supervisor;
 mod tracer;
 
 use std::io::BufRead;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use anyhow::Context;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::process::Ids;
 
+/// Descriptors that a job with many libraries needs.
+const DESCRIPTORS: u64 = 2048;
 /// Uid and gid of bodies where the runtime is root: nobody, nogroup.
 const NOBODY: Ids = Ids {
     uid: 65534,
@@ -61,6 +64,7 @@ const NOBODY: Ids = Ids {
 /// # Errors
 /// Before the first guest: what this node lacks, in words for the user.
 pub fn run() -> anyhow::Result<()> {
+    closing::hold_signals().context("block signals")?;
     if std::env::args_os()
         .nth(1)
         .is_some_and(|role| role == files::large::server::ROLE)
@@ -89,10 +93,14 @@ pub fn run() -> anyhow::Result<()> {
         let hint = sys::features::namespace_hint();
         format!("start the namespaces for guests{hint}")
     })?;
+    sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
     let (supervisor, receiver) = supervisor::Supervisor::connect(&setup, outside, bell)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
+    closing::watch(&supervisor)?;
     procfs::start(&supervisor)?;
+    let files = files::threads::start(&supervisor)?;
     tracer::Tracer::new(supervisor, init).run();
+    files.finish();
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! makes the call. So end of file, SIGPIPE, poll and interrupted calls are never imitated.
 
 pub(crate) mod keeper;
+pub(crate) mod reads;
 pub(crate) mod shortcut;
 pub(crate) mod transfer;
 

@@ -123,14 +123,6 @@ fn carry_out(
             }
             let n = File::open(path)?.read_at(&mut bytes, question.position)?;
             bytes.truncate(n);
-            if question.file == BodyFile::Memory && thread.process.equipment.is_some() {
-                supervisor.libraries.undo_in_read(
-                    thread.outer,
-                    &supervisor.files,
-                    question.position,
-                    &mut bytes,
-                )?;
-            }
             if question.file == BodyFile::PageMap {
                 hide_frames(&mut bytes);
             }

@@ -7,6 +7,7 @@
 pub(crate) mod pending;
 pub(crate) mod receivers;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,11 +24,8 @@ use crate::guest::{Disposition, Incoming, Process, Sent, TemporaryMask, Thread};
 use crate::guest_memory::Scratch;
 use crate::home::Home;
 
+use pending::bit;
 pub(crate) use pending::{Sets, blocked, sets};
-
-const fn bit(signal: i32) -> u64 {
-    1 << (signal - 1)
-}
 
 /// Whether the default action of `signal` is to do nothing, signal(7).
 fn is_ignored_by_default(signal: i32) -> bool {
@@ -183,7 +181,7 @@ fn inject_first(
         }
         Sent::Signal(info) => {
             let info = *info;
-            lock(&process.incoming).push_back(Incoming { signal, info });
+            lock(&process.incoming).push_back(Incoming { tid, signal, info });
         }
         Sent::Word(_) => {
             process.held.fetch_or(bit(signal), Ordering::SeqCst);
@@ -267,11 +265,19 @@ pub(crate) fn ends(signal: i32) -> bool {
         )
 }
 
-/// Takes the details of `signal` at its delivery, if the runtime has sent it.
-pub(crate) fn take_incoming(process: &Process, signal: i32) -> Option<SignalInfo> {
-    let mut incoming = lock(&process.incoming);
-    let at = incoming.iter().position(|i| i.signal == signal)?;
-    incoming.remove(at).map(|i| i.info)
+/// Takes the details of `signal` at its delivery to thread `tid`, if the runtime has sent it.
+pub(crate) fn take_incoming(process: &Process, tid: i32, signal: i32) -> Option<SignalInfo> {
+    take_next(&mut lock(&process.incoming), tid, signal).map(|i| i.info)
+}
+
+/// Dequeues as the kernel does: what is pending for the thread precedes what is pending for its process.
+fn take_next(incoming: &mut VecDeque<Incoming>, tid: i32, signal: i32) -> Option<Incoming> {
+    let of = |tid| {
+        incoming
+            .iter()
+            .position(|i| (i.tid, i.signal) == (tid, signal))
+    };
+    incoming.remove(of(tid).or_else(|| of(0))?)
 }
 
 /// Forgets the details of those signals of `set` that are not pending in the body any more. Call
@@ -298,7 +304,6 @@ pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
         .ok()?;
     let mut link = lock(&thread.link);
     let link = link.as_mut()?;
-    link.put_in_order(&thread.process.ahead).ok()?;
     link.send_call(Kind::Call, &call).ok()?;
     let answer = link.receive_answer().ok()?;
     let result = call.scatter(answer.result, answer.data, &memory).ok()?;
@@ -318,13 +323,12 @@ pub(crate) fn take_pending(uid: u32, thread: &Thread, set: u64) -> Vec<Incoming>
     let mut taken = Vec::new();
     for signal in (1..=64).filter(|signal| pending & bit(*signal) != 0) {
         let before = taken.len();
-        while let Some(info) = take_incoming(process, signal) {
-            taken.push(Incoming { signal, info });
-        }
+        let (tid, mut incoming) = (thread.tid, lock(&process.incoming));
+        taken.extend(std::iter::from_fn(|| take_next(&mut incoming, tid, signal)));
         if taken.len() == before {
             // The guest itself has sent it.
             let info = info_of_kill(signal, SI_TKILL, process.pid, uid);
-            taken.push(Incoming { signal, info });
+            taken.push(Incoming { tid, signal, info });
         }
     }
     taken
@@ -350,4 +354,49 @@ pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> Signal
     info[16..20].copy_from_slice(&pid.to_ne_bytes());
     info[20..24].copy_from_slice(&uid.to_ne_bytes());
     info
+}
+
+/// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if
+/// it has to receive one first.
+pub(crate) fn may_exit(home: &Home, threads: &Threads, thread: &Thread) -> bool {
+    let process = &thread.process;
+    let mut receivers = lock(&process.receivers);
+    let chosen = receivers.for_process(thread.outer);
+    let pending = chosen.and_then(|chosen| {
+        let sets = sets(thread.outer)?;
+        Some((sets.own & chosen, sets.blocked))
+    });
+    let (pending, blocked) = pending.unwrap_or_default();
+    if pending & !blocked != 0 {
+        return false;
+    }
+    receivers.exit(thread.outer);
+    drop(receivers);
+    for signal in (1..=64).filter(|signal| pending & bit(*signal) != 0) {
+        let sent = take_incoming(process, 0, signal).map(Sent::Signal);
+        if let Some(sent) = sent.or(process.holds(signal).then_some(Sent::Word(signal))) {
+            inject(home, threads, process, 0, &sent);
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_thread_gets_the_details_of_its_own_signal() {
+        let sent = |(tid, mark)| Incoming {
+            tid,
+            signal: libc::SIGUSR1,
+            info: [mark; 128],
+        };
+        let mut incoming = VecDeque::from([(0, 1), (7, 2), (8, 3)].map(sent));
+        let taken = [8, 8, 8, 7].map(|tid| take_next(&mut incoming, tid, libc::SIGUSR1));
+        assert_eq!(
+            taken.map(|i| i.map(|i| i.info[0])),
+            [Some(3), Some(1), None, Some(2)]
+        );
+    }
 }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use image::process_state::clocks::Clocks;
-use image::process_state::mapped_files::{FileIdentity, LocalFiles};
+use image::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
 use image::process_state::vdso::HomeVdso;
+use node::cache::{self, Store};
 use protocol::messages::control::{HIGH_DESCRIPTORS, ToHome};
-use protocol::messages::path_cache::Answering;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{LaneError, Receiver};
 use sys::process::Ids;
@@ -22,17 +22,15 @@ use sys::thread::lock;
 
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
+use crate::files::contents::Contents;
+use crate::files::delegations::Delegations;
 use crate::files::large::LargeFiles;
-use crate::files::path_cache::PathCache;
-use crate::files::readahead::streams::Streams;
 use crate::files::shared_objects::SharedObjects;
-use crate::files::turn;
 use crate::forwarding::client::Link;
-use crate::forwarding::prefetch;
+use crate::forwarding::fences::Fences;
 use crate::forwarding::trace;
 use crate::guest::{Process, Thread, Threads};
 use crate::home::Home;
-use crate::inside::library::Libraries;
 use crate::migration::home_clocks::HomeClocks;
 use crate::pipes::Shortcuts;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
@@ -83,14 +81,12 @@ pub(crate) struct Supervisor {
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
     pub(crate) files: Arc<LocalFiles>,
-    /// Copies of the C library that answer calls within guests.
-    pub(crate) libraries: Libraries,
     large_files: LargeFiles,
-    /// Files that are read ahead.
-    pub(crate) streams: Arc<Streams>,
-    /// What home has said about paths.
-    pub(crate) paths: Arc<PathCache>,
-    /// Whether small writes may return before home has made them.
+    /// What this host has of the content of files.
+    pub(crate) contents: Arc<Contents>,
+    /// Rights over files, by which calls are answered here.
+    pub(crate) delegations: Arc<Delegations>,
+    /// Whether writes may return before home has made them.
     pub(crate) writes_behind: bool,
     /// Of all pipes between guests.
     pub(crate) shortcuts: Shortcuts,
@@ -98,8 +94,6 @@ pub(crate) struct Supervisor {
     pub(crate) objects: Arc<SharedObjects>,
     /// Memory that guests share with other hosts, once there is some; or why there can be none.
     coherence: OnceLock<Result<Arc<Coherence>, String>>,
-    /// Which calls have followed which.
-    pub(crate) guesses: Mutex<prefetch::Table>,
     spare: Mutex<Vec<Link>>,
 }
 
@@ -126,14 +120,25 @@ impl Supervisor {
             .ok()
             .filter(|_| setup.post_copy)
             .map(Arc::new);
-        let files = Arc::new(LocalFiles::default());
+        let storage = &setup.storage;
+        let directory = storage.directory.clone().and_then(cache::private_directory);
+        let files = Arc::new(LocalFiles::new(
+            Digests::kept_in(directory.as_deref()),
+            storage.only_public,
+        ));
+        let store = directory.and_then(|directory| Store::open(directory, storage.bytes_max));
+        let delegations = Arc::new(Delegations::new(vfs::client::Options {
+            is_on: setup.read_ahead,
+            resolves_paths: setup.resolves_paths,
+            writes_back: setup.write_behind,
+        }));
         let is_other = protocol::fault_injection::point("same-vdso").is_err();
         let vdso = HomeVdso::new(&setup.vdso, &files, is_other).context("copy home's vDSO")?;
         let keeps = match protocol::fault_injection::point("same-processor") {
             Ok(()) => processor::keeps_what_began(&processor::features(), &setup.processor),
             Err(fault) => Some(fault.to_string()),
         };
-        let (home, receiver) = Home::connect(setup)?;
+        let (home, receiver) = Home::connect(setup, &delegations)?;
         let ready = ToHome::Ready {
             node: setup.node,
             pid: std::process::id(),
@@ -143,17 +148,14 @@ impl Supervisor {
             processor: own_processor(),
         };
         home.send(&ready).context("say that this node is ready")?;
-        let answering = match setup.path_cache {
-            _ if !setup.read_ahead => Answering::Off,
-            // Calls that are answered within a guest can be neither counted nor logged.
-            Answering::Compilers if setup.stats || trace::is_logged() => Answering::Host,
-            asked => asked,
-        };
         let threads = Arc::new(Threads::default());
         let supervisor = Supervisor {
             home,
             inbox: Inbox::new(bell),
-            objects: Arc::new(SharedObjects::new(&threads)),
+            objects: Arc::new(SharedObjects::new({
+                let threads = Arc::clone(&threads);
+                move || threads.leaders()
+            })),
             threads: Arc::clone(&threads),
             helpers: Helpers::new("helper"),
             workers: Helpers::new("worker"),
@@ -173,13 +175,14 @@ impl Supervisor {
             loses_answers: sys::features::loses_answers()
                 || protocol::fault_injection::point("answers").is_err(),
             userfaults,
+            contents: Arc::new(Contents {
+                files: Arc::clone(&files),
+                store,
+            }),
             files,
             large_files: LargeFiles::new(setup, bodies),
-            streams: Streams::new(setup.read_ahead),
-            guesses: Mutex::default(),
-            libraries: Libraries::default(),
-            paths: Arc::new(PathCache::new(answering, &threads)),
-            writes_behind: setup.write_behind,
+            delegations,
+            writes_behind: setup.write_behind && setup.read_ahead,
             shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
             spare: Mutex::default(),
@@ -189,8 +192,8 @@ impl Supervisor {
 
     /// Receives the image that home sends on `link`, and finds or fetches its files.
     pub(crate) fn arrival(&self, mut link: Link) -> Result<Arrival, LaneError> {
-        let ([signals, free_descriptors, private_descriptors], image, pages) =
-            link.receive_image()?;
+        let ([signals, program], image, pages) = link.receive_image()?;
+        let granted = link.granted.take().unwrap_or_default();
         let files = image
             .files
             .iter()
@@ -205,10 +208,8 @@ impl Supervisor {
             self.start_coherence()?.prepare(image.paged_objects());
         }
         Ok(Arrival {
-            view: None,
-            equipment: None,
-            free_descriptors,
-            private_descriptors,
+            granted,
+            program: u32::try_from(program).ok(),
             is_apart,
             signals: signals & !HIGH_DESCRIPTORS,
             has_high: signals & HIGH_DESCRIPTORS != 0,
@@ -223,7 +224,8 @@ impl Supervisor {
     fn start_coherence(&self) -> Result<&Arc<Coherence>, LaneError> {
         let started = self.coherence.get_or_init(|| {
             let lane = self.home.lane().map_err(|error| error.to_string())?;
-            Coherence::start(lane, &self.files).map_err(|error| error.to_string())
+            Coherence::start(lane, &self.files, &self.delegations)
+                .map_err(|error| error.to_string())
         });
         started.as_ref().map_err(|why| LaneError::Io {
             doing: "share memory with other nodes",
@@ -269,14 +271,21 @@ impl Supervisor {
         link: &mut Link,
         wanted: &FileIdentity,
     ) -> Result<Arc<File>, LaneError> {
-        // Fault injected here: no file of this node has the content.
-        if protocol::fault_injection::point("local-file").is_ok()
-            && let Some(file) = self.files.find(wanted)
-        {
+        if let Some(file) = self.contents.find(wanted) {
             return Ok(file);
         }
         if !wanted.is_large() {
-            return link.copy_file(&self.files, wanted);
+            let copy = link.copy_file(&self.files, wanted)?;
+            if self.contents.has_store() {
+                let (contents, wanted, copy) = (
+                    Arc::clone(&self.contents),
+                    wanted.clone(),
+                    Arc::clone(&copy),
+                );
+                self.helpers
+                    .run(Box::new(move || contents.store_copy(&wanted, &copy)));
+            }
+            return Ok(copy);
         }
         let opened = self.large_files.open(wanted).and_then(|file| {
             self.files.stands_for(&file, wanted.clone())?;
@@ -327,8 +336,7 @@ impl Supervisor {
             // longer pause.
             let worth = (doubt * 4).min(WORTH_MAX).max(patience);
             // No answer can be more precise than the link's round trip.
-            let least =
-                sys::tcp::min_round_trip(lock(&link.sender).stream().as_fd()).unwrap_or_default();
+            let least = sys::tcp::min_round_trip(link.sender.stream().as_fd()).unwrap_or_default();
             if doubt < DOUBT_MAX + least * 5 / 4 || since.elapsed() > worth {
                 return Ok(trip.home);
             }
@@ -347,45 +355,21 @@ impl Supervisor {
         let spare = lock(&self.spare).pop();
         let mut link = match spare {
             Some(link) => link,
-            None => Link::over(self.home.lane()?, &self.objects, &self.paths)?,
+            None => Link::over(
+                self.home.lane()?,
+                Fences::new(&self.objects, &self.delegations),
+            )?,
         };
         link.stopwatch.is_on = self.times_waits;
         Ok(link)
     }
 
     /// Takes back the lane of a thread that has ended.
-    pub(crate) fn recycle(&self, mut link: Link) {
-        if link.reader.leaves() {
-            // Home still sends on this lane. If it fails, it is not needed either.
-            return self.helpers.run(Box::new(move || drop(link.drain())));
-        }
+    pub(crate) fn recycle(&self, link: Link) {
         let mut spare = lock(&self.spare);
         if spare.len() < SPARE_LINKS {
             spare.push(link);
         }
-    }
-
-    /// Whether home may learn late what the process of `thread` does with its descriptors.
-    fn may_owe(&self, thread: &Thread) -> bool {
-        self.streams.is_on()
-            && !self.objects.has_any()
-            && thread.process.apart().is_none()
-            && !self.shares_memory(thread)
-    }
-
-    /// Whether that is so, and all calls of the process use the lane of `thread`.
-    pub(crate) fn is_alone(&self, thread: &Thread) -> bool {
-        thread.process.ahead.is_alone() && self.may_owe(thread)
-    }
-
-    /// Whether files that `thread` opens can probably be read and closed here.
-    pub(crate) fn has_turn(&self, thread: &Thread) -> bool {
-        turn::has(thread) && self.may_owe(thread)
-    }
-
-    /// Lets `thread` use files here, as long as the result lives.
-    pub(crate) fn hold_turn<'a>(&self, thread: &'a Thread) -> Option<turn::Held<'a>> {
-        self.has_turn(thread).then(|| turn::hold(thread))?
     }
 
     /// Tells home which shared files no guest here has mapped any more. Returns whether there are any.
@@ -395,10 +379,8 @@ impl Supervisor {
         self.objects.tell_unused(&self.home, bodies)
     }
 
-    /// Has the tracer stop `thread` behind the call that it is in, where it does what [`CallState`] says.
+    /// Has the tracer stop `thread` behind the call that it is in, where it runs the thread's errands.
     /// Returns `false` if the tracer is gone.
-    ///
-    /// [`CallState`]: crate::guest::CallState
     pub(crate) fn stop_behind_call(&self, thread: &Thread) -> bool {
         let (done, is_done) = mpsc::channel();
         let outer = thread.outer;

@@ -4,6 +4,7 @@ mod body_exit;
 mod clone;
 mod crash;
 mod departure;
+mod errands;
 mod filters;
 mod fork_memory;
 mod high_descriptors;
@@ -25,6 +26,7 @@ mod send_home;
 mod signal_delivery;
 mod stop_threads;
 mod stopped_call;
+mod strangers;
 mod suspension;
 mod write_watch;
 
@@ -45,7 +47,7 @@ use syscalls::{filter, row};
 
 use crate::clone::Birth;
 use crate::forwarding::client::Link;
-use crate::guest::{Process, Sent, Thread};
+use crate::guest::{Errand, Process, Sent, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
@@ -275,15 +277,9 @@ impl Tracer {
             return self.start_newborn(outer);
         }
         // Before all else: a thread that stays stopped continues later without another stop.
-        let attachment = lock(&thread.state).attachment.take();
-        let remaps = lock(&thread.state).remaps.take();
-        let has_remapped = attachment.is_some() || remaps.is_some();
-        if let Some(attachment) = attachment {
-            segments::attach(outer, &thread, attachment)?;
-            // Home counts who has a segment attached.
-            self.supervisor.tell_unused_objects();
-        }
-        if remaps.is_some() && !self.watch_paged(outer, &thread.process, remaps) {
+        let mappings = thread.take_errands(Errand::is_mapping);
+        let has_remapped = !mappings.is_empty();
+        if !self.run_errands(outer, &thread, mappings, None)? {
             return Ok(());
         }
         if let Some(held) = self.frozen.get_mut(&thread.process.pid) {
@@ -293,37 +289,13 @@ impl Tracer {
         if signal != libc::SIGTRAP {
             return ptrace::listen(outer);
         }
-        let takes = lock(&thread.state).takes.take();
-        let installs = lock(&thread.state).installs.take();
-        let guards = std::mem::take(&mut lock(&thread.state).guards);
-        let is_to_watch = std::mem::take(&mut lock(&thread.state).is_to_watch);
-        let is_to_wait = lock(&thread.state).suspend.is_some();
-        let had_business = takes.is_some()
-            || installs.is_some()
-            || guards
-            || has_remapped
-            || is_to_watch
-            || is_to_wait;
+        let had_business = has_remapped || !lock(&thread.state).errands.is_empty();
+        let errands = thread.take_errands(|errand| !matches!(errand, Errand::Suspend(_)));
         let mut wait = self.shortenings.end(outer)?;
         if !had_business && self.hold(outer, &thread, wait)? {
             return Ok(());
         }
-        if let Some(at) = takes
-            && !self.give_details(outer, &thread, at, wait)?
-        {
-            return Ok(());
-        }
-        if let Some(filter) = installs {
-            if thread.process.equipment.is_some() {
-                // The filter has to see all calls.
-                self.supervisor.paths.table.turn_off();
-            }
-            own_filter::install(outer, &thread, filter)?;
-        }
-        if guards {
-            self.guard(outer, &thread)?;
-        }
-        if is_to_watch && !self.watch_writes(outer, &thread.process) {
+        if !self.run_errands(outer, &thread, errands, wait)? {
             return Ok(());
         }
         wait = self.mind_suspension(outer, &thread, wait)?;

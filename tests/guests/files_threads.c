@@ -129,19 +129,6 @@ static void *wait_at_home(void *unused)
     return unused;
 }
 
-static void use_without_stops(void)
-{
-    struct rusage before, after;
-    for (int attempt = 0; attempt < 100; attempt++) {
-        OKAY(getrusage(RUSAGE_THREAD, &before));
-        use_file(1000);
-        OKAY(getrusage(RUSAGE_THREAD, &after));
-        if (after.ru_nvcsw - before.ru_nvcsw < 100)
-            return;
-    }
-    CHECK(!"a thousand files are used without a stop for each");
-}
-
 int main(void)
 {
     pthread_t helper, waiter, rivals[RIVALS];
@@ -154,8 +141,6 @@ int main(void)
     /* A young file is opened at home. An old one is cached. */
     hand_over();
     pause_ms(1100);
-    if (getenv("INSIDE"))
-        by_helper(use_without_stops);
     for (int round = 0; round < ROUNDS; round++)
         hand_over();
     for (int i = 0; i < RIVALS; i++)

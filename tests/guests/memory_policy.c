@@ -152,8 +152,11 @@ static void places(void)
     EQUAL(status[2], -EFAULT);
     where[0] = at;
     status[0] = 77;
-    at[0]++; // it may still be on its way from another node
-    ZERO(syscall(SYS_move_pages, getpid(), 3, where, NULL, status, 0));
+    // After a move home the page may still be in transit: docs/limits.md.
+    for (int tries = 0; tries < 9 && (status[0] == 77 || status[0] == -ENOENT); tries++) {
+        at[0]++;
+        ZERO(syscall(SYS_move_pages, getpid(), 3, where, NULL, status, 0));
+    }
     CHECK(status[0] >= 0 && status[0] < 64);
     EQUAL(status[1], -ENOENT);
     EQUAL(status[2], -EFAULT);

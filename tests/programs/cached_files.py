@@ -125,6 +125,26 @@ def write_leases():
     fcntl.fcntl(os.open(path, os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_WRLCK)
 
 
+def holes():
+    def seeks(path):
+        fd, found = os.open(path, os.O_RDONLY), []
+        for offset in (-1, 0, 5000, 99999, 100000, 200000):
+            for whence in (os.SEEK_DATA, os.SEEK_HOLE):
+                try:
+                    found.append((os.lseek(fd, offset, whence), os.lseek(fd, 0, os.SEEK_CUR)))
+                except OSError as error:
+                    found.append(error.errno)
+        os.close(fd)
+        return found
+
+    paths = [make("dense", 100000), make("sparse")]
+    os.truncate("sparse", 100000)
+    at_home = [seeks(path) for path in paths]
+    settle()
+    cache(seeks, *paths)
+    assert [seeks(path) for path in paths] == at_home
+
+
 def disk_space():
     """`disk` is an empty tmpfs."""
     def read(path):
@@ -221,6 +241,50 @@ def late_opens():
         assert outside(f"{{ sleep .03; {steps}; }} &") == 0
         open_until(path, errno.ENOENT)
         assert os.wait()[1] == 0
+
+
+def silent_host():
+    """A host that answers no recall holds up no program at home, and its guest sees the change afterwards."""
+    path = make("changed")
+    settle()
+    cache(first_byte, path)
+    assert outside(f"kill -STOP $(cat runtime); timeout 9 sh -c 'printf b > {path} && mv {path} moved && cp moved {path}'; "
+                   "status=$?; kill -CONT $(cat runtime); (exit $status)") == 0
+    assert first_byte(path) == b"b"
+
+
+def constant_changes():
+    """Each look finds the last change, and no listing an entry that is gone."""
+    os.mkdir("busy")
+    path = make("busy/file")
+    settle()
+    cache(first_byte, path)
+    cache(os.listdir, "busy")
+    for count in range(300):
+        assert outside(f"echo {count} > {path}; : > busy/{count}; [ {count} = 0 ] || rm busy/{count - 1}") == 0
+        assert open(path).read() == f"{count}\n" and sorted(os.listdir("busy")) == [str(count), "file"]
+
+
+def few_watches():
+    """More files than home can watch, or keep open."""
+    os.mkdir("many")
+    paths = [make(f"many/{number}") for number in range(1500)]
+    settle()
+    assert all(first_byte(path) == b"a" for path in paths * 2)
+    assert outside("for file in many/*; do printf b > $file; done") == 0
+    assert all(first_byte(path) == b"b" for path in paths)
+
+
+def huge_directory():
+    count = int(os.environ["ENTRIES"])
+    assert outside(f"cd disk; seq {count} | xargs touch; cd ..") == 0
+    os.chdir("disk")
+    settle()
+    assert len(os.listdir()) == count and not os.path.exists("new")
+    assert outside(": > disk/new") == 0
+    assert len(os.listdir()) == count + 1 and os.path.exists("new")
+    # Otherwise the last process of the mount namespace would take seconds to end.
+    assert outside("find disk -type f -delete") == 0
 
 
 def writes_after_shutdown():

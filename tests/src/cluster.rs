@@ -304,6 +304,7 @@ impl Node {
             .env_clear()
             .env("PATH", PATH)
             .env("HOMENODE_SOCKET", self.directory.join("socket"))
+            .env("HOMENODE_CACHE", self.directory.join("cache"))
             .current_dir(&self.directory);
         command
     }

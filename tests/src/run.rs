@@ -147,6 +147,7 @@ impl Running {
             .env("HOME", dir("home"))
             .env("TMPDIR", dir("tmp"))
             .env("XDG_RUNTIME_DIR", dir("runtime"))
+            .env("HOMENODE_CACHE", dir("cache"))
             .envs(case.environment.iter().map(|(name, value)| (name, value)));
         let start = |command: &mut Command| {
             command

@@ -12,10 +12,9 @@ pub enum Way {
     AtHome,
     /// Under `mosexec`, on the second node of a private cluster on this machine.
     Elsewhere,
-    /// As [`Way::Elsewhere`], and moved home and away again all the time. All programs answer looks at paths
-    /// within themselves.
+    /// As [`Way::Elsewhere`], and moved home and away again all the time.
     Shuffled,
-    /// As [`Way::Shuffled`], with pre-copy in both directions, and without a path cache.
+    /// As [`Way::Shuffled`], with pre-copy in both directions, and with `--path-cache off`.
     Preceded,
     /// As [`Way::Elsewhere`], with pre-copy when it is moved by a command.
     Unhurried,
@@ -23,9 +22,7 @@ pub enum Way {
     Stirred,
     /// As [`Way::Shuffled`], once a second: for long jobs.
     EverySecond,
-    /// As [`Way::Elsewhere`], and all programs answer calls within themselves.
-    Inside,
-    /// As [`Way::Elsewhere`], without path cache, write-behind and shortcuts of pipes.
+    /// As [`Way::Elsewhere`], without delegated paths, write-back and shortcuts of pipes.
     Plain,
     /// Under `mosexec`, on the second of three nodes.
     AmongThree,
@@ -41,7 +38,6 @@ impl Way {
             Way::AtHome => Some(&["--home"]),
             Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
             Way::Shuffled => Some(&[
-                "--path-cache=all",
                 "--embedded",
                 "2",
                 "--on",
@@ -65,16 +61,7 @@ impl Way {
             ]),
             Way::Unhurried => Some(&["--embedded", "2", "--on", "2", "--pre-copy"]),
             Way::Stirred => Some(&["--embedded", "2", "--on", "2", "--shuffle", "250"]),
-            Way::EverySecond => Some(&[
-                "--path-cache=all",
-                "--embedded",
-                "2",
-                "--on",
-                "2",
-                "--shuffle",
-                "1000",
-            ]),
-            Way::Inside => Some(&["--path-cache=all", "--embedded", "2", "--on", "2"]),
+            Way::EverySecond => Some(&["--embedded", "2", "--on", "2", "--shuffle", "1000"]),
             Way::Plain => Some(&[
                 "--path-cache=off",
                 "--no-write-behind",

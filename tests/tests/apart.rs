@@ -47,6 +47,11 @@ fn memory_of_every_kind_and_calls_that_use_it() {
 }
 
 #[test]
+fn no_addition_is_lost_when_a_process_at_home_maps_their_file() {
+    placed("apart_latecomer");
+}
+
+#[test]
 fn waits_keep_their_end_and_no_call_or_pin_ends_a_process() {
     let migrate = mosexec().with_file_name("migrate");
     let case = guest("apart_pins").env("MIGRATE", &migrate.to_string_lossy());

@@ -75,9 +75,9 @@ fn typical_work_takes_few_round_trips() {
     );
     for (command, most) in [
         ("true", 20),
-        ("sha256sum large", 120),
+        ("sha256sum large", 60),
         ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
-        ("gcc -c small.c", 800),
+        ("gcc -c small.c", 400),
     ] {
         let count = round_trips(&pair, command);
         eprintln!("{command}: {count} round trips");

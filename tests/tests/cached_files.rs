@@ -16,7 +16,7 @@ fn run(name: &str, under: &str, prepare: &str) {
         .env("HOMENODE_FAULT", "local-file")
         .env("AROUND", &format!("{prepare}\n{SERVE}"))
         .around(&format!(r#"exec {under} bash -c "$AROUND" bash "$@""#));
-    let running = Running::start(&case, Way::Inside);
+    let running = Running::start(&case, Way::Elsewhere);
     let runtime = running.await_processes("homenode-runtime")[0].pid;
     std::fs::write(running.work().join("runtime"), runtime.to_string()).expect("a file");
     let outcome = running.finish();
@@ -37,6 +37,11 @@ const DISK: &str = "mkdir disk; mount -t tmpfs none disk";
 #[test]
 fn every_change_of_a_cached_status_is_seen() {
     run("changes_of_status", "", "");
+}
+
+#[test]
+fn holes_are_found_where_they_are() {
+    run("holes", "", "");
 }
 
 #[test]
@@ -116,4 +121,42 @@ fn a_file_stays_open_when_the_right_to_read_it_is_lost() {
         ),
         false => run("lost_rights", "", ""),
     }
+}
+
+#[test]
+fn a_host_that_answers_no_recall_holds_nobody_up() {
+    run("silent_host", "", "");
+}
+
+#[test]
+fn a_file_and_a_directory_that_change_all_the_time() {
+    run("constant_changes", "", "");
+}
+
+#[test]
+fn home_has_few_descriptors() {
+    run("few_watches", "", "ulimit -n 400");
+}
+
+#[test]
+fn home_has_few_watches_or_none() {
+    for count in [0, 50] {
+        let prepare = format!(
+            r#"echo {count} > /proc/sys/user/max_inotify_watches; set -- unshare --map-user=1 --map-group=1 "$@""#
+        );
+        run("few_watches", "unshare --map-root-user", &prepare);
+    }
+}
+
+#[test]
+fn a_directory_of_many_entries() {
+    with_mounts("huge_directory", &format!("{DISK}; export ENTRIES=50000"));
+}
+
+#[test]
+fn campaign_a_directory_of_a_million_entries() {
+    with_mounts(
+        "huge_directory",
+        &format!("{DISK} -o nr_inodes=0; export ENTRIES=1000000"),
+    );
 }

@@ -44,14 +44,14 @@ macro_rules! arrangements {
 
 arrangements! {
     at_home_and_on_two_hosts: AmongThree, ("none", Some("1223")), [];
-    with_answers_within_the_guests: AmongThree, ("none", Some("2223")), ["--path-cache=all"];
-    with_anonymous_memory: Inside, ("anonymous", None), [];
+    three_on_one_host: AmongThree, ("none", Some("2223")), [];
+    with_anonymous_memory: Elsewhere, ("anonymous", None), [];
     with_a_mapped_file: Elsewhere, ("file", None), [];
     with_a_segment: Elsewhere, ("segment", None), [];
     with_one_address_space: Elsewhere, ("clone_vm", None), [];
-    with_writes_into_other_processes: Inside, ("process_vm", None), [];
+    with_writes_into_other_processes: Elsewhere, ("process_vm", None), [];
     apart_with_anonymous_memory: AmongThree, ("anonymous", Some("1223")), [];
-    apart_with_a_mapped_file: AmongThree, ("file", Some("2323")), ["--path-cache=all"];
+    apart_with_a_mapped_file: AmongThree, ("file", Some("2323")), [];
     while_they_move: Stirred, ("anonymous", None), ["--apart"];
 }
 

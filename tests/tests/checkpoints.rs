@@ -239,3 +239,32 @@ fn again_and_again() {
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 0, "{}", text(&outcome.stderr));
 }
+
+#[test]
+fn input_continues_where_it_was_and_a_shortened_file_is_refused() {
+    let copies = "read -r line; exec 3> copy; echo $line >&3; echo ready; until [ -e over ]; do :; done; read -r line; echo $line";
+    let case =
+        Case::new(["sh", "-c", copies]).around(&format!("seq 2 > input; {CLOSE} \"$@\" < input"));
+    let running = Running::start(&case, Way::AtHome);
+    running.await_output("ready");
+    let (work, file) = (running.work(), running.work().join("saved"));
+    assert_eq!(checkpoint(running.pid(), &file), (Some(0), String::new()));
+    fs::write(work.join("over"), "").expect("a file in the working directory");
+    let done = restart(&[], &file).wait_with_output().expect("an end");
+    assert_eq!(
+        (done.status.code(), text(&done.stdout)),
+        (Some(0), "2\n".to_owned())
+    );
+    for name in ["copy", "input"] {
+        let before = fs::read(work.join(name)).expect("its file");
+        fs::write(work.join(name), "").expect("its file");
+        let done = restart(&[], &file).wait_with_output().expect("an end");
+        assert!(
+            done.status.code() == Some(125)
+                && text(&done.stderr).contains(&format!("{name} has 0 bytes")),
+            "{done:?}"
+        );
+        fs::write(work.join(name), before).expect("its file");
+    }
+    assert_eq!(running.finish().problems, Vec::<String>::new());
+}

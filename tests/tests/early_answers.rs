@@ -1,4 +1,4 @@
-//! Calls that are answered without home: from the path cache, small writes, seeks and pipes.
+//! Calls that are answered without home: by delegations, and through the shortcuts of pipes.
 
 use std::fs;
 
@@ -6,17 +6,10 @@ use homenode_tests::{Case, Running, Way, check, guest};
 use node::api::job::Client;
 
 #[test]
-fn programs_that_answer_themselves_see_what_others_see() {
-    for name in ["paths_change", "paths_inside"] {
-        check(Way::Inside, &guest(name));
-    }
-}
-
-#[test]
 fn habits_of_programs_give_the_native_results() {
     let case = || guest("files_habits").env("SEQUENCES", "400");
-    check(Way::Inside, &case().env("SEED", "2"));
-    check(Way::Inside, &case().env("SEED", "3").env("THREADS", "1"));
+    check(Way::Elsewhere, &case().env("SEED", "2"));
+    check(Way::Elsewhere, &case().env("SEED", "3").env("THREADS", "1"));
 }
 
 /// A build looks for its tools before it has made them.
@@ -28,18 +21,11 @@ for n in 1 2 3; do
      cc -o $n/tool tool.c && env PATH=$PWD/$n tool && touch $n/ran) &
 done; wait; echo */ran";
     let case = Case::script("sh", script).says("1/ran 2/ran 3/ran");
-    check(Way::Inside, &case);
+    check(Way::Elsewhere, &case);
 }
 
 #[test]
-fn files_and_small_writes_do_not_stop_a_guest_that_answers_itself() {
-    for name in ["files_inside", "files_inside_static", "files_threads"] {
-        check(Way::Inside, &guest(name).env("INSIDE", "1"));
-    }
-}
-
-#[test]
-fn a_move_loses_nothing_that_a_guest_has_answered_itself() {
+fn a_move_loses_nothing_that_a_host_has_answered() {
     const WORK: &str = "import os, time
 whole, end, count = open('/etc/passwd', 'rb').read(), time.time() + .5, 0
 while time.time() < end:
@@ -53,71 +39,63 @@ os.write(1, b'%d whole\\n' % (count + 1))";
     let case = Case::script("sh", script)
         .file("work.py", WORK)
         .says("whole");
-    check(Way::Stirred, &case.option("--path-cache=all"));
+    check(Way::Stirred, &case);
 }
 
-/// Runs `work` 20,000 times. Returns how many calls have reached home, and how many have stopped the guest.
-fn calls(work: &str, option: &str) -> (u64, u64) {
+/// Runs `work` 20,000 times. Returns how many calls have reached home.
+fn calls(work: &str, option: &str) -> u64 {
     let script = format!(
-        "import os, resource, time\n\
+        "import os, time\n\
          out = os.popen('cat > /dev/null', 'w')\n\
          near, far = os.pipe(); file = os.open('file', os.O_CREAT | os.O_RDWR)\n\
          for _ in range(500): {work}; time.sleep(.002)\n\
          for _ in range(20000): {work}\n\
-         print(resource.getrusage(0).ru_nvcsw, 'stops', flush=True)\n\
+         print('done', flush=True)\n\
          while not os.path.exists('end'): time.sleep(.01)"
     );
     let running = Running::start(
         &Case::script("python3", &script).option(option),
         Way::Elsewhere,
     );
-    running.await_output("stops");
+    running.await_output("done");
     let listing = Client::of_process(running.pid())
         .and_then(Client::list)
         .expect("a job that runs");
     fs::write(running.work().join("end"), "").expect("a file of our own");
-    let said = String::from_utf8(running.finish().stdout).expect("text");
-    (
-        listing.calls,
-        said.trim_end_matches(" stops\n").parse().expect("a count"),
-    )
+    assert_eq!(running.finish().problems, Vec::<String>::new());
+    listing.calls
 }
 
 #[test]
 fn a_small_file_is_read_without_home() {
     let work = "fd = os.open('/etc/passwd', 0); os.read(fd, 99); os.close(fd)";
-    assert!(calls(work, "--path-cache=off").0 >= 20_000);
-    assert!(calls(work, "--path-cache=host").0 < 10_000);
+    assert!(calls(work, "--path-cache=off") >= 20_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn marking_all_descriptors_for_exec_ends_no_early_answers() {
     let work = "import ctypes; _ or ctypes.CDLL(None).syscall(436, 3, 99, 4); os.close(os.open('/etc/passwd', 0))";
-    assert!(calls(work, "--path-cache=host").0 < 10_000);
-}
-
-#[test]
-fn a_look_at_a_path_does_not_stop_a_guest_that_answers_itself() {
-    assert!(calls("os.stat('/etc/passwd')", "--path-cache=all").1 < 10_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn small_writes_do_not_wait_for_home() {
     let work = "os.write(out.fileno(), b'x')";
-    assert!(calls(work, "--no-write-behind").0 >= 20_000);
-    assert!(calls(work, "--path-cache=host").0 < 10_000);
+    assert!(calls(work, "--no-write-behind") >= 20_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn a_pipe_between_guests_needs_no_way_home() {
     let work = "os.write(far, b'x'); os.read(near, 1)";
-    assert!(calls(work, "--no-write-behind").0 >= 40_000);
-    assert!(calls(work, "--path-cache=host").0 < 10_000);
+    assert!(calls(work, "--no-write-behind") >= 40_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn seeks_in_a_written_file_do_not_wait_for_home() {
-    assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host").0 < 10_000);
+    assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host") < 10_000);
 }
 
 #[test]
@@ -165,19 +143,31 @@ while select.select([near], [], [], 0)[0]:
 #[test]
 fn a_signal_that_is_ignored_for_a_moment_is_no_news_for_home() {
     let work = "import signal; signal.signal(1, signal.SIG_IGN); signal.signal(1, print)";
-    assert!(calls(work, "--no-read-ahead").0 >= 40_000);
-    assert!(calls(work, "--path-cache=host").0 < 10_000);
+    assert!(calls(work, "--no-read-ahead") >= 40_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn a_read_after_a_write_of_a_small_file_does_not_wait_for_home() {
     let work = "os.write(file, b'x'); os.lseek(file, 0, 0); os.read(file, 1); os.lseek(file, 0, 0)";
-    assert!(calls(work, "--path-cache=off").0 < 30_000);
+    assert!(calls(work, "--path-cache=off") < 30_000);
+}
+
+#[test]
+fn a_directory_is_walked_without_home() {
+    let work = "d = os.open('/usr/bin', os.O_DIRECTORY | os.O_NOFOLLOW); os.stat('env', dir_fd=d); os.close(d); os.listdir('/usr')";
+    assert!(calls(work, "--path-cache=compilers") < 10_000);
+}
+
+#[test]
+fn writes_to_a_file_do_not_wait_for_home() {
+    let work = "os.write(file, b'x' * 500)";
+    assert!(calls(work, "--no-write-behind") >= 20_000);
+    assert!(calls(work, "--path-cache=host") < 10_000);
 }
 
 #[test]
 fn status_and_flag_of_a_new_file_come_with_its_open() {
-    let work =
-        "import fcntl; fd = os.open('file', 0); fcntl.fcntl(fd, 2, 0); os.fstat(fd); os.close(fd)";
-    assert!(calls(work, "--path-cache=off").0 < 30_000);
+    let work = "import fcntl; _ or open('new', 'w').close(); fd = os.open('new', 0); fcntl.fcntl(fd, 2, 0); os.fstat(fd); os.close(fd)";
+    assert!(calls(work, "--path-cache=off") < 30_000);
 }

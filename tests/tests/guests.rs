@@ -81,9 +81,9 @@ guests! {
         rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_sizes rows_terminal settings signal_child signal_default
         signal_ends_wait signal_leaderless signal_fault signal_fd signal_group
         shared_calls shared_duplicate shared_files shared_news shared_reading shared_results shared_turns signal_handler signal_mask signal_refused signal_restart signal_siginfo signal_stack signal_storm signal_toggled
-        segments segments_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_waits
+        segments shared_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_waits
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
-        files_inside files_inside_static files_threads paths_change paths_inside pipe_busy write_bursts write_large_signal write_terminal write_vectors;
+        files_cached files_threads paths_change paths_threads pipe_busy write_bursts write_large_signal write_terminal write_vectors;
     needs_home:
         namespaces rows_at_home rows_ioctl_home rows_network_home sealed shared_group shared_memory mmap_changes
         vfork_waits;

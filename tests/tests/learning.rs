@@ -58,7 +58,7 @@ fn needs_of_remote_runs_are_learned_and_stored() {
 fn a_run_at_home_and_elsewhere_counts_once() {
     let cluster = Cluster::of(2, "speed = 1\n[balance]\nmigrate = false");
     let home = cluster.node(1);
-    let script = "while [ ! -e stop ]; do i=0; while [ $i -lt 10000 ]; do i=$((i + 1)); done; done";
+    let script = "while [ ! -e stop ]; do umask 22; i=0; while [ $i -lt 10000 ]; do i=$((i + 1)); done; done";
     let job = home.spawn("mosexec", &["--", "sh", "-c", script]);
     let pid = job.id().to_string();
     let moved = |to: &str| {

@@ -68,7 +68,8 @@ fn figures_tell_what_happens() {
     assert_eq!(value(body, "homenode_core_speed_ratio"), Some(1.0));
     assert!(value(body, "homenode_datagrams_sent_total").is_some_and(|count| count > 0.0));
     assert!(value(body, "homenode_datagram_received_bytes_total").is_some_and(|count| count > 0.0));
-    let script = "while [ ! -e stop ]; do i=0; while [ $i -lt 1000 ]; do i=$((i + 1)); done; done";
+    let script =
+        "while [ ! -e stop ]; do umask 22; i=0; while [ $i -lt 1000 ]; do i=$((i + 1)); done; done";
     let home = cluster.node(1);
     let job = home.spawn("mosexec", &["--", "sh", "-c", script]);
     let moved = "homenode_moves_total{reason=\"sooner\",result=\"moved\"}";

@@ -153,7 +153,8 @@ impl Drop for Top {
 fn a_key_moves_a_process() {
     let cluster = Cluster::of(2, "[balance]\nmigrate = false");
     let home = cluster.node(1);
-    let script = "while [ ! -e stop ]; do i=0; while [ $i -lt 1000 ]; do i=$((i + 1)); done; done";
+    let script =
+        "while [ ! -e stop ]; do umask 22; i=0; while [ $i -lt 1000 ]; do i=$((i + 1)); done; done";
     // Its host on this machine shows it by this name, and nothing else.
     let name = format!("of-{}", std::process::id());
     let job = home.spawn("mosexec", &["--on", "n2", "--", "sh", "-c", script, &name]);

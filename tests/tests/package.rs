@@ -34,7 +34,7 @@ exec 2>&1 bash -ec "$3"
 
 const USE: &str = r#"
 dpkg -i /tmp/homenode_*.deb >/tmp/installed
-systemd-analyze verify /usr/lib/systemd/system/homenode.service
+systemd-analyze verify /usr/lib/systemd/system/homenode.service /usr/lib/systemd/system/homenode-sleep.service
 XDG_RUNTIME_DIR=/run systemd-analyze --user verify /usr/lib/systemd/user/homenode.service
 test -L /etc/systemd/system/multi-user.target.wants/homenode.service
 setpriv --reuid 65534 --clear-groups mosexec --version >/dev/null
@@ -109,6 +109,20 @@ hard='NoNewPrivileges=yes ProtectSystem=strict ProtectHome=yes PrivateTmp=yes Pr
     SystemCallFilter=@system-service SystemCallFilter=@debug SystemCallFilter=@mount SystemCallFilter=seccomp'
 serve $hard
 test "$(mosexec --on beta -- echo there)" = there
+# Its guests stay at a restart, and go home before the machine sleeps or the service stops.
+mosexec --on beta --lock -- sh -c 'echo begun; until [ -e /root/over ]; do :; done' >/root/guest & job=$!
+is_away() { migrate $job beta 2>&1 | grep -q 'there already'; }
+until [ -s /root/guest ]; do sleep 0.1; done
+systemctl restart homenode
+is_away
+until HOMENODE_SOCKET=/run/homenode/beta mosctl status; do sleep 0.1; done
+systemctl start homenode-sleep
+pgrep homenode-runtim && exit 1
+until migrate $job beta; do sleep 0.1; done
+systemctl stop homenode
+pgrep homenode-runtim && exit 1
+touch /root/over
+wait $job
 serve $hard RestrictNamespaces=yes MemoryDenyWriteExecute=yes ProtectKernelTunables=yes
 grep 'systemd forbids here: .* RestrictNamespaces=no MemoryDenyWriteExecute=no ProtectKernelTunables=no' /root/why
 mosctl stop

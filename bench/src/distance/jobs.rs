@@ -113,4 +113,35 @@ const JOBS: &[[&str; 3]] = &[
         "",
         "$RUN sh -c 'seq 12000000 | tr 0-9 a-j | gzip -1 | gzip -d | sha256sum'",
     ],
+    // For the ways `far` and `far-again`.
+    [
+        "imports",
+        "",
+        "$RUN python3 -c 'import sklearn.ensemble, pandas'",
+    ],
+    [
+        "compiles",
+        r#"for n in {1..40}; do printf '#include <stdio.h>\nint f(void) { return puts("%d"); }\n' $n > $n.c; done"#,
+        "$RUN make -sB {1..40}.o; cat *.o | cksum",
+    ],
+    [
+        "tree",
+        "",
+        "$RUN grep -rqF 'no module says this' --include '*.py*' /usr/lib/python3.* || test $? = 1",
+    ],
+    [
+        "small-writes",
+        "",
+        r#"$RUN perl -e 'open F, ">out"; syswrite F, "line $_\n" for 1 .. 200_000'; cksum < out"#,
+    ],
+    [
+        "read",
+        "head -c 1G /dev/urandom > in",
+        "$RUN perl -e 'open F, \"in\"; 1 while sysread F, $_, 1 << 17'",
+    ],
+    [
+        "write",
+        "head -c 1M /dev/urandom > in",
+        r#"$RUN perl -e 'open F, "in"; sysread F, $d, 1 << 20; open F, ">out"; syswrite F, $d, 1 << 17, $_ % 8 << 17 for 1 .. 8192'; stat -c %s out"#,
+    ],
 ];

@@ -27,13 +27,20 @@ const MOVED_MIB: u32 = 256;
 const CHANGE_AFTER: Duration = Duration::from_secs(2);
 /// Time in which the load of the last run fades, and inputs get old enough to be cached.
 const SETTLE: Duration = Duration::from_secs(2);
+const AS_NOBODY: [&str; 4] = [
+    "setpriv",
+    "--reuid=nobody",
+    "--regid=nogroup",
+    "--clear-groups",
+];
 const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Times jobs with a second node / on the first node alone; 0.5 is ideal. Needs root.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// make, pool, xz, two-builds, small-files, walks, pipeline; move: 256 MiB of random memory / the cable's rate;
+    /// make, pool, xz, two-builds, small-files, walks, pipeline; for the far node: imports, compiles, tree,
+    /// small-writes, read, write; move: 256 MiB of random memory / the cable's rate;
     /// costs: measured times / what the balancer and the simulator charge
     #[arg(default_values = ["make", "pool", "xz", MOVE])]
     jobs: Vec<String>,
@@ -62,6 +69,15 @@ struct Options {
     /// Hide gcc from the far node, which has to copy it
     #[arg(long)]
     lacks_compiler: bool,
+    /// Hide this directory from the far node, which has to copy its files (may be repeated)
+    #[arg(long, value_name = "DIR")]
+    hide: Vec<String>,
+    /// Run the jobs as an ordinary user, who must be able to reach this workspace
+    #[arg(long)]
+    unprivileged: bool,
+    /// Print the report of each run, which costs some time
+    #[arg(long)]
+    report: bool,
     /// Print each move with its reason
     #[arg(long)]
     moves: bool,
@@ -81,6 +97,10 @@ enum Way {
     First,
     /// The same once more
     Again,
+    /// mosexec --on far --lock
+    Far,
+    /// The same once more
+    FarAgain,
     /// mosexec without options
     Plain,
     /// mosexec --home
@@ -178,6 +198,13 @@ fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result
     let (mut bases, mut rounds) = (Vec::new(), Vec::new());
     for _ in 0..options.runs {
         let pair = Pair::start(setup)?;
+        for directory in &options.hide {
+            output(
+                &mut pair
+                    .far
+                    .command(&["mount", "-t", "tmpfs", "none", directory]),
+            )?;
+        }
         let run = |way| run(&pair, job, lua, way, setup.shape, options);
         if bases.is_empty() {
             bases.extend(against.map(run).transpose()?);
@@ -235,17 +262,29 @@ fn run(
     shape: Shape,
     options: &Options,
 ) -> Result<Run> {
-    let script = |script| {
-        let mut command = pair.near.command(&["bash", "-ec", script]);
+    let script = |user: &[&str], script| {
+        let mut command = pair
+            .near
+            .command(&[user, &["bash", "-ec", script]].concat());
         command.env("TOP", TOP).env("LUA", lua).env("CC", "gcc");
         command
     };
     pair.cable.reshape(shape);
     pair.near
         .sh("chmod -R u+rwx .; find . -mindepth 1 -delete")?;
-    output(&mut script(&job.prepare))?;
-    let mut command = script(&job.run);
-    let report = if options.against_cpu_time {
+    output(&mut script(&[], &job.prepare))?;
+    if options.unprivileged {
+        pair.near.sh(r#"chmod a+x .. ../near; mkdir -p "$HOMENODE_CACHE"; chown -R nobody . "$HOMENODE_CACHE""#)?;
+    }
+    let mut command = script(
+        if options.unprivileged {
+            &AS_NOBODY
+        } else {
+            &[]
+        },
+        &job.run,
+    );
+    let report = if options.against_cpu_time || options.report {
         "--report"
     } else {
         ""
@@ -254,11 +293,14 @@ fn run(
         Way::Native => &mut command,
         Way::BothCores => command.env("RUN", format!("taskset --cpu-list {}", pair.cores())),
         Way::First | Way::Again => command.env("RUN", format!("mosexec {report} --best --")),
+        Way::Far | Way::FarAgain => {
+            command.env("RUN", format!("mosexec {report} --on far --lock --"))
+        }
         Way::Plain => command.env("RUN", format!("mosexec {report} --")),
         Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
         Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),
     };
-    if matches!(way, Way::First | Way::Again | Way::Plain) {
+    if !matches!(way, Way::Native | Way::BothCores | Way::Home | Way::Distcc) {
         std::thread::sleep(SETTLE);
     }
     let moves = || -> Result<Vec<String>> {
@@ -270,6 +312,9 @@ fn run(
     pair.cable.take_carried();
     let (seconds, [said, errors]) = time(pair, &mut command, options.becomes)?;
     let carried = pair.cable.take_carried();
+    if options.report {
+        print!("{errors}");
+    }
     Ok(Run {
         seconds,
         said,

@@ -58,6 +58,12 @@ pub(crate) enum Verb {
     Status,
     /// Show all nodes and their load
     Nodes,
+    /// Show the cache of guests' files on this node
+    Cache {
+        /// Empty it
+        #[arg(long)]
+        clear: bool,
+    },
     /// Show what has happened lately
     Events {
         /// Go on with what happens from now on
@@ -76,7 +82,22 @@ pub(crate) enum Verb {
     /// It has a token: whoever has that can move the processes of this node's jobs.
     Web,
     /// Let this node take no guests any more
-    Drain,
+    Drain {
+        /// Also do what expel does
+        #[arg(long)]
+        wait: bool,
+        /// Wait no longer than this
+        #[arg(long, value_name = "SECONDS", requires = "wait")]
+        within: Option<u64>,
+    },
+    /// Send all guests home, also those of --lock, and wait until their last page has left
+    ///
+    /// Exit status: 0 if none is left, else 1.
+    Expel {
+        /// Wait no longer than this
+        #[arg(long, value_name = "SECONDS")]
+        within: Option<u64>,
+    },
     /// Let this node take guests again
     Undrain,
     /// Call all of your processes home, for root everybody's of this node

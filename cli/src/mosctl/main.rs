@@ -6,12 +6,14 @@
 //! | `join.rs` | making a cluster, inviting to it, joining it |
 //! | `own_addresses.rs` | addresses under which others may reach this machine |
 //! | `service.rs` | starting and ending the daemon |
+//! | `drain.rs` | emptying this node |
 //! | `show.rs` | nodes, status and events as text |
 //! | `doctor.rs` | trying all that a cluster needs |
 #![forbid(unsafe_code)]
 
 mod args;
 mod doctor;
+mod drain;
 mod join;
 mod own_addresses;
 mod service;
@@ -61,10 +63,16 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Stop => service::stop(cli, &config),
         Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
         Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
+        Verb::Cache { clear } => show::cache(cli, &config, *clear),
         Verb::Events { follow, lines } => show::events(cli, &config, *follow, *lines),
         Verb::Doctor => doctor::run(cli, &config),
         Verb::Web => show::web(client(cli, &config)?),
-        Verb::Drain => tell(Request::Drain { closed: true }),
+        Verb::Drain { wait: false, .. } => tell(Request::Drain { closed: true }),
+        Verb::Drain { within, .. } => {
+            tell(Request::Drain { closed: true })?;
+            drain::expel(client(cli, &config)?, *within)
+        }
+        Verb::Expel { within } => drain::expel(client(cli, &config)?, *within),
         Verb::Undrain => tell(Request::Drain { closed: false }),
         Verb::Bring => bring(),
         Verb::Revoke { node } => tell(Request::Revoke { node: node.clone() }),

@@ -22,6 +22,45 @@ pub(crate) fn web(client: Client) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Shows the cache of guests' files; with `clear` after emptying it.
+pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<()> {
+    let Reply::Cache(all) = client(cli, config)?.ask(&Request::Cache { clear })? else {
+        bail!("the node daemon gives another reply");
+    };
+    if cli.json {
+        return print_json(&all);
+    }
+    let mut out = std::io::stdout().lock();
+    let width = all
+        .iter()
+        .map(|cached| cached.home.len())
+        .fold(4, usize::max);
+    if !all.is_empty() {
+        writeln!(
+            out,
+            "{:width$} {:>6} {:>7} {:>8}",
+            "HOME", "USER", "FILES", "MIB"
+        )?;
+    }
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    for cached in &all {
+        writeln!(
+            out,
+            "{:width$} {:>6} {:>7} {:>8.1}",
+            cached.home,
+            cached.user,
+            cached.files,
+            mib(cached.bytes)
+        )?;
+    }
+    let used = mib(all.iter().map(|cached| cached.bytes).sum());
+    Ok(writeln!(
+        out,
+        "{used:.1} of {} MiB are used (guests.cache_mib)",
+        config.guests.cache_mib
+    )?)
+}
+
 /// Shows the last `lines` events, or all that are known; with `follow` also those to come.
 pub(crate) fn events(
     cli: &Cli,

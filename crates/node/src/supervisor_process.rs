@@ -3,6 +3,8 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
@@ -20,6 +22,7 @@ pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 pub fn start(programs: &Path, told: &RuntimeSetup) -> anyhow::Result<(Child, Option<ChildStderr>)> {
     let program = programs.join("homenode-runtime");
     let mut child = Command::new(&program)
+        .args(told.hosting.iter().flat_map(|of| [&of.node, &of.home]))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -33,6 +36,47 @@ pub fn start(programs: &Path, told: &RuntimeSetup) -> anyhow::Result<(Child, Opt
     }
     let log = child.stderr.take();
     Ok((child, log))
+}
+
+/// A runtime that a daemon has started.
+pub struct Runtime {
+    /// Its pid.
+    pub pid: u32,
+    /// A descriptor of it.
+    pub pidfd: OwnedFd,
+    /// Name of its job's home node.
+    pub home: String,
+}
+
+/// Finds our user's runtimes that a daemon of the node with this key has started: their arguments say so.
+pub fn of_node(node: &str) -> Vec<Runtime> {
+    let home_of = |pid: u32| {
+        let words = sys::proc_text::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let [program, key, home, ""] = Vec::from_iter(words.split('\0'))[..] else {
+            return None;
+        };
+        let is_ours = || {
+            fs::metadata(format!("/proc/{pid}"))
+                .is_ok_and(|meta| meta.uid() == sys::process::ids().uid)
+        };
+        (key == node && program.ends_with("/homenode-runtime") && is_ours())
+            .then(|| home.to_owned())
+    };
+    let runtime = |entry: fs::DirEntry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        // Reading the arguments of any process could wait for its memory.
+        fs::read(entry.path().join("comm"))
+            .ok()
+            .filter(|name| name == b"homenode-runtim\n")?;
+        let pidfd = sys::pidfd::open(pid.cast_signed()).ok()?;
+        Some(Runtime {
+            pid,
+            pidfd,
+            home: home_of(pid)?,
+        })
+    };
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    all.filter_map(runtime).collect()
 }
 
 /// Hands over what is logged line by line, until its end.

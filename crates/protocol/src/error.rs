@@ -61,6 +61,17 @@ pub enum LaneError {
 }
 
 impl LaneError {
+    /// Whether nothing has answered, as opposed to an answer that says no.
+    pub fn is_silence(&self) -> bool {
+        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        match self {
+            LaneError::Io { source, .. } => {
+                [TimedOut, HostUnreachable, NetworkUnreachable].contains(&source.kind())
+            }
+            error => matches!(error, LaneError::Silent | LaneError::TimedOut),
+        }
+    }
+
     /// Sorts an I/O failure of an established connection: a connection that is gone is
     /// [`Closed`](Self::Closed), one that the kernel has given up [`Silent`](Self::Silent), everything
     /// else [`Io`](Self::Io).

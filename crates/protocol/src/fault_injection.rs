@@ -69,6 +69,9 @@ pub const POINTS: &[&str] = &[
     //
     // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
     "pipe",
+    //
+    // A write that has returned already: a later call fails, or the process.
+    "write-back",
 ];
 
 static WANTED: LazyLock<HashSet<String>> = LazyLock::new(|| {

@@ -25,6 +25,7 @@
 //! | `transport/seal.rs`, `transport/compression.rs` | encryption and compression of frames |
 //! | `transport/connection.rs`, `transport/outgoing.rs` | going on over another TCP connection when one is lost |
 //! | `transport/keepalive.rs` | noticing that the other node, or a connection, is gone |
+//! | `transport/absence.rs` | noticing that this node has been away |
 //! | `transport/datagram.rs` | sealed datagrams between nodes |
 //! | `messages/` | payloads, one file for each feature |
 //! | `fault_injection.rs`, `log.rs` | faults on demand for tests; the form of log lines |

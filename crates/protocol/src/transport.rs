@@ -1,6 +1,7 @@
 //! Authenticated, encrypted frames over TCP, and sealed datagrams.
 
-pub(crate) mod compression;
+pub mod absence;
+pub mod compression;
 pub(crate) mod connection;
 pub mod datagram;
 pub mod frame;

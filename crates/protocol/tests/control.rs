@@ -41,7 +41,6 @@ fn to_host() -> impl Strategy<Value = ToHost> {
         Just(ToHost::Shutdown),
         (pid(), apart()).prop_map(|(pid, apart)| ToHost::CallHome { pid, apart }),
         (pid(), ".*").prop_map(|(pid, reason)| ToHost::Remain { pid, reason }),
-        any::<u64>().prop_map(|stream| ToHost::Recall { stream }),
         any::<u64>().prop_map(|number| ToHost::Files { number }),
         (pid(), any::<u64>()).prop_map(|(pid, departure)| ToHost::Prepare { pid, departure }),
         (pid(), pid(), any::<u64>(), pid()).prop_map(|(pid, tid, seq, signal)| ToHost::Waits {
@@ -81,8 +80,6 @@ fn to_home() -> impl Strategy<Value = ToHome> {
         (int(), int()).prop_map(|(pid, signal)| ToHome::StopSelf { pid, signal }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::Cannot { pid, reason }),
         (int(), any::<u64>()).prop_map(|(pid, placement)| ToHome::Running { pid, placement }),
-        any::<(u64, u64)>().prop_map(|(stream, told)| ToHome::Recalled { stream, told }),
-        (int(), any::<u64>()).prop_map(|(pid, stream)| ToHome::ReadOver { pid, stream }),
         (int(), ".*").prop_map(|(pid, text)| ToHome::Say { pid, text }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::AskReturn { pid, reason }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::Remains { pid, reason }),
@@ -237,7 +234,6 @@ fn numbers_of_messages_do_not_change() {
             pid,
             reason: String::new(),
         },
-        ToHost::Recall { stream: 0 },
         ToHost::Waits {
             pid,
             tid,
@@ -285,8 +281,6 @@ fn numbers_of_messages_do_not_change() {
             pid,
             reason: String::new(),
         },
-        ToHome::Recalled { stream: 0, told: 0 },
-        ToHome::ReadOver { pid, stream: 0 },
         ToHome::Starved {
             pid,
             departure: 0,

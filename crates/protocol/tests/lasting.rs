@@ -156,7 +156,8 @@ fn connect(way: SocketAddr, secret: &Secret) -> Lane {
     };
     // The first attempt may be cut short.
     let lane = (0..10).find_map(|_| again().ok()).expect("a lane");
-    lane.last_by(Arc::new(again)).expect("a lasting lane")
+    lane.last_by(Arc::new(again), std::time::Duration::ZERO)
+        .expect("a lasting lane")
 }
 
 /// The content of a frame, which tells its number.
@@ -198,7 +199,7 @@ fn each_frame_arrives_once_whatever_happens_to_the_connections() {
             assert_eq!((frame.kind, frame.request), (Kind::Call, number));
             assert!(frame.payload == content(number), "request {number}");
             for aside in 0..ASIDE {
-                send(&mut answers, Kind::Pushed, number * ASIDE + aside).expect("a lane");
+                send(&mut answers, Kind::Updates, number * ASIDE + aside).expect("a lane");
             }
             send(&mut answers, Kind::Result, number).expect("a lane");
         }
@@ -251,7 +252,7 @@ fn much_under_way_in_both_directions_goes_on() {
                 pushes.send_rest().expect("a lane");
             } else if pushed < EACH {
                 pushes.begin().resize(LARGE, 1);
-                pushes.send_some(Kind::Pushed, pushed).expect("a lane");
+                pushes.send_some(Kind::Updates, pushed).expect("a lane");
                 pushed += 1;
             }
         }

@@ -326,7 +326,7 @@ fn queued_frames_leave_with_the_next_one_and_in_order() {
     let lengths = [0, 9, 5000, 1];
     for bytes in lengths {
         sender.begin().extend_from_slice(&pattern(bytes));
-        sender.queue(Kind::Owed, 0).unwrap();
+        sender.queue(Kind::After, 0).unwrap();
     }
     assert!(!receiver.is_ready());
     sender.send(Kind::Call, 1).unwrap();

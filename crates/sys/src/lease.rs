@@ -88,6 +88,19 @@ pub fn take_whole(file: BorrowedFd<'_>, watcher: i32) -> io::Result<()> {
     take_as(file, watcher, libc::F_WRLCK)
 }
 
+/// Whether `file` is the only open file description of its inode. The check holds a write lease for a moment, and leaves
+/// the description without owner and signal, as a new one is.
+pub fn is_only_open(file: BorrowedFd<'_>, watcher: i32) -> bool {
+    let is_only = take_whole(file, watcher)
+        .and_then(|()| give_back(file))
+        .is_ok();
+    for command in [F_SETSIG, libc::F_SETOWN] {
+        // SAFETY: no pointers are passed.
+        unsafe { libc::fcntl(file.as_raw_fd(), command, 0) };
+    }
+    is_only
+}
+
 fn take_as(file: BorrowedFd<'_>, watcher: i32, kind: i32) -> io::Result<()> {
     let fd = file.as_raw_fd();
     let owner = Owner {

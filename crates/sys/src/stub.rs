@@ -3,9 +3,7 @@
 //! It waits on a slot of the window ([`crate::window`]), executes the batch it finds there, stores
 //! the results, wakes the other side. It knows no system call by name and uses no stack. `r12`
 //! holds the slot's address, `r13d` the number of the last request served, `r14` the last result:
-//! the first argument of a call whose number has bit 32 set. With bit 33 that is the result of the
-//! batch's first call; with bit 34 a descriptor is closed before, whose number is in the bits from
-//! 40 on.
+//! the first argument of a call whose number has bit 32 set.
 #![allow(unsafe_code, reason = "machine code")]
 
 use std::arch::global_asm;
@@ -42,18 +40,9 @@ global_asm!(
     "4: test rbp, rbp",
     "jz 5f",
     "mov rax, [rbx]",
-    "bt rax, 34",
-    "jnc 6f",
-    "mov rdi, rax",
-    "shr rdi, 40",
-    "mov eax, 3",
-    "syscall",
-    "mov rax, [rbx]",
-    "6: mov rdi, [rbx + 8]",
+    "mov rdi, [rbx + 8]",
     "bt rax, 32",
     "cmovc rdi, r14",
-    "bt rax, 33",
-    "cmovc rdi, [r12 + 248]",
     "mov eax, eax",
     "mov rsi, [rbx + 16]",
     "mov rdx, [rbx + 24]",

@@ -34,16 +34,6 @@ const CALL_BYTES: usize = 64;
 
 /// In [`Call::nr`]: the first argument is the result of the call before.
 const ON_RESULT: u64 = 1 << 32;
-/// Like `ON_RESULT`, for the result of the batch's first call.
-const ON_FIRST: u64 = 1 << 33;
-/// A descriptor is closed before the call.
-const CLOSES: u64 = 1 << 34;
-/// Lowest bit of the number of a descriptor to close.
-const CLOSED_AT: u32 = 40;
-/// The largest that has room there.
-pub const CLOSED_MAX: i32 = (1 << (u64::BITS - CLOSED_AT)) - 1;
-// Offset at which the stub reads the result of the first call.
-const _: () = assert!(CALLS + 56 == 248);
 
 /// One system call for the stub.
 #[derive(Debug, Clone, Copy, Default)]
@@ -70,25 +60,6 @@ impl Call {
     pub fn on_result(self) -> Call {
         Call {
             nr: self.nr | ON_RESULT,
-            ..self
-        }
-    }
-
-    /// The same call on the result of the first call of the batch.
-    pub fn on_first(self) -> Call {
-        Call {
-            nr: self.nr | ON_FIRST,
-            ..self
-        }
-    }
-
-    /// The same call, made after descriptor `fd` has been closed, which is from 0 to
-    /// [`CLOSED_MAX`]. If the call turns out not to have been made, the descriptor may have been
-    /// closed all the same.
-    pub fn after_closing(self, fd: i32) -> Call {
-        debug_assert!((0..=CLOSED_MAX).contains(&fd));
-        Call {
-            nr: self.nr | CLOSES | (fd as u64) << CLOSED_AT,
             ..self
         }
     }

@@ -24,44 +24,17 @@ pub const CALLS: [(u32, Option<u32>); 8] = [
     (72, Some(3)),      // F_GETFL
 ];
 
-/// Frequent calls that make no descriptor, or only one for a child.
-const MAKE_NONE: &[u32] = &[
-    0,   // read
-    1,   // write
-    3,   // close
-    4,   // stat
-    5,   // fstat
-    6,   // lstat
-    7,   // poll
-    8,   // lseek
-    17,  // pread64
-    18,  // pwrite64
-    19,  // readv
-    20,  // writev
-    21,  // access
-    44,  // sendto
-    45,  // recvfrom
-    56,  // clone
-    57,  // fork
-    58,  // vfork
-    217, // getdents64
-    232, // epoll_wait
-    233, // epoll_ctl
-    262, // newfstatat
-    281, // epoll_pwait
-    332, // statx
-    435, // clone3
-];
-
 const DUP2: u32 = 33;
 const DUP3: u32 = 292;
 const FCNTL: u32 = 72;
 /// F_DUPFD and F_DUPFD_CLOEXEC.
 const DUPLICATES: [u32; 2] = [0, 1030];
 
-/// Whether call `nr` may make descriptors, with the lowest free numbers if it is successful.
-pub fn may_make(nr: u32) -> bool {
-    !MAKE_NONE.contains(&nr)
+/// Whether a call may make descriptors, with the lowest free numbers if it is successful.
+pub fn may_make(nr: u32, args: &[u64; 6]) -> bool {
+    use crate::effects::Effect::{HidesView, Makes, MakesSome, Opens};
+    crate::row(nr)
+        .is_none_or(|row| matches!(row.effect_of(args), Opens | Makes | MakesSome | HidesView))
 }
 
 /// Whether a call asks for a descriptor with a number of its own choice that may be high.

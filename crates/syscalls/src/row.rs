@@ -1,6 +1,7 @@
 //! Vocabulary of the table: routes, argument kinds and rows.
 
 use crate::command::{self, Command};
+use crate::effects::{Effect, Needs};
 use crate::interruption::{Interruption, Partial, Wait};
 
 /// Where a system call of a guest is executed.
@@ -238,6 +239,10 @@ pub struct Row {
     pub gap: &'static str,
     /// Its timeouts and partial results, which a migration must keep.
     pub interruption: Interruption,
+    /// What a host needs to answer it itself; `None`: it never does.
+    pub needs: Option<Needs>,
+    /// What it does to descriptors, unless its arguments say more: [`Row::effect_of`].
+    pub effect: Effect,
 }
 
 /// A row made definite for one call: the command tables have been consulted.
@@ -256,6 +261,18 @@ pub struct Resolved {
 }
 
 impl Row {
+    /// The row of a call that a host may answer with these rights.
+    pub(crate) const fn needs(mut self, needs: Needs) -> Row {
+        self.needs = Some(needs);
+        self
+    }
+
+    /// The row of a call that has this effect.
+    pub(crate) const fn does(mut self, effect: Effect) -> Row {
+        self.effect = effect;
+        self
+    }
+
     /// The row of a call that has this timeout.
     pub(crate) const fn timed(mut self, timeout: Wait) -> Row {
         self.interruption.timeout = Some(timeout);

@@ -9,6 +9,7 @@ mod process;
 mod signals;
 mod time;
 
+use crate::effects::Effect;
 use crate::interruption::Interruption;
 use crate::row::{Arg, Route, Row, Size};
 
@@ -108,6 +109,8 @@ const fn new(
         args,
         gap,
         interruption: Interruption::NONE,
+        needs: None,
+        effect: Effect::Uses,
     }
 }
 

@@ -6,6 +6,10 @@
 //! space until [`WireCall::place`] makes them addresses. Nothing here knows a
 //! system call by name, and nothing here trusts the sender.
 
+use std::ffi::{CStr, OsStr};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
 use zerocopy::little_endian::{I32, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -282,6 +286,12 @@ impl WireCall<'_> {
         }
         let from = *self.args.get(index)? as usize;
         self.input.get(from..from.checked_add(bytes)?)
+    }
+
+    /// The path in argument `index`, unless that is empty: fstatat(2), AT_EMPTY_PATH.
+    pub fn path(&self, index: usize) -> Option<&Path> {
+        let text = CStr::from_bytes_until_nul(self.input.get(self.offset(index)?..)?).ok()?;
+        (!text.is_empty()).then(|| Path::new(OsStr::from_bytes(text.to_bytes())))
     }
 
     /// Bytes of `data` that [`place`](Self::place) fills.

@@ -12,7 +12,7 @@ const BUSY_CORES_MIN: f64 = 0.5;
 /// With more bytes for each round trip, throughput counts rather than latency.
 const BULK_BYTES: u64 = 64 << 10;
 
-/// Calls that the path cache answers.
+/// Calls that the delegation of a path answers.
 const LOOKUPS: &[&str] = &[
     "openat",
     "open",
@@ -86,7 +86,6 @@ fn for_waits(figures: &Figures) -> String {
     let (is_lookup, is_read) = (LOOKUPS.contains(&call), READS.contains(&call));
     let is_write = WRITES.contains(&call);
     let turned_off = [
-        // The path cache needs the leases of read-ahead.
         (
             "--no-read-ahead",
             options.no_read_ahead && (is_read || is_lookup),

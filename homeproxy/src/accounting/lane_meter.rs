@@ -4,7 +4,6 @@
 //! request. Home subtracts the time that the call took here: a wait4(2) or a read of an empty pipe
 //! blocks as long natively. The rest is the cost of the distance.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -24,7 +23,7 @@ pub(crate) struct LaneMeter<'a> {
     node: u32,
     /// Arrival of the frame that is being served.
     arrived: Instant,
-    /// Time for which the next request was held up behind other threads of its process, which may be stopped.
+    /// Time for which the next request was held up behind earlier calls of its process, which may be stopped.
     held_up: Duration,
     /// The last request, until the host has reported its latency.
     request: Option<Request>,
@@ -62,7 +61,6 @@ impl<'a> LaneMeter<'a> {
             }
             (Kind::FetchFile, _) => self.count(tid, FILE_COPY, Target::None),
             (Kind::Fork, _) => self.count(tid, "clone", Target::None),
-            (Kind::Room | Kind::View | Kind::Settled, _) => self.count(tid, INTERNAL, Target::None),
             // Calls are counted when they are parsed. Images count towards starts and moves.
             _ => {}
         }
@@ -89,10 +87,10 @@ impl<'a> LaneMeter<'a> {
         });
     }
 
-    /// Notes that the frame, which orders the next request behind other lanes, has been served.
-    pub(crate) fn held_up(&mut self) {
+    /// Notes that the next request has been held up `since` then, while the deputy caught up.
+    pub(crate) fn held_up(&mut self, since: Instant) {
         if self.journal.is_some() {
-            self.held_up += self.arrived.elapsed();
+            self.held_up += since.elapsed();
         }
     }
 
@@ -141,21 +139,13 @@ fn of_call(call: &WireCall<'_>, tid: i32) -> Option<Target> {
     let row = syscalls::row(call.nr)?;
     let first = |kind| row.args.iter().position(|arg| *arg == kind);
     let fd = first(Arg::Fd).map(|index| call.args[index] as i32);
-    let path = first(Arg::Path).and_then(|index| path_argument(call, index));
+    let path = first(Arg::Path).and_then(|index| call.path(index));
     Some(match path {
         Some(path) if path.is_absolute() => of_file(path),
         Some(path) => of_file(&link(tid, fd.unwrap_or(libc::AT_FDCWD))?.join(path)),
         None if row.name.starts_with("getdents") => Target::Directory(link(tid, fd?)?),
         None => of_descriptor(tid, fd?),
     })
-}
-
-/// Returns the path in argument `index`, unless that is empty: fstatat(2), AT_EMPTY_PATH.
-fn path_argument<'a>(call: &'a WireCall<'_>, index: usize) -> Option<&'a Path> {
-    let bytes = call.input_bytes().checked_sub(call.offset(index)?)?;
-    let text = call.input(index, bytes.min(libc::PATH_MAX as usize))?;
-    let text = &text[..memchr::memchr(0, text)?];
-    (!text.is_empty()).then(|| Path::new(OsStr::from_bytes(text)))
 }
 
 /// Returns the name of a descriptor of thread `tid`, or of its working directory: proc_pid_fd(5).

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
 use node::api::job::HOME_NODE;
-use node::api::job_setup::{Answering, Setup};
+use node::api::job_setup::Setup;
 use protocol::Traffic;
 use sys::pidfd;
 
@@ -39,7 +39,7 @@ impl Profile {
             best: setup.best,
             begins_away: setup.node != HOME_NODE,
             shuffle: setup.shuffle_ms.is_some(),
-            no_path_cache: setup.path_cache == Answering::Off,
+            no_path_cache: !setup.path_cache,
             no_read_ahead: !setup.read_ahead,
             no_write_behind: !setup.write_behind,
             no_post_copy: !setup.post_copy,

@@ -182,7 +182,14 @@ fn open_file(pid: i32, number: i32, streams: &Streams) -> anyhow::Result<(OpenFi
         "{} sends signals (O_ASYNC)",
         name()
     );
-    if let Some(stream) = streams.find(number, &meta) {
+    let there = fs::metadata(&target);
+    let is_there = there.is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()));
+    // Another standard input would begin where this one has begun.
+    let is_partly_read = meta.is_file()
+        && is_there
+        && position > 0
+        && flags as i32 & libc::O_ACCMODE == libc::O_RDONLY;
+    if let Some(stream) = streams.find(number, &meta).filter(|_| !is_partly_read) {
         return Ok((OpenFile::Inherited(stream), flags));
     }
     let kind = meta.file_type();
@@ -204,8 +211,6 @@ fn open_file(pid: i32, number: i32, streams: &Streams) -> anyhow::Result<(OpenFi
     if let Some(what) = what {
         bail!("{} is {what}, which cannot be opened again", name());
     }
-    let there = fs::metadata(&target);
-    let is_there = there.is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()));
     ensure!(
         is_there,
         "{} is deleted, or another file has its name",
@@ -282,6 +287,19 @@ pub(crate) fn check_there(file: &OpenFile, target: i32) -> anyhow::Result<()> {
                 _ => meta.file_type().is_char_device(),
             };
             ensure!(is_same, "{name}, which was open, is of another kind now");
+            if let OpenFile::File {
+                position,
+                flags,
+                is_directory: false,
+                ..
+            } = file
+            {
+                ensure!(
+                    *flags as i32 & libc::O_APPEND != 0 || meta.len() >= *position,
+                    "{name} has {} bytes, but the process was at byte {position}: bring back the file as it was then",
+                    meta.len()
+                );
+            }
         }
     }
     Ok(())

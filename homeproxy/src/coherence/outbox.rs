@@ -61,7 +61,7 @@ impl Outbox {
             return Ok(());
         };
         encode(message, data, sender.begin())?;
-        if sender.send_some(Kind::Coherence, 0)? {
+        if sender.send_some(Kind::Coherence, self.host.outbox.recalled())? {
             queue.sender = Some(sender);
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl Outbox {
             queue.bytes -= payload.len();
             drop(queue);
             sender.begin().extend_from_slice(&payload);
-            sender.send(Kind::Coherence, 0)?;
+            sender.send(Kind::Coherence, self.host.outbox.recalled())?;
         }
     }
 

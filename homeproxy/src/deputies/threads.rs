@@ -36,6 +36,10 @@ impl Threads {
         }
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<DeputyThread>> {
+        self.by_tid.values()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.by_tid.len()
     }

@@ -1,8 +1,9 @@
 //! File systems whose leases can be relied on.
 
 use std::os::fd::AsFd;
+use std::path::Path;
 
-use nix::sys::statfs::fstatfs;
+use nix::sys::statfs::{fstatfs, statfs};
 
 /// `f_type` of file systems on which a lease reports every change of a file, statfs(2).
 pub(crate) const FILE_SYSTEMS: &[u64] = &[
@@ -21,4 +22,9 @@ pub(super) const OVERLAYFS: u64 = 0x794c_7630;
 /// Whether `file` is on one of [`FILE_SYSTEMS`].
 pub(crate) fn is_local(file: impl AsFd) -> bool {
     fstatfs(file).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
+}
+
+/// The same for the file at `path`.
+pub(crate) fn is_local_at(path: &Path) -> bool {
+    statfs(path).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
 }

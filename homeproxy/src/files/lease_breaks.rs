@@ -51,7 +51,7 @@ impl LeaseBreaks {
         let seconds = std::fs::read_to_string("/proc/sys/fs/lease-break-time").ok()?;
         if seconds.trim().parse::<u64>().ok()? < BREAK_SECONDS_MIN {
             tracing::info!(
-                "nothing is read ahead: fs.lease-break-time is below {BREAK_SECONDS_MIN} seconds"
+                "no lease is taken: fs.lease-break-time is below {BREAK_SECONDS_MIN} seconds"
             );
             return None;
         }

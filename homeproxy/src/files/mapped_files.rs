@@ -217,6 +217,7 @@ impl Mapped {
         wanted: Wanted<'_>,
         is_read_only: bool,
     ) -> Mappable {
+        let _attaching = self.shared.watch_attachers();
         match self.shared.share(wanted, !is_read_only, by, &[]) {
             Ok(object) => Mappable::Shared {
                 object,
@@ -324,27 +325,28 @@ impl Mapped {
             .map_err(io::Error::other)
     }
 
-    /// Retains `file` for process `pid`, which has mapped it as `identity` without asking. `None`: it has changed,
+    /// Retains `file` for process `pid`, which has mapped it as content with `digest` without asking. `None`: it has changed,
     /// or may change at any time.
     pub(crate) fn hold_again(
         &self,
         pid: i32,
         file: &File,
-        identity: &FileIdentity,
+        digest: &[u8; 32],
         watcher: Option<i32>,
     ) -> Option<()> {
-        let meta = file.metadata().ok()?;
+        let (meta, user) = (file.metadata().ok()?, nix::unistd::geteuid());
+        let may_lease = user.is_root() || user.as_raw() == meta.uid();
         if let Some(kept) = lock(&self.kept).get_mut(&(meta.dev(), meta.ino()))
-            && kept.leased
+            && (kept.leased || !may_lease)
             && !kept.breaking
-            && kept.identity == *identity
+            && kept.identity.digest == *digest
         {
             kept.by.insert(pid);
             return Some(());
         }
         let own = mapped_files::open(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
-        let held = self.hold(pid, Arc::new(own), true, watcher).ok()?;
-        (held.digest == identity.digest).then_some(())
+        let held = self.hold(pid, Arc::new(own), false, watcher).ok()?;
+        (held.digest == *digest).then_some(())
     }
 
     /// Retains the files of process `parent` for its child, which has the same mappings.

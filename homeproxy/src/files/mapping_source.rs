@@ -6,11 +6,11 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::Path;
 
-use image::capture::maps::Line;
-use image::process_state::mapped_files;
+use image::capture::maps::{self, Line};
+use image::process_state::{mapped_files, shared_memory};
 use sys::maps::mapped_inode;
 
-use crate::files::writers::Identity;
+use crate::files::writers::{Identity, may_be_written};
 
 /// Ending of a name in maps that the file does not have any more.
 const NAMELESS: &str = " (deleted)";
@@ -68,9 +68,14 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
         .ok_or_else(|| "it has no name any more".to_owned())
 }
 
-/// Whether process `pid` may have a System V segment attached.
-pub(crate) fn has_segments(pid: i32) -> bool {
-    sys::proc_text::read(format!("/proc/{pid}/maps")).is_ok_and(|maps| maps.contains(SYSTEM_V))
+/// Whether process `pid` has memory that an unrelated process could map, too: a System V segment, or a shared
+/// mapping of a file that it may write.
+pub(crate) fn shares_with_strangers(pid: i32) -> bool {
+    maps::read(pid).unwrap_or_default().iter().any(|line| {
+        line.shared
+            && !shared_memory::is_anonymous(line)
+            && (line.name.starts_with(SYSTEM_V) || may_be_written(pid, line.start..line.end))
+    })
 }
 
 /// Opens the mapped file by another name in the same directory: sem_open(3) makes a semaphore under

@@ -16,10 +16,12 @@
 //! current and, if that is no guest of the same host, until all guests are home.
 //!
 //! [`object`] has the files themselves, [`company`] who else uses them, [`calls`] what guests do to them by
-//! calls, [`admission`] who may map them, [`segments`] what is different for segments. [`paged`] and
-//! [`paged_calls`] have what is different where guests of several hosts share an object.
+//! calls, [`admission`] who may map them, [`attachers`] who does so at home, [`segments`] what is different
+//! for segments. [`paged`] and [`paged_calls`] have what is different where guests of several hosts share an
+//! object.
 
 mod admission;
+pub(crate) mod attachers;
 mod calls;
 mod company;
 mod object;
@@ -44,8 +46,8 @@ use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
 use crate::coherence::Coherence;
+use crate::delegations::Delegations;
 use crate::deputies::Deputies;
-use crate::files::changes::Changes;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;
 use crate::lock_order::{ADDING, TELLING};
@@ -107,7 +109,7 @@ pub(crate) struct SharedFiles {
     /// Has a second owner while processes at home have objects mapped and do not run: they become guests, or
     /// wait for guests. Meanwhile they would count as company.
     pub(crate) settling: Arc<()>,
-    /// Has a second owner while a guest is about to attach a segment.
+    /// Has a second owner while a guest is about to map an object.
     attaching: Arc<()>,
     /// Locked while a file is added, and while those are checked who open one.
     adding: Ranked<()>,
@@ -127,7 +129,7 @@ pub(crate) struct SharedFiles {
     visits: OnceLock<Arc<Inotify>>,
     deputies: Arc<Deputies>,
     inbox: Arc<Inbox>,
-    changes: Arc<Changes>,
+    delegations: Arc<Delegations>,
 }
 
 impl SharedFiles {
@@ -135,7 +137,7 @@ impl SharedFiles {
     pub(crate) fn new(
         deputies: &Arc<Deputies>,
         inbox: &Arc<Inbox>,
-        changes: &Arc<Changes>,
+        delegations: &Arc<Delegations>,
     ) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
@@ -152,7 +154,7 @@ impl SharedFiles {
             visits: OnceLock::new(),
             deputies: Arc::clone(deputies),
             inbox: Arc::clone(inbox),
-            changes: Arc::clone(changes),
+            delegations: Arc::clone(delegations),
         }
     }
 
@@ -161,7 +163,8 @@ impl SharedFiles {
         self.is_used() && lock(&self.state).find(meta).is_some()
     }
 
-    fn is_used(&self) -> bool {
+    /// Whether any file has ever been shared.
+    pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)
     }
 
@@ -178,7 +181,7 @@ impl SharedFiles {
         drop(state);
         if !news.is_empty() {
             // Guests see these writes at once, which may tell of changes of other files.
-            self.changes.tell(host);
+            self.delegations.recall_changed();
         }
         for (number, news) in news {
             host.tell_of_object(number, news);
@@ -224,7 +227,7 @@ impl SharedFiles {
             _ => {}
         }
         // Count it under the lock: home's own messages say how many were heard before them.
-        host.objects.heard.add_one();
+        host.objects.heard.add(1);
         drop(state);
         match news {
             FromHost::Current => self.released.notify_all(),
@@ -400,11 +403,8 @@ mod tests {
     fn shared_files() -> Arc<SharedFiles> {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
         let deputies = Arc::new(Deputies::new());
-        let changes = super::Changes {
-            paths: crate::files::path_cache::PathCache::new(&Arc::default(), &deputies).into(),
-            leases: Arc::default(),
-        };
-        Arc::new(SharedFiles::new(&deputies, &inbox, &changes.into()))
+        let delegations = Delegations::new(&Arc::default(), None);
+        Arc::new(SharedFiles::new(&deputies, &inbox, &delegations.into()))
     }
 
     fn host(number: u64) -> Arc<Host> {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
@@ -18,7 +19,7 @@ const READ_AND_WRITE: u32 = 0o600;
 /// Whether any process has `file` open for writing. `None`: it belongs to another user, and only root can tell.
 ///
 /// The check holds a lease for some microseconds, whose break thread `watcher` would hear.
-pub(super) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
+pub(crate) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
     match lease::take(file.as_fd(), watcher) {
         Ok(()) => Some(lease::give_back(file.as_fd()).is_err()),
         Err(error) => (error.raw_os_error() != Some(libc::EACCES)).then_some(true),
@@ -28,30 +29,37 @@ pub(super) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
 /// Whether a process can write `file` although a lease on it can be had. On overlayfs the kernel counts a mapping as a
 /// writer of the file in the upper layer, so only its descriptor is seen. Processes of other users cannot be checked
 /// without privilege.
-pub(super) fn has_hidden_writer(file: &File) -> bool {
+pub(crate) fn has_hidden_writer(file: &File) -> bool {
     if fstatfs(file).is_ok_and(|system| system.filesystem_type().0 as u64 != OVERLAYFS) {
         return false;
     }
     let Ok(MappedInode { inode, .. }) = mapped_inode(file.as_fd()) else {
         return true;
     };
-    processes().any(|pid| {
+    mapped_for_writing().any(|written| written == inode)
+}
+
+/// Returns the inodes of all shared mappings that can be written, or be made so.
+pub(crate) fn mapped_for_writing() -> impl Iterator<Item = u64> {
+    processes().flat_map(|pid| {
         let areas = File::open(format!("/proc/{pid}/maps"))
             .and_then(|list| maps::shared_areas(pid, list.as_fd()));
-        areas.into_iter().flatten().any(|area| {
-            // The link has the mode of the descriptor, which also limits mprotect(2).
-            let link = || {
-                fs::symlink_metadata(format!(
-                    "/proc/{pid}/map_files/{:x}-{:x}",
-                    area.start, area.end
-                ))
-            };
-            area.inode == inode && link().map_or(true, |link| link.mode() & libc::S_IWUSR != 0)
-        })
+        let areas = areas.into_iter().flatten();
+        areas
+            .filter(move |area| may_be_written(pid, area.start..area.end))
+            .map(|area| area.inode)
     })
 }
 
-pub(super) fn processes() -> impl Iterator<Item = i32> {
+/// Whether the shared mapping of process `pid` at `addresses` can be written, or be made so.
+pub(crate) fn may_be_written(pid: i32, addresses: Range<u64>) -> bool {
+    let Range { start, end } = addresses;
+    // The link has the mode of the descriptor, which also limits mprotect(2).
+    let link = fs::symlink_metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}"));
+    link.map_or(true, |link| link.mode() & libc::S_IWUSR != 0)
+}
+
+pub(crate) fn processes() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }

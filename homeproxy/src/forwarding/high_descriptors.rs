@@ -5,7 +5,6 @@ use std::fs;
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::HIGH_DESCRIPTORS;
-use sys::limits;
 use sys::process::have_same_descriptors;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
@@ -14,8 +13,7 @@ use crate::deputy::Deputy;
 
 /// Returns the call that must follow `made` in its batch for [`learn`].
 pub(super) fn probe(deputy: &Deputy, made: &Call) -> Option<Call> {
-    // The upper half says how the deputy's stub makes the call.
-    let asks = may_make(made.nr as u32) && !deputy.has_high.load(Ordering::SeqCst);
+    let asks = may_make(made.nr as u32, &made.args) && !deputy.has_high.load(Ordering::SeqCst);
     let args = [NEARLY_HIGH.into(), libc::F_GETFD as u64];
     asks.then(|| Call::new(libc::SYS_fcntl, &args))
 }
@@ -27,23 +25,19 @@ pub(super) fn learn(deputy: &Deputy, probed: i64) {
     }
 }
 
-/// Checks the descriptors of a deputy whose calls were not watched until now. Returns the first ones that it could
-/// open, a bit each.
-pub(crate) fn find(deputy: &Deputy) -> u64 {
-    let Ok(entries) = fs::read_dir(format!("/proc/{}/fd", deputy.pid)) else {
-        // The process hides them.
-        deputy.has_high.store(true, Ordering::SeqCst);
-        return 0;
+/// Checks the descriptors of a deputy whose calls were not watched until now.
+pub(crate) fn find(deputy: &Deputy) {
+    let is_high = |entry: fs::DirEntry| {
+        entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse().ok())
+            .is_some_and(|fd: u32| fd >= NEARLY_HIGH)
     };
-    let allowed = limits::get(deputy.pid, limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft);
-    let mut free = (1 << allowed.min(63)) - 1;
-    for fd in entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()) {
-        free &= !1u64.checked_shl(fd).unwrap_or(0);
-        deputy
-            .has_high
-            .fetch_or(fd >= NEARLY_HIGH, Ordering::SeqCst);
-    }
-    free
+    // An error: the process hides them.
+    let has_any = fs::read_dir(format!("/proc/{}/fd", deputy.pid))
+        .map_or(true, |all| all.flatten().any(is_high));
+    deputy.has_high.fetch_or(has_any, Ordering::SeqCst);
 }
 
 /// Whether a process has its descriptors in common with one of these: those may make high ones for

@@ -37,7 +37,6 @@ pub(super) fn describe(
     if flags & DESCRIBES_SEGMENT != 0 {
         let is_read_only = flags & 2 == 0;
         attach_once(job, thread, fd, is_read_only)?;
-        let _attaching = job.mapped.shared.watch_attachers();
         return Ok(job.mapped.share(&by, Wanted::Segment(fd), is_read_only));
     }
     let file = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)

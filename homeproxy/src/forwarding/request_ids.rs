@@ -31,13 +31,7 @@ impl Requests {
     pub(crate) fn heed(&mut self, kind: Kind, request: u64) -> Result<Belongs, &'static str> {
         if matches!(
             kind,
-            Kind::Bind
-                | Kind::Ahead
-                | Kind::After
-                | Kind::Owed
-                | Kind::Objects
-                | Kind::Deferred
-                | Kind::Waited
+            Kind::Bind | Kind::After | Kind::Ask | Kind::Objects | Kind::Waited
         ) {
             return Ok(Belongs::Aside);
         }
@@ -90,8 +84,8 @@ mod tests {
     #[test]
     fn words_have_no_numbers() {
         use Belongs::{Aside, New};
-        use Kind::{After, Ahead, Bind, Call};
-        let frames = [(Call, 5), (Bind, 0), (Ahead, 0), (After, 0), (Call, 6)];
+        use Kind::{After, Ask, Bind, Call};
+        let frames = [(Call, 5), (Bind, 0), (After, 9), (Ask, 0), (Call, 6)];
         let aside = Some(Aside);
         assert_eq!(heed(&frames), [Some(New), aside, aside, aside, Some(New)]);
     }

@@ -8,12 +8,12 @@
 //!
 //! | point | features |
 //! |---|---|
-//! | before a frame is awaited: [`Server::read_ahead`] | read-ahead |
-//! | before the call: [`Server::before`] | pending signals, file leases |
-//! | with the call, in one batch: [`Extras`] | prefetch, small files, deferred close |
+//! | before the call: [`Server::before`] | pending signals, files that home has open |
+//! | around it | the journal of [`rerun`](crate::rerun) |
 //! | behind it, in the same batch: [`run`] | high descriptors, pending signals |
 //! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests |
 //! | after the call: [`Server::after`] | getppid, `/proc/PID` of guests, CPU time |
+//! | before the answer: [`Server::grant`], [`Server::put_after_changes`] | delegations, shared objects |
 
 mod requests;
 
@@ -23,20 +23,19 @@ use std::sync::atomic::Ordering;
 use image::deputy::GEOMETRY;
 use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
 use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
-use smallvec::smallvec;
-use sys::errno::ERESTARTNOINTR;
+use smallvec::{SmallVec, smallvec};
+use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::patience::{PERHAPS, Patience};
 use sys::thread::RankedGuard;
 use sys::window::{Call, Slot};
 use syscalls::wire::WireCall;
+use vfs::messages::{Ask, Granted};
 
 use crate::accounting::lane_meter::LaneMeter;
+use crate::delegations::{asks, log};
 use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
-use crate::files::readahead::Reading;
 use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
-use crate::forwarding::extras::Extras;
-use crate::forwarding::prefetch::{Batch, Willing};
 use crate::forwarding::request_ids::Requests;
 use crate::forwarding::{getppid, high_descriptors, large_calls};
 use crate::hosts::host::Host;
@@ -46,6 +45,9 @@ use crate::migration::image_receiver::Coming;
 use crate::pending_signals::{self, set};
 use crate::placement::traffic::LaneCounter;
 use crate::procfs;
+
+/// Calls that a deputy makes in one go.
+type Batch = SmallVec<[Call; 4]>;
 
 /// One lane, bound to one thread of a guest at a time.
 struct Server<'a> {
@@ -62,14 +64,12 @@ struct Server<'a> {
     parts: Vec<u8>,
     /// Arrived parts of a process that migrates home.
     coming: Coming,
-    /// Read-ahead of the thread.
-    reading: Reading,
-    /// Whether prefetched calls are made.
-    willing: Willing,
+    /// The delegations that are to come with the next answer.
+    ask: Option<Ask>,
     /// After how many messages about shared objects the next frame follows, as the host knows.
     objects_told: u64,
-    /// The generation of the path cache that was last sent on this lane.
-    generation: u64,
+    /// After which batch of updates it follows.
+    updates_told: u64,
     /// Times the requests for the report and the timeline.
     meter: LaneMeter<'a>,
 }
@@ -91,19 +91,19 @@ pub(crate) fn serve(
         counter: LaneCounter::default(),
         parts: Vec::new(),
         coming: Coming::default(),
-        reading: Reading::new(&job.readahead),
-        willing: Willing::default(),
+        ask: None,
         objects_told: 0,
-        generation: 0,
+        updates_told: 0,
         meter: LaneMeter::new(&job.journal, host.node),
     };
     // A guest that has just got an answer may make the next call at once.
     let mut patience = Patience::new(PERHAPS);
     loop {
-        let served = server.read_ahead(&receiver).and_then(|()| {
-            patience.watch(|| receiver.is_ready());
-            server.serve(&receiver.recv()?)
-        });
+        patience.watch(|| receiver.is_ready());
+        let served = receiver
+            .recv()
+            .map_err(End::from)
+            .and_then(|frame| server.serve(&frame));
         match served {
             Ok(()) => {}
             Err(End::Lane(LaneError::Closed)) => return,
@@ -117,17 +117,11 @@ impl Server<'_> {
     /// A system call: any that the table can describe, execve included.
     fn call(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let mut parts = std::mem::take(&mut self.parts);
-        let payload = joined(&mut parts, frame.payload);
-        let (encoded, mut extras) = match frame.kind {
-            Kind::Calls => Extras::parse(payload, &mut self.willing)?,
-            _ => (payload, Extras::default()),
-        };
-        let call = WireCall::parse(encoded)?;
+        let call = WireCall::parse(joined(&mut parts, frame.payload))?;
+        let ask = self.ask.take();
         thread.deputy.call_counts.add(call.nr);
         self.meter.call(&call, thread.tid);
-        if !extras.closes()
-            && let Some(result) = getppid::answer(&thread.deputy, &call)
-        {
+        if let Some(result) = getppid::answer(&thread.deputy, &call) {
             return self.answer(frame, result, Some(thread));
         }
         if call.nr == NOTES_FILTER {
@@ -136,22 +130,28 @@ impl Server<'_> {
         }
         thread.begins();
         let mut slot = thread.own_slot();
-        if thread.is_over.load(Ordering::SeqCst) {
+        let (pid, rerun) = (thread.deputy.pid, &thread.deputy.rerun);
+        let (false, Ok(pending)) = (
+            thread.is_over.load(Ordering::SeqCst),
+            rerun.before(pid, &call),
+        ) else {
             return self.answer(frame, GONE, None);
-        }
+        };
 
         self.before(&call, thread, &mut slot);
-        let result = match procfs::execute(&self.job.procfs, thread, &mut slot, &call) {
-            Some(result) => result,
-            None => {
-                let result = self.execute(&call, thread, &mut slot, frame.request, &mut extras);
-                self.after(&call, thread, &mut slot, result);
-                result
-            }
-        };
-        extras.close_rest(&mut slot);
+        let late_error = thread.deputy.write_errors.take(&call);
+        let is_made = late_error.is_none() || i64::from(call.nr) == libc::SYS_close;
+        let result = procfs::execute(&self.job.procfs, thread, &mut slot, &call).or_else(|| {
+            let result = is_made.then(|| self.execute(&call, thread, &mut slot, frame.request))?;
+            self.after(&call, thread, &mut slot, result);
+            Some(result)
+        });
+        let result = late_error.or(result).unwrap_or(GONE);
+        pending
+            .into_iter()
+            .for_each(|pending| rerun.after(pid, pending, result));
 
-        self.answer_call(frame, thread, (&call, &extras), result, slot)?;
+        self.answer_call(frame, thread, (&call, ask), result, slot)?;
         if result != EXECUTED {
             return Ok(());
         }
@@ -171,13 +171,12 @@ impl Server<'_> {
         thread: &DeputyThread,
         slot: &mut Slot,
         request: u64,
-        extras: &mut Extras<'_>,
     ) -> i64 {
         let job = self.job;
         let _pinned = job.mapped.shared.pin_for(call, thread.deputy.pid);
         let _opening = lease_breaks::breaks_leases(call).then(|| job.mapped.shared.opens());
         let run = |slot: &mut Slot, batch| run(job, thread, slot, batch, request);
-        let mut execute = |slot: &mut Slot| {
+        let execute = |slot: &mut Slot| {
             if call.wants_own_mapping() {
                 let make = |slot: &mut Slot, made| run(slot, smallvec![made]);
                 return large_calls::execute(thread, slot, call, make);
@@ -185,14 +184,18 @@ impl Server<'_> {
             let base = thread.place.address + slot.data_offset();
             let args = call.place(slot.data(), base);
             let nr = u64::from(call.nr);
-            let made = (call, Call { nr, args });
-            extras.execute(made, slot, base, &mut self.willing, run)
+            let mut batch: Batch = smallvec![Call { nr, args }];
+            batch.extend(procfs::probe(call, base));
+            run(slot, batch)
         };
         let result = execute(slot);
         job.mapped.shared.hear_visits();
-        if !lease_breaks::was_put_off(call, result)
-            || !job.lease_breaks.give_way(&thread.interrupt, request)
-        {
+        let lacks_room = log::lacks_room(i32::try_from(result).ok().map(i32::wrapping_neg))
+            && i64::from(call.nr) != libc::SYS_close;
+        let may_succeed_now = lacks_room && job.delegations.make_room()
+            || lease_breaks::was_put_off(call, result)
+                && job.lease_breaks.give_way(&thread.interrupt, request);
+        if !may_succeed_now {
             return result;
         }
         match thread.interrupt.load(Ordering::SeqCst) == request {
@@ -207,32 +210,40 @@ impl Server<'_> {
         &mut self,
         frame: &Frame<'_>,
         thread: &DeputyThread,
-        (call, extras): (&WireCall<'_>, &Extras<'_>),
+        (call, ask): (&WireCall<'_>, Option<Ask>),
         result: i64,
         mut slot: RankedGuard<'_, Slot>,
     ) -> Result<(), End> {
+        let is_pipe = result >= 0
+            && procfs::opens(call)
+            && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM);
+        if let Some(ask) = ask.filter(|_| has_returned(result) && !RESTARTS.contains(&result)) {
+            let granted = asks::grant(self.job, thread, &mut slot, &ask, result);
+            // What is granted may be newer than the deputy's last look for signals.
+            procfs::after_signals(&self.job.procfs, thread, &mut slot, result);
+            self.grant(&granted)?;
+        }
         self.meter.executed();
         self.put_after_changes()?;
         let signals = self.job.deputies.last_signal(thread);
         let mut signals = signals | high_descriptors::flag(&thread.deputy);
-        if result >= 0
-            && procfs::opens(call)
-            && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM)
-        {
+        if is_pipe {
             signals |= OPENED_PIPE;
         }
         if thread.is_below_low_water.swap(false, Ordering::SeqCst) {
             signals |= BELOW_LOW_WATER;
         }
         let out = begin_answer(&mut self.sender, result, signals);
-        let kind = extras.collect(call, result, &mut slot, out);
+        if !call.wants_own_mapping() {
+            call.collect(result, slot.data(), out);
+        }
         // Unlock the slot before replying: the guest may start migrating as soon as it has the
         // result.
         drop(slot);
         match result {
             // The image of the new program follows.
-            EXECUTED => self.sender.queue(kind, frame.request)?,
-            _ => self.sender.send(kind, frame.request)?,
+            EXECUTED => self.sender.queue(Kind::Result, frame.request)?,
+            _ => self.sender.send(Kind::Result, frame.request)?,
         }
         Ok(())
     }
@@ -246,19 +257,29 @@ impl Server<'_> {
             out.extend_from_slice(&told.to_le_bytes());
             self.sender.queue(Kind::Objects, 0)?;
         }
-        self.tell_generation()
+        self.job.delegations.mind_shared(&self.job.mapped.shared);
+        self.put_after_recalls()
     }
 
-    /// Has the host invalidate what it has cached of changed files, before the next frame.
-    fn tell_generation(&mut self) -> Result<(), End> {
-        let generation = self.job.changes.before_answer();
-        if generation != std::mem::replace(&mut self.generation, generation) {
-            self.sender
-                .begin()
-                .extend_from_slice(&generation.to_le_bytes());
-            self.sender.queue(Kind::Generation, 0)?;
+    /// Has the host drop what it holds of changed files before the next frame.
+    fn put_after_recalls(&mut self) -> Result<(), End> {
+        self.job.delegations.recall_changed();
+        self.put_after_updates(self.host.outbox.recalled())
+    }
+
+    fn put_after_updates(&mut self, number: u64) -> Result<(), End> {
+        if number > self.updates_told {
+            self.updates_told = number;
+            self.sender.queue(Kind::After, number)?;
         }
         Ok(())
+    }
+
+    /// Sends delegations before the next frame.
+    fn grant(&mut self, granted: &Granted) -> Result<(), End> {
+        self.put_after_updates(granted.seen)?;
+        protocol::messages::control::encode(granted, self.sender.begin())?;
+        Ok(self.sender.queue(Kind::Granted, 0)?)
     }
 
     /// Prepares for `call`, before the deputy executes it.
@@ -269,21 +290,16 @@ impl Server<'_> {
             set => self.job.signal_watch.hold(thread, slot, set),
         }
         if lease_breaks::minds_open_files(call) {
-            self.job.changes.close_all();
+            self.job.delegations.close_all();
+        } else if matches!(call.nr.into(), libc::SYS_statfs | libc::SYS_fstatfs) {
+            self.job.delegations.reservations.release_unused();
         }
-        // The call may need the disk space of a cached file that another process has deleted.
-        self.job.paths.close_retired();
     }
 
     /// Records the effects of `call`, after the deputy has executed it.
     fn after(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot, result: i64) {
         getppid::learn(&thread.deputy, call, result);
-        let examined =
-            procfs::note(thread, call, result, slot).and_then(|tid| self.job.deputies.thread(tid));
-        // A process's own calls follow what it has read anyway.
-        if let Some(other) = examined.filter(|other| other.deputy.pid != thread.deputy.pid) {
-            self.job.leases.settle(&other.deputy);
-        }
+        procfs::note(thread, call, result, slot);
         self.job.mapped.shared.note(call, thread.deputy.pid);
         let (accounts, pid) = (&self.job.accounts, thread.deputy.pid);
         accounts.add_to(pid, call, result, slot.data());

@@ -8,10 +8,11 @@ use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
 use protocol::messages::pages::Opening;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
-use sys::thread::SMALL_STACK_BYTES;
+use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::host::{Abilities, Host};
 use super::open_lanes::Open;
+use crate::delegations::log;
 use crate::files::{parts, pipes};
 use crate::forwarding::server;
 use crate::inbox::Order;
@@ -141,11 +142,9 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
             return shared.coherence.serve(host, (sender, receiver), maps);
         }
-        Ok(frame) if frame.kind == Kind::Examine => {
-            let end = job
-                .paths
-                .serve(host, (sender, receiver), job.lease_breaks.watcher());
-            return tracing::debug!("a lane for the path cache has ended: {end:?}");
+        Ok(frame) if frame.kind == Kind::Log => {
+            let end = log::serve(job, host, (sender, receiver));
+            return tracing::debug!("the log of node {} has ended: {end:?}", host.name);
         }
         Ok(frame) if frame.kind == Kind::Pipe => {
             let inode = frame
@@ -153,6 +152,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 .first_chunk()
                 .map_or(0, |inode| u64::from_le_bytes(*inode));
             let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+            lock(&host.buffered_pipes).insert(inode);
             let end = pipes::serve(inode, (sender, receiver), is_guest);
             return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
         }
@@ -192,24 +192,16 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
     }
     let reason = loop {
         let message = match receiver.recv() {
-            Ok(frame) => decode::<ToHome>(frame.payload),
+            Ok(frame) => decode::<ToHome>(frame.payload).and_then(|message| {
+                let is_due = host.outbox.await_applied(frame.request);
+                is_due
+                    .then_some(message)
+                    .ok_or(LaneError::Refused("its log is incomplete"))
+            }),
             Err(_) if host.sent.is_over() => break LaneError::Silent.to_string(),
             Err(error) => break error.to_string(),
         };
         match message {
-            Ok(ToHome::Recalled { stream, told }) => {
-                let holder = job.leases.holder(host.stream(stream));
-                if let Some(deputy) = holder.and_then(|pid| job.deputies.deputy_at(host, pid)) {
-                    deputy.file_messages.expect(told);
-                }
-                job.leases.release(host.stream(stream));
-            }
-            Ok(ToHome::ReadOver { pid, stream }) => {
-                job.leases.release_early(host.stream(stream));
-                if let Some(deputy) = job.deputies.deputy_at(host, pid) {
-                    deputy.file_messages.add_one();
-                }
-            }
             Ok(ToHome::Statistics {
                 pid,
                 forwarded,
@@ -232,6 +224,12 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 }
             }
             Ok(message) => {
+                if let ToHome::BodyExited { pid, .. } = message {
+                    // Its end is on its way to the tracer: what it has written must stay.
+                    job.deputies
+                        .deputy_at(host, pid)
+                        .inspect(|deputy| _ = deputy.rerun.expose());
+                }
                 let host = Arc::clone(host);
                 job.inbox.order(Order::Said { host, message });
             }
@@ -239,6 +237,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
         }
     };
     host.lose(&format!("node {} is lost ({reason})", host.name));
+    crate::rerun::undo_all(job, host);
     let host = Arc::clone(host);
     job.inbox.order(Order::HostLost { host, reason });
 }

@@ -1,9 +1,10 @@
 //! One host of a job: its state at home, and messages to it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -14,10 +15,11 @@ use nix::sys::socket::{Shutdown, shutdown};
 use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
-use protocol::Secret;
 use protocol::messages::control::ToHost;
 use protocol::messages::shared_objects::FromHome;
+use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
+use protocol::{SILENCE_MAX, Secret};
 use sys::thread::{Ranked, lock};
 
 use super::body_queries::Inspector;
@@ -25,6 +27,7 @@ use super::body_usage::Bodies;
 use super::nodes::Nodes;
 use super::open_lanes::Lanes;
 use super::silence::Sent;
+use crate::delegations::outbox::Outbox;
 use crate::files::message_count::MessageCount;
 use crate::lock_order::CONTROL;
 
@@ -52,6 +55,8 @@ pub(crate) struct Host {
     pub(crate) lanes: Lanes,
     /// Executables that were placed there, each with its first process.
     pub(crate) executables: Mutex<HashMap<PathBuf, i32>>,
+    /// Inodes of the pipes that have had a shortcut there.
+    pub(crate) buffered_pipes: Mutex<HashSet<u64>>,
     /// Whether its silence is to be looked at.
     pub(crate) sent: Sent,
     /// The lane on which home asks about bodies.
@@ -60,10 +65,10 @@ pub(crate) struct Host {
     pub(crate) bodies: Arc<Bodies>,
     /// Messages about shared objects.
     pub(crate) objects: ObjectMessages,
-    /// The generation of the path cache that it was last told on its control lane.
-    pub(crate) generation: AtomicU64,
-    /// Whether one of its guests has had the rights of the home proxy, with which paths are examined.
-    pub(crate) may_examine: AtomicBool,
+    /// Updates for it, and how far its log has been applied.
+    pub(crate) outbox: Arc<Outbox>,
+    /// Whether one of its guests has had the rights of the home proxy, with which paths are resolved.
+    pub(crate) may_resolve: AtomicBool,
     state: Mutex<State>,
     changed: Condvar,
     /// What the host has said of itself when it was ready.
@@ -100,21 +105,14 @@ impl ObjectMessages {
     }
 }
 
-/// A stream of file contents that a host receives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct StreamId {
-    /// [`Host::number`].
-    pub(crate) host: u64,
-    /// The number that the host has given it.
-    pub(crate) stream: u64,
-}
-
 /// Readiness of a host for guests.
 #[derive(Debug, Clone)]
 enum State {
     /// The host is not ready yet.
     Starting,
     Ready,
+    /// It is about to end, and its guests leave.
+    Closing,
     /// The host is lost, for this reason.
     Lost(String),
 }
@@ -153,25 +151,18 @@ impl Host {
             runtime: OnceLock::new(),
             lanes: Lanes::default(),
             executables: Mutex::default(),
+            buffered_pipes: Mutex::default(),
             sent: Sent::default(),
             inspector: Arc::default(),
             bodies: Arc::default(),
             objects: ObjectMessages::default(),
-            generation: 0.into(),
-            may_examine: false.into(),
+            outbox: Arc::default(),
+            may_resolve: false.into(),
             state: Mutex::new(State::Starting),
             changed: Condvar::new(),
             control: Ranked::new(&CONTROL, None),
             abilities: OnceLock::new(),
         })
-    }
-
-    /// Returns the id of one of its streams.
-    pub(crate) fn stream(&self, stream: u64) -> StreamId {
-        StreamId {
-            host: self.number,
-            stream,
-        }
     }
 
     /// Returns the address for its lanes.
@@ -239,8 +230,30 @@ impl Host {
         match &*lock(&self.state) {
             State::Starting => Err(format!("node {} is starting", self.name)),
             State::Ready => Ok(()),
+            State::Closing => Err(format!("node {} sends its guests away", self.name)),
             State::Lost(why) => Err(why.clone()),
         }
+    }
+
+    /// Lets it take no more guests. Returns `false` if it has taken none before.
+    pub(crate) fn close(&self) -> bool {
+        let mut state = lock(&self.state);
+        let is_ready = matches!(*state, State::Ready);
+        if is_ready {
+            *state = State::Closing;
+        }
+        is_ready
+    }
+
+    /// Whether process `pid` has a pipe open whose content has been on this host.
+    pub(crate) fn has_buffered_for(&self, pid: i32) -> bool {
+        let pipes = lock(&self.buffered_pipes);
+        let open = std::fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut files = open.filter_map(|link| std::fs::metadata(link.path()).ok());
+        files.any(|meta| meta.file_type().is_fifo() && pipes.contains(&meta.ino()))
     }
 
     /// Whether the host is lost: it never takes guests again.
@@ -269,6 +282,7 @@ impl Host {
         *lock(&self.control) = None;
         // Close the lanes: if the node is gone, threads would wait on them for ever.
         self.lanes.close();
+        self.outbox.close();
         // Shut the listeners down: that ends the threads which accept lanes.
         let _ = shutdown(self.listener.as_raw_fd(), Shutdown::Both);
         if let Some(taker) = &self.taker {
@@ -288,12 +302,13 @@ impl Host {
         }
     }
 
-    /// For how long it has not acknowledged what was sent to it; `None`: it has, or is lost.
+    /// For how long it has not acknowledged what was sent to it; `None`: it has, is lost, or this node has been away.
     pub(crate) fn unanswered_for(&self) -> Option<Duration> {
         let control = lock(&self.control);
         let stream = control.as_ref()?.stream();
         let asked = sys::tcp::unanswered_for(stream.as_fd());
-        asked.ok().flatten()
+        let silence = asked.ok().flatten();
+        silence.filter(|silence| *silence < SILENCE_MAX || !absence::excuses(&stream, *silence))
     }
 
     /// Sends a message about a shared object. The caller sees to the order of these.
@@ -302,12 +317,12 @@ impl Host {
         self.tell(&ToHost::Object { object, news });
     }
 
-    /// Sends a message. Failures are not reported: the reader of the control lane notices a lost
+    /// Sends a message, which follows all recalls so far. Failures are not reported: the reader of the control lane notices a lost
     /// host.
     pub(crate) fn tell(&self, message: &ToHost) {
         if let Some(sender) = lock(&self.control).as_mut() {
             let result = protocol::messages::control::encode(message, sender.begin())
-                .and_then(|()| sender.send(protocol::Kind::Control, 0));
+                .and_then(|()| sender.send(protocol::Kind::Control, self.outbox.recalled()));
             if let Err(error) = result {
                 tracing::debug!("tell node {} {message:?}: {error}", self.name);
             }

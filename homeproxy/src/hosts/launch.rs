@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use cluster::load::JOBS_VERSION;
 use image::process_state::vdso::Vdso;
-use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup};
+use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::accept::{LANES_MAX, accept, accept_by_daemon};
@@ -112,9 +112,16 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         stats: setup.stats.is_some(),
         times_waits: job.journal.times_waits_on(host.node),
         read_ahead: setup.read_ahead,
-        path_cache: setup.path_cache,
+        resolves_paths: setup.path_cache,
         write_behind: setup.write_behind,
         post_copy: setup.post_copy,
+        user: None,
+        hosting: None,
+        // A daemon sets its own.
+        storage: Storage {
+            directory: job.cache.clone(),
+            ..Storage::default()
+        },
     };
     let mut runtime = match job.hosts.nodes {
         Nodes::Named { .. } if !host.is_near() => start::by_daemon(&host.name, told)?,

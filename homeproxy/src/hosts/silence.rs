@@ -10,6 +10,9 @@ use std::time::Duration;
 use protocol::SILENCE_MAX;
 use sys::thread::lock;
 
+/// Longest delay of a look that is due to a busy machine.
+const OVERSLEPT: Duration = Duration::from_secs(2);
+
 /// Whether something was sent to a host since its silence was looked at.
 #[derive(Default)]
 pub(crate) struct Sent {
@@ -47,6 +50,10 @@ impl Sent {
         loop {
             self.wait();
             while let Some(silence) = unanswered_for() {
+                if silence >= SILENCE_MAX + OVERSLEPT {
+                    // This process has not run meanwhile, so the host could not connect again. The lane has a limit of its own.
+                    break;
+                }
                 if silence >= SILENCE_MAX {
                     self.is_over.store(true, Ordering::SeqCst);
                     return true;

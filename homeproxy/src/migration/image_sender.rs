@@ -13,15 +13,14 @@ use paging::PagesError;
 use protocol::{Frame, Kind, Sender};
 
 use crate::deputy::{Captured, Contents, Deputy};
-use crate::files::private_descriptors::Inherited;
 use crate::forwarding::high_descriptors;
 
 /// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its
-/// host was notified, then the image, then the pages that come with it, each after its length. With
+/// host was notified and that of its `program`, then the image, then the pages that come with it, each after its length. With
 /// `later_bytes_min` bytes or more, pages may follow later. `ships` is told before how many bytes are
 /// sent with the image: the process may run, and be listed, as soon as they are there.
 pub(crate) fn send_image(
-    (later_bytes_min, inherited): (u64, &Inherited),
+    (later_bytes_min, program): (u64, Option<u32>),
     ships: impl FnOnce(u64),
     deputy: &Deputy,
     captured: &Captured,
@@ -44,15 +43,10 @@ pub(crate) fn send_image(
     ships(encoded.len() as u64 + page_bytes);
     // The host makes no body before it knows of the signals that are pending for it.
     let signals = deputy.signals.load(Ordering::SeqCst);
-    let free = high_descriptors::find(deputy);
-    // Right after an execve no other process has the same descriptors.
-    let (free, private) = match image.departure {
-        0 => (free, 0),
-        _ => (0, inherited.private_descriptors(deputy.pid)),
-    };
+    high_descriptors::find(deputy);
     let signals = signals | high_descriptors::flag(deputy);
     sender.begin().extend_from_slice(
-        [signals, free, private]
+        [signals, program.map_or(u64::MAX, u64::from)]
             .map(u64::to_le_bytes)
             .as_flattened(),
     );

@@ -24,6 +24,13 @@ pub(crate) struct Totals {
 }
 
 impl GuestTraffic {
+    /// Counts content of files that has gone to the host and come from it.
+    pub(crate) fn add_bytes(&self, outbound: u64, inbound: u64) {
+        let traffic = &mut lock(&self.0).traffic;
+        traffic.outbound += outbound as f64;
+        traffic.inbound += inbound as f64;
+    }
+
     pub(crate) fn totals(&self) -> Totals {
         *lock(&self.0)
     }

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use image::deputy::GEOMETRY;
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use node::api::job_setup::Setup;
+use protocol::messages::batch;
 use protocol::messages::control::{ToHome, ToHost};
-use protocol::messages::readahead::{Ahead, End, Pushed};
 use protocol::{Kind, Lane, LaneError};
 use sys::ready::Bell;
 use sys::window::Window;
 use sys::{memfd, pidfd};
+use vfs::messages::{Need, Op, Want};
 
 use crate::deputy::{Deputy, DeputyThread, GONE, Place};
 use crate::files::mapped_files::Mapped;
@@ -30,9 +31,8 @@ use crate::job::Job;
 pub(super) const BOUND: i32 = 4711;
 
 /// Requests of a host.
-const REQUESTS: [Kind; 7] = [
+const REQUESTS: [Kind; 6] = [
     Kind::Call,
-    Kind::Calls,
     Kind::Exec,
     Kind::Fork,
     Kind::FetchImage,
@@ -77,7 +77,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         restart: None,
         checkpoint: None,
         read_ahead: true,
-        path_cache: Default::default(),
+        path_cache: true,
         write_behind: true,
         sharers: None,
         command: Vec::new(),
@@ -199,9 +199,9 @@ fn answers_as_requests_lose_the_lane() {
         Kind::Error,
         Kind::ImagePart,
         Kind::FilePart,
-        Kind::Pushed,
-        Kind::Ahead,
-        Kind::Owed,
+        Kind::Updates,
+        Kind::Granted,
+        Kind::Ask,
     ] {
         for bound in [0, BOUND] {
             let mut lane = connect(&host);
@@ -219,31 +219,38 @@ fn answers_as_requests_lose_the_lane() {
 }
 
 #[test]
-fn streams_within_streams_lose_the_lane() {
-    let Served { host, .. } = job();
-    let said = Ahead {
-        stream: 1,
-        fd: -1,
-        start: true,
-        stop: false,
-        consumed: 0,
-        limit: u64::MAX,
+fn a_log_reaches_no_file_that_was_not_delegated() {
+    let want = Op::Want(Want {
+        path: b"/etc/passwd".into(),
+        need: Need::Open,
+    });
+    let read = |bytes| Op::Read {
+        pid: BOUND,
+        id: 1,
+        offset: u64::MAX,
+        bytes,
     };
-    let mut lane = connect(&host);
-    send(&mut lane, Kind::Bind, &BOUND.to_le_bytes()).expect("a bind");
-    let mut say = |said: Ahead| {
-        said.encode(lane.begin());
-        lane.send(Kind::Ahead, 0).expect("words");
-        lane.recv().map(|frame| {
-            let (pushed, content) = Pushed::decode(frame.payload).expect("a front");
-            (frame.kind, pushed.stream, pushed.end, content.len())
-        })
-    };
-    // There is no such descriptor.
-    let refused = (Kind::Pushed, 1, End::Refused, 0);
-    assert_eq!(say(said).expect("an answer"), refused);
-    assert!(say(Ahead { stream: 2, ..said }).is_err());
-    assert_serves(&host);
+    for last in [want, read(u64::MAX)] {
+        let Served { host, .. } = job();
+        let (mut log, mut updates) = connect(&host).split().expect("a lane");
+        log.send(Kind::Log, 0).expect("a frame");
+        let write = Op::Write {
+            pid: BOUND,
+            fd: 0,
+            offset: None,
+            data: vec![1],
+        };
+        batch::send(
+            &mut log,
+            Kind::Log,
+            0,
+            &[read(1), Op::Forget(1), write, last],
+        )
+        .expect("a log");
+        assert!(updates.recv().is_err());
+        assert!(!host.outbox.await_applied(4));
+        assert_serves(&host);
+    }
 }
 
 /// The control lane of a host that takes guests from then on.

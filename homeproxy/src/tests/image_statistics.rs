@@ -12,7 +12,6 @@ use protocol::{Frame, Kind, Lane, Secret};
 
 use super::hostile_host::{BOUND, Served, job};
 use crate::deputy::{Captured, Contents};
-use crate::files::private_descriptors::Inherited;
 use crate::migration::image_sender::send_image;
 
 /// The smallest image that there is.
@@ -89,7 +88,7 @@ fn an_image_is_recorded_before_it_is_sent() {
         recorded.set(bytes);
     };
     send_image(
-        (1 << 20, &Inherited::of(deputy.pid)),
+        (1 << 20, None),
         ships,
         deputy,
         &captured,

@@ -1,8 +1,9 @@
 //! Threads of the job at home that get memory which guests use on a host. Atomic operations work on one node
 //! only, so such a thread waits until the guests are home.
 //!
-//! * It has attached a System V segment. The calls of threads at home are checked while guests have segments.
-//!   The check comes behind shmat(2): a guest that attaches the segment later then finds the thread's mapping.
+//! * It has mapped a file shared, or attached a System V segment. The calls of threads at home are checked while
+//!   guests have such memory. The check comes behind the call: a guest that maps it later then finds the thread's
+//!   mapping.
 //! * It has come home with an object that another guest has mapped while it was on its way.
 
 use std::collections::HashMap;
@@ -10,11 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls::{Unfinished, wait_start};
-use sys::ptrace;
+use sys::ptrace::{self, Registers};
 
 use super::Tracer;
 use super::process::Phase;
 use super::tracee::{PassingStop, Watched};
+use crate::files::shared_files::attachers::Attached;
 
 /// Longest time that a thread waits: guests that cannot come home continue with their own copy.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -51,7 +53,7 @@ impl Attachers {
 }
 
 impl Tracer {
-    /// Checks the calls of all threads at home from now on: a guest is about to attach a segment.
+    /// Checks the calls of all threads at home from now on: a guest is about to share memory that they could map.
     pub(super) fn watch_attachers(&mut self) {
         for (tid, tracee) in &mut self.tracees {
             if tracee.thread.is_some() || tracee.watched.replace(Watched::anew()).is_some() {
@@ -69,22 +71,21 @@ impl Tracer {
         }
     }
 
-    /// Checks the calls of a new thread, or a new program, if guests have segments.
+    /// Checks the calls of a new thread, or a new program, if it could map memory of guests.
     pub(super) fn watch_attacher(&mut self, tid: i32) {
-        if self.job.mapped.shared.has_segments() {
+        if self.job.mapped.shared.can_be_attached() {
             self.watch_calls(tid);
         }
     }
 
-    /// Returns the object that stopped thread `tid` has just attached, if guests use it.
-    pub(super) fn just_attached(&self, tid: i32) -> Option<u64> {
+    /// Returns the objects for which stopped thread `tid` has to wait because of the call that it has just made.
+    pub(super) fn just_attached(&self, tid: i32) -> Option<Vec<u64>> {
         let shared = &self.job.mapped.shared;
-        if !self.is_watched(tid) || !shared.has_segments() {
+        if !self.is_watched(tid) || !shared.can_be_attached() {
             return None;
         }
-        let regs = ptrace::registers(tid).ok()?;
-        let has_attached = regs.orig_rax as i64 == libc::SYS_shmat && regs.rax as i64 >= 0;
-        has_attached.then(|| shared.segment_in_use(regs.rdi as i32))?
+        let attached = attached_by(&ptrace::registers(tid).ok()?)?;
+        Some(shared.in_the_way(tid, attached)).filter(|objects| !objects.is_empty())
     }
 
     /// Leaves thread `tid` stopped until no guest has any of these objects mapped.
@@ -107,7 +108,7 @@ impl Tracer {
             attacher.objects.retain(|number| shared.is_in_use(*number));
             if attacher.next_recall <= now {
                 attacher.next_recall = now + INTERVAL;
-                let why = format!("process {tid} at home attaches its shared memory, too");
+                let why = format!("process {tid} at home maps its shared memory, too");
                 for number in &attacher.objects {
                     shared.recall(*number, &why);
                 }
@@ -121,5 +122,18 @@ impl Tracer {
                 tracing::debug!("thread {tid}: {error}");
             }
         }
+    }
+}
+
+/// Returns what a thread has mapped shared, if it is stopped behind such a call.
+fn attached_by(regs: &Registers) -> Option<Attached> {
+    let flags = regs.r10 as i32;
+    match regs.orig_rax as i64 {
+        _ if (regs.rax as i64) < 0 => None,
+        libc::SYS_shmat => Some(Attached::Segment(regs.rdi as i32)),
+        libc::SYS_mmap if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) == libc::MAP_SHARED => {
+            Some(Attached::File(regs.r8 as i32))
+        }
+        _ => None,
     }
 }

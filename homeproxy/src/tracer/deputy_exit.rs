@@ -6,6 +6,7 @@ use sys::window::{Call, Slot};
 
 use super::tracee::Ending;
 use super::{Result, Tracer};
+use crate::delegations::write_errors;
 use crate::deputy::{DeputyThread, GONE};
 use crate::inbox::Order;
 
@@ -20,11 +21,11 @@ impl Tracer {
         };
         let ending = if libc::WIFSIGNALED(wait_status) {
             Ending::Signal(libc::WTERMSIG(wait_status))
+        } else if wait_status == 0 && thread.deputy.write_errors.has_any() {
+            Ending::Code(write_errors::STATUS)
         } else {
             Ending::Code(libc::WEXITSTATUS(wait_status))
         };
-        // Release the leases first: no other process may find them after its end.
-        self.job.leases.release_of(pid);
         if let Ending::Signal(libc::SIGKILL) = ending {
             return ptrace::kill(pid, libc::SIGKILL);
         }

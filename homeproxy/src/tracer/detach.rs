@@ -126,23 +126,23 @@ impl Tracer {
         self.watch_calls(child);
     }
 
-    /// Checks the next calls of a thread if its program can trace, or guests have segments attached: it is
+    /// Checks the next calls of a thread if its program can trace, or map memory of guests: it is
     /// new, or was on a host until now, where all calls are seen.
     pub(super) fn watch_calls(&mut self, tid: i32) {
         let pid = self.tracees.get(&tid).map_or(tid, |t| t.pid);
-        let is_watched = self.job.mapped.shared.has_segments() || self.can_trace(pid);
+        let is_watched = self.job.mapped.shared.can_be_attached() || self.can_trace(pid);
         let watched = is_watched.then(Watched::anew);
         if let Some(tracee) = self.tracees.get_mut(&tid) {
             tracee.watched = watched;
         }
     }
 
-    /// Resumes a thread at home, as soon as no guest uses a segment that it has just attached.
+    /// Resumes a thread at home, as soon as no guest uses memory that it has just mapped.
     pub(super) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
-        let Some(object) = self.just_attached(tid) else {
+        let Some(objects) = self.just_attached(tid) else {
             return self.resume_now(tid, rest);
         };
-        self.await_guests(tid, vec![object], rest);
+        self.await_guests(tid, objects, rest);
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl Tracer {
         }
         watched.stops_left -= 1;
         if watched.stops_left == 0 {
-            tracee.watched = self.job.mapped.shared.has_segments().then(Watched::anew);
+            tracee.watched = self.job.mapped.shared.can_be_attached().then(Watched::anew);
         }
         if is_to_trace {
             if regs.rdi == libc::PTRACE_TRACEME as u64 {

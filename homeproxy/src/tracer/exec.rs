@@ -22,6 +22,7 @@ use crate::hosts::Host;
 use crate::pending_signals::set::{self, Waiting};
 use crate::placement::ask_daemon;
 use crate::procfs::open_files::OpenFiles;
+use crate::rerun::Rerun;
 
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
@@ -201,15 +202,20 @@ impl Tracer {
         let calls = caller.map_or(0, |caller| caller.deputy.calls.load(Ordering::Relaxed));
         let call_counts = caller.map(|caller| Arc::clone(&caller.deputy.call_counts));
         let place = Place { window, address };
+        let start = Arc::new(Captured {
+            image,
+            contents: Contents::Bytes(pages),
+        });
         let deputy = Arc::new(Deputy {
-            placement: image.placement,
-            image: Mutex::new(Some(Arc::new(Captured {
-                image,
-                contents: Contents::Bytes(pages),
-            }))),
+            placement: start.image.placement,
+            rerun: Rerun::from(&start),
+            image: Mutex::new(Some(start)),
             proc_files,
             waiting,
             calls: calls.into(),
+            write_errors: caller
+                .map(|caller| Arc::clone(&caller.deputy.write_errors))
+                .unwrap_or_default(),
             call_counts: call_counts.unwrap_or_default(),
             ..Deputy::new(pid, &host, pidfd, vec![place.clone()])
         });

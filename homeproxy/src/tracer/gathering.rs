@@ -60,10 +60,7 @@ impl Tracer {
 
     /// Recalls a guest, unless it is moving or stopped: the next look finds it again. Returns whether it did.
     fn gather_guest(&mut self, pid: i32, why: &str) -> bool {
-        let runs = self.is_deputy(pid) && !self.tracees[&pid].stopped;
-        runs && !self.has_image(pid)
-            && self.processes.recall(pid).is_none()
-            && self.recall_home(pid, why.to_owned(), false).is_ok()
+        self.can_be_recalled(pid) && self.recall_home(pid, why.to_owned(), false).is_ok()
     }
 
     /// Returns when to look at the processes that run apart.

@@ -11,7 +11,6 @@ use super::orphans::end_orphan;
 use super::{Result, Tracer, core_file};
 use crate::hosts::Host;
 use crate::placement::program_usage::End;
-use crate::user_message;
 
 impl Tracer {
     /// Handles a message of a host about a process.
@@ -60,6 +59,10 @@ impl Tracer {
             }
             ToHome::AskReturn { pid, reason } if self.leads_at(pid, host) => {
                 self.recall_home(pid, reason, true)
+            }
+            ToHome::Closing => {
+                self.evacuate(host);
+                Ok(())
             }
             ToHome::Crashed { pid } if self.leads_at(pid, host) => {
                 if core_file::is_left_by(pid) {
@@ -125,7 +128,7 @@ impl Tracer {
     }
 
     /// Returns whether the body of a thread is on `host`.
-    fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
+    pub(super) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
         let thread = self.tracees.get(&tid).and_then(|t| t.thread.as_ref());
         thread.is_some_and(|thread| thread.deputy.is_at(host))
     }
@@ -147,7 +150,7 @@ impl Tracer {
         left == Some(host.number) || self.leads_at(pid, host)
     }
 
-    fn tell_command_over(&mut self, pid: i32) {
+    pub(super) fn tell_command_over(&mut self, pid: i32) {
         if pid == self.command {
             self.command_over();
         }
@@ -168,50 +171,5 @@ impl Tracer {
             &format!("process {pid} cannot run on its host: {reason}"),
         );
         ptrace::kill(pid, libc::SIGKILL)
-    }
-
-    /// Handles the loss of a host. Its guests end as if killed, and one of them tells its user why.
-    /// Processes in transit to it are restored at home.
-    pub(super) fn host_lost(&mut self, host: &Arc<Host>, reason: &str) {
-        self.job.leases.release_of_host(host);
-        let incomplete = self.job.mapped.shared.host_lost(host);
-        let guests = self.tracees.iter().filter(|(tid, t)| **tid == t.pid);
-        let mut pids: Vec<i32> = guests.map(|(tid, _)| *tid).collect();
-        pids.retain(|pid| self.is_at(*pid, host));
-        // Begin with the command: it is the most likely to reach its user.
-        pids.sort_unstable_by_key(|pid| (*pid != self.command, *pid));
-        let node = &host.name;
-        tracing::info!("node {node} is lost ({reason})");
-        self.cancel_precopies_to(host, &format!("node {node} is lost ({reason})"));
-        let missing = match incomplete.as_slice() {
-            [] => String::new(),
-            files => format!(
-                ". What they have written last may be missing in {}",
-                files.join(", ")
-            ),
-        };
-        let mut is_told = false;
-        for pid in pids {
-            self.tell_command_over(pid);
-            self.job.precopies.end(pid);
-            if self.has_not_begun(pid) {
-                let why = format!("node {node} is lost ({reason})");
-                if let Err(error) = self.bring_back(pid, &why) {
-                    tracing::debug!("take process {pid} back: {error}");
-                }
-                continue;
-            }
-            // A process that is about to end has no standard error any more.
-            is_told = is_told
-                || user_message::write(
-                    pid,
-                    &format!(
-                        "node {node} is lost ({reason}): process {pid} and all other processes of this job there have ended{missing}"
-                    ),
-                );
-            self.job.mapped.release_of(pid);
-            // ESRCH: it has ended by itself.
-            let _ = ptrace::kill(pid, libc::SIGKILL);
-        }
     }
 }

@@ -89,6 +89,7 @@ impl Tracer {
             since,
         );
         let places = lock(&old.places).clone();
+        let shares_descriptors = are_shared(pid, self.processes.pids());
         let deputy = Arc::new(Deputy {
             placement: departure,
             signals: signals.into(),
@@ -100,7 +101,9 @@ impl Tracer {
             is_withheld: true.into(),
             proc_files: old.proc_files.inherit(),
             waiting: Waiting::new(held),
-            has_high: are_shared(pid, self.processes.pids()).into(),
+            has_high: shares_descriptors.into(),
+            shares_descriptors,
+            write_errors: Arc::clone(&old.write_errors),
             ..Deputy::new(pid, to, pidfd, places)
         });
         for thread in threads {

@@ -426,6 +426,7 @@ impl Tracer {
             .into_iter()
             .map(|Standing { window, address }| Place { window, address })
             .collect();
+        let shares_descriptors = are_shared(pid, self.processes.pids());
         let deputy = Arc::new(Deputy {
             placement: image.placement,
             signals: signals.into(),
@@ -437,7 +438,8 @@ impl Tracer {
             is_withheld: true.into(),
             proc_files,
             waiting: Waiting::new(held),
-            has_high: are_shared(pid, self.processes.pids()).into(),
+            has_high: shares_descriptors.into(),
+            shares_descriptors,
             ..Deputy::new(pid, to, pidfd, places.clone())
         });
         let mut made = HashMap::new();
@@ -462,6 +464,7 @@ impl Tracer {
 
     /// Has a host fetch a process that has become a deputy for it.
     pub(super) fn send_to(&self, pid: i32, to: &Arc<Host>) {
+        self.job.delegations.mind_shared(&self.job.mapped.shared);
         self.job.mapped.shared.tell_changes(to);
         to.tell(&ToHost::Place { pid });
     }
@@ -495,7 +498,7 @@ impl Tracer {
                 reason: format!("it has the memory of process {other}"),
             });
         }
-        if stays_mapped && !others.is_empty() && mapping_source::has_segments(pid) {
+        if stays_mapped && !others.is_empty() && mapping_source::shares_with_strangers(pid) {
             self.watch_attachers();
         }
         let (pids, memory) = group.unzip();

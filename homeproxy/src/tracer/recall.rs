@@ -18,6 +18,12 @@ use super::{Result, Tracer};
 use crate::hosts::Host;
 
 impl Tracer {
+    /// Whether process `pid` is a guest that neither moves nor is stopped.
+    pub(super) fn can_be_recalled(&self, pid: i32) -> bool {
+        let runs = self.is_deputy(pid) && !self.tracees[&pid].stopped;
+        runs && !self.has_image(pid) && self.processes.recall(pid).is_none()
+    }
+
     /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
     pub(super) fn recall_home(&mut self, pid: i32, reason: String, binds: bool) -> Result<()> {
         if let Some(recall) = self.processes.recall_mut(pid) {

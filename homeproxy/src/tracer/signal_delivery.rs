@@ -146,7 +146,7 @@ impl Tracer {
         let pid = tracee.pid;
         // A signal can say that a shared file was written.
         self.job.mapped.shared.tell_changes(&thread.deputy.host);
-        self.job.changes.tell(&thread.deputy.host);
+        self.job.delegations.recall_changed();
         self.job
             .deputies
             .tell_signal(&thread.deputy, |seq| ToHost::Signal {

@@ -33,7 +33,7 @@ pub(super) struct Tracee {
     pub(super) relax: bool,
     /// Set while an interruption is under way after which the thread continues at home.
     pub(super) passing_stop: Option<PassingStop>,
-    /// System calls of the thread that are still checked for ptrace(2) and shmat(2).
+    /// System calls of the thread that are still checked for ptrace(2), mmap(2) and shmat(2).
     pub(super) watched: Option<Watched>,
     /// Whether it is in a call, at home, that returns CPU time.
     pub(super) asks_cpu_time: bool,

@@ -2,7 +2,7 @@
 //! The kernel reports no fault for that, so each page is fetched first, and held meanwhile.
 
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard};
 
 use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::{Access, Question, Spot};
@@ -83,7 +83,10 @@ impl Coherence {
                 answer: Arc::new((result, Vec::new()).into()),
             },
             Then::Ask(question) => {
-                let asked = state.ask(question, &[], Arc::downgrade(process));
+                let waiter = Arc::downgrade(process);
+                let asked = state.ask(question, &[], move || {
+                    drop(waiter.upgrade().inspect(|process| process.wake()))
+                });
                 // The guest has had its turn with the page.
                 if let Some(object) = state.objects.get_mut(&word.object) {
                     object.fresh.remove(&page);
@@ -103,7 +106,7 @@ impl Apart {
             Err(Absent::Behind) => false,
             Err(Absent::Closed) => {
                 let question = Question::Read(spot, into.len() as u16);
-                let asked = lock(&self.coherence.state).ask(question, &[], Weak::new());
+                let asked = lock(&self.coherence.state).ask(question, &[], || ());
                 let data = asked.answer.wait().1.get(..into.len());
                 data.map(|data| into.copy_from_slice(data)).is_some()
             }
@@ -122,8 +125,7 @@ impl Apart {
             }
             Err(Absent::Behind) => false,
             Err(Absent::Closed) => {
-                let asked =
-                    lock(&self.coherence.state).ask(Question::Write(spot), from, Weak::new());
+                let asked = lock(&self.coherence.state).ask(Question::Write(spot), from, || ());
                 asked.wait() == 0
             }
         }

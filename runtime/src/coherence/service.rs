@@ -17,6 +17,7 @@ use sys::userfault::Event;
 
 use super::pages::{Fault, Object, Revoked};
 use super::{Coherence, Outgoing, State};
+use crate::files::delegations::Delegations;
 
 /// Stands for the timer among the numbers of spaces.
 const TIMER: u64 = 0;
@@ -32,7 +33,11 @@ pub(super) fn fail(error: &io::Error) -> ! {
 
 impl Coherence {
     /// Begins to serve paged objects over a new lane. `files` learns which files at home they are.
-    pub(crate) fn start(mut lane: Lane, files: &Arc<LocalFiles>) -> io::Result<Arc<Coherence>> {
+    pub(crate) fn start(
+        mut lane: Lane,
+        files: &Arc<LocalFiles>,
+        delegations: &Arc<Delegations>,
+    ) -> io::Result<Arc<Coherence>> {
         let events = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?;
         events.add(
@@ -59,6 +64,7 @@ impl Coherence {
             events,
             timer,
             files: Arc::clone(files),
+            delegations: Arc::clone(delegations),
         });
         let (one, other) = (Arc::clone(&coherence), Arc::clone(&coherence));
         sys::thread::spawn("shared-faults", SMALL_STACK_BYTES, move || {
@@ -109,6 +115,8 @@ impl Coherence {
     /// Hears home until the lane ends. Home ends all other lanes then, and so the runtime.
     fn hear_home(&self, mut receiver: Receiver) {
         while let Ok(frame) = receiver.recv() {
+            // A page can say that a file has changed.
+            self.delegations.await_updates(frame.request);
             let message = decode(frame.payload).map_err(io::Error::other);
             if let Err(error) = message.and_then(|(message, data)| self.hear(message, data)) {
                 fail(&error);
@@ -151,15 +159,13 @@ impl Coherence {
                 }
             }
             FromHome::Answer { id, result } => {
-                let Some((asked, process)) = state.asked.remove(&id) else {
+                let Some((asked, wake)) = state.asked.remove(&id) else {
                     return Ok(());
                 };
                 // The end of the process would need the lock.
                 drop(state);
                 asked.answer.get_or_init(|| (result, data.to_vec()));
-                if let Some(process) = process.upgrade() {
-                    process.wake();
-                }
+                wake();
             }
         }
         Ok(())

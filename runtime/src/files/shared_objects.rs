@@ -8,7 +8,7 @@
 
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -27,7 +27,6 @@ use protocol::messages::shared_objects::{Changes, FromHome, FromHost};
 use sys::thread::{Ranked, lock};
 use sys::userfault::WriteWatch;
 
-use crate::guest::Threads;
 use crate::home::Home;
 use crate::lock_order::OBJECTS;
 use writers::Writers;
@@ -43,8 +42,8 @@ pub(crate) struct SharedObjects {
     has_any: AtomicBool,
     /// Whether a guest is to get a watch of its writes.
     is_watch_wanted: AtomicBool,
-    /// All guests.
-    threads: Arc<Threads>,
+    /// Returns the pids of all guests.
+    bodies: Box<dyn Fn() -> HashSet<i32> + Send + Sync>,
     state: Ranked<State>,
     /// Number of messages of home that have been processed.
     heard: Mutex<u64>,
@@ -91,8 +90,8 @@ struct Recent {
 }
 
 impl SharedObjects {
-    /// Creates an empty list for the guests `threads`.
-    pub(crate) fn new(threads: &Arc<Threads>) -> SharedObjects {
+    /// Creates an empty list for the guests whose pids `bodies` returns.
+    pub(crate) fn new(bodies: impl Fn() -> HashSet<i32> + Send + Sync + 'static) -> SharedObjects {
         let state = State {
             objects: BTreeMap::new(),
             writers: Writers::default(),
@@ -107,16 +106,11 @@ impl SharedObjects {
             is_used: false.into(),
             has_any: false.into(),
             is_watch_wanted: false.into(),
-            threads: Arc::clone(threads),
+            bodies: Box::new(bodies),
             state: Ranked::new(&OBJECTS, state),
             heard: Mutex::default(),
             heard_more: Condvar::new(),
         }
-    }
-
-    /// Whether there is any object: in a build, only while a linker runs.
-    pub(crate) fn has_any(&self) -> bool {
-        self.has_any.load(Ordering::SeqCst)
     }
 
     /// Whether there has been any object.
@@ -169,12 +163,11 @@ impl SharedObjects {
 
     /// Sends home what was written in the objects that are meant.
     fn tell(&self, state: &mut State, home: &Home, is_meant: impl Fn(&Object) -> bool) -> u64 {
-        let bodies = || self.threads.leaders();
         let are_mapping = std::mem::take(&mut state.has_new_mapping)
             || state.has_duplicates
             || !state.mapping.is_empty();
         let (writers, objects) = (&mut state.writers, &mut state.objects);
-        let is_watch_wanted = writers.find(bodies, are_mapping, objects, &is_meant);
+        let is_watch_wanted = writers.find(&self.bodies, are_mapping, objects, &is_meant);
         self.is_watch_wanted
             .store(is_watch_wanted, Ordering::SeqCst);
         state.tell_changes(home, is_meant)
@@ -460,7 +453,7 @@ mod tests {
 
     #[test]
     fn an_object_that_is_mapped_during_the_check_is_used() {
-        let objects = SharedObjects::new(&Arc::default());
+        let objects = SharedObjects::new(HashSet::new);
         objects.is_used.store(true, Ordering::SeqCst);
         share(&objects, 1);
         // Thread 1 maps it after its process was checked, and goes on.

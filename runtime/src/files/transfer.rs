@@ -6,6 +6,7 @@ use std::sync::Arc;
 use protocol::LaneError;
 
 use crate::forwarding::client::Link;
+use crate::forwarding::fences::Fences;
 use crate::supervisor::Supervisor;
 
 /// Starts to bring the files that home has given this number.
@@ -21,11 +22,8 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, number: u64) {
 
 fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
-    let mut link = Link::over(
-        supervisor.home.lane()?,
-        &supervisor.objects,
-        &supervisor.paths,
-    )?;
+    let fences = Fences::new(&supervisor.objects, &supervisor.delegations);
+    let mut link = Link::over(supervisor.home.lane()?, fences)?;
     for wanted in link.files_ahead(number)? {
         supervisor.file(&mut link, &wanted)?;
     }

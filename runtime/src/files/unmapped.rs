@@ -6,14 +6,9 @@
 
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::sync::Arc;
 
 use image::capture::maps;
-use image::process_state::mapped_files::FileIdentity;
-use sys::thread::lock;
-
-use crate::guest::Thread;
-use crate::supervisor::Supervisor;
+use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 
 /// Most files that are checked.
 const FILES_MAX: usize = 16;
@@ -32,50 +27,35 @@ pub(crate) struct MappedData {
     is_off: bool,
 }
 
-/// Records that `thread` is about to map a copy of `file`, with these `flags` of mmap(2).
-pub(crate) fn note(thread: &Thread, file: &FileIdentity, flags: i32) {
-    // ld.so sets this flag.
-    let is_data = flags & libc::MAP_DENYWRITE == 0
-        && !SYSTEM.iter().any(|folder| file.path.starts_with(folder));
-    let data = &mut lock(&thread.state).mapped_data;
-    let is_new = data
-        .files
-        .iter()
-        .all(|(known, _)| known.mapped() != file.mapped());
-    if is_data && is_new && !data.is_off && data.files.len() < FILES_MAX {
-        data.files.push((file.clone(), None));
-    }
-}
-
-/// Tells home of the files that are no longer mapped, before a call of `thread`.
-pub(crate) fn report(supervisor: &Supervisor, thread: &Thread) {
-    let process = &thread.process;
-    // Another thread may be about to map the file again.
-    if !process.ahead.is_alone()
-        || Arc::strong_count(&process.memory_shared) > 1
-        || lock(&thread.state).mapped_data.files.is_empty()
-    {
-        return;
-    }
-    let mut data = std::mem::take(&mut lock(&thread.state).mapped_data);
-    let gone = data.take_unmapped(supervisor, thread.outer);
-    if gone.is_none() {
-        data = MappedData {
-            is_off: true,
-            ..MappedData::default()
-        };
-    }
-    lock(&thread.state).mapped_data = data;
-    for file in gone.into_iter().flatten() {
-        if let Some(link) = lock(&thread.link).as_mut() {
-            link.opened.unmap(&file);
+impl MappedData {
+    /// Records that the thread is about to map a copy of `file`, with these `flags` of mmap(2).
+    pub(crate) fn note(&mut self, file: &FileIdentity, flags: i32) {
+        // ld.so sets this flag.
+        let is_data = flags & libc::MAP_DENYWRITE == 0
+            && !SYSTEM.iter().any(|folder| file.path.starts_with(folder));
+        let is_new = self
+            .files
+            .iter()
+            .all(|(known, _)| known.mapped() != file.mapped());
+        if is_data && is_new && !self.is_off && self.files.len() < FILES_MAX {
+            self.files.push((file.clone(), None));
         }
     }
-}
 
-impl MappedData {
-    /// Removes and returns the files that process `outer` has unmapped. `None`: that cannot be checked cheaply.
-    fn take_unmapped(&mut self, supervisor: &Supervisor, outer: i32) -> Option<Vec<FileIdentity>> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Removes and returns the files that process `outer` has unmapped.
+    pub(crate) fn take_unmapped(&mut self, local: &LocalFiles, outer: i32) -> Vec<FileIdentity> {
+        self.try_take_unmapped(local, outer).unwrap_or_else(|| {
+            (self.files, self.list, self.is_off) = (Vec::new(), None, true);
+            Vec::new()
+        })
+    }
+
+    /// `None`: that cannot be checked cheaply.
+    fn try_take_unmapped(&mut self, local: &LocalFiles, outer: i32) -> Option<Vec<FileIdentity>> {
         if self.list.is_none() {
             self.list = File::open(format!("/proc/{outer}/maps")).ok();
         }
@@ -95,7 +75,7 @@ impl MappedData {
             .filter(|lines| lines.len() <= MAPPINGS_MAX)?;
         self.files.iter_mut().for_each(|(_, place)| *place = None);
         for line in lines.iter().filter(|line| line.inode != 0) {
-            let Some(home) = supervisor.files.home_of(line.inode, &line.name) else {
+            let Some(home) = local.home_of(line.inode, &line.name) else {
                 continue;
             };
             // Files with the same content may have one copy here.

@@ -1,31 +1,30 @@
 //! The path of a notified call: where it is executed, and what its thread is answered.
 //!
-//! Notification → [`serve`] → [`decide`] by the table → [`forward`](super::forward) →
-//! [`remote_call`](super::remote_call) (copy the arguments, send, wait, copy the results) → answer.
+//! [`serve`] decodes it, [answers it here](super::delegated) or [forwards](super::forward) it as the table says, and
+//! replies.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use image::interrupted_calls::Unfinished;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::seccomp::{Listener, NOWHERE, Notification};
 use sys::thread::lock;
 use syscalls::descriptors;
 use syscalls::filter::LOCK_CALLS;
-use syscalls::read_only;
 use syscalls::row;
 use syscalls::row::{Route, Row};
 
-use crate::files::{turn, unmapped};
+use crate::forwarding::delegated::Miss;
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
-use crate::guest::Thread;
+use crate::guest::{BegunCall, Errand, Thread};
 use crate::handlers;
-use crate::inside::offers;
 use crate::supervisor::Supervisor;
 
 const ENOSYS: i64 = -(libc::ENOSYS as i64);
@@ -47,26 +46,10 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     };
     let is_captured = thread.process.captured.load(Ordering::SeqCst);
     if is_captured || notified.ip == NOWHERE {
-        // The tracer's calls may use any descriptor of the body.
-        lock(&thread.state).installed = None;
+        return pass_to_tracer(&thread, listener, notified, is_captured);
     }
-    if is_captured {
-        // An internal call, made by a thread that is stopped.
-        return drop(listener.proceed(notified.id));
-    }
-    if notified.ip == NOWHERE {
-        return pass_to_tracer(&thread, listener, notified);
-    }
-    let under_way = turn::begin_call(&thread, notified.nr.into());
-    offers::take_back(&thread);
     worker.supervisor.objects.has_mapped(thread.tid);
     let begun = lock(&thread.state).begun.take();
-    let (nr, args) = (notified.nr as u32, &notified.args);
-    if notified.is_native()
-        && let Some(result) = worker.supervisor.answer_absent(&thread, nr, args)
-    {
-        return drop(listener.answer(notified.id, result));
-    }
     let call = match Resumed::begin(worker, &thread, notified) {
         Ok(call) => call,
         Err(done) => {
@@ -75,31 +58,56 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         }
     };
     let notified = &call.notified;
-    let is_timed = worker.supervisor.observed && notified.is_native();
-    worker.started = is_timed.then(Instant::now);
-    let verdict = decide(worker, &thread, listener, notified);
-    handlers::process_vm::note_call(&thread.process, nr);
-    if let Verdict::Answer(0..) = verdict
-        && worker.supervisor.objects.wants_watch(thread.process.outer)
-        && !thread.process.is_leaving()
-    {
-        lock(&thread.state).is_to_watch = true;
-        worker.supervisor.stop_behind_call(&thread);
-    }
+    worker.started = (worker.supervisor.observed && notified.is_native()).then(Instant::now);
+
+    let verdict = match decode(worker, &thread, notified) {
+        Ok(row) => execute(worker, &thread, listener, row, notified),
+        Err(verdict) => verdict,
+    };
+
+    note_errands(worker, &thread, notified, &verdict);
     let interrupted = call.end(worker, &thread, &verdict);
     let verdict = match verdict {
         Verdict::Answer(result) => Verdict::Answer(call.answer(worker, &thread, result)),
         other => other,
     };
-    if thread.process.has_high.load(Ordering::SeqCst) {
+    reply(
+        worker,
+        &thread,
+        listener,
+        notified,
+        verdict,
+        (begun, interrupted),
+    );
+}
+
+/// Has the thread stop behind its call if the tracer has something to do there.
+fn note_errands(worker: &Worker, thread: &Thread, notified: &Notification, verdict: &Verdict) {
+    let process = &thread.process;
+    handlers::process_vm::note_call(process, notified.nr as u32);
+    if matches!(verdict, Verdict::Answer(0..))
+        && worker.supervisor.objects.wants_watch(process.outer)
+        && !process.is_leaving()
+    {
+        thread.add_errand(Errand::WatchWrites);
+        worker.supervisor.stop_behind_call(thread);
+    }
+    if process.has_high.load(Ordering::SeqCst) {
         // The thread must not see a high descriptor before: it could not close it.
-        guard(worker, &thread);
+        guard(worker, thread);
     }
+}
+
+/// Answers the notification. A call that is to be restarted keeps how it has `begun`, and the rest of its wait.
+fn reply(
+    worker: &Worker,
+    thread: &Thread,
+    listener: &Listener,
+    notified: &Notification,
+    verdict: Verdict,
+    (begun, interrupted): (Option<BegunCall>, Option<Unfinished>),
+) {
     let (nr, args) = (notified.nr as u32, &notified.args);
-    if !matches!(verdict, Verdict::Gone) {
-        offers::make(&worker.supervisor, &thread);
-    }
-    drop(under_way);
     hold(worker, listener, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {
@@ -107,15 +115,13 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
                 let mut state = lock(&thread.state);
                 state.restarting = true;
                 state.begun = begun;
-                if interrupted.is_some() {
-                    state.interrupted = interrupted;
-                }
+                state.interrupted = interrupted.or(state.interrupted);
             }
-            trace::call(&thread, nr, args, Outcome::Result(result), worker.started);
+            trace::call(thread, nr, args, Outcome::Result(result), worker.started);
             listener.answer(notified.id, result)
         }
         Verdict::Native => {
-            trace::call(&thread, nr, args, Outcome::Native, worker.started);
+            trace::call(thread, nr, args, Outcome::Native, worker.started);
             listener.proceed(notified.id)
         }
         Verdict::Gone => Ok(()),
@@ -129,16 +135,24 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
 /// Makes sure that the answer to a call with an effect is not lost. Call this right before the answer:
 /// a thread that is held counts towards the node's load average.
 fn hold(worker: &Worker, listener: &Listener, notified: &Notification) {
-    if worker.supervisor.loses_answers && !read_only::only_looks(notified.nr as u32, &notified.args)
-    {
+    let only_looks = || row(notified.nr as u32).is_some_and(|row| row.only_looks(&notified.args));
+    if worker.supervisor.loses_answers && !only_looks() {
         listener.hold(notified.id);
     }
 }
 
-/// Lets a call pass that the tracer makes in the thread's name. A mapping gets the file that it has lent.
-fn pass_to_tracer(thread: &Thread, listener: &Listener, notified: &Notification) {
+/// Lets a call pass that the tracer makes in the thread's name, or in a process that `is_captured`. A mapping of the first
+/// kind gets the file that the tracer has lent.
+fn pass_to_tracer(
+    thread: &Thread,
+    listener: &Listener,
+    notified: &Notification,
+    is_captured: bool,
+) {
+    // Such calls may use any descriptor of the body.
+    lock(&thread.state).installed = None;
     let lent = lock(&thread.state).lent.clone();
-    let lent = lent.filter(|_| i64::from(notified.nr) == libc::SYS_mmap);
+    let lent = lent.filter(|_| !is_captured && i64::from(notified.nr) == libc::SYS_mmap);
     if let Some(file) = lent
         && let Err(error) = listener.install(notified.id, file.as_fd(), notified.args[4] as i32)
     {
@@ -154,56 +168,61 @@ fn guard(worker: &Worker, thread: &Thread) -> bool {
     if thread.process.is_guarded.load(Ordering::SeqCst) {
         return false;
     }
-    lock(&thread.state).guards = true;
+    thread.add_errand(Errand::Guard);
     worker.supervisor.stop_behind_call(thread)
 }
 
-/// Answers a call by what is known here, or has it executed.
-fn decide(
+/// Returns the row of a call.
+///
+/// # Errors
+/// The verdict on a call that is not executed now.
+fn decode(
+    worker: &Worker,
+    thread: &Thread,
+    notified: &Notification,
+) -> Result<&'static Row, Verdict> {
+    if thread.process.is_leaving() {
+        return Err(Verdict::Answer(ERESTARTNOINTR));
+    }
+    if notified.is_x32() {
+        // As on a kernel without x32, which is nearly every one.
+        return Err(Verdict::Answer(ENOSYS));
+    }
+    if !notified.is_native() {
+        return Err(worker.migrate_home(thread, "a 32-bit system call (int 0x80)"));
+    }
+    // Newer than the table: as on a kernel that does not have it.
+    let row = row(notified.nr as u32).ok_or(Verdict::Answer(ENOSYS))?;
+    // Before the call, because another thread may fork before its result is here.
+    if descriptors::asks_for_high(row.nr, &notified.args) && guard(worker, thread) {
+        return Err(Verdict::Answer(ERESTARTNOINTR));
+    }
+    Ok(row)
+}
+
+/// Answers a call here, or has it executed.
+fn execute(
     worker: &mut Worker,
     thread: &Arc<Thread>,
     listener: &Listener,
+    row: &'static Row,
     notified: &Notification,
 ) -> Verdict {
-    if thread.process.is_leaving() {
-        return Verdict::Answer(ERESTARTNOINTR);
-    }
-    if !notified.is_native() {
-        if notified.is_x32() {
-            // As on a kernel without x32, which is nearly every one.
-            return Verdict::Answer(ENOSYS);
-        }
-        return worker.migrate_home(thread, "a 32-bit system call (int 0x80)");
-    }
-    let Some(row) = row(notified.nr as u32) else {
-        // Newer than the table: as on a kernel that does not have it.
-        return Verdict::Answer(ENOSYS);
-    };
-    // Before the call, because another thread may fork before its result is here.
-    if descriptors::asks_for_high(row.nr, &notified.args) && guard(worker, thread) {
-        return Verdict::Answer(ERESTARTNOINTR);
-    }
-    if i64::from(row.nr) != libc::SYS_mmap {
-        unmapped::report(&worker.supervisor, thread);
-    }
     let args = &notified.args;
-    let verdict = worker
-        .through_pipe(thread, row, args)
-        .or_else(|| {
-            worker
-                .write_behind(thread, row.nr, args)
-                .map(Verdict::Answer)
-        })
-        .or_else(|| worker.answer_cached(thread, row, args).map(Verdict::Answer))
-        .unwrap_or_else(|| route(worker, thread, listener, row, notified));
-    lock(&thread.state).making = None;
-    worker.follow(thread, row, args, &verdict);
-    let burst = &mut lock(&thread.state).burst;
-    // The writes after one that has failed may fail, too.
-    burst.take_if(|burst| matches!(verdict, Verdict::Answer(..0)) && !burst.is_ahead());
-    if let Some(burst) = burst {
-        burst.last = Instant::now();
+    if i64::from(row.nr) != libc::SYS_mmap {
+        worker.supervisor.report_unmapped(thread);
     }
+    let verdict = worker.through_pipe(thread, row, args).unwrap_or_else(|| {
+        let Miss { ask, done } = match worker.answer_here(thread, row, args) {
+            Ok(result) => return Verdict::Answer(result),
+            Err(miss) => miss,
+        };
+        worker.at_home(thread, (row, args), ask, |worker| match done {
+            0 => route(worker, thread, listener, row, notified),
+            _ => worker.more_pieces(thread, row, args, done),
+        })
+    });
+    lock(&thread.state).making = None;
     verdict
 }
 

@@ -1,21 +1,15 @@
-//! Forwards a guest's call, and joins the features that spare or complete a round trip.
-//!
-//! In this order: content that is here already (small files, read-ahead), an answer that home has
-//! sent in advance (prefetch), the round trip itself ([`remote_call`](super::remote_call)), the
-//! rest of a call that was interrupted by nothing that the guest sees, and further pieces of a
-//! large read or write.
+//! Forwards a guest's call: the round trip ([`remote_call`](super::remote_call)), the rest of a call that was interrupted
+//! by nothing that the guest sees, and further pieces of a large read or write.
 
 use image::interrupted_calls;
-use protocol::{Kind, LaneError};
+use protocol::Kind;
 use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
-use syscalls::read_only;
 use syscalls::row::Row;
 use syscalls::wire::CALL_BYTES_MAX;
 use syscalls::{Pieces, pieces};
 
-use crate::files::readahead::{self, Begun};
 use crate::forwarding::own_calls::SEEK;
 use crate::forwarding::receive_all;
 use crate::forwarding::remote_call::{REPEAT, Verdict, Worker};
@@ -23,8 +17,6 @@ use crate::forwarding::socket_timeout;
 use crate::forwarding::terminal_signals;
 use crate::guest::{TemporaryMask, Thread};
 use crate::signals;
-
-const ENOENT: i64 = -(libc::ENOENT as i64);
 
 /// A call that is to be repeated.
 struct Repeated<'a> {
@@ -36,24 +28,10 @@ struct Repeated<'a> {
 }
 
 impl Worker {
-    /// Forwards a call as the table describes it, unless what it reads is here.
+    /// Forwards a call as the table describes it.
     pub(crate) fn forward(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
-        if let Some(result) = self.answer_small_file(thread, row, args) {
-            return Verdict::Answer(result);
-        }
-        match readahead::read(&self.supervisor.streams, thread, row, args) {
-            None => {}
-            Some(Begun::Done(result)) => return Verdict::Answer(result),
-            Some(Begun::Part(bytes)) => return self.more_pieces(thread, row, args, bytes),
-            Some(Begun::Lost(error)) => return self.lost(thread, &error),
-        }
-        let before = thread.process.step();
         let verdict = self.forward_in_pieces(thread, row, args);
-        self.effects.end(thread);
         if let Verdict::Answer(result) = verdict {
-            let streams = &self.supervisor.streams;
-            readahead::learn(streams, &self.effects, thread, row, args, result);
-            self.learn_absent(thread, row, args, result, before);
             self.learn_pipe(thread, row, args, result);
         }
         verdict
@@ -102,71 +80,27 @@ impl Worker {
         memory: &dyn GuestMemory,
         temporary: Option<TemporaryMask>,
     ) -> Verdict {
-        let files = (&self.supervisor.home, &*self.supervisor.streams);
-        self.effects.begin(files, thread, row, args);
-        self.next_call.clear();
         if let Err(verdict) = self.marshal(thread, row, args, memory) {
             return verdict;
-        }
-        if kind == Kind::Call
-            && read_only::leads(row.nr, args)
-            && let Some(verdict) = self.answer_prefetched(thread, row, args, memory)
-        {
-            return verdict;
-        }
-        if let Some(link) = lock(&thread.link).as_mut() {
-            link.opened.mind(row, args);
-            let is_own =
-                |fd| self.supervisor.has_turn(thread) && thread.process.ahead.is_private(fd);
-            self.rereads = link.opened.wants_again(is_own);
         }
         let began_ns = interrupted_calls::now_ns();
         self.has_waited = false;
         let mut verdict = self.round_trip(thread, kind, memory, temporary, true);
-        match verdict {
-            Verdict::Answer(REPEAT) => {
-                let call = Repeated {
-                    kind,
-                    row,
-                    args,
-                    temporary,
-                    began_ns,
-                };
-                verdict = self.repeat(thread, memory, &call);
-            }
-            Verdict::Answer(ENOENT) => {
-                if let Some(link) = lock(&thread.link).as_mut() {
-                    let table = &self.supervisor.guesses;
-                    self.next_call.learn_absence(&mut link.last, table);
-                }
-            }
-            _ => {}
+        if let Verdict::Answer(REPEAT) = verdict {
+            let call = Repeated {
+                kind,
+                row,
+                args,
+                temporary,
+                began_ns,
+            };
+            verdict = self.repeat(thread, memory, &call);
         }
         match verdict {
             // The call has begun, so a handler that runs before it is repeated ends it.
             Verdict::Answer(ERESTARTNOINTR) if self.has_waited => Verdict::Answer(ERESTARTNOHAND),
             verdict => verdict,
         }
-    }
-
-    /// Answers the marshalled call if home has sent its answer in advance.
-    fn answer_prefetched(
-        &mut self,
-        thread: &Thread,
-        row: &Row,
-        args: &[u64; 6],
-        memory: &dyn GuestMemory,
-    ) -> Option<Verdict> {
-        let mut link = lock(&thread.link);
-        let link = link.as_mut()?;
-        let known = (&mut link.last, &mut link.foretold, thread.process.step());
-        let table = &self.supervisor.guesses;
-        let answer = self.next_call.answer(row, args, &self.call, known, table);
-        let (result, data) = answer?;
-        Some(match self.call.scatter(result, data, memory) {
-            Ok(result) => Verdict::Answer(result),
-            Err(malformed) => self.lost(thread, &LaneError::Refused(malformed.0)),
-        })
     }
 
     /// Repeats a call that was interrupted by nothing that the guest sees. If it waits for a time,

@@ -109,7 +109,6 @@ impl Resumed {
         if self.is_within {
             lock(&thread.state).temporary = None;
         }
-        worker.effects.end(thread);
         let (nr, args) = (self.notified.nr as u32, &self.notified.args);
         let is_interrupted =
             matches!(verdict, Verdict::Answer(result) if RESTARTS.contains(result));

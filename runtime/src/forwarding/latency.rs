@@ -14,7 +14,7 @@ use hdrhistogram::Histogram;
 use protocol::messages::control::{BUCKETS_MAX, Latencies, ToHome, encode};
 use protocol::messages::waited::Waited;
 use protocol::{Kind, Sender};
-use sys::thread::{Ranked, lock};
+use sys::thread::lock;
 
 use crate::home::Home;
 
@@ -128,7 +128,7 @@ pub(crate) struct Stopwatch {
 
 impl Stopwatch {
     /// Begins to time a request, and queues the report of earlier waits before it.
-    pub(crate) fn asks(&mut self, sender: &Ranked<Sender>) {
+    pub(crate) fn asks(&mut self, sender: &mut Sender) {
         if self.is_on {
             self.report(sender, Sender::queue);
             self.asked = Some(Instant::now());
@@ -140,8 +140,8 @@ impl Stopwatch {
         self.unreported.answer_us = self.asked.map(|asked| asked.elapsed().as_micros() as u64);
     }
 
-    /// Notes that a read of `fd` has waited for content that is read ahead.
-    pub(crate) fn has_read(&mut self, fd: i32, stalled: Duration, sender: &Ranked<Sender>) {
+    /// Notes that a read of `fd` has waited for content.
+    pub(crate) fn has_read(&mut self, fd: i32, stalled: Duration, sender: &mut Sender) {
         if !self.is_on || stalled.is_zero() {
             return;
         }
@@ -154,17 +154,16 @@ impl Stopwatch {
 
     fn report<E>(
         &mut self,
-        sender: &Ranked<Sender>,
+        sender: &mut Sender,
         send: fn(&mut Sender, Kind, u64) -> Result<(), E>,
     ) {
         let waited = mem::take(&mut self.unreported);
         if waited == Waited::default() {
             return;
         }
-        let mut sender = lock(sender);
         if encode(&waited, sender.begin()).is_ok() {
             // The next request finds that the lane is lost.
-            let _ = send(&mut sender, Kind::Waited, 0);
+            let _ = send(sender, Kind::Waited, 0);
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use image::interrupted_calls::low_water::asked;
 use image::interrupted_calls::memory_of;
-use syscalls::read_only::TCGETS;
 
 use crate::forwarding::own_calls::GET_TERMINAL;
 use crate::forwarding::receive_all;
@@ -26,7 +25,7 @@ pub(super) fn mark(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6
         return Some(if goes_on { mark.into() } else { 0 });
     }
     let terminal = Scratch::new(TERMINAL, [0; 36]);
-    let args = [args[0], TCGETS.into(), TERMINAL, 0, 0, 0];
+    let args = [args[0], libc::TCGETS as _, TERMINAL, 0, 0, 0];
     match worker.internal_call(thread, &GET_TERMINAL, &args, &terminal) {
         Verdict::Answer(0) => Some(terminal.bytes()[MINIMUM_AT].into()),
         _ => None,

@@ -12,6 +12,8 @@ const fn row(nr: i64, name: &'static str, args: &'static [Arg]) -> Row {
         args,
         gap: "",
         interruption: syscalls::interruption::Interruption::NONE,
+        needs: None,
+        effect: syscalls::effects::Effect::Uses,
     }
 }
 
@@ -119,20 +121,6 @@ pub(crate) static POLL: Row = row(
     "poll",
     &[Arg::InOut(Size::Bytes(8)), Arg::Int, Arg::Int32],
 );
-/// openat of a directory of the runtime's choice.
-pub(crate) static OPEN_DIRECTORY: Row = row(
-    libc::SYS_openat,
-    "openat",
-    &[Arg::Int, Arg::Path, Arg::Int, Arg::Int],
-);
-/// getdents64.
-pub(crate) static LIST_DIRECTORY: Row = row(
-    libc::SYS_getdents64,
-    "getdents64",
-    &[Arg::Fd, Arg::OutRet(Size::Arg(2), 1), Arg::Int],
-);
-/// close.
-pub(crate) static CLOSE: Row = row(libc::SYS_close, "close", &[Arg::Fd]);
 /// fstat, to learn the type of a descriptor.
 pub(crate) static STATUS: Row = row(
     libc::SYS_fstat,
@@ -289,3 +277,12 @@ pub(crate) static GET_LIMIT: Row = row(
     "prlimit64",
     &[Arg::Int, Arg::Int, Arg::Int, Arg::Out(Size::Bytes(16))],
 );
+
+/// A call without an effect, for what comes with its reply.
+pub(crate) static NOTHING: Row = row(libc::SYS_getpid, "getpid", &[]);
+
+/// Stands for a read or a write while only the delegation of its descriptor is asked for.
+pub(crate) static RENEW: Row = Row {
+    effect: syscalls::effects::Effect::Transfers,
+    ..row(libc::SYS_lseek, "lseek", &[Arg::Fd])
+};

@@ -11,18 +11,12 @@ use syscalls::descriptor_use::may_use;
 
 use super::own_calls::STATUS;
 use super::remote_call::{Verdict, Worker};
-use super::write_behind::SMALL_BYTES;
 use crate::guest::Thread;
 use crate::guest_memory::Scratch;
 use crate::pipes::keeper;
 use crate::pipes::shortcut::Shortcut;
 use crate::pipes::transfer::Transfer;
 
-/// Least and most reads at home between two attempts. They are odd, for threads that read two descriptors in turns.
-const READS_MIN: u32 = 31;
-const READS_MAX: u32 = 16_383;
-/// Small writes in a row that count as a burst.
-const BURST_MIN: u32 = 64;
 /// Calls that reach into other processes. Data must not overtake a signal that goes by way of home.
 const REACH_OTHERS: [i64; 7] = [
     libc::SYS_kill,
@@ -34,26 +28,6 @@ const REACH_OTHERS: [i64; 7] = [
     libc::SYS_pidfd_getfd,
 ];
 
-/// Reads of a thread that have gone home.
-#[derive(Debug, Default)]
-pub(crate) struct Reads {
-    count: u32,
-    /// Doubled by each attempt at a shortcut, and lowered by each read through one.
-    count_min: u32,
-}
-
-impl Reads {
-    /// Counts one. Returns whether an attempt is due.
-    fn add(&mut self) -> bool {
-        self.count += 1;
-        let is_due = self.count >= self.count_min.max(READS_MIN);
-        if is_due {
-            (self.count, self.count_min) = (0, READS_MAX.min(self.count * 2 + 1));
-        }
-        is_due
-    }
-}
-
 impl Worker {
     /// Makes a call through a shortcut. `None`: it is for others, and no shortcut is in its way.
     pub(super) fn through_pipe(
@@ -63,10 +37,7 @@ impl Worker {
         args: &[u64; 6],
     ) -> Option<Verdict> {
         // Before the look at the shortcuts: one that is planned later waits for this call.
-        let mut state = lock(&thread.state);
-        state.making = Some((row, *args));
-        let small_writes = std::mem::take(&mut state.small_writes);
-        drop(state);
+        lock(&thread.state).making = Some((row, *args));
         if REACH_OTHERS.contains(&row.nr.into()) {
             self.supervisor.shortcuts.end();
         }
@@ -76,30 +47,23 @@ impl Worker {
             let Some(end) = shortcut.ends.iter().find(is_used) else {
                 continue;
             };
-            // Write-behind is faster for a burst of small writes, above all if the guest answers them itself.
-            let is_burst =
-                is_ahead(thread, end) || process.equipment.is_some() && small_writes >= BURST_MIN;
+            // Write-back is faster for a burst of small writes.
+            let is_burst = self.stream(thread).is_some_and(|(fd, _)| fd == end.fd);
             let call = Transfer::of(row.nr, args, &memory)
                 .filter(|call| call.writes == end.writes && !is_burst);
             let Some(call) = call else {
                 shortcut.end();
                 continue;
             };
-            self.end_burst(thread);
-            self.flush(thread);
+            self.end_transient(thread);
             if !shortcut.enter(thread.tid, |gathered| self.is_quiet(&shortcut, gathered)) {
                 continue;
             }
             let outcome = shortcut.make(&call, &mut self.piece);
-            // The process may have learned that answers which it has in advance are old.
-            process.next_step();
             return match outcome {
                 Ok(bytes) => {
                     let mut state = lock(&thread.state);
-                    state.reads.count_min = state.reads.count_min.saturating_sub(1);
-                    if call.writes && call.bytes <= SMALL_BYTES {
-                        state.small_writes = small_writes.saturating_add(1);
-                    }
+                    state.reads.reward();
                     Some(Verdict::Answer(bytes as i64))
                 }
                 Err(0) => None,
@@ -117,8 +81,8 @@ impl Worker {
             let process = &thread.process;
             (gathered.contains(&thread.tid)
                 || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
-                && !is_ahead(thread, end)
-                // It could pass on news from another host, of which the path cache has not heard yet.
+                && self.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+                // It could tell another host of writes that are still in the log.
                 && process.apart().is_none()
                 && !process.is_leaving()
                 && !process.silent.load(SeqCst)
@@ -139,11 +103,7 @@ impl Worker {
         /// Address of `struct stat` in the internal call.
         const AT: u64 = 0x1000;
         let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
-        if !reads
-            || !self.supervisor.writes_behind
-            || !self.supervisor.streams.is_on()
-            || !lock(&thread.state).reads.add()
-        {
+        if !reads || !self.supervisor.writes_behind || !lock(&thread.state).reads.add() {
             return;
         }
         let status = Scratch::new(AT, [0; 144]);
@@ -154,11 +114,11 @@ impl Worker {
             keeper::start(&self.supervisor, inode);
         }
     }
-}
 
-/// Whether home may not have made all writes of a thread to this end yet.
-fn is_ahead(thread: &Thread, end: &End) -> bool {
-    lock(&thread.state)
-        .burst
-        .is_some_and(|burst| burst.is_ahead() && burst.fd == end.fd)
+    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
+    fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
+        self.supervisor
+            .delegations
+            .with(|client| client.stream(thread.process.table))
+    }
 }

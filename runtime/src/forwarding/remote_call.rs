@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE, ToHome};
-use protocol::messages::small_files::Look;
 use protocol::{Kind, LaneError};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::thread::lock;
@@ -13,10 +12,9 @@ use syscalls::errno::Errno;
 use syscalls::marshal::{MarshalError, Marshalled};
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
+use vfs::messages::{Ask, Granted};
 
-use crate::files::readahead::CallEffects;
 use crate::forwarding::client::GONE;
-use crate::forwarding::prefetch::NextCall;
 use crate::guest::{TemporaryMask, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
@@ -44,17 +42,17 @@ pub(crate) struct Worker {
     pub(crate) call: Marshalled,
     /// When the current call was notified, if calls are timed.
     pub(crate) started: Option<Instant>,
-    /// Effects of the current call on files that are read ahead.
-    pub(crate) effects: CallEffects,
-    /// The current call, as far as predictions depend on it.
-    pub(crate) next_call: NextCall,
+    /// The delegations that are to come with the reply to the guest's call.
+    pub(super) ask: Option<Ask>,
+    /// Those that have come, and whether no request has followed.
+    pub(super) reply: Option<(Ask, Granted, bool)>,
+    /// [`Caller::epoch`](vfs::client::Caller::epoch) at the start of the call.
+    pub(super) epoch: Option<u64>,
     /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
     pub(crate) has_waited: bool,
     /// A stop of the deputy has ended the current read below its low-water mark.
     pub(super) is_below_low_water: bool,
-    /// The next round trip is to bring the content of the call's file.
-    pub(super) rereads: bool,
-    /// Data on their way into the shortcut of a pipe.
+    /// Data on their way into the log, or into the shortcut of a pipe.
     pub(super) piece: Vec<u8>,
 }
 
@@ -64,11 +62,11 @@ impl Worker {
             supervisor,
             call: Marshalled::new(),
             started: None,
-            effects: CallEffects::default(),
-            next_call: NextCall::default(),
+            ask: None,
+            reply: None,
+            epoch: None,
             has_waited: false,
             is_below_low_water: false,
-            rereads: false,
             piece: Vec::new(),
         }
     }
@@ -82,10 +80,13 @@ impl Worker {
         args: &[u64; 6],
         memory: &dyn GuestMemory,
     ) -> Verdict {
-        match self.marshal(thread, row, args, memory) {
+        let ask = self.ask.take();
+        let verdict = match self.marshal(thread, row, args, memory) {
             Ok(()) => self.round_trip(thread, Kind::Call, memory, None, false),
             Err(verdict) => verdict,
-        }
+        };
+        self.ask = ask;
+        verdict
     }
 
     /// Copies a call's arguments out of `memory`.
@@ -117,35 +118,14 @@ impl Worker {
         temporary: Option<TemporaryMask>,
         interruptible: bool,
     ) -> Verdict {
-        let rereads = std::mem::take(&mut self.rereads);
         let mut link = lock(&thread.link);
         let Some(link) = link.as_mut() else {
             return Verdict::Gone;
         };
         let told = self.supervisor.tell_changes();
-        let ordered = link.put_in_order(&thread.process.ahead);
-        if let Err(error) = ordered.and_then(|()| link.put_after_changes(told)) {
+        if let Err(error) = link.put_after_changes(told) {
             return self.lost(thread, &error);
         }
-        let table = &self.supervisor.guesses;
-        let mut guesses = self.next_call.followers(&mut link.last, table);
-        // The step first: sharing that begins after the check invalidates it.
-        let step = thread.process.next_step();
-        let is_shared = self.supervisor.shares_memory(thread);
-        if is_shared {
-            guesses.clear();
-        }
-        let look = match self.next_call.opens() && self.supervisor.streams.is_on() {
-            _ if is_shared => Look::No,
-            _ if rereads => Look::Again,
-            false if self.next_call.opens_to_write() && self.supervisor.has_turn(thread) => {
-                Look::Kind
-            }
-            false => Look::No,
-            true if self.supervisor.has_turn(thread) => Look::Content,
-            true => Look::Kind,
-        };
-        let is_alone = guesses.is_empty() && look == Look::No;
         loop {
             if interruptible {
                 thread.begin(link.next_request());
@@ -156,32 +136,27 @@ impl Worker {
                     return Verdict::Answer(ERESTARTNOINTR);
                 }
             }
-            let sent = match is_alone {
-                true => link.send_call(kind, &self.call),
-                false => {
-                    link.send_guessing(&self.call, &guesses, look, thread.process.ahead.is_alone())
-                }
-            };
-            if let Err(error) = sent {
+            if let Some((.., is_last)) = &mut self.reply {
+                *is_last = false;
+            }
+            let ask = self.ask.take();
+            let asked = ask.as_ref().map_or(Ok(()), |ask| link.ask(ask));
+            if let Err(error) = asked.and_then(|()| link.send_call(kind, &self.call)) {
                 return self.lost(thread, &error);
             }
             if interruptible && signals::may_be_due(thread, temporary) {
                 signals::interrupt_if_due(&self.supervisor.home, thread);
             }
-            let answer = match is_alone {
-                true => link.receive_answer(),
-                false => link.receive_answers(&guesses, look, step),
-            };
+            let received = link.await_answer();
             thread.end();
-            let answer = match answer {
+            if let Some((ask, granted)) = ask.zip(link.granted.take()) {
+                self.reply = Some((ask, granted, true));
+            }
+            let answer = match received.and_then(|()| link.answer()) {
                 Ok(answer) => answer,
                 Err(error) => return self.lost(thread, &error),
             };
             thread.process.heed(answer.signals);
-            if thread.process.step().0 != step.0 {
-                // This result may tell of a change that is newer than what another thread has got in advance.
-                thread.process.next_step();
-            }
             self.is_below_low_water |= answer.signals & BELOW_LOW_WATER != 0;
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();

@@ -1,49 +1,16 @@
 //! Processes that exchange data without home, through memory.
 //!
-//! Such a process can learn of a change, or tell of one, between any two instructions. So it gets no prefetched
-//! answers, and none of its calls is deferred. The path cache and read-ahead stay: home invalidates them before any
-//! guest can learn of a change.
+//! Such a process can tell of a write between any two instructions, so its writes to pipes and terminals are not deferred.
 
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use image::capture::maps;
-use sys::thread::lock;
+use vfs::Client;
 
 use super::remote_call::Worker;
 use crate::guest::Thread;
 use crate::supervisor::Supervisor;
-
-/// Whether other processes can access an address space. Once they can, that holds until it ends.
-#[derive(Default)]
-pub(crate) struct Sharing {
-    is_shared: AtomicBool,
-    /// Number of its forks. The runtime does not see anonymous mappings being made, but only a fork shares them.
-    forks: AtomicU64,
-    /// One more than that number at the last scan of its mappings.
-    scanned: AtomicU64,
-}
-
-impl Sharing {
-    pub(crate) fn set(&self) {
-        self.is_shared.store(true, SeqCst);
-    }
-
-    /// Records a fork, before parent or child resumes.
-    pub(crate) fn count_fork(&self) {
-        self.forks.fetch_add(1, SeqCst);
-    }
-
-    fn get(&self, has_shared_mapping: impl FnOnce() -> bool) -> bool {
-        let due = self.forks.load(SeqCst) + 1;
-        if !self.is_shared.load(SeqCst) && self.scanned.load(SeqCst) != due {
-            self.is_shared.fetch_or(has_shared_mapping(), SeqCst);
-            self.scanned.store(due, SeqCst);
-        }
-        self.is_shared.load(SeqCst)
-    }
-}
 
 impl Supervisor {
     /// Whether the process of `thread` shares memory with another one.
@@ -64,48 +31,21 @@ impl Worker {
         if other.process.pid == thread.process.pid {
             return;
         }
+        let delegations = &self.supervisor.delegations;
         for process in [&thread.process, &other.process] {
             process.memory_shared.share();
             if process.apart().is_some() {
-                // It can pass on news from another host, of which the cache has not heard yet.
-                self.supervisor.paths.turn_off();
+                // It can tell another host of writes that are still in the log.
+                delegations.with(Client::turn_off);
             }
         }
-        self.flush(thread);
-        for debtor in self.supervisor.threads.of(other.process.pid) {
-            let Some(debt) = &debtor.debt else { continue };
-            if let Some(count) = debt.flush_for_others()
-                && let Some(link) = lock(&thread.link).as_mut()
-                && link.await_settled(debtor.tid, count).is_ok()
-            {
-                debt.confirm(count);
-            }
-        }
-    }
-
-    /// Waits until home has executed the pending operations of `thread`, which is about to signal to another process
-    /// without home.
-    pub(super) fn flush(&self, thread: &Thread) {
-        if let Some(link) = lock(&thread.link).as_mut()
-            && let Some(count) = link.opened.debt.flush()
+        self.end_transient(thread);
+        if delegations
+            .with(|client| client.stream(other.process.table))
+            .is_some()
         {
-            // The thread's next call reports a lost connection.
-            let _ = link.await_settled(thread.tid, count);
+            self.supervisor.catch_up_all();
+            delegations.with(|client| client.end_transient(other.process.table));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mappings_are_scanned_once_after_each_fork() {
-        let sharing = Sharing::default();
-        assert!(!sharing.get(|| false) && !sharing.get(|| true));
-        sharing.count_fork();
-        assert!(sharing.get(|| true));
-        sharing.count_fork();
-        assert!(sharing.get(|| false));
     }
 }

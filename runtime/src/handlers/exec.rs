@@ -18,7 +18,6 @@ use crate::forwarding::trace;
 use crate::guest::{Incoming, Thread};
 use crate::guest_memory::{ByPages, Literal};
 use crate::handlers::seccomp;
-use crate::inside::equip::equip;
 use crate::signals;
 use crate::tracer::inbox::Order;
 
@@ -101,10 +100,6 @@ fn execute_at_home(
             match worker.supervisor.arrival(link) {
                 Ok(mut arrival) => {
                     arrival.is_apart = process.apart().is_some();
-                    arrival.view = thread
-                        .view()
-                        .filter(|view| view.outlasts_exec && process.ahead.is_alone());
-                    equip(&worker.supervisor, &mut arrival);
                     worker
                         .supervisor
                         .inbox

@@ -5,16 +5,20 @@ use sys::errno::ERESTARTNOINTR;
 use super::paged_memory;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
-use crate::signals::receivers;
+use crate::signals;
 
 pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
     let (supervisor, process) = (&worker.supervisor, &thread.process);
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
     let what = "exit in its leading thread";
     if loses_leader && paged_memory::leaves_before(worker, thread, what)
-        || !receivers::may_exit(supervisor, thread)
+        || !signals::may_exit(&supervisor.home, &supervisor.threads, thread)
     {
         return Verdict::Answer(ERESTARTNOINTR);
+    }
+    if loses_leader {
+        // Home reaches the descriptors of a process through its leader.
+        supervisor.delegations.with(vfs::Client::revoke_credit);
     }
     Verdict::Native
 }

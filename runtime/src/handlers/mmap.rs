@@ -13,14 +13,14 @@ use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
+use vfs::messages::Digest;
 
 use crate::coherence::spaces::Change;
-use crate::files::unmapped;
+use crate::files::contents;
 use crate::forwarding::client::Link;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Attachment, Thread};
 use crate::handlers::segments;
-use crate::inside::library;
 use crate::tracer::inbox::Decision;
 
 const PAGE_BYTES: u64 = 4096;
@@ -87,14 +87,10 @@ pub(crate) fn map(
         );
     }
     let found = match described {
-        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).map(|file| {
-            unmapped::note(thread, &identity, flags as i32);
-            let is_code = !shared && prot == libc::PROT_READ | libc::PROT_EXEC;
-            let equipment = thread.process.equipment.as_ref();
-            (is_code && equipment.is_some_and(|own| own.loader.contains(&notified.ip)))
-                .then(|| prepared(worker, thread, &identity, &file))
-                .flatten()
-                .unwrap_or(file)
+        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).inspect(|_| {
+            lock(&thread.state)
+                .mapped_data
+                .note(&identity, flags as i32)
         }),
         Ok(Mappable::Shared {
             object,
@@ -118,7 +114,7 @@ pub(crate) fn map(
     let now = (fd as i32, Arc::downgrade(&file));
     let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
         && now.0 < syscalls::descriptors::HIGH as i32
-        && worker.supervisor.is_alone(thread);
+        && thread.process.is_alone();
     if !is_there && let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
@@ -148,26 +144,42 @@ fn describe(
     prot: i32,
     anyway: bool,
 ) -> Result<Result<Mappable, i32>, Verdict> {
-    if !(shared && prot & libc::PROT_WRITE != 0)
-        && let Some(identity) = worker.map_unopened(thread, fd)
+    let (supervisor, table) = (&worker.supervisor, thread.process.table);
+    let (delegations, executes) = (&supervisor.delegations, prot & libc::PROT_EXEC != 0);
+    let is_written = shared && prot & libc::PROT_WRITE != 0;
+    let delegated = delegations
+        .with(|client| client.source(table, fd))
+        .filter(|_| !is_written && !anyway);
+    if let Some((_, Some(source))) = &delegated
+        && (source.digest.may_execute || !executes)
+        && let identity = contents::identity(source)
+        && supervisor.contents.find(&identity).is_some()
+        && delegations.with(|client| client.map(table, fd, source))
     {
         return Ok(Ok(Mappable::Copied(identity)));
     }
-    let is_plain = !shared && !anyway && worker.supervisor.has_turn(thread);
-    let step = thread.process.step();
-    ask(worker, thread, |link| {
-        if is_plain && let Some(identity) = link.opened.maps_again(fd, prot, step) {
-            return Ok(Ok(Mappable::Copied(identity)));
-        }
-        let described =
-            link.describe(fd, shared, prot, anyway, thread.process.apart().is_some())?;
-        // The content may be newer than the prefetched answers of another thread.
-        let step = thread.process.next_step();
-        if is_plain && let Ok(Mappable::Copied(identity)) = &described {
-            link.opened.has_mapped(fd, prot, step, identity);
-        }
-        Ok(described)
-    })
+    if shared && delegated.is_none() {
+        // The file may have a writer, whose writes in the log would not show in the mapping.
+        delegations.with(vfs::Client::revoke_credit);
+    }
+    let is_apart = thread.process.apart().is_some();
+    let described = ask(worker, thread, |link| {
+        link.describe(fd, shared, prot, anyway, is_apart)
+    })?;
+    if let (Some((id, known)), Ok(Mappable::Copied(identity))) = (delegated, &described)
+        && !identity.is_large()
+    {
+        let may_execute = executes || known.is_some_and(|known| known.digest.may_execute);
+        let digest = Digest {
+            hash: identity.digest,
+            device: identity.device,
+            inode: identity.inode,
+            may_execute,
+            is_dense: false,
+        };
+        delegations.with(|client| client.set_digest(id, digest));
+    }
+    Ok(described)
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.
@@ -183,22 +195,6 @@ pub(super) fn ask(
     link.put_after_changes(told)
         .and_then(|()| question(link))
         .map_err(|error| worker.lost(thread, &error))
-}
-
-/// Returns a copy of the C library that answers calls within the guest, if `file` is that and the guest may.
-fn prepared(
-    worker: &Worker,
-    thread: &Thread,
-    identity: &FileIdentity,
-    file: &File,
-) -> Option<Arc<File>> {
-    let may = library::is_meant(identity) && worker.view(thread)?.is_usual;
-    may.then(|| {
-        worker
-            .supervisor
-            .libraries
-            .prepared(identity, file, &worker.supervisor.files)
-    })?
 }
 
 /// Returns a local file with the same content.

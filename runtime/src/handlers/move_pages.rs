@@ -12,6 +12,7 @@ use syscalls::row::Row;
 
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
+use crate::migration::page_stage::Stage;
 use crate::tracer::memory_policy::node_of_home;
 
 const PAGE_BYTES: u64 = 4096;
@@ -50,6 +51,8 @@ pub(crate) fn move_pages(
         let own = node.to_le_bytes();
         nodes = own.repeat(count as usize);
     }
+    // A page that is still in transit would count as absent.
+    target.process.pages.wait_for(Stage::Alone);
     let Ok(seen) = Pages::of(target.outer) else {
         return verdict;
     };

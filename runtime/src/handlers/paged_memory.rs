@@ -12,7 +12,7 @@ use super::futex;
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::guest::{Errand, Thread};
 use crate::tracer::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
@@ -128,7 +128,7 @@ pub(crate) fn reason(row: &Row) -> String {
 
 /// Has the mappings listed again behind the call.
 fn remap(worker: &Worker, thread: &Thread, apart: &Apart) -> Verdict {
-    lock(&thread.state).remaps = Some(apart.begin_change());
+    thread.add_errand(Errand::Remap(apart.begin_change()));
     match worker.supervisor.stop_behind_call(thread) {
         true => Verdict::Native,
         false => Verdict::Gone,

@@ -24,12 +24,6 @@ pub(crate) fn limit(
         libc::SYS_prlimit64 => (args[0] as i32, args[1] as u32, args[2]),
         _ => (0, args[0] as u32, args[1]),
     };
-    // The older call for the same question only looks, so its answer can come in advance.
-    if let (libc::SYS_prlimit64, 0, 0, old @ 1..) = (i64::from(row.nr), pid, new, args[3])
-        && let Some(older) = syscalls::row(libc::SYS_getrlimit as u32)
-    {
-        return worker.forward(thread, older, &[args[1], old, 0, 0, 0, 0]);
-    }
     let process = &thread.process;
     // Read the limit before the call: the body must get the same one as the deputy.
     let mut wanted = [0; 16];

@@ -7,13 +7,11 @@ use std::sync::Arc;
 use image::capture::maps;
 use image::process_state::mapped_files::Mappable;
 use image::schema::segment_of;
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
-use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Attachment, Thread};
+use crate::guest::{Attachment, Errand, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::migration::page_stage::Stage;
 
@@ -171,8 +169,10 @@ fn attachments(worker: &Worker, outer: i32, id: Option<i32>) -> Vec<(u64, (u64, 
 
 /// Leaves the rest to the tracer, which gives the thread the result before it runs.
 pub(super) fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
-    lock(&thread.state).attachment = Some(attachment);
-    lock(&thread.state).remaps = thread.process.apart().map(Apart::begin_change);
+    thread.add_errand(Errand::Attach(attachment));
+    if let Some(apart) = thread.process.apart() {
+        thread.add_errand(Errand::Remap(apart.begin_change()));
+    }
     match worker.supervisor.stop_behind_call(thread) {
         true => Verdict::Answer(0),
         false => Verdict::Gone,

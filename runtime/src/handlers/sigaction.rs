@@ -84,14 +84,13 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
 /// Lets home learn later that `signal` is ignored, or is no longer. Returns whether that is early enough. Many programs
 /// ignore a signal for a moment, only to find out whether it was ignored before.
 fn defer(worker: &Worker, thread: &Thread, signal: i32, is_ignored: bool) -> bool {
-    let link = lock(&thread.link);
-    let may = worker.supervisor.is_alone(thread)
+    let process = &thread.process;
+    // Another thread may be executing a program.
+    process.is_alone()
         && !ACT_AT_HOME.contains(&signal)
-        && !thread.process.holds(signal);
-    let Some(link) = link.as_ref().filter(|_| may) else {
-        return false;
-    };
-    link.opened.debt.toggle_ignored(signal, is_ignored);
-    worker.supervisor.streams.owes(&link.opened.debt);
-    true
+        && !process.holds(signal)
+        && worker
+            .supervisor
+            .delegations
+            .with(|client| client.toggle_ignored(process.table, signal, is_ignored))
 }

@@ -78,7 +78,7 @@ fn wanted(thread: &Thread, row: &Row, args: &[u64; 6]) -> u64 {
 
 /// Sends a signal that was pending in the body to the deputy.
 fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
-    let Incoming { signal, info } = incoming;
+    let Incoming { signal, info, .. } = incoming;
     let memory = Literal {
         at: LITERAL,
         bytes: info,

@@ -25,3 +25,7 @@ pub(crate) fn sets(outer: i32) -> Option<Sets> {
 pub(crate) fn blocked(outer: i32) -> u64 {
     sets(outer).map_or(0, |sets| sets.blocked)
 }
+
+pub(super) const fn bit(signal: i32) -> u64 {
+    1 << (signal - 1)
+}

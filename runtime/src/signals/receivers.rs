@@ -5,11 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use sys::thread::lock;
-
-use super::{bit, inject, sets, take_incoming};
-use crate::guest::{Sent, Thread};
-use crate::supervisor::Supervisor;
+use super::pending::bit;
 
 /// State of a process's threads as receivers of signals, by their ids on this node. Locked while a signal is sent.
 #[derive(Default)]
@@ -25,6 +21,15 @@ impl Receivers {
         self.exited.contains(&outer)
     }
 
+    /// Returns the signals whose last instance for thread `outer` was meant for its process.
+    pub(super) fn for_process(&self, outer: i32) -> Option<u64> {
+        self.for_process.get(&outer).copied()
+    }
+
+    pub(super) fn exit(&mut self, outer: i32) {
+        self.exited.insert(outer);
+    }
+
     /// Records that `signal` is sent to thread `outer`.
     pub(super) fn sends(&mut self, outer: i32, signal: i32, is_for_process: bool) {
         let set = self.for_process.entry(outer).or_default();
@@ -36,29 +41,4 @@ impl Receivers {
         self.exited.remove(&outer);
         self.for_process.remove(&outer);
     }
-}
-
-/// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if
-/// it has to receive one first.
-pub(crate) fn may_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
-    let process = &thread.process;
-    let mut receivers = lock(&process.receivers);
-    let chosen = receivers.for_process.get(&thread.outer);
-    let pending = chosen.and_then(|chosen| {
-        let sets = sets(thread.outer)?;
-        Some((sets.own & chosen, sets.blocked))
-    });
-    let (pending, blocked) = pending.unwrap_or_default();
-    if pending & !blocked != 0 {
-        return false;
-    }
-    receivers.exited.insert(thread.outer);
-    drop(receivers);
-    for signal in (1..=64).filter(|signal| pending & bit(*signal) != 0) {
-        let sent = take_incoming(process, signal).map(Sent::Signal);
-        if let Some(sent) = sent.or(process.holds(signal).then_some(Sent::Word(signal))) {
-            inject(&supervisor.home, &supervisor.threads, process, 0, &sent);
-        }
-    }
-    true
 }

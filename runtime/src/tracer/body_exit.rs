@@ -12,6 +12,7 @@ use sys::thread::lock;
 use super::Tracer;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency;
+use crate::guest::Thread;
 
 /// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
 const KILLED_WAIT: Duration = Duration::from_secs(5);
@@ -63,14 +64,17 @@ impl Tracer {
         };
         let process = Arc::clone(&thread.process);
         lock(&process.receivers).forget(outer);
+        lock(&process.incoming).retain(|signal| signal.tid != thread.tid);
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
-        let mut link = thread.link.try_lock().and_then(|mut link| link.take());
-        let is_ahead = lock(&thread.state)
-            .burst
-            .is_some_and(|burst| burst.is_ahead());
-        if let Some(link) = link.take_if(|_| !is_ahead) {
+        let delegations = &self.supervisor.delegations;
+        let has_written = delegations
+            .with(|client| client.stream(process.table))
+            .is_some_and(|(_, is_used)| is_used)
+            && lock(&thread.state).request.is_none();
+        if !has_written && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take())
+        {
             self.supervisor.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
@@ -88,6 +92,9 @@ impl Tracer {
             return;
         }
         self.leaders.remove(&outer);
+        self.supervisor
+            .delegations
+            .with(|client| client.exit(process.table));
         self.supervisor.objects.end_watch(outer);
         // What it has written must be at home before its end is known there.
         self.supervisor.objects.tell_changes(&self.supervisor.home);
@@ -108,9 +115,9 @@ impl Tracer {
             self.settle(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
             let pid = process.pid;
-            match link {
-                Some(link) => self.report_after_writes(link, pid, wait_status),
-                None => self
+            match has_written {
+                true => self.report_after_writes(thread, pid, wait_status),
+                false => self
                     .supervisor
                     .home
                     .tell(&ToHome::BodyExited { pid, wait_status }),
@@ -119,11 +126,11 @@ impl Tracer {
     }
 
     /// Reports the end of a process when home has made the deferred writes on its lane.
-    fn report_after_writes(&self, mut link: Link, pid: i32, wait_status: i32) {
+    fn report_after_writes(&self, thread: Arc<Thread>, pid: i32, wait_status: i32) {
         let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
         self.supervisor.helpers.run(Box::new(move || {
             // Fails if nobody waits any more.
-            let _ = done.send(link.room(-1).is_ok());
+            let _ = done.send(lock(&thread.link).as_mut().map(Link::barrier).is_some());
         }));
         self.supervisor.helpers.run(Box::new(move || {
             let longest = if libc::WIFEXITED(wait_status) {

@@ -10,19 +10,17 @@ use protocol::messages::control::ToHome;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Change};
 use sys::thread::lock;
+use syscalls::effects::Effect;
 
 use super::inbox::Order;
 use super::stopped_call::repeat;
 use super::{Result, Tracer, fork_memory};
 use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
-use crate::files::readahead;
-use crate::files::turn;
 use crate::forwarding::client::{GONE, Link, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
-use crate::guest::{Process, Thread};
+use crate::guest::{Errand, Process, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::handlers::paged_memory;
-use crate::inside::offers;
 use crate::migration::page_stage::Stage;
 use crate::signals;
 use crate::supervisor::Supervisor;
@@ -55,7 +53,7 @@ impl Tracer {
         };
         if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
             // The child may get high descriptors by calls of the parent, and the other way round.
-            lock(&thread.state).guards = true;
+            thread.add_errand(Errand::Guard);
             return repeat(outer, regs);
         }
         if !birth.shares_memory()
@@ -228,16 +226,21 @@ impl Tracer {
             process.lock_right = thread.process.lock_right;
             process.has_high = thread.process.has_high.load(SeqCst).into();
             process.is_guarded = thread.process.is_guarded.load(SeqCst).into();
-            process.equipment.clone_from(&thread.process.equipment);
             process.vdso = thread.process.vdso.clone();
             // The child inherits the signalfds.
             process.held = thread.process.held.load(SeqCst).into();
-            process.ahead.set_alone(true);
+            let (parent, is_alone) = (
+                thread.process.table,
+                !thread.process.has_threads.load(SeqCst),
+            );
+            process.table = self
+                .supervisor
+                .delegations
+                .with(|client| client.fork(parent, birth.pid, is_alone));
             let process = Arc::new(process);
             self.leaders.insert(child, Arc::clone(&process));
             process
         };
-        *lock(&thread.forking) = None;
         let link = match self.child_lanes.remove(&parent) {
             Some(mut lane) => lane.bind(birth.pid).map(|()| lane),
             None => self.supervisor.link(birth.pid),
@@ -260,9 +263,6 @@ impl Tracer {
             }
         };
         let newborn = Arc::new(Thread::new(birth.pid, child, process, Some(link)));
-        if thread.process.ahead.is_alone() && !birth.is_thread() {
-            lock(&newborn.state).view = thread.view().map(|view| (0, view));
-        }
         self.supervisor.threads.add(&newborn);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);
@@ -318,33 +318,41 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     if !birth.marshal_home(&mut call, memory) {
         return -i64::from(libc::EFAULT);
     }
-    if birth.is_thread() != (birth.flags & libc::CLONE_FS as u64 != 0) {
-        // One working directory belongs to several processes, or the other way round.
-        supervisor.paths.turn_off();
-    }
-    let under_way = turn::begin_call(thread, libc::SYS_clone);
-    *lock(&thread.forking) = under_way;
-    offers::take_back(thread);
-    let mut state = lock(&thread.state);
-    (state.descriptors, state.burst) = Default::default();
-    drop(state);
-    readahead::before_birth(&supervisor.home, &supervisor.streams, thread, birth.flags);
-    let mut link = lock(&thread.link);
-    let Some(link) = link.as_mut() else {
-        return GONE;
-    };
-    let answer = link
-        .put_in_order(&thread.process.ahead)
-        .and_then(|()| link.send_call(Kind::Fork, &call))
-        .and_then(|()| link.receive_answer());
-    readahead::after_birth(&thread.process, birth.flags);
-    match answer {
-        Ok(answer) => call
-            .scatter(answer.result, answer.data, &memory)
-            .unwrap_or(answer.result),
-        Err(error) => {
-            tracing::debug!("fork at home of process {}: {error}", thread.process.pid);
-            GONE
+    let has = |flag: i32| birth.flags & flag as u64 != 0;
+    let effect = match birth.is_thread() {
+        // Descriptors or working directory belong to several processes, or the other way round.
+        is_thread if [libc::CLONE_FS, libc::CLONE_FILES].map(has) != [is_thread; 2] => {
+            Effect::HidesView
         }
+        _ if has(libc::CLONE_PIDFD) => Effect::Replaces,
+        true => Effect::Inspects,
+        false => Effect::Shares,
+    };
+    if birth.is_thread() {
+        thread.process.has_threads.store(true, SeqCst);
+    } else if birth.shares_memory() && !birth.is_vfork() {
+        thread.process.memory_shared.share();
     }
+    let caller = supervisor.caller(thread);
+    let ticket = supervisor
+        .delegations
+        .with(|client| client.begin(&caller, effect, Vec::new()));
+    let result = lock(&thread.link).as_mut().map_or(GONE, |link| {
+        match link
+            .send_call(Kind::Fork, &call)
+            .and_then(|()| link.receive_answer())
+        {
+            Ok(answer) => call
+                .scatter(answer.result, answer.data, &memory)
+                .unwrap_or(answer.result),
+            Err(error) => {
+                tracing::debug!("fork at home of process {}: {error}", thread.process.pid);
+                GONE
+            }
+        }
+    });
+    supervisor
+        .delegations
+        .with(|client| client.end(&caller, ticket, Some(result), None));
+    result
 }

@@ -98,7 +98,8 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
         };
-        lock(&thread.process.incoming).push_back(Incoming { signal, info });
+        let tid = thread.tid;
+        lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });
         ptrace::tgkill(thread.process.outer, outer, signal)
     }
 }

@@ -22,7 +22,6 @@ use super::filters::HIGH_DESCRIPTORS;
 use super::inbox::Checked;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
-use crate::files::turn;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 
@@ -34,8 +33,14 @@ pub(super) fn is_about_them(nr: u64) -> bool {
 
 /// Executes the call at which a thread is stopped. `None`: the thread is gone.
 fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Option<Checked> {
-    let _under_way = turn::begin_call(thread, nr as i64);
-    match worker.forward(thread, row(nr as u32)?, args) {
+    let row = row(nr as u32)?;
+    let ask = match worker.answer_here(thread, row, args) {
+        Ok(result) => return Some(Checked::Answer(result)),
+        Err(miss) => miss.ask,
+    };
+    match worker.at_home(thread, (row, args), ask, |worker| {
+        worker.forward(thread, row, args)
+    }) {
         // The process is about to migrate.
         Verdict::Answer(result) if RESTARTS.contains(&result) => {
             Some(Checked::Answer(ERESTARTNOINTR))
@@ -53,8 +58,10 @@ impl Tracer {
         thread: &Arc<Thread>,
     ) -> Result<()> {
         let regs = ptrace::registers(outer)?;
-        let (nr, args) = (regs.orig_rax as u32, arguments(&regs));
-        match self.supervisor.answer_absent(thread, nr, &args) {
+        match self
+            .supervisor
+            .answer_closed(thread, arguments(&regs)[0] as i32)
+        {
             Some(errno) => self.home_has_checked(outer, Checked::Answer(errno), None),
             None => self.ask_home(outer, thread, execute),
         }

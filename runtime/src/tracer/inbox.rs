@@ -11,21 +11,22 @@ use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
 use protocol::messages::control::ToHost;
-use protocol::messages::path_cache::View;
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
+use vfs::messages::Granted;
 
 use crate::forwarding::client::Link;
 use crate::guest::Received;
-use crate::inside::Equipment;
 
 /// A program to run, fetched from home.
 pub(crate) struct Arrival {
     /// It has paged objects, or the program before it could map them.
     pub(crate) is_apart: bool,
-    /// How it sees files, if that is as for the program before it.
-    pub(crate) view: Option<Arc<View>>,
+    /// Its view and its descriptors.
+    pub(crate) granted: Granted,
+    /// Number of its program, if home wants to know which paths that uses.
+    pub(crate) program: Option<u32>,
     /// Number of the last signal that home has sent for the process.
     pub(crate) signals: u64,
     pub(crate) image: Image,
@@ -37,12 +38,6 @@ pub(crate) struct Arrival {
     pub(crate) seen: Clocks,
     /// Whether the process has high descriptors, or may soon have some.
     pub(crate) has_high: bool,
-    /// Its first free descriptors, a bit each.
-    pub(crate) free_descriptors: u64,
-    /// Its descriptors whose position nobody else shares, a bit each.
-    pub(crate) private_descriptors: u64,
-    /// With this it answers calls itself.
-    pub(crate) equipment: Option<Arc<Equipment>>,
 }
 
 /// Whether a process migrates home.

@@ -20,14 +20,14 @@ use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHome};
 use sys::ptrace;
 use sys::thread::lock;
-use syscalls::known_descriptors::KnownDescriptors;
+use vfs::client::Caller;
 
 use super::filters::Kind;
 use super::inbox::Arrival;
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
-use crate::forwarding::dispatch;
 use crate::forwarding::workers::Pool;
+use crate::forwarding::{dispatch, round_trip};
 use crate::guest::{Disposition, Dispositions, Process, Sent, Thread};
 use crate::guest_memory::Common;
 use crate::migration::page_stage::Pages;
@@ -219,10 +219,8 @@ impl Tracer {
             seen,
             has_high,
             is_apart,
-            view,
-            equipment,
-            free_descriptors,
-            private_descriptors,
+            granted,
+            program,
             ..
         } = arrival;
         let pid = image.pid;
@@ -273,16 +271,20 @@ impl Tracer {
         process.spent = spent(image.spent);
         process.is_counted = counts;
         process.is_guarded = has_high.into();
-        process.equipment = equipment;
         process.vdso = vdso::place(&image);
         if image.departure != 0 {
             process.pages = Arc::new(Pages::coming());
         }
-        let is_alone = links.len() == 1;
-        process.ahead.set_alone(is_alone);
-        for fd in (0..64).filter(|fd| private_descriptors >> fd & 1 == 1) {
-            process.ahead.opened_alone(fd);
-        }
+        process.has_threads = (links.len() > 1).into();
+        let delegations = &self.supervisor.delegations;
+        let caller = Caller {
+            table: 0,
+            now: delegations.now(),
+            rtt: round_trip::time(),
+            may_write: false,
+            epoch: Some(0),
+        };
+        process.table = delegations.with(|client| client.arrive(&caller, pid, granted, program));
         let process = Arc::new(process);
         self.leaders.insert(body.pid, Arc::clone(&process));
         for (index, link) in links.into_iter().enumerate() {
@@ -291,8 +293,6 @@ impl Tracer {
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;
             lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
-            lock(&thread.state).view = view.clone().map(|view| (0, view));
-            lock(&thread.state).descriptors = KnownDescriptors::with_free(free_descriptors);
             lock(&thread.state).begun = begun_call(outer);
             self.supervisor.threads.add(&Arc::new(thread));
             pool.join();

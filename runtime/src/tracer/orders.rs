@@ -127,10 +127,8 @@ impl Tracer {
             ToHost::Remain { pid, reason } => self.give_up(pid, &reason),
             ToHost::Place { .. }
             | ToHost::Files { .. }
-            | ToHost::Recall { .. }
             | ToHost::Prepare { .. }
             | ToHost::Object { .. }
-            | ToHost::Generation(_)
             | ToHost::Shutdown => {}
         }
     }

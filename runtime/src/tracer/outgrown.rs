@@ -20,7 +20,6 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
         };
-        *lock(&thread.forking) = None;
         self.give_held_back(&thread);
         let mut regs = ptrace::registers(outer)?;
         if thread.process.is_leaving() {

@@ -18,14 +18,12 @@ use protocol::LaneError;
 use protocol::messages::control::{GROUP_CHANGED, ToHome};
 use sys::thread::lock;
 
-use super::Tracer;
 use super::inbox::Order;
-use crate::files::readahead;
-use crate::files::turn;
+use super::{Tracer, strangers};
 use crate::forwarding::latency;
 use crate::guest::{Process, Thread};
+use crate::signals;
 use crate::supervisor::Supervisor;
-use crate::{inside, signals};
 
 impl Tracer {
     /// Captures and sends one stopped process, or all that share memory. All resume if one cannot
@@ -200,19 +198,7 @@ impl Tracer {
         };
         protocol::fault_injection::point("capture")
             .map_err(ImageError::step("look into the threads", process.pid))?;
-        let step = || ImageError::step("restore its C library", process.pid);
-        for thread in threads.iter().filter(|_| process.equipment.is_some()) {
-            inside::leave(thread.outer).map_err(step())?;
-        }
         let mut image = capture::running(&stopped, &mut surroundings)?;
-        if process.equipment.is_some() {
-            let Supervisor {
-                libraries, files, ..
-            } = &*self.supervisor;
-            libraries
-                .undo_in_written(process.outer, files, &mut image)
-                .map_err(step())?;
-        }
         vdso::as_at_home(&mut image);
         if !self.supervisor.guard_pages.here {
             guard_pages::put_back(&mut image);
@@ -243,11 +229,12 @@ impl Tracer {
             let (signal, code, sender) = (word(0), word(8), word(16));
             let is_plain = code == signals::SI_USER || code == signals::SI_TKILL;
             let is_ours = sender == 0 && is_plain;
-            let sent = is_ours.then(|| signals::take_incoming(process, signal));
+            let sent = is_ours.then(|| signals::take_incoming(process, waiting.tid, signal));
             match sent.flatten() {
                 Some(info) => waiting.info = info,
                 // The signal is pending at home.
                 None if is_plain && process.holds(signal) => return false,
+                None if strangers::is_from_outside(&waiting.info) => return false,
                 None => {}
             }
             true
@@ -272,17 +259,9 @@ fn send(
     if let Some(apart) = leader.process.apart() {
         apart.coherence.write_back();
     }
-    turn::end(leader);
     leader.process.shortcuts.end();
-    readahead::before_leaving(&supervisor.home, &leader.process, leader.tid);
-    for thread in threads {
-        if let Some(link) = lock(&thread.link).as_mut() {
-            link.drain()?;
-        }
-    }
     match lock(&leader.link).as_mut() {
         Some(link) => {
-            link.put_in_order(&leader.process.ahead)?;
             link.put_after_changes(supervisor.objects.tell_all(&supervisor.home))?;
             link.send_home(image, leader.process.outer, seen)
         }

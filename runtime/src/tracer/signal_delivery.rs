@@ -14,15 +14,18 @@ use syscalls::row;
 use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
-use super::{Result, Tracer};
+use super::{Result, Tracer, strangers};
 use crate::guest::{BegunCall, Disposition, Process, Received, Sent, Thread};
+use crate::signals;
 use crate::supervisor::Supervisor;
-use crate::{inside, signals};
 
 impl Tracer {
     /// A thread is about to receive a signal.
     pub(super) fn signal(&mut self, outer: i32, signal: i32) -> Result<()> {
         if signal == libc::SIGTRAP && self.shortenings.stopped(outer, false)? {
+            return Ok(());
+        }
+        if self.discard_strange(outer, signal)? {
             return Ok(());
         }
         if self.shortenings.is_not_ended_by(outer, signal) {
@@ -31,7 +34,7 @@ impl Tracer {
         if self.shortenings.waits_through(outer, signal)
             && let Some(thread) = self.supervisor.threads.get(outer)
         {
-            signals::take_incoming(&thread.process, signal);
+            signals::take_incoming(&thread.process, thread.tid, signal);
             let pid = thread.process.pid;
             self.supervisor.home.tell(&ToHome::StopSelf { pid, signal });
             return self.shortenings.go_on(outer);
@@ -50,11 +53,7 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return ptrace::resume(outer, signal);
         };
-        if thread.process.equipment.is_some() && inside::leave(outer)? && is_fault(outer, signal)? {
-            // The call itself reports the bad pointer.
-            return ptrace::resume(outer, 0);
-        }
-        match origin(outer, &thread.process, signal)? {
+        match origin(&thread, signal)? {
             Origin::Here => {}
             Origin::Sent(info) => ptrace::set_signal_info(outer, &info)?,
             Origin::Word if self.births.contains_key(&outer) => {
@@ -82,7 +81,7 @@ impl Tracer {
     fn ignored(&mut self, outer: i32, signal: i32) -> Result<()> {
         let thread = self.supervisor.threads.get(outer);
         if let Some(thread) = &thread {
-            signals::take_incoming(&thread.process, signal);
+            signals::take_incoming(&thread.process, thread.tid, signal);
         }
         let rest = self.shortenings.end(outer)?;
         let Some(thread) = thread.filter(|thread| lock(&thread.state).suspended.is_some()) else {
@@ -226,7 +225,7 @@ impl Tracer {
         let Some(signal) = i32::try_from(signal).ok().filter(|n| (1..=64).contains(n)) else {
             return Ok(true);
         };
-        match signals::take_incoming(&thread.process, signal) {
+        match signals::take_incoming(&thread.process, thread.tid, signal) {
             Some(info) if at != 0 => {
                 // Ignore the error: the kernel could write there a moment ago.
                 let _ = thread.memory().write(at, &info);
@@ -236,6 +235,7 @@ impl Tracer {
                 take_at_home(&self.supervisor, Arc::clone(thread), signal, received);
                 return Ok(false);
             }
+            None if at != 0 && is_from_outside_at(thread, at) => wait_again(outer)?,
             _ => {}
         }
         Ok(true)
@@ -331,13 +331,6 @@ pub(super) fn begun_call(outer: i32) -> Option<BegunCall> {
     })
 }
 
-/// Whether a thread is about to receive `signal` for its own access to memory.
-fn is_fault(outer: i32, signal: i32) -> Result<bool> {
-    let info = ptrace::signal_info(outer)?;
-    let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
-    Ok(matches!(signal, libc::SIGSEGV | libc::SIGBUS) && code > 0)
-}
-
 /// Origin of a signal that a body is about to receive.
 enum Origin {
     /// The body itself, or its kernel.
@@ -348,21 +341,27 @@ enum Origin {
     Word,
 }
 
-fn origin(outer: i32, process: &Process, signal: i32) -> Result<Origin> {
-    let info = ptrace::signal_info(outer)?;
+fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
+    let (process, info) = (&thread.process, ptrace::signal_info(thread.outer)?);
     let word = |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
     let (code, sender) = (word(8), word(16));
     if !(code == signals::SI_USER || code == signals::SI_TKILL) {
         return Ok(Origin::Here);
     }
     // Signals of the runtime come from outside the namespace, which shows as pid 0.
-    let sent = (sender == 0).then(|| signals::take_incoming(process, signal));
+    let sent = (sender == 0).then(|| signals::take_incoming(process, thread.tid, signal));
     Ok(match sent.flatten() {
         Some(info) => Origin::Sent(info),
         // The guest may also have sent it itself, before such signals stayed pending at home.
         None if process.holds(signal) => Origin::Word,
         None => Origin::Here,
     })
+}
+
+/// Whether the details of a signal at address `at` are those of a stranger's.
+fn is_from_outside_at(thread: &Thread, at: u64) -> bool {
+    let mut info = [0; 128];
+    thread.memory().read(at, &mut info).is_ok() && strangers::is_from_outside(&info)
 }
 
 /// Has a thread repeat the sigtimedwait that it has just returned from.

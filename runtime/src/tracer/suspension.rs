@@ -11,7 +11,7 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::{Result, Tracer};
-use crate::guest::{Borrowed, TemporaryMask, Thread};
+use crate::guest::{Borrowed, Errand, TemporaryMask, Thread};
 use crate::signals;
 
 /// Time after which a thread that has not received its signal is checked.
@@ -35,8 +35,10 @@ impl Tracer {
         thread: &Thread,
         wait: Option<Unfinished>,
     ) -> Result<Option<Unfinished>> {
-        let asked = lock(&thread.state).suspend.take();
-        if let Some(temporary) = asked {
+        let asked = thread
+            .take_errands(|errand| matches!(errand, Errand::Suspend(_)))
+            .pop();
+        if let Some(Errand::Suspend(temporary)) = asked {
             return Ok(self.suspend(outer, thread, temporary)?.or(wait));
         }
         let is_suspended = lock(&thread.state).suspended.is_some();

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
             named.filter(|program| program.is_job()),
             &[Way::Elsewhere, Way::EverySecond],
         ),
-        "--both" => compare(named, &[Way::Inside, Way::Plain]),
+        "--both" => compare(named, &[Way::Elsewhere, Way::Plain]),
         "--shuffle" => compare(named, &[Way::Stirred]),
         "--packages" => {
             let all: BTreeSet<_> = named

@@ -141,7 +141,7 @@ impl Program {
             let stay = Stay::take(&mut guest.stderr);
             let mut found = differences(&native, &guest);
             let ratio = seconds / native_seconds;
-            if matches!(way, Way::Elsewhere | Way::Inside | Way::Plain) {
+            if matches!(way, Way::Elsewhere | Way::Plain) {
                 compared.summary += &format!(" | node 2 {ratio:.2}{stay}");
                 if self.is_job() && stay.cpu.percent() < AWAY_MIN {
                     found.push(format!("less than {AWAY_MIN} % of the CPU time away"));

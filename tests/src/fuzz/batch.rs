@@ -76,6 +76,7 @@ fn start(line: &[OsString], directory: &Path, limit: Duration) -> String {
         .args(&line[1..])
         .current_dir(directory.join("work"))
         .env_clear()
+        .env("HOMENODE_CACHE", "")
         .env("PATH", crate::PATH)
         .stdin(Stdio::null())
         .stdout(output)

@@ -18,7 +18,9 @@ use session::Session;
 const NOT_RUN: &[(&str, &str)] = &[
     ("./run.sh", "builds the project"),
     ("./test.sh", "builds the project and runs this test"),
+    ("until curl ", "waits for the notice of a cloud"),
     ("cargo ", "builds, or tests for minutes"),
+    ("tests/decoders/run", "./test.sh --long runs it"),
     ("HOMENODE_BLESS=1 cargo ", "writes into the source tree"),
     (
         "SEED=7 cargo ",

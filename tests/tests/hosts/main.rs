@@ -7,7 +7,9 @@
 mod at_random;
 mod clocks;
 mod connections;
+mod laptop;
 mod paths;
+mod reruns;
 mod switched_off;
 
 use std::fs;
@@ -30,6 +32,8 @@ const GOES_ON: &str =
     "i=0; while [ ! -e stop ]; do i=$((i + 1)); echo $i >>numbers.$0; sleep 0.05; done; echo ends";
 /// Makes no call.
 const COMPUTES: &str = "while :; do :; done";
+/// Hosts end the guests of a home that does not answer as soon as they can.
+const IMPATIENT: &str = "[guests]\nkeep_minutes = 0";
 /// Has a child that says nothing on the standard error.
 const QUIETLY: &str = "while :; do :; done 2>/dev/null & wait";
 /// Waits at home for what never comes.
@@ -44,6 +48,17 @@ fn numbers(last: u32) -> String {
 fn start(home: &Node, on: &str, script: &str, arguments: &[&str]) -> Child {
     let options = ["--on", on, "--lock", "--", "sh", "-c", script];
     home.spawn("mosexec", &[&options[..], arguments].concat())
+}
+
+/// The same, and waits until it has had an effect: before that it would start again if its host is lost.
+fn start_exposed(home: &Node, on: &str, script: &str, arguments: &[&str]) -> Child {
+    let job = start(home, on, &format!("mkdir begun; {script}"), arguments);
+    let begun = home.directory().join("begun");
+    wait_for(
+        || fs::remove_dir(&begun).is_ok(),
+        || "it does not begin".to_owned(),
+    );
+    job
 }
 
 /// Waits until jobs are on these nodes, in their order.
@@ -113,7 +128,10 @@ fn nodes_join_and_run_programs_over_their_links() {
     let files = files.flatten().map(|entry| entry.file_name());
     let mut files: Vec<_> = files.filter_map(|name| name.into_string().ok()).collect();
     files.sort();
-    assert_eq!(files, ["lines", "log", "mosd.toml", "socket", "state"]);
+    assert_eq!(
+        files,
+        ["cache", "lines", "log", "mosd.toml", "socket", "state"]
+    );
 }
 
 #[test]
@@ -164,7 +182,7 @@ fn a_link_that_is_cut_for_a_moment_changes_nothing() {
 /// The process goes on meanwhile, and is the same afterwards; or ends with its host.
 #[test]
 fn memory_comes_home_ahead_of_its_process_over_a_link_that_is_cut() {
-    let Some(cluster) = Cluster::of_hosts(2, "") else {
+    let Some(cluster) = Cluster::of_hosts(2, IMPATIENT) else {
         return;
     };
     let script = "import os\n\
@@ -218,7 +236,7 @@ fn memory_comes_home_ahead_of_its_process_over_a_link_that_is_cut() {
 
 #[test]
 fn a_host_that_is_cut_off_is_lost_and_ends_its_guests() {
-    let Some(cluster) = Cluster::of_hosts(3, "") else {
+    let Some(cluster) = Cluster::of_hosts(3, IMPATIENT) else {
         return;
     };
     let home = cluster.node(1);
@@ -227,7 +245,7 @@ fn a_host_that_is_cut_off_is_lost_and_ends_its_guests() {
         nix::sys::stat::Mode::S_IRWXU,
     )
     .expect("a fifo of our own");
-    let cut = [GOES_ON, COMPUTES, WAITS].map(|script| start(home, "n2", script, &["cut"]));
+    let cut = [GOES_ON, COMPUTES, WAITS].map(|script| start_exposed(home, "n2", script, &["cut"]));
     let other = [start(home, "n3", GOES_ON, &["other"])];
     await_on(home, &cut, &["n2", "n2", "n2"]);
     await_on(home, &other, &["n3"]);
@@ -252,7 +270,7 @@ fn what_is_sent_to_a_lost_host_delays_no_news() {
         return;
     };
     let home = cluster.node(1);
-    let jobs = [COMPUTES, COMPUTES].map(|script| start(home, "n2", script, &[]));
+    let jobs = [COMPUTES, COMPUTES].map(|script| start_exposed(home, "n2", script, &[]));
     await_on(home, &jobs, &["n2", "n2"]);
     let pid = home.pid(&jobs[1]).expect("a process").to_string();
     cluster.hosts().cut(2);
@@ -274,7 +292,8 @@ fn a_host_that_is_switched_off_takes_only_its_guests_along() {
         return;
     };
     let home = cluster.node(1);
-    let off = [GOES_ON, COMPUTES, QUIETLY].map(|script| start(home, "n2", script, &["off"]));
+    let off =
+        [GOES_ON, COMPUTES, QUIETLY].map(|script| start_exposed(home, "n2", script, &["off"]));
     let others = [
         start(home, "n3", GOES_ON, &["other"]),
         home.spawn("mosexec", &["--home", "--", "sh", "-c", GOES_ON, "home"]),
@@ -300,7 +319,7 @@ fn a_host_that_is_switched_off_takes_only_its_guests_along() {
 
 #[test]
 fn bodies_end_when_their_home_is_switched_off() {
-    let Some(mut cluster) = Cluster::of_hosts(3, "") else {
+    let Some(mut cluster) = Cluster::of_hosts(3, IMPATIENT) else {
         return;
     };
     let home = cluster.node(1);
@@ -326,7 +345,7 @@ fn bodies_end_when_their_home_is_switched_off() {
 
 #[test]
 fn a_process_that_cannot_reach_a_node_goes_on_where_it_was() {
-    let Some(mut cluster) = Cluster::of_hosts(4, "") else {
+    let Some(mut cluster) = Cluster::of_hosts(4, IMPATIENT) else {
         return;
     };
     // This one has been there, so there is a runtime for it.

@@ -1,18 +1,12 @@
 //! The list of mappings, `/proc/PID/maps` and `/proc/PID/smaps`: proc_pid_maps(5).
 
-use std::ffi::CStr;
 use std::io;
 use std::os::fd::BorrowedFd;
 
-use sys::lookup_stub::{LEDGER, TABLE};
 use sys::maps::{MappedInode, SharedArea};
 
 use crate::proc_files::proc_file;
 use crate::schema::FileIdentity;
-
-/// Name of the anonymous files from which a guest answers its own calls. Their mappings are no part of the process: no
-/// list of this module has them.
-pub const HIDDEN: &CStr = c"homenode-inside";
 
 /// One line of `/proc/PID/maps`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,12 +42,6 @@ impl Line {
             device: self.device,
             inode: self.inode,
         }
-    }
-
-    fn is_hidden(&self) -> bool {
-        let name = self.name.strip_prefix("/memfd:").unwrap_or_default();
-        (LEDGER.start..TABLE.end).contains(&self.start)
-            && name.as_bytes().starts_with(HIDDEN.to_bytes())
     }
 
     /// Whether smaps shows this flag.
@@ -102,16 +90,13 @@ pub fn parse_line(line: &str) -> Option<Line> {
 /// file at home for an inode and a name here.
 pub fn at_home(text: &[u8], home_of: impl Fn(u64, &str) -> Option<FileIdentity>) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
-    let mut is_hidden = false;
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         let parsed = str::from_utf8(line)
             .ok()
             .map(str::trim_end)
             .and_then(parse_line);
-        is_hidden = parsed.as_ref().map_or(is_hidden, Line::is_hidden);
         let of_file = parsed.filter(|line| line.inode != 0);
         match of_file.and_then(|line| Some((home_of(line.inode, &line.name)?, line))) {
-            None if is_hidden => {}
             Some((home, parsed)) => write_line(&mut out, &parsed, &home),
             None if line.starts_with(b"VmFlags:") => write_flags(&mut out, line),
             None => out.extend_from_slice(line),
@@ -159,7 +144,6 @@ pub fn read(pid: i32) -> io::Result<Vec<Line>> {
     Ok(String::from_utf8_lossy(&text)
         .lines()
         .filter_map(parse_line)
-        .filter(|line| !line.is_hidden())
         .collect())
 }
 
@@ -195,7 +179,6 @@ pub fn read_with_flags(pid: i32) -> io::Result<Vec<Line>> {
             lines.push(line);
         }
     }
-    lines.retain(|line| !line.is_hidden());
     Ok(lines)
 }
 
@@ -207,12 +190,7 @@ pub fn shared_areas(pid: i32, file: BorrowedFd<'_>) -> io::Result<Vec<SharedArea
     match sys::maps::shared_areas(file) {
         // Before Linux 6.11 only the text tells.
         Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {}
-        areas => {
-            return Ok(areas?
-                .into_iter()
-                .filter(|area| (area.start..area.end) != LEDGER)
-                .collect());
-        }
+        areas => return areas,
     }
     let shared = read(pid)?
         .into_iter()

@@ -403,8 +403,7 @@ impl Shortenings {
         }) = self.end(tid)?
         {
             let mut regs = ptrace::registers(tid)?;
-            regs.rax = done;
-            regs.orig_rax = u64::MAX;
+            return_from_call(&mut regs, done);
             ptrace::set_registers(tid, &regs)?;
         }
         Ok(())

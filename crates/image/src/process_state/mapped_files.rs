@@ -2,6 +2,7 @@
 //! files, which would take too long to read, are identified by their inode and its times.
 
 mod digest;
+mod remembered;
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -10,15 +11,21 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
 
+use nix::sys::statfs;
 use serde::{Deserialize, Serialize};
 use sys::maps::{self, MappedInode};
 use sys::thread::lock;
 
 pub use crate::schema::FileIdentity;
+use remembered::Remembered;
 
 /// Largest file that is identified by content, and that a host copies whole.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Age from which the times of a file show every change: a write through a mapping updates them only if its page is
+/// clean, which it is after 30 seconds (vm.dirty_expire_centisecs).
+const WRITTEN_BACK: Duration = Duration::from_secs(60);
 
 impl FileIdentity {
     /// Identifies an open file of this node, which is home.
@@ -121,9 +128,50 @@ struct Known {
 
 /// Digests of files on this node, valid as long as the files do not change.
 #[derive(Default)]
-pub struct Digests(Mutex<HashMap<Version, Arc<Mutex<Option<Known>>>>>);
+pub struct Digests {
+    of_job: Mutex<HashMap<Version, Arc<Mutex<Option<Known>>>>>,
+    remembered: Option<Remembered>,
+}
+
+/// Whether any later change of `file` will change its version. On tmpfs no page is ever clean.
+fn is_lasting(file: &File, version: &Version) -> bool {
+    let changed = UNIX_EPOCH + Duration::from_secs(version.changed.0.max(0) as u64);
+    changed.elapsed().is_ok_and(|age| age >= WRITTEN_BACK)
+        && statfs::fstatfs(file).is_ok_and(|system| system.filesystem_type() != statfs::TMPFS_MAGIC)
+}
+
+/// Hashes `file`, which has this version.
+fn examine(file: &File, version: &Version) -> io::Result<Known> {
+    let digest = match version.bytes > FILE_BYTES_MAX {
+        true => version.digest(),
+        false => digest::of_content(file, version.bytes)?,
+    };
+    if Version::of(&file.metadata()?) != *version {
+        return Err(io::Error::other("the file changes while it is read"));
+    }
+    let mapped = match statfs::fstatfs(file)?.filesystem_type() {
+        statfs::EXT4_SUPER_MAGIC | statfs::TMPFS_MAGIC => MappedInode {
+            device: (libc::major(version.device), libc::minor(version.device)),
+            inode: version.inode,
+        },
+        _ => maps::mapped_inode(file.as_fd())?,
+    };
+    Ok(Known {
+        digest,
+        bytes: version.bytes,
+        mapped,
+    })
+}
 
 impl Digests {
+    /// Digests that are kept in `directory` for later jobs.
+    pub fn kept_in(directory: Option<&Path>) -> Digests {
+        Digests {
+            remembered: directory.and_then(Remembered::open),
+            ..Digests::default()
+        }
+    }
+
     /// Returns digest and length of `file`, which must be regular.
     ///
     /// # Errors
@@ -132,34 +180,55 @@ impl Digests {
         self.known(file).map(|known| (known.digest, known.bytes))
     }
 
-    /// Whether the digest of the file with this metadata has been asked for.
-    pub fn has(&self, meta: &Metadata) -> bool {
-        lock(&self.0).contains_key(&Version::of(meta))
+    /// Returns the digest of a regular file that nobody is writing, and the numbers that maps shows for it. One of more
+    /// than `hashed_max` bytes is read for that only if it has been [sent](Self::note_sent).
+    pub fn of_unwritten(&self, file: &File, hashed_max: u64) -> Option<([u8; 32], MappedInode)> {
+        let version = Version::of(&file.metadata().ok()?);
+        let remembered = self.remembered.as_ref();
+        let is_hashed =
+            || version.bytes <= hashed_max || remembered.is_some_and(|all| all.is_marked(&version));
+        let lasting = remembered.filter(|_| is_lasting(file, &version));
+        let known = lasting.and_then(|all| all.get(&version)).or_else(|| {
+            let known = is_hashed().then(|| examine(file, &version).ok())??;
+            lasting.inspect(|all| all.put(&version, &known));
+            Some(known)
+        });
+        known
+            .filter(|known| known.bytes <= FILE_BYTES_MAX)
+            .map(|known| (known.digest, known.mapped))
+    }
+
+    /// Records that a host has been sent the file with this metadata, so that its digest may spare that the next time.
+    pub fn note_sent(&self, meta: &Metadata) {
+        self.remembered
+            .as_ref()
+            .inspect(|all| all.mark(&Version::of(meta)));
     }
 
     fn known(&self, file: &File) -> io::Result<Known> {
+        self.known_by(file, self.remembered.as_ref())
+    }
+
+    fn known_by(&self, file: &File, remembered: Option<&Remembered>) -> io::Result<Known> {
         let meta = file.metadata()?;
         let version = Version::of(&meta);
         if !meta.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
         // Programs that start at once wait for the one that reads the file.
-        let entry = Arc::clone(lock(&self.0).entry(version).or_default());
+        let entry = Arc::clone(lock(&self.of_job).entry(version).or_default());
         let mut entry = lock(&entry);
         if let Some(known) = *entry {
             return Ok(known);
         }
-        let digest = match version.bytes > FILE_BYTES_MAX {
-            true => version.digest(),
-            false => digest::of_content(file, version.bytes)?,
-        };
-        if Version::of(&file.metadata()?) != version {
-            return Err(io::Error::other("the file changes while it is read"));
-        }
-        let known = Known {
-            digest,
-            bytes: version.bytes,
-            mapped: maps::mapped_inode(file.as_fd())?,
+        let remembered = remembered.filter(|_| is_lasting(file, &version));
+        let known = match remembered.and_then(|all| all.get(&version)) {
+            Some(known) => known,
+            None => {
+                let known = examine(file, &version)?;
+                remembered.inspect(|all| all.put(&version, &known));
+                known
+            }
         };
         *entry = Some(known);
         Ok(known)
@@ -171,12 +240,45 @@ impl Digests {
 #[derive(Default)]
 pub struct LocalFiles {
     digests: Digests,
+    /// Whether only files that everybody may read are used: a job could probe for the content of others.
+    only_public: bool,
     open: Mutex<HashMap<FileIdentity, Arc<File>>>,
     /// Files at home, by inode and name here.
     homes: Mutex<HashMap<(u64, String), FileIdentity>>,
 }
 
 impl LocalFiles {
+    /// No files yet.
+    pub fn new(digests: Digests, only_public: bool) -> LocalFiles {
+        LocalFiles {
+            digests,
+            only_public,
+            ..LocalFiles::default()
+        }
+    }
+
+    /// Opens this node's own file at the path of `wanted`, if its length shows that it can be that.
+    pub fn open_own(&self, wanted: &FileIdentity) -> Option<File> {
+        let allows = |path: &Path, others: u32| {
+            // A link could lead through a closed directory.
+            fs::symlink_metadata(path)
+                .is_ok_and(|meta| !meta.is_symlink() && meta.mode() & others == others)
+        };
+        let path = Path::new(&wanted.path);
+        let is_public =
+            || allows(path, 0o044) && path.ancestors().skip(1).all(|above| allows(above, 0o011));
+        let fits =
+            fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() == wanted.bytes);
+        (fits && (!self.only_public || is_public())).then(|| open(path).ok())?
+    }
+
+    /// Whether the content of `wanted` already stands for another file at home.
+    pub fn has_other_name(&self, wanted: &FileIdentity) -> bool {
+        lock(&self.open)
+            .keys()
+            .any(|other| other.digest == wanted.digest && other != wanted)
+    }
+
     /// Finds a local file with the content of `wanted`: at the path, among the adopted ones, or by
     /// copying another one.
     pub fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
@@ -186,7 +288,7 @@ impl LocalFiles {
         {
             return Some(file);
         }
-        if let Some(file) = open_regular(wanted)
+        if let Some(file) = self.open_own(wanted)
             && self.has(&file, wanted)
         {
             return self.insert(wanted, file).ok();
@@ -209,9 +311,10 @@ impl LocalFiles {
         found.is_ok_and(|(digest, bytes)| digest == wanted.digest && bytes == wanted.bytes)
     }
 
-    /// Adopts `file`, which was fetched from home, if it has the content of `wanted`.
+    /// Adopts `file`, which is from home or from a cache, if it has the content of `wanted`.
     pub fn adopt(&self, wanted: &FileIdentity, file: File) -> io::Result<Arc<File>> {
-        if !self.has(&file, wanted) {
+        let found = self.digests.known_by(&file, None)?;
+        if (found.digest, found.bytes) != (wanted.digest, wanted.bytes) {
             return Err(io::Error::other(format!(
                 "{} changed during the transfer",
                 wanted.path
@@ -273,14 +376,6 @@ impl LocalFiles {
 pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
     let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
     File::options().read(true).custom_flags(flags).open(path)
-}
-
-/// Opens the file at the path, if its length shows that it can be `wanted`.
-fn open_regular(wanted: &FileIdentity) -> Option<File> {
-    if !fs::metadata(&wanted.path).is_ok_and(|m| m.is_file() && m.len() == wanted.bytes) {
-        return None;
-    }
-    open(&wanted.path).ok()
 }
 
 #[cfg(test)]

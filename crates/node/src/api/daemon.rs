@@ -74,8 +74,18 @@ pub enum Request {
         /// Whether guests are refused.
         closed: bool,
     },
+    /// Send all guests home. The reply is [`Reply::Done`] when the last page has left, else the guests that are still here.
+    Expel {
+        /// Longest wait.
+        seconds: u64,
+    },
     /// Asks for the latest events.
     Events,
+    /// Asks what the cache of guests' files holds.
+    Cache {
+        /// Empty it first.
+        clear: bool,
+    },
     /// Test the connections with all other nodes.
     Examine,
     /// Asks for the guests of other nodes' jobs that run here.
@@ -155,6 +165,8 @@ pub enum Reply {
     Why(Option<String>),
     /// To [`Request::Events`], oldest first.
     Events(Vec<Event>),
+    /// To [`Request::Cache`].
+    Cache(Vec<Cached>),
     /// To [`Request::Examine`]: each other node.
     Examined(Vec<Link>),
     /// To [`Request::Web`].
@@ -258,6 +270,19 @@ impl Node {
             (true, _) => "up",
         }
     }
+}
+
+/// What the cache of a node holds for one user of one home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cached {
+    /// Name of the home node.
+    pub home: String,
+    /// The user's id there.
+    pub user: u32,
+    /// Number of files.
+    pub files: u64,
+    /// Bytes that they take on disk.
+    pub bytes: u64,
 }
 
 /// Something the cluster has done, as this node has seen it.

@@ -7,7 +7,6 @@ use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
 
 use anyhow::Context;
-pub use protocol::messages::path_cache::Answering;
 use serde::{Deserialize, Serialize};
 
 use super::job::Kept;
@@ -60,9 +59,9 @@ pub struct Setup {
     pub timeline: Option<RawFd>,
     /// Whether files may be read ahead.
     pub read_ahead: bool,
-    /// Who answers from the path cache.
+    /// Whether hosts may resolve paths.
     #[serde(default)]
-    pub path_cache: Answering,
+    pub path_cache: bool,
     /// Whether small writes may return before home has made them.
     #[serde(default)]
     pub write_behind: bool,

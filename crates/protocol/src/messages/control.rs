@@ -2,7 +2,7 @@
 //!
 //! The control lane is the one lane per host on which either side sends without being asked. Its
 //! frames are of [`Kind::Control`](crate::Kind::Control) and hold exactly one message. Variants are
-//! numbered by their order: append only, and raise [`VERSION`](crate::VERSION) for anything else.
+//! numbered by their order: any change raises the version of jobs.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -114,11 +114,6 @@ pub enum ToHost {
         /// Reason, in words for the user.
         reason: String,
     },
-    /// Another process wants to write a file that is read ahead: discard its content, and confirm.
-    Recall {
-        /// Number of the stream, as in [`crate::messages::readahead`].
-        stream: u64,
-    },
     /// A signal waits at home, where it is to be taken when the body is open for it.
     Waits {
         /// The process.
@@ -155,8 +150,6 @@ pub enum ToHost {
         /// The message about it.
         news: FromHome,
     },
-    /// The [path cache](super::path_cache) has this generation now.
-    Generation(u64),
 }
 
 /// Memory of a process on its way home that travels apart from its image.
@@ -281,21 +274,6 @@ pub enum ToHome {
         /// Reason, in words for the user.
         reason: String,
     },
-    /// Answer to [`Recall`](ToHost::Recall): nothing of this stream will be read any more.
-    Recalled {
-        /// Number of the stream, as in [`crate::messages::readahead`].
-        stream: u64,
-        /// Frames of [`Kind::Ahead`](crate::Kind::Ahead) of its process after which its position at home is right.
-        told: u64,
-    },
-    /// Nothing of this stream will be read any more, since another thread than the reader makes a
-    /// call that the stream must not see. Counts as a frame of [`Kind::Ahead`](crate::Kind::Ahead).
-    ReadOver {
-        /// The process.
-        pid: i32,
-        /// Number of the stream.
-        stream: u64,
-    },
     /// The pages of this process, which runs, do not come.
     Starved {
         /// The process.
@@ -362,6 +340,8 @@ pub enum ToHome {
         /// Code at the address of the instruction, which may be shorter.
         instruction: [u8; 15],
     },
+    /// This host is about to end: take all guests back, and then send [`Shutdown`](ToHost::Shutdown).
+    Closing,
 }
 
 /// Reason why a child gets no body. Nobody is told of it, since natively it might not exist.

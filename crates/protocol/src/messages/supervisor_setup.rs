@@ -3,7 +3,7 @@
 //! Nodes of other releases read it, too, to say why they take no guests of the job. So fields are only
 //! added, with a default that is not sent, and unknown ones are ignored.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,16 +41,51 @@ pub struct RuntimeSetup {
     /// Whether lanes report how long their threads have [waited](super::waited).
     #[serde(default, skip_serializing_if = "is_default")]
     pub times_waits: bool,
-    /// Whether files may be read ahead.
+    /// Whether files may be delegated.
     pub read_ahead: bool,
-    /// Who answers from the path cache.
+    /// Whether paths may be, too.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub path_cache: super::path_cache::Answering,
-    /// Whether small writes may return before home has made them.
+    pub resolves_paths: bool,
+    /// Whether writes may return before home has made them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub write_behind: bool,
     /// Whether a process may continue before all of its memory has arrived.
     pub post_copy: bool,
+    /// The user who has started the job, as home's daemon has found.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub user: Option<u32>,
+    /// Set by whoever starts the runtime, on its node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub storage: Storage,
+    /// Set by the daemon that starts the runtime.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hosting: Option<Hosting>,
+}
+
+/// The daemon of a runtime's node, and what that knows of home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hosting {
+    /// Public key of this node.
+    pub node: String,
+    /// The daemon's socket.
+    pub socket: std::path::PathBuf,
+    /// Name of the home node.
+    pub home: String,
+    /// Its address in the list of members.
+    pub listed: Option<IpAddr>,
+    /// Seconds for which guests are kept while home does not answer.
+    pub keep_s: u64,
+}
+
+/// What a runtime may use of its node's files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Storage {
+    /// Directory of its cache.
+    pub directory: Option<std::path::PathBuf>,
+    /// Size limit of that cache and those beside it; 0: only digests are kept.
+    pub bytes_max: u64,
+    /// Whether only files that everybody may read stand for those at home.
+    pub only_public: bool,
 }
 
 /// Lanes by the port of home's node daemon, which hands them to the home proxy.

@@ -144,7 +144,7 @@ fn mix(old: &mut f64, new: f64) {
 /// # Errors
 /// [`LaneError::Refused`]: the payload is damaged, or would be larger than a payload may be; no
 /// memory was allocated for that.
-pub(crate) fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
+pub fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
     let Some((length, block)) = packed.split_first_chunk::<LENGTH_BYTES>() else {
         return Err(LaneError::Refused("packed payload without its length"));
     };

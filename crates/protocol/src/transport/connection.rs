@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::error::LaneError;
+use crate::transport::absence;
 use crate::transport::frame::Kind;
 use crate::transport::handshake::HANDSHAKE_TIMEOUT;
 use crate::transport::keepalive::{self, REVIVAL_MAX};
@@ -53,8 +54,8 @@ pub type Again = Arc<dyn Fn() -> Result<Lane, LaneError> + Send + Sync>;
 pub(crate) enum End {
     /// This end waits until the other one has connected again.
     Server,
-    /// This end connects again.
-    Client(Again),
+    /// This end connects again, and tries at least so long.
+    Client(Again, Duration),
 }
 
 /// The stream of bytes, for both directions of a lane.
@@ -176,7 +177,7 @@ impl Connection {
         match (state.is_watched, self.end.get()) {
             (true, None) => keepalive::limit(&state.stream, keepalive::SILENCE_MAX),
             (true, _) => keepalive::limit(&state.stream, keepalive::CONNECTION_SILENCE_MAX),
-            (false, end) => keepalive::keep(&state.stream, matches!(end, Some(End::Client(_)))),
+            (false, end) => keepalive::keep(&state.stream, matches!(end, Some(End::Client(..)))),
         }
     }
 
@@ -184,6 +185,7 @@ impl Connection {
     /// [`keepalive::SILENCE_MAX`].
     pub(crate) fn limit_silence(&self) -> io::Result<()> {
         let mut state = lock(&self.state);
+        absence::has_woken();
         state.is_watched = true;
         state.patience = keepalive::SILENCE_MAX - keepalive::CONNECTION_SILENCE_MAX;
         self.keep_alive(&state)
@@ -285,10 +287,10 @@ impl Connection {
                 (Phase::Begins | Phase::Closed, _) | (_, None) => return None,
                 (Phase::Open, _) if is_orderly => return None,
                 (Phase::Open, Some(End::Server)) => state.phase = Phase::Broken,
-                (Phase::Open, Some(End::Client(again))) => {
+                (Phase::Open, Some(End::Client(again, patience))) => {
                     state.phase = Phase::Broken;
                     drop(state);
-                    let is_revived = self.revive(again);
+                    let is_revived = self.revive(again, *patience);
                     state = lock(&self.state);
                     if !is_revived && state.number == number {
                         state.phase = Phase::Closed;
@@ -298,7 +300,10 @@ impl Connection {
                 (Phase::Broken, Some(end)) => {
                     let is_server = matches!(end, End::Server);
                     let left = state.patience.saturating_sub(since.elapsed());
-                    if is_server && left.is_zero() {
+                    if is_server
+                        && left.is_zero()
+                        && !absence::excuses(&state.stream, since.elapsed())
+                    {
                         state.phase = Phase::Closed;
                         self.changed.notify_all();
                         return None;
@@ -312,9 +317,9 @@ impl Connection {
     }
 
     /// Connects again, as often as it takes. Returns whether that succeeded.
-    fn revive(&self, again: &Again) -> bool {
+    fn revive(&self, again: &Again, patience: Duration) -> bool {
         let since = Instant::now();
-        let mut refused_since = None;
+        let (mut refused_since, mut answered_since) = (None, since);
         loop {
             let error = match again().map(|lane| self.go_on_by(lane)) {
                 Ok(Ok(())) => return true,
@@ -334,8 +339,16 @@ impl Connection {
             };
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
             let is_gone = refused_since.is_some_and(|since| since.elapsed() >= REFUSED_MAX);
+            if error.is_silence() {
+                answered_since = Instant::now();
+            }
             let state = lock(&self.state);
-            if is_gone || since.elapsed() >= state.patience || state.phase == Phase::Closed {
+            // Something answers, but not the other end.
+            let is_gone = is_gone || answered_since.elapsed() >= state.patience;
+            if is_gone
+                || since.elapsed() >= state.patience.max(patience)
+                || state.phase == Phase::Closed
+            {
                 return false;
             }
             drop(state);

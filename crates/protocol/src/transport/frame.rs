@@ -59,7 +59,7 @@ pub struct FrameHeader {
 }
 
 /// Kinds of frames. Numbers are part of the protocol and never reused; 0 is the proof that ends the
-/// handshake and is never seen outside it. 2, 6 and 8 are reserved: earlier versions defined them.
+/// handshake and is never seen outside it. Earlier versions defined the numbers that are missing.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, TryFromBytes, IntoBytes, Immutable, KnownLayout,
 )]
@@ -88,7 +88,8 @@ pub enum Kind {
     FetchFile = 13,
     /// Content of a file, answer to [`FetchFile`](Self::FetchFile).
     FilePart = 14,
-    /// A [control message](crate::messages::control), either way.
+    /// A [control message](crate::messages::control), either way. Its number means what that of
+    /// [`After`](Self::After) does.
     Control = 15,
     /// Answer to any request that could not be served.
     Error = 16,
@@ -101,13 +102,6 @@ pub enum Kind {
     AskBody = 19,
     /// Answer to [`AskBody`](Self::AskBody).
     BodyAnswer = 20,
-    /// Host to home: about a file that is [read ahead](crate::messages::readahead); never answered as a call is.
-    Ahead = 21,
-    /// Home to host, unasked: content of a file that is [read ahead](crate::messages::readahead).
-    Pushed = 22,
-    /// Host to home: the next frame on this lane follows this number of [`Ahead`](Self::Ahead)
-    /// frames of the whole process.
-    After = 23,
     /// Host to home: part of the image of the bound process, which is to continue at home. The
     /// first has two lengths in bytes: of the image, and of its pages, which follow in that order.
     Return = 24,
@@ -123,18 +117,10 @@ pub enum Kind {
     Wanted = 28,
     /// The host has all pages; answered by the same, when home has dropped them.
     Complete = 29,
-    /// Host to home: execute a system call, and behind it [guesses](crate::messages::prefetch); or one that
-    /// [opens](crate::messages::small_files) a file.
-    Calls = 30,
-    /// Answer to [`Calls`](Self::Calls), if home has more to tell than a result.
-    Results = 31,
     /// Home to host: where the [pages](crate::messages::pages::Areas) lie that come before the image; answered by
     /// [`Complete`](Self::Complete) when there is room for them, or [`Error`](Self::Error). Then
     /// [`Parcel`](Self::Parcel)s, each empty one answered by [`Complete`](Self::Complete).
     Areas = 32,
-    /// Host to home: changes to a descriptor by the guest of which [home was not notified
-    /// yet](crate::messages::small_files::Owed); never answered.
-    Owed = 33,
     /// Host to home: this lane is about the [files](crate::messages::control::ToHost::Files) with this number. Answered by a
     /// [`FileDescribed`](Self::FileDescribed) for each, and an empty one; then they may be [fetched](Self::FetchFile).
     Files = 34,
@@ -149,23 +135,22 @@ pub enum Kind {
     Objects = 36,
     /// A message about [paged objects](crate::messages::coherence), on a lane for these alone.
     Coherence = 38,
-    /// A path for the [path cache](crate::messages::path_cache), and home's answer; on a lane for these alone.
-    Examine = 39,
-    /// From home, before an answer: the generation of the path cache in eight bytes.
-    Generation = 40,
-    /// Asks for the [`View`](crate::messages::path_cache::View) of the lane's thread: the data of a result.
-    View = 41,
-    /// A [call that the host has answered](crate::messages::deferred), for home to catch up on. No answer.
-    Deferred = 42,
-    /// Asks how many bytes a descriptor takes without waiting: the result. Four bytes.
-    Room = 43,
     /// All frames of the lane for the [shortcut of a pipe](crate::messages::pipes).
     Pipe = 44,
-    /// Is answered when home has handled so many frames [`Owed`](Kind::Owed) and [`Deferred`](Kind::Deferred) of a
-    /// thread, or that has ended. Its id and the number, eight bytes each.
-    Settled = 45,
     /// Host to home: how long the lane's thread has [waited](crate::messages::waited). No answer.
     Waited = 46,
+    /// Host to home: a [batch](crate::messages::batch) of entries of its log. A lane that begins with this frame is for
+    /// these, and for [`Updates`](Self::Updates).
+    Log = 47,
+    /// Home to host: a batch of grants, recalls and content. Its last frame has its number.
+    Updates = 48,
+    /// Either way, without a payload: the next frame follows the entry of the log, or the batch of updates, that has this
+    /// frame's number. At home the deputy also catches up with the log.
+    After = 49,
+    /// Host to home: the delegations that are to come with the answer to the next call.
+    Ask = 50,
+    /// Home to host, before an answer or an image: those delegations.
+    Granted = 51,
 }
 
 impl Kind {
@@ -203,7 +188,10 @@ impl fmt::Debug for Frame<'_> {
 }
 
 /// Takes the opened part of a record apart and validates the header, apart from its kind.
-pub(crate) fn parse(opened: &[u8]) -> Result<(FrameHeader, &[u8]), LaneError> {
+///
+/// # Errors
+/// [`LaneError::Refused`]: the header is malformed.
+pub fn parse(opened: &[u8]) -> Result<(FrameHeader, &[u8]), LaneError> {
     let Ok((header, payload)) = FrameHeader::read_from_prefix(opened) else {
         return Err(LaneError::Refused("frame shorter than its header"));
     };
@@ -231,8 +219,8 @@ mod tests {
         let known: Vec<u16> = (0..=u16::MAX)
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
-        let reserved = [2, 6, 8];
-        let expected = (1..=46).filter(|number| !reserved.contains(number));
+        let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 45];
+        let expected = (1..=51).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

@@ -78,12 +78,12 @@ impl Lane {
 
     /// Lets a client's lane last: when its TCP connection is lost it goes
     /// on over that of another lane, which `again` opens to the same
-    /// server. The server has to let it [`last`](Self::last), too.
+    /// server. It tries for a minute, or for `patience` if that is longer. The server has to let it [`last`](Self::last), too.
     ///
     /// # Errors
     /// [`Io`](LaneError::Io): the kernel refuses an option.
-    pub fn last_by(self, again: Again) -> Result<Lane, LaneError> {
-        self.lasting(End::Client(again))
+    pub fn last_by(self, again: Again, patience: Duration) -> Result<Lane, LaneError> {
+        self.lasting(End::Client(again, patience))
     }
 
     /// Lets a server's lane last: see [`last_by`](Self::last_by) and [`Closer::resume`].

@@ -9,7 +9,6 @@ use super::vectors::Vectors;
 use super::{MarshalError, Marshalled, Place, Rule, TOO_LARGE};
 use crate::errno::Errno;
 use crate::memory::GuestMemory;
-use crate::read_only::leads;
 use crate::row::{Arg, Route, Row, Size};
 use crate::splitting::{self, Pieces, pieces};
 use crate::wire::{CALL_BYTES_MAX, EXEC_BYTES_MAX, HOLE, USER_END, read_u32, read_u64};
@@ -97,13 +96,6 @@ pub(super) fn gather(
     let resolved = row.resolve(args);
     if resolved.route == Route::GoHome {
         return Err(MarshalError::GoHome(resolved.gap));
-    }
-    if leads(row.nr, args) {
-        // Missing arguments: the same call gets the same values each time.
-        call.args
-            .iter_mut()
-            .skip(row.args.len())
-            .for_each(|arg| *arg = 0);
     }
     let is_exec = resolved.args.contains(&Arg::Strv);
     if is_exec {

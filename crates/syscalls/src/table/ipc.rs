@@ -1,6 +1,7 @@
 //! System V and POSIX interprocess communication, keys.
 
 use super::{bytes, counted_by, home, special};
+use crate::effects::Effect;
 use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
@@ -53,7 +54,7 @@ pub(super) const ROWS: &[Row] = &[
         "",
     )
     .timed(Wait::Timespec(3)),
-    home(240, "mq_open", &[Str, Int32, Int32, In(bytes(64))], ""),
+    home(240, "mq_open", &[Str, Int32, Int32, In(bytes(64))], "").does(Effect::Makes),
     home(241, "mq_unlink", &[Str], ""),
     special(
         242,

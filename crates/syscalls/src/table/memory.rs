@@ -1,6 +1,7 @@
 //! Memory, futexes, and what the processor keeps for a thread.
 
 use super::{bytes, go_home, here, home, special};
+use crate::effects::Effect;
 use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
@@ -18,7 +19,7 @@ pub(super) const ROWS: &[Row] = &[
          host, up to 256 MiB for all; a larger one, one that a process at home may map, a \
          private mapping of a file that somebody has open for writing, a file over 1 GiB, and a \
          device bring the process home, and so does whoever opens a mapped file for writing later",
-    ),
+    ).does(Effect::Inspects),
     here(
         10,
         "mprotect",
@@ -109,7 +110,7 @@ pub(super) const ROWS: &[Row] = &[
         "userfaultfd",
         &[Int32],
         "brings the process home: its pages are filled by the program itself",
-    ),
+    ).does(Effect::Makes),
     here(324, "membarrier", &[Int32, Int32, Int32], ""),
     here(325, "mlock2", &[Addr, Int, Int32], LOCKED),
     here(329, "pkey_mprotect", &[Addr, Int, Int32, Int32], ""),
@@ -150,7 +151,7 @@ pub(super) const ROWS: &[Row] = &[
         "memfd_secret",
         &[Int32],
         "brings the process home: secret memory cannot be read, hence not be sent",
-    ),
+    ).does(Effect::Makes),
     here(449, "futex_waitv", &[Addr, Int32, Int32, Addr, Int32], "").timed(Wait::Deadline),
     special(
         450,

@@ -1,6 +1,7 @@
 //! Sockets.
 
 use super::{bytes, counted_by, home, special};
+use crate::effects::Effect;
 use crate::interruption::{Partial, Wait};
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
@@ -10,9 +11,9 @@ const LENGTH: crate::row::Arg = InOutAny(bytes(4));
 const PIECES: &str = "more than 1 MiB on a stream is moved in pieces of 1 MiB";
 
 pub(super) const ROWS: &[Row] = &[
-    home(41, "socket", &[Int32, Int32, Int32], ""),
+    home(41, "socket", &[Int32, Int32, Int32], "").does(Effect::Makes),
     home(42, "connect", &[Fd, In(counted_by(2)), Int32], "").sends(0),
-    home(43, "accept", &[Fd, Out(Size::At(2)), LENGTH], "").receives(0),
+    home(43, "accept", &[Fd, Out(Size::At(2)), LENGTH], "").does(Effect::Makes).receives(0),
     home(
         44,
         "sendto",
@@ -32,14 +33,14 @@ pub(super) const ROWS: &[Row] = &[
         ],
         "more than 1 MiB on a stream is moved in pieces of 1 MiB",
     ).receives(0).partial(Partial::Buffer(1)),
-    home(46, "sendmsg", &[Fd, MsgIn, Int32], PIECES).sends(0).partial(Partial::Vectors),
+    home(46, "sendmsg", &[Fd, MsgIn, Int32], PIECES).does(Effect::Shares).sends(0).partial(Partial::Vectors),
     home(
         47,
         "recvmsg",
         &[Fd, MsgOut, Int32],
         "more than 1 MiB on a stream is moved in pieces of 1 MiB, and on a Unix socket with room for \
          control data returned in pieces; at most 64 KiB of control data",
-    ).receives(0).partial(Partial::Vectors),
+    ).does(Effect::MakesSome).receives(0).partial(Partial::Vectors),
     home(48, "shutdown", &[Fd, Int32], ""),
     home(49, "bind", &[Fd, In(counted_by(2)), Int32], ""),
     home(50, "listen", &[Fd, Int32], ""),
@@ -51,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
         "socketpair",
         &[Int32, Int32, Int32, InOutAny(bytes(8))],
         "",
-    ),
+    ).does(Effect::MakesSome),
     home(
         54,
         "setsockopt",
@@ -64,18 +65,18 @@ pub(super) const ROWS: &[Row] = &[
         &[Fd, Int32, Int32, ByCommand, LENGTH],
         "see the table of getsockopt commands",
     ),
-    home(288, "accept4", &[Fd, Out(Size::At(2)), LENGTH, Int32], "").receives(0),
+    home(288, "accept4", &[Fd, Out(Size::At(2)), LENGTH, Int32], "").does(Effect::Makes).receives(0),
     special(
         299,
         "recvmmsg",
         &[Fd, MmsgOut(2), Int32, Int32, Timeout(16)],
         "at most 1 MiB for each message, and with MSG_WAITFORONE or a time limit for all; at most \
          64 KiB of control data for each",
-    ).timed(Wait::TimespecInPlace(4)).receives(0).partial(Partial::Messages),
+    ).does(Effect::MakesSome).timed(Wait::TimespecInPlace(4)).receives(0).partial(Partial::Messages),
     special(
         307,
         "sendmmsg",
         &[Fd, MmsgIn(2), Int32, Int32],
         "at most 1 MiB for each message",
-    ).sends(0).partial(Partial::Messages),
+    ).does(Effect::Shares).sends(0).partial(Partial::Messages),
 ];

@@ -1,6 +1,7 @@
 //! Signals.
 
 use super::{both, bytes, counted_by, here, home, special};
+use crate::effects::Effect;
 use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::Row;
@@ -31,13 +32,14 @@ pub(super) const ROWS: &[Row] = &[
     here(131, "sigaltstack", &[Addr, Addr], ""),
     special(200, "tkill", &[Int32, Int32], ""),
     special(234, "tgkill", &[Int32, Int32, Int32], ""),
-    special(282, "signalfd", &[Fd, In(counted_by(2)), Int], SIGNALFD),
+    special(282, "signalfd", &[Fd, In(counted_by(2)), Int], SIGNALFD).does(Effect::Makes),
     special(
         289,
         "signalfd4",
         &[Fd, In(counted_by(2)), Int, Int32],
         SIGNALFD,
-    ),
+    )
+    .does(Effect::Makes),
     special(
         297,
         "rt_tgsigqueueinfo",

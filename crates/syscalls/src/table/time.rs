@@ -1,6 +1,7 @@
 //! Clocks, sleeping, timers, times used.
 
 use super::{bytes, here, home, special};
+use crate::effects::Effect;
 use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::Row;
@@ -73,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
         "",
     )
     .timed(Wait::Timespec(2)),
-    home(283, "timerfd_create", &[Int32, Int32], ""),
+    home(283, "timerfd_create", &[Int32, Int32], "").does(Effect::Makes),
     special(
         286,
         "timerfd_settime",

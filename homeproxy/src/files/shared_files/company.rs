@@ -298,15 +298,6 @@ impl SharedFiles {
         }
     }
 
-    /// Whether a guest may have an object mapped.
-    pub(crate) fn is_in_use(&self, number: u64) -> bool {
-        let state = lock(&self.state);
-        state
-            .objects
-            .get(&number)
-            .is_some_and(|object| !object.by.is_empty())
-    }
-
     /// Returns those objects of a process that has come home which other guests may have mapped since it was
     /// captured. `numbers` are those of its image.
     pub(crate) fn joined(&self, numbers: &[u64]) -> Vec<u64> {

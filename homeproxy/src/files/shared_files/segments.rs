@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use image::capture::maps;
@@ -14,9 +14,8 @@ use sys::segments::Attached;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::object::Origin;
-use super::{Mapper, SharedFiles, WAIT_MAX, Wanted};
+use super::{Mapper, SharedFiles};
 use crate::files::writers::Identity;
-use crate::inbox::Order;
 
 /// Interval between two checks who has a segment attached.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -29,30 +28,6 @@ pub(super) fn attach(id: i32, is_written: bool) -> Result<Contents, String> {
 }
 
 impl SharedFiles {
-    /// Whether guests may have segments attached, or are about to.
-    pub(crate) fn has_segments(&self) -> bool {
-        Arc::strong_count(&self.attaching) > 1 || self.are_segments_watched.load(Ordering::SeqCst)
-    }
-
-    /// Returns the number of segment `id` as an object, if guests have it attached.
-    pub(crate) fn segment_in_use(&self, id: i32) -> Option<u64> {
-        // Wait for a thread that has found no user at home and is about to add it.
-        let _adding = lock(&self.adding);
-        let number = lock(&self.state).number_of(Wanted::Segment(id));
-        number.filter(|number| self.is_in_use(*number))
-    }
-
-    /// Has the tracer notice who attaches a segment at home: as long as the result lives, and then as long as
-    /// guests have any.
-    pub(crate) fn watch_attachers(&self) -> Arc<()> {
-        let attaching = Arc::clone(&self.attaching);
-        let (done, is_done) = mpsc::channel();
-        self.inbox.order(Order::WatchAttachers { done });
-        // Longer only if the tracer is busy.
-        let _ = is_done.recv_timeout(WAIT_MAX);
-        attaching
-    }
-
     /// Prepares a segment that is not shared yet.
     pub(super) fn segment_object(
         self: &Arc<Self>,

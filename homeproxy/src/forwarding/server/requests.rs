@@ -5,19 +5,19 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use image::process_state::clocks::Clocks;
-use protocol::messages::readahead::Ahead;
-use protocol::messages::small_files::Owed;
-use protocol::{Frame, Kind, Receiver};
+use image::process_state::mapped_files::Mappable;
+use protocol::{Frame, Kind};
 use sys::thread::lock;
 use syscalls::wire::{EXEC_WIRE_BYTES_MAX, WireCall};
+use vfs::messages::Ask;
 
+use crate::delegations::{asks, replay};
 use crate::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
 use crate::files::parts;
 use crate::forwarding::child_slots::free_slot;
 use crate::forwarding::end::End;
-use crate::forwarding::extras::Extras;
+use crate::forwarding::mappings;
 use crate::forwarding::request_ids::Belongs;
-use crate::forwarding::{deferred, mappings};
 use crate::inbox::{Order, Returned};
 use crate::lock_order::BIRTHS;
 use crate::migration::image_receiver::{Come, Coming};
@@ -32,21 +32,6 @@ const WORDS_BYTES_MAX: usize = 4096;
 const BEHIND_MAX: Duration = Duration::from_secs(20);
 
 impl Server<'_> {
-    /// Sends what is read ahead until a frame arrives.
-    pub(super) fn read_ahead(&mut self, receiver: &Receiver) -> Result<(), End> {
-        loop {
-            let is_stuck = self.sender.has_rest();
-            if !is_stuck && !self.reading.wants() || receiver.ready(is_stuck, is_stuck)? {
-                return Ok(());
-            }
-            if is_stuck {
-                self.sender.send_rest()?;
-            } else {
-                self.reading.push(&mut self.sender)?;
-            }
-        }
-    }
-
     /// Handles one frame.
     pub(super) fn serve(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let belongs = self.requests.heed(frame.kind, frame.request);
@@ -64,6 +49,11 @@ impl Server<'_> {
             Kind::Clocks => return self.clocks(frame),
             Kind::Objects => return self.after_changes(frame),
             Kind::Waited => return self.waited(frame),
+            Kind::After => return self.after_log(frame),
+            Kind::Ask => {
+                self.ask = Some(protocol::messages::control::decode(frame.payload)?);
+                return Ok(());
+            }
             _ => {}
         }
         self.thread
@@ -71,66 +61,26 @@ impl Server<'_> {
         let Some(thread) = self.thread.clone() else {
             self.parts = Vec::new();
             // The thread has ended while this frame was in transit.
-            return match frame.kind {
-                Kind::Ahead | Kind::After | Kind::Owed | Kind::Deferred => Ok(()),
-                _ => self.answer(frame, GONE, None),
-            };
+            return self.answer(frame, GONE, None);
         };
-        if matches!(
-            frame.kind,
-            Kind::Call | Kind::Calls | Kind::Exec | Kind::Fork
-        ) {
+        if matches!(frame.kind, Kind::Call | Kind::Exec | Kind::Fork) {
             thread.deputy.calls.fetch_add(1, Ordering::Relaxed);
             self.job.calls.fetch_add(1, Ordering::Relaxed);
         }
+        if matches!(frame.kind, Kind::Fork | Kind::Return) && !thread.deputy.rerun.expose() {
+            return self.answer(frame, GONE, None);
+        }
         self.meter.begin(frame, thread.tid);
         let served = match frame.kind {
-            Kind::Call | Kind::Calls | Kind::Exec => self.call(frame, &thread),
+            Kind::Call | Kind::Exec => self.call(frame, &thread),
             Kind::Fork => self.fork(frame, &thread),
             Kind::FetchImage => self.image(frame, &thread),
             Kind::DescribeFile => self.describe(frame, &thread),
             Kind::FetchFile => self.file(frame, &thread),
             Kind::Return => self.come_home(frame, &thread),
-            Kind::Ahead => {
-                let said = Ahead::decode(frame.payload)?;
-                self.reading
-                    .heed(&thread, &said, self.generation)
-                    .map_err(End::Malformed)
-            }
-            Kind::Deferred => deferred::make(self.job, &thread, frame.payload),
-            Kind::Room => {
-                let fd = frame
-                    .payload
-                    .first_chunk()
-                    .map_or(-1, |fd| i32::from_le_bytes(*fd));
-                self.answer(frame, deferred::room(&thread, fd) as i64, Some(&thread))
-            }
-            Kind::View => {
-                let out = begin_answer(&mut self.sender, 0, 0);
-                let view = self.job.paths.view(thread.tid);
-                self.host
-                    .may_examine
-                    .fetch_or(view.is_usual, Ordering::SeqCst);
-                protocol::messages::control::encode(&view, out)?;
-                Ok(self.sender.send(Kind::Result, frame.request)?)
-            }
-            Kind::Settled => self.await_settled(frame),
-            Kind::After => self.after_others(frame, &thread),
-            Kind::Owed => {
-                deferred::settle(&thread, Owed::decode(frame.payload)?);
-                Ok(())
-            }
             _ => Err(End::Malformed("a frame that home does not take")),
         };
-        if let Kind::Owed | Kind::Deferred = frame.kind {
-            thread.settled.add_one();
-        }
-        // Check after releasing the slot: the thread that schedules the drop skips busy threads, so
-        // this thread has to do it.
-        if thread.deputy.kept.is_due() {
-            self.job.memory.drop_by(&thread);
-            self.job.mapped.shared.may_be_out_of_reach();
-        }
+        self.drop_memory_if_due(&thread);
         served
     }
 
@@ -138,7 +88,6 @@ impl Server<'_> {
     fn bind(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let tid = bound_thread(frame);
         self.thread = bind(self.job, self.host, tid);
-        self.reading.leave();
         if let Some(thread) = self.thread.as_ref().filter(|t| t.deputy.waiting.set() != 0) {
             // A child, which has its parent's signalfds.
             self.job.signal_watch.watch(thread, &mut thread.own_slot());
@@ -182,35 +131,26 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Waits until home has processed what other lanes of the process say about files.
-    fn after_others(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
-        let count = frame.payload.first_chunk::<8>();
-        let count = count.ok_or(End::Malformed("no count of words"))?;
-        // While its process is stopped this may take any time.
-        while !thread.deputy.file_messages.wait(u64::from_le_bytes(*count)) {
-            if self.job.deputies.thread(thread.tid).is_none() {
-                break;
-            }
+    /// Waits until the host's log has been applied up to the frame's number, and has the deputy catch up with it.
+    fn after_log(&mut self, frame: &Frame<'_>) -> Result<(), End> {
+        if !self.host.outbox.await_applied(frame.request) {
+            return Err(protocol::LaneError::Closed.into());
         }
-        self.meter.held_up();
+        if let Some(thread) = &self.thread {
+            let since = Instant::now();
+            replay::catch_up(self.job, thread);
+            self.meter.held_up(since);
+            self.drop_memory_if_due(thread);
+        }
         Ok(())
     }
 
-    /// Answers when a deputy has made the calls that the host has answered for one of its threads.
-    fn await_settled(&mut self, frame: &Frame<'_>) -> Result<(), End> {
-        let words = frame.payload.as_chunks().0.first_chunk();
-        let [tid, count] = words
-            .ok_or(End::Malformed("no thread to wait for"))?
-            .map(u64::from_le_bytes);
-        // While its process is stopped this may take any time.
-        let debtor = || self.job.deputies.thread_at(self.host, tid as i32);
-        if let Some(first) = debtor() {
-            // execve replaces the thread, and its count.
-            while !first.settled.wait(count)
-                && debtor().is_some_and(|now| Arc::ptr_eq(&now, &first))
-            {}
+    /// Call this after releasing the slot: the thread that schedules the drop skips busy threads, so this one has to do it.
+    fn drop_memory_if_due(&self, thread: &Arc<DeputyThread>) {
+        if thread.deputy.kept.is_due() {
+            self.job.memory.drop_by(thread);
+            self.job.mapped.shared.may_be_out_of_reach();
         }
-        self.answer(frame, 0, None)
     }
 
     /// Sends a result without data.
@@ -221,7 +161,7 @@ impl Server<'_> {
         thread: Option<&DeputyThread>,
     ) -> Result<(), End> {
         self.meter.executed();
-        self.tell_generation()?;
+        self.put_after_recalls()?;
         let signals = thread.map_or(0, |thread| self.job.deputies.last_signal(thread));
         begin_answer(&mut self.sender, result, signals);
         Ok(self.sender.send(Kind::Result, frame.request)?)
@@ -257,13 +197,12 @@ impl Server<'_> {
         thread.newborn_is_thread.store(is_thread, Ordering::SeqCst);
         *lock(&thread.newborn) = Some(newborn);
         let births = (BIRTHS.enter(), thread.deputy.births.read());
-        let mut none = Extras::default();
         thread.is_forking.store(true, Ordering::SeqCst);
-        let result = self.execute(&call, thread, &mut slot, frame.request, &mut none);
+        let result = self.execute(&call, thread, &mut slot, frame.request);
         thread.is_forking.store(false, Ordering::SeqCst);
         drop(births);
         *lock(&thread.newborn) = None;
-        self.answer_call(frame, thread, (&call, &none), result, slot)
+        self.answer_call(frame, thread, (&call, None), result, slot)
     }
 
     /// Sends the image of a process that has just executed a program, then its pages.
@@ -272,10 +211,26 @@ impl Server<'_> {
         let Some(captured) = lock(&thread.deputy.image).clone() else {
             return self.answer(frame, GONE, Some(thread));
         };
-        self.tell_generation()?;
         let (job, deputy) = (self.job, &thread.deputy);
+        let ask = Ask {
+            view: true,
+            descriptors: true,
+            // The deputy of a process that moves may be stopped.
+            snapshot: captured.image.departure == 0,
+            ..Ask::default()
+        };
+        let mut granted = asks::grant(job, thread, &mut thread.own_slot(), &ask, 0);
+        let begins = captured.image.departure == 0
+            && job.setup.path_cache
+            && granted.view.as_ref().is_some_and(|view| view.ids.is_some());
+        let program = begins
+            .then(|| job.history.begin(&job.delegations, self.host, deputy.pid))
+            .flatten();
+        granted.seen = self.host.outbox.last();
+        self.grant(&granted)?;
+        self.put_after_recalls()?;
         let ships = |bytes| job.journal.shipped(deputy.pid, bytes);
-        let (of_job, sender) = ((job.later_bytes_min, &job.inherited), &mut self.sender);
+        let (of_job, sender) = ((job.later_bytes_min, program), &mut self.sender);
         image_sender::send_image(of_job, ships, deputy, &captured, frame, sender)?;
         Ok(())
     }
@@ -319,6 +274,10 @@ impl Server<'_> {
         let [a, b, c, d, flags] = *<&[u8; 5]>::try_from(frame.payload).map_err(|_| malformed)?;
         let described =
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
+        if matches!(described, Ok(Mappable::Shared { .. })) {
+            // After an undo no host receives the answer.
+            thread.deputy.rerun.expose();
+        }
         self.put_after_changes()?;
         let out = self.sender.begin();
         match described {

@@ -1,0 +1,197 @@
+//! Files that outlast jobs and can be made again: on a host the content of guests' files, at home what programs have used.
+//!
+//! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves nothing half written. A
+//! host has one *partition* for each user of each home, and one size limit for all.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
+use protocol::transport::key_bytes::to_hex;
+
+/// Names the directory for a user's jobs at home; empty: none.
+pub const VARIABLE: &str = "HOMENODE_CACHE";
+/// Bytes of its file system that a cache leaves to others.
+const SPARED_BYTES: u64 = 256 << 20;
+/// Part of the limit that may be added before the oldest entries are evicted, and that one entry may take.
+const SLACK_PART: u64 = 16;
+const ENTRY_PART: u64 = 4;
+
+/// Makes a directory that only this user can enter. `None`: it belongs to another one, or cannot be made.
+pub fn private_directory(path: PathBuf) -> Option<PathBuf> {
+    // It may exist.
+    let _ = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+    let found = fs::symlink_metadata(&path).ok()?;
+    (found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o022 == 0)
+        .then_some(path)
+}
+
+/// Returns the directory for this user's jobs at home. It is not below `$HOME`, which other machines may share.
+pub fn of_user() -> Option<PathBuf> {
+    let usual = || format!("/var/tmp/homenode-{}", nix::unistd::geteuid()).into();
+    let path = std::env::var_os(VARIABLE).unwrap_or_else(usual);
+    private_directory(std::path::absolute(path).ok()?)
+}
+
+/// One partition.
+pub struct Store {
+    directory: PathBuf,
+    /// Limit for it and the partitions beside it.
+    bytes_max: u64,
+    added: AtomicU64,
+}
+
+impl Store {
+    /// Opens the partition in `directory`. `None`: the limit is 0, or the directory cannot be used.
+    pub fn open(directory: PathBuf, bytes_max: u64) -> Option<Store> {
+        let directory = private_directory(Some(directory).filter(|_| bytes_max > 0)?)?;
+        Some(Store {
+            directory,
+            bytes_max,
+            added: 0.into(),
+        })
+    }
+
+    /// Opens an entry. Its content is to be checked.
+    pub fn get(&self, name: &[u8; 32]) -> Option<File> {
+        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+        File::options()
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(self.directory.join(to_hex(name)))
+            .ok()
+    }
+
+    /// Removes an entry, if it can.
+    pub fn remove(&self, name: &[u8; 32]) {
+        let _ = fs::remove_file(self.directory.join(to_hex(name)));
+    }
+
+    /// Adds an entry of so many `bytes`, unless it exists or there is no room.
+    pub fn put(&self, name: &[u8; 32], bytes: u64, content: impl Read) {
+        if let Err(error) = self.try_put(&self.directory.join(to_hex(name)), bytes, content) {
+            tracing::debug!("add to {}: {error}", self.directory.display());
+        }
+    }
+
+    fn try_put(&self, path: &Path, bytes: u64, mut content: impl Read) -> io::Result<()> {
+        let disk = nix::sys::statvfs::statvfs(&self.directory)?;
+        let has_room =
+            disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
+        if !has_room || bytes > self.bytes_max / ENTRY_PART || path.exists() {
+            return Ok(());
+        }
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .mode(0o600)
+            .custom_flags(OFlag::O_TMPFILE.bits())
+            .open(&self.directory)?;
+        io::copy(&mut content, &mut file)?;
+        let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+        nix::unistd::linkat(
+            AT_FDCWD,
+            unnamed.as_str(),
+            AT_FDCWD,
+            path,
+            AtFlags::AT_SYMLINK_FOLLOW,
+        )?;
+        let taken = bytes.next_multiple_of(disk.fragment_size().max(1));
+        if self.added.fetch_add(taken, Relaxed) + taken > self.bytes_max / SLACK_PART {
+            self.trim();
+        }
+        Ok(())
+    }
+
+    /// Restores the size limit.
+    pub fn trim(&self) {
+        self.added.store(0, Relaxed);
+        trim(
+            self.directory.parent().unwrap_or(&self.directory),
+            self.bytes_max,
+        );
+    }
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadata)> + use<> {
+    let all = fs::read_dir(directory).into_iter().flatten().flatten();
+    all.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
+}
+
+/// Returns name, number of files and bytes on disk of each partition in `root`.
+pub fn usage(root: &Path) -> Vec<(String, u64, u64)> {
+    let sum = |(path, _): (PathBuf, _)| {
+        let (files, bytes) = entries(&path).fold((0, 0), |(files, bytes), (_, meta)| {
+            (files + 1, bytes + meta.blocks() * 512)
+        });
+        Some((path.file_name()?.to_str()?.to_owned(), files, bytes))
+    };
+    entries(root)
+        .filter_map(sum)
+        .filter(|(_, files, _)| *files > 0)
+        .collect()
+}
+
+/// Evicts the entries of all partitions in `root` that were used longest ago, until at most `bytes_max` are left.
+/// Guests keep those that they have mapped.
+pub fn trim(root: &Path, bytes_max: u64) {
+    let partitions = entries(root).filter(|(_, meta)| meta.is_dir());
+    let mut all = Vec::from_iter(partitions.flat_map(|(path, _)| entries(&path)));
+    all.sort_by_key(|(_, meta)| {
+        std::cmp::Reverse((meta.atime(), meta.atime_nsec()).max((meta.mtime(), meta.mtime_nsec())))
+    });
+    let mut bytes = 0;
+    for (path, meta) in all {
+        bytes += meta.blocks().max(1) * 512;
+        if bytes > bytes_max {
+            // Another process may have evicted it.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn partitions_share_a_limit_but_no_entries() {
+        const KIB: u64 = 1024;
+        let root = tempfile::tempdir().unwrap();
+        let [one, other] =
+            ["one", "other"].map(|name| Store::open(root.path().join(name), 256 * KIB).unwrap());
+        let put = |store: &Store, name, bytes| {
+            store.put(&[name; 32], bytes, io::repeat(name).take(bytes))
+        };
+        put(&one, 0, 32 * KIB);
+        assert!(one.get(&[0; 32]).is_some() && other.get(&[0; 32]).is_none());
+        one.get(&[0; 32])
+            .unwrap()
+            .set_times(
+                fs::FileTimes::new()
+                    .set_accessed(std::time::UNIX_EPOCH)
+                    .set_modified(std::time::UNIX_EPOCH),
+            )
+            .unwrap();
+        put(&one, 1, 65 * KIB);
+        (2..12).for_each(|name| put(&other, name, 32 * KIB));
+        assert!(one.get(&[0; 32]).is_none() && one.get(&[1; 32]).is_none());
+        assert_eq!(usage(root.path()), [("other".to_owned(), 8, 256 * KIB)]);
+        trim(root.path(), 0);
+        assert_eq!(usage(root.path()), []);
+    }
+
+    #[test]
+    fn a_directory_that_others_can_write_is_not_used() {
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(root.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        assert_eq!(private_directory(root.path().into()), None);
+    }
+}

@@ -1,0 +1,63 @@
+//! Calls about files whose raw results are passed on to guests.
+#![allow(unsafe_code, reason = "raw system calls")]
+
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+
+/// Returns the words of `struct statx` for `path`, which begins at `start` or the working directory: statx(2).
+pub fn statx(
+    start: Option<BorrowedFd<'_>>,
+    path: &CStr,
+    flags: i32,
+    mask: u32,
+) -> io::Result<[u64; 32]> {
+    let (start, mut words) = (
+        start.map_or(libc::AT_FDCWD, |fd| fd.as_raw_fd()),
+        [0u64; 32],
+    );
+    // SAFETY: `path` ends with a NUL, and `words` is a live local of the structure's size.
+    crate::check(unsafe {
+        libc::syscall(
+            libc::SYS_statx,
+            start,
+            path.as_ptr(),
+            flags,
+            mask,
+            words.as_mut_ptr(),
+        )
+    })?;
+    Ok(words)
+}
+
+/// Reads records of a directory into `room`, and returns their length: getdents64(2).
+pub fn read_directory(directory: BorrowedFd<'_>, room: &mut [u8]) -> io::Result<usize> {
+    // SAFETY: the kernel writes at most `room.len()` bytes.
+    let read = unsafe {
+        libc::syscall(
+            libc::SYS_getdents64,
+            directory.as_raw_fd(),
+            room.as_mut_ptr(),
+            room.len(),
+        )
+    };
+    Ok(crate::check(read)? as usize)
+}
+
+/// Makes room for `count` descriptors, as far as the limit allows. Call this before a second thread starts: from then
+/// on each doubling of the table waits for a grace period of RCU, some milliseconds.
+pub fn reserve_descriptors(any: BorrowedFd<'_>, count: u64) {
+    let allowed = crate::limits::get(0, crate::limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft);
+    // SAFETY: no pointers are passed.
+    let last = unsafe {
+        libc::fcntl(
+            any.as_raw_fd(),
+            libc::F_DUPFD_CLOEXEC,
+            count.min(allowed).saturating_sub(1),
+        )
+    };
+    if last >= 0 {
+        // SAFETY: the descriptor was just made, and nothing else has it.
+        unsafe { libc::close(last) };
+    }
+}

@@ -1,0 +1,369 @@
+//! A host's side: its delegations, the descriptor tables of its guests, and its log.
+
+mod blocks;
+mod dentries;
+mod descriptors;
+mod fd_table;
+mod forwarded;
+mod log;
+mod lookups;
+mod readahead;
+mod reads;
+mod snapshot;
+mod writes;
+
+use std::collections::hash_map::Entry;
+use std::ops::Range;
+use std::time::Duration;
+
+use foldhash::{HashMap, HashSet};
+
+use crate::call::Call;
+use crate::messages::{Ask, DATA_MAX, DelegationId, DeputyCall, Digest, Granted, Op, Update};
+pub use blocks::Piece;
+use dentries::Dentries;
+use fd_table::FdTable;
+pub use forwarded::Ticket;
+use log::Log;
+
+/// Number of a descriptor table. Each program of each process has its own.
+pub type TableId = u64;
+
+/// What a job lets its hosts answer.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// Anything at all.
+    pub is_on: bool,
+    /// Lookups of paths.
+    pub resolves_paths: bool,
+    /// Writes.
+    pub writes_back: bool,
+}
+
+/// The circumstances of a call.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// The table of its process.
+    pub table: TableId,
+    /// Time since any fixed moment.
+    pub now: Duration,
+    /// Round-trip time to home.
+    pub rtt: Duration,
+    /// Whether its writes to files may be deferred.
+    pub may_write: bool,
+    /// A number that changes with each signal, if the process has one thread and no shared memory: then it learns and
+    /// tells nothing but by its calls.
+    pub epoch: Option<u64>,
+}
+
+/// A client's answer to a call.
+#[derive(Debug)]
+pub enum Answer {
+    /// The result.
+    Value(i64),
+    /// The result, and what the call writes into its buffer.
+    Output(i64, Vec<u8>),
+    /// Content or directory entries. If not all fit the buffer, the offset is to be [reset](Client::set_offset).
+    Data {
+        /// In order.
+        pieces: Vec<Piece>,
+        /// The descriptor's offset before, if the call has moved it.
+        from: Option<u64>,
+    },
+    /// The call is to be repeated when this content is [supplied](Client::supply) or [fetched](Client::fetch).
+    Missing {
+        /// The file.
+        id: DelegationId,
+        /// The bytes.
+        range: Range<u64>,
+        /// Where the content may be found on the host.
+        source: Option<Source>,
+    },
+    /// The write may be [made](Client::write) here.
+    Writable,
+}
+
+/// A file's content by name and digest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    /// The delegation.
+    pub id: DelegationId,
+    /// Its path at home; empty if it is delegated as an open file.
+    pub path: Vec<u8>,
+    /// Length in bytes.
+    pub size: u64,
+    /// Its digest.
+    pub digest: Digest,
+}
+
+/// What a batch of updates asks of the host's own storage.
+#[derive(Debug, Default)]
+pub struct Chores {
+    /// Files to [prefetch](Client::prefetch) unless their content is here.
+    pub wanted: Vec<Source>,
+    /// The content of files that has arrived whole, and that home may later name by its digest.
+    pub arrived: Vec<Vec<Piece>>,
+}
+
+/// The state of one job on one host.
+pub struct Client {
+    options: Options,
+    tables: HashMap<TableId, FdTable>,
+    last_table: TableId,
+    shared: Shared,
+}
+
+/// What all tables share.
+#[derive(Default)]
+struct Shared {
+    dentries: Dentries,
+    blocks: blocks::Blocks,
+    log: Log,
+    /// Tables that have changed since the last tick.
+    dirty: HashSet<TableId>,
+}
+
+impl Shared {
+    /// Drops a delegation. Home is told if it has the file open.
+    fn forget(&mut self, id: DelegationId) {
+        self.blocks.remove(id);
+        let removed = self.dentries.remove(id);
+        if removed.is_some_and(|old| old.path.is_none() || old.inode.is_some_and(|i| i.is_open)) {
+            self.log.push(Op::Forget(id));
+        }
+    }
+
+    /// Drops a delegation if it was for one open file, which is over.
+    fn release(&mut self, id: DelegationId) {
+        if self
+            .dentries
+            .get(id)
+            .is_some_and(|held| held.path.is_none())
+        {
+            self.forget(id);
+        }
+    }
+}
+
+impl Client {
+    /// A client without delegations.
+    pub fn new(options: Options) -> Client {
+        Client {
+            options,
+            tables: HashMap::default(),
+            last_table: 0,
+            shared: Shared::default(),
+        }
+    }
+
+    /// Makes the table of process `pid`, which has arrived or has executed a program. Its use of paths is reported for
+    /// `program`.
+    pub fn arrive(
+        &mut self,
+        caller: &Caller,
+        pid: i32,
+        granted: Granted,
+        program: Option<u32>,
+    ) -> TableId {
+        let table = self.add_table(pid);
+        (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
+        table.set_descriptors(granted.descriptors);
+        table.set_snapshot(caller, granted.snapshot);
+        table.id
+    }
+
+    fn add_table(&mut self, pid: i32) -> &mut FdTable {
+        self.last_table += 1;
+        self.tables
+            .entry(self.last_table)
+            .or_insert(FdTable::new(self.last_table, pid))
+    }
+
+    /// Makes the table of process `pid`, which has been forked with the descriptors of `parent`. Its other threads may
+    /// have changed those meanwhile, unless it `is_alone`.
+    pub fn fork(&mut self, parent: TableId, pid: i32, is_alone: bool) -> TableId {
+        let child = self.add_table(pid).id;
+        if let [Some(parent), Some(child)] = self.tables.get_disjoint_mut([&parent, &child])
+            && is_alone
+        {
+            child.inherit(parent);
+        }
+        child
+    }
+
+    /// Drops the table of a program that has ended or left. Its deferred writes are logged.
+    pub fn exit(&mut self, table: TableId) {
+        if let Entry::Occupied(entry) = self.tables.entry(table) {
+            entry.remove().end(&mut self.shared);
+        }
+        self.shared.log.push_used();
+    }
+
+    /// Answers a call.
+    ///
+    /// # Errors
+    /// The call is to be [forwarded](Client::begin), and to ask for this.
+    pub fn answer(&mut self, caller: &Caller, call: &Call) -> Result<Answer, Ask> {
+        let table = self.tables.get_mut(&caller.table);
+        let table = table
+            .filter(|_| self.options.is_on)
+            .ok_or_else(Ask::default)?;
+        let caller = &Caller {
+            may_write: caller.may_write && self.options.writes_back,
+            ..*caller
+        };
+        let shared = &mut self.shared;
+        match *call {
+            Call::Lookup { query, .. } if !self.options.resolves_paths => {
+                Err(lookups::ask_for_result(query))
+            }
+            Call::Lookup {
+                base,
+                ref path,
+                follows,
+                query,
+            } => table.look_up(shared, caller, (base, path, follows), query),
+            Call::OpenAtHome { flags } => Err(table.ask_for_opened(caller, flags)),
+            Call::Cwd { room } => table.cwd(shared, room),
+            Call::Id(index) => Ok(Answer::Value(table.ids()?[index].into())),
+            Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
+            Call::Write { fd, offset, bytes } => table.may_write(caller, fd, offset, bytes),
+            Call::Probe(probe) => table.probe(caller, probe),
+            Call::Descriptor(fd, command) => table.command(shared, caller, fd, command),
+        }
+    }
+
+    /// Applies batch `number` of updates.
+    pub fn apply(&mut self, number: u64, updates: Vec<Update>) -> Chores {
+        let (mut chores, mut recalled) = (Chores::default(), HashSet::default());
+        for update in updates {
+            let Shared {
+                dentries, blocks, ..
+            } = &mut self.shared;
+            match update {
+                Update::Grant(delegation) => dentries.insert(*delegation, number),
+                Update::Recall(id) => drop(recalled.insert(id)),
+                Update::Prefetch(id) => {
+                    let is_due = |source: &Source| source.size <= DATA_MAX && !blocks.has(id);
+                    chores.wanted.extend(dentries.source(id).filter(is_due));
+                }
+                Update::Data { id, offset, data } if dentries.get(id).is_some() => {
+                    blocks.insert(id, offset, data);
+                    let size = dentries.kept_bytes(id);
+                    chores
+                        .arrived
+                        .extend(size.and_then(|size| blocks.whole(id, size)));
+                }
+                Update::Data { .. } => {}
+                Update::RevokeCredit => self.revoke_credit(),
+            }
+        }
+        if !recalled.is_empty() {
+            for table in self.tables.values_mut() {
+                let is_recalled = |id| recalled.contains(&id);
+                table.return_files(&mut self.shared, |file| file.inode.is_some_and(is_recalled));
+            }
+            recalled.into_iter().for_each(|id| self.shared.forget(id));
+        }
+        chores
+    }
+
+    /// Ends all write credit.
+    pub fn revoke_credit(&mut self) {
+        for table in self.tables.values_mut() {
+            table.return_files(&mut self.shared, |file| file.credit.is_some());
+        }
+    }
+
+    /// Returns all open files to home, and answers nothing from now on.
+    pub fn turn_off(&mut self) {
+        self.options.is_on = false;
+        for table in self.tables.values_mut() {
+            table.return_files(&mut self.shared, |_| true);
+        }
+    }
+
+    /// Defers telling home that a process now ignores `signal`, or no longer does. Two such changes cancel out. Returns
+    /// whether it was deferred.
+    pub fn toggle_ignored(&mut self, table: TableId, signal: i32, is_ignored: bool) -> bool {
+        let Some(table) = self.tables.get_mut(&table).filter(|_| self.options.is_on) else {
+            return false;
+        };
+        let opposite = DeputyCall::Ignore {
+            signal,
+            is_ignored: !is_ignored,
+        };
+        match table.pending.iter().position(|call| *call == opposite) {
+            Some(at) => drop(table.pending.remove(at)),
+            None => table
+                .pending
+                .push(DeputyCall::Ignore { signal, is_ignored }),
+        }
+        table.touch(&mut self.shared);
+        true
+    }
+
+    /// Whether a process has rights that end with its next reply.
+    pub fn has_transient(&self, table: TableId) -> bool {
+        self.tables
+            .get(&table)
+            .is_some_and(|table| table.stream.is_some() || table.snapshot.is_some())
+    }
+
+    /// Ends them. The deputy has made all deferred writes.
+    pub fn end_transient(&mut self, table: TableId) {
+        if let Some(table) = self.tables.get_mut(&table) {
+            (table.stream, table.snapshot) = (None, None);
+        }
+    }
+
+    /// Logs the changes of a table. Returns the number of the last entry of the log: the caller has the deputy catch up
+    /// to that.
+    pub fn sync(&mut self, table: TableId) -> u64 {
+        if let Some(table) = self.tables.get_mut(&table) {
+            table.log_changes(&mut self.shared.log);
+            table.is_behind = false;
+            self.shared.dirty.remove(&table.id);
+        }
+        self.shared.log.last()
+    }
+
+    /// Returns the tables whose deputies lag behind, to be [synchronised](Client::sync) when no request does that.
+    pub fn lagging(&mut self) -> Vec<TableId> {
+        let tables = &self.tables;
+        self.shared
+            .dirty
+            .retain(|id| tables.get(id).is_some_and(FdTable::is_lagging));
+        self.shared.dirty.iter().copied().collect()
+    }
+
+    /// Logs a barrier: what follows sees the calls of all tables that have been synchronised.
+    pub fn barrier(&mut self) {
+        self.shared.log.push(Op::Barrier);
+    }
+
+    /// Whether anything may have to be sent even if no request follows.
+    pub fn is_dirty(&self) -> bool {
+        !self.shared.dirty.is_empty() || !self.shared.log.is_sent()
+    }
+
+    /// Whether the log has entries that have not been taken.
+    pub fn has_unsent(&self) -> bool {
+        !self.shared.log.is_sent()
+    }
+
+    /// Whether the log is to be sent now.
+    pub fn is_urgent(&self) -> bool {
+        self.shared.log.is_urgent()
+    }
+
+    /// Number of the last entry of the log.
+    pub fn logged(&self) -> u64 {
+        self.shared.log.last()
+    }
+
+    /// Takes the entries of the log that have not been sent.
+    pub fn take_log(&mut self) -> Vec<Op> {
+        self.shared.log.take()
+    }
+}

@@ -1,0 +1,92 @@
+//! The part of a host's log that has not been sent.
+
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+use foldhash::{HashMap, HashSet};
+
+use crate::messages::{DATA_MAX, Need, Op, Want};
+
+/// Bytes of writes after which the log is sent without waiting for more.
+const URGENT_BYTES: usize = 64 << 10;
+/// Used paths in one entry, and in all.
+const USED_AT_ONCE: usize = 256;
+const USED_MAX: usize = 128 << 10;
+
+#[derive(Default)]
+pub(super) struct Log {
+    unsent: Vec<Op>,
+    last: u64,
+    bytes: usize,
+    has_read: bool,
+    /// Hashes of the paths that programs have used, and those of them that are not logged yet.
+    seen: HashSet<u64>,
+    used: HashMap<u32, Vec<Want>>,
+}
+
+impl Log {
+    pub(super) fn push(&mut self, op: Op) {
+        self.has_read |= matches!(op, Op::Read { .. });
+        self.unsent.push(op);
+        self.last += 1;
+    }
+
+    /// Logs a write, as a part of the last entry if it continues that.
+    pub(super) fn push_write(&mut self, (pid, fd): (i32, i32), offset: Option<u64>, new: &[u8]) {
+        self.bytes += new.len();
+        match self.unsent.last_mut() {
+            Some(Op::Write {
+                pid: last_pid,
+                fd: last_fd,
+                offset: start,
+                data,
+            }) if (*last_pid, *last_fd) == (pid, fd)
+                && start.map(|start| start + data.len() as u64) == offset
+                && (data.len() + new.len()) as u64 <= DATA_MAX =>
+            {
+                data.extend_from_slice(new);
+            }
+            _ => self.push(Op::Write {
+                pid,
+                fd,
+                offset,
+                data: new.to_vec(),
+            }),
+        }
+    }
+
+    /// Records that `program` uses `path`, which begins at `start` if it is relative.
+    pub(super) fn note_used(&mut self, program: u32, start: &[u8], path: &[u8], need: Need) {
+        let hash = FixedState::default().hash_one((program, start, path, need));
+        if self.seen.len() < USED_MAX && self.seen.insert(hash) {
+            let paths = self.used.entry(program).or_default();
+            paths.push(super::lookups::want(start, path, need));
+            if paths.len() == USED_AT_ONCE {
+                self.push_used();
+            }
+        }
+    }
+
+    pub(super) fn push_used(&mut self) {
+        for (program, paths) in std::mem::take(&mut self.used) {
+            self.push(Op::Used { program, paths });
+        }
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(super) fn is_sent(&self) -> bool {
+        self.unsent.is_empty()
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.has_read || self.bytes >= URGENT_BYTES
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Op> {
+        (self.bytes, self.has_read) = (0, false);
+        std::mem::take(&mut self.unsent)
+    }
+}

@@ -1,0 +1,234 @@
+//! Write-back, within the credit that home has granted.
+//!
+//! A write to a regular file is logged, and the home proxy makes it: home has reserved room for it. A write to a pipe or
+//! a terminal may block, so the deputy makes it and only its own process waits. Nobody else may learn of such a write
+//! earlier: the process has one thread and no shared memory, and its next request follows the write.
+
+use std::time::Duration;
+
+use super::descriptors::OFFSET_MAX;
+use super::fd_table::FdTable;
+use super::{Answer, Caller, Client, TableId};
+use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, PIPE_BUF};
+
+/// First and largest credit for a regular file. Each renewal is four times the last one.
+const CREDIT_MIN: u64 = DATA_MAX;
+const CREDIT_MAX: u64 = 256 << 20;
+/// What a write costs besides its bytes if it does not continue the last one: it may begin and end in new blocks.
+const SEEK_COST: u64 = 8 << 10;
+/// Longest write to a pipe or a terminal that is deferred.
+const STREAM_WRITE_MAX: u64 = 1024;
+/// Forwarded writes after which credit for a pipe or a terminal is asked for.
+const STREAM_MISSES_MIN: u32 = 8;
+/// Lifetime of such credit, besides the RTT: a tick of the scheduler, which a writer may lose natively.
+const STREAM_TERM: Duration = Duration::from_millis(4);
+
+/// Credit for a regular file.
+pub(super) struct Credit {
+    pub(super) granted: u64,
+    left: u64,
+    /// End of the last write, if it had an offset.
+    end: Option<u64>,
+}
+
+impl Credit {
+    pub(super) fn new(granted: u64, offset: Option<u64>) -> Credit {
+        Credit {
+            granted,
+            left: granted,
+            end: offset,
+        }
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.left == self.granted
+    }
+
+    /// A file whose content is `written` here is small, and so has few blocks.
+    fn cost(&self, offset: Option<u64>, bytes: u64, written: Option<&Vec<u8>>) -> u64 {
+        match (offset, written) {
+            (Some(offset), Some(written)) if offset + bytes <= DATA_MAX => {
+                (offset + bytes).saturating_sub(written.len() as u64)
+            }
+            _ if offset == self.end => bytes,
+            _ => bytes + SEEK_COST,
+        }
+    }
+}
+
+/// Credit for a pipe or a terminal. It ends with the next reply, which may say that the reader has ended.
+pub(super) struct Stream {
+    fd: i32,
+    left: u64,
+    until: Duration,
+    epoch: Option<u64>,
+    is_used: bool,
+}
+
+impl Stream {
+    pub(super) fn new(fd: i32, left: u64, caller: &Caller) -> Stream {
+        let until = caller.now + STREAM_TERM + caller.rtt;
+        Stream {
+            fd,
+            left,
+            until,
+            epoch: caller.epoch,
+            is_used: false,
+        }
+    }
+}
+
+impl FdTable {
+    /// Closes an end of a pipe. That cannot fail, and others learn of it as of a write.
+    pub(super) fn close_pipe(&mut self, caller: &Caller, fd: i32) {
+        self.remote.remove(&fd);
+        self.open.as_mut().map(|open| open.remove(&fd));
+        self.pending.push(DeputyCall::Close(fd));
+        let stream = self
+            .stream
+            .get_or_insert_with(|| Stream::new(fd, 0, caller));
+        (stream.left, stream.is_used) = (0, true);
+    }
+
+    /// Asks for the file that an open with these `flags` makes at home.
+    pub(super) fn ask_for_opened(&self, caller: &Caller, flags: i32) -> Ask {
+        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        let credit = if writes { CREDIT_MIN } else { 0 };
+        let file = AskFile {
+            fd: None,
+            is_private: true,
+            credit,
+            streams: false,
+        };
+        let is_wanted = flags & libc::O_PATH == 0 && (caller.may_write || !writes);
+        Ask {
+            file: is_wanted.then_some(file),
+            view: writes && self.view.is_none(),
+            ..Ask::default()
+        }
+    }
+
+    pub(super) fn may_write(
+        &mut self,
+        caller: &Caller,
+        fd: i32,
+        offset: Option<u64>,
+        bytes: u64,
+    ) -> Result<Answer, Ask> {
+        if !caller.may_write {
+            return Err(Ask::default());
+        }
+        if let Some(stream) = &self.stream
+            && (stream.fd, stream.epoch, offset) == (fd, caller.epoch, None)
+            && bytes <= stream.left.min(STREAM_WRITE_MAX)
+            && caller.now < stream.until
+        {
+            return Ok(Answer::Writable);
+        }
+        // The log would overtake what the deputy has yet to write.
+        let streamed = self
+            .stream
+            .as_ref()
+            .filter(|stream| stream.is_used)
+            .map(|stream| stream.fd);
+        let mut renewed = None;
+        if let Some(file) = self.file(fd)
+            && let Some(credit) = &file.credit
+        {
+            let at = offset.or(file.offset);
+            if offset.is_some_and(|offset| offset > OFFSET_MAX) {
+                return Err(Ask::default());
+            }
+            let is_covered =
+                credit.cost(at, bytes.min(DATA_MAX), file.written.as_ref()) <= credit.left;
+            if is_covered && streamed.is_none() {
+                return Ok(Answer::Writable);
+            }
+            renewed = Some((
+                file.is_private,
+                credit.granted * if is_covered { 1 } else { 4 },
+            ));
+        }
+        let mut ask = self.miss(fd, bytes);
+        let remote = self.remote.entry(fd).or_default();
+        if renewed.is_some() || streamed == Some(fd) {
+            let is_private = renewed.map_or(remote.is_private, |(is_private, _)| is_private);
+            ask.file = Some(AskFile {
+                fd: Some(fd),
+                is_private,
+                credit: 0,
+                streams: false,
+            });
+        }
+        if let Some(file) = &mut ask.file {
+            let wanted = renewed
+                .map_or(remote.credit, |(_, credit)| credit)
+                .max(2 * bytes);
+            file.credit = wanted.clamp(CREDIT_MIN, CREDIT_MAX);
+            file.streams = caller.epoch.is_some()
+                && bytes <= STREAM_WRITE_MAX
+                && remote.misses >= STREAM_MISSES_MIN;
+            ask.view = self.view.is_none();
+        }
+        Err(ask)
+    }
+}
+
+impl Client {
+    /// Makes a write of at most [`DATA_MAX`] bytes. Returns `false` if it has to be forwarded after all.
+    pub fn write(&mut self, caller: &Caller, fd: i32, offset: Option<u64>, data: &[u8]) -> bool {
+        let (bytes, shared) = (data.len() as u64, &mut self.shared);
+        let Some(table) = self.tables.get_mut(&caller.table) else {
+            return false;
+        };
+        if table.may_write(caller, fd, offset, bytes).is_err() {
+            return false;
+        }
+        table.touch(shared);
+        if let Some(stream) = table.stream.as_mut().filter(|stream| stream.fd == fd) {
+            (stream.left, stream.is_used) = (stream.left - bytes, true);
+            match table.pending.last_mut() {
+                Some(DeputyCall::Write { data: last, .. })
+                    if last.len() + data.len() <= PIPE_BUF =>
+                {
+                    last.extend_from_slice(data);
+                }
+                _ => table.pending.push(DeputyCall::Write {
+                    fd,
+                    data: data.to_vec(),
+                }),
+            }
+            return true;
+        }
+        let pid = table.pid;
+        let Some(file) = table.file(fd) else {
+            return false;
+        };
+        let at = offset.or(file.offset);
+        let end = at.map(|at| at + bytes);
+        if let Some(credit) = &mut file.credit {
+            (credit.left, credit.end) = (
+                credit.left - credit.cost(at, bytes, file.written.as_ref()),
+                end,
+            );
+        }
+        match (&mut file.written, at, end) {
+            (Some(written), Some(at), Some(end @ ..=DATA_MAX)) => {
+                written.resize(written.len().max(end as usize), 0);
+                written[at as usize..end as usize].copy_from_slice(data);
+            }
+            (written, ..) => *written = None,
+        }
+        if offset.is_none() {
+            file.offset = end;
+        }
+        shared.log.push_write((pid, fd), at, data);
+        true
+    }
+
+    /// Returns the pipe or terminal for which a process has credit, and whether it has used that.
+    pub fn stream(&self, table: TableId) -> Option<(i32, bool)> {
+        let stream = self.tables.get(&table)?.stream.as_ref()?;
+        Some((stream.fd, stream.is_used))
+    }
+}

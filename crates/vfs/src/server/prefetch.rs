@@ -1,0 +1,232 @@
+//! Grants that no guest has asked for yet.
+//!
+//! A program that misses one file of a directory mostly needs its neighbours next. So a miss also brings those, as far as
+//! that costs about two round trips. It descends only into directories that are named like others in which guests have
+//! opened files, such as `__pycache__`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use foldhash::{HashMap, HashSet};
+
+use super::{FileSystem, HostId, Server};
+use crate::messages::{Content, DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
+use crate::path;
+
+/// Half the time in which home examines one file.
+const COST: Duration = Duration::from_micros(12);
+/// Files that each miss of a job adds to what the next may bring: a short program gets next to nothing.
+const FILES_PER_MISS: usize = 8;
+/// Content that a miss may bring for each file that it may examine, and in all.
+const BYTES_PER_FILE: u64 = 8 << 10;
+const BYTES_MAX: u64 = 2 * DATA_MAX;
+/// Names that are passed over in the time of examining one.
+const VISITS_PER_FILE: usize = 16;
+/// Most endings and names that are learned.
+const LEARNED_MAX: usize = 256;
+/// [Loads](FileSystem::load) at which prefetching ends, at which a history is cut short, and at which a miss recalls
+/// everything. The rest is for files that guests have open.
+const FULL_FOR_GUESSES: f64 = 0.7;
+const FULL_FOR_HISTORY: f64 = 0.9;
+const FULL: f64 = 0.95;
+
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    misses: usize,
+    /// Grants by guess since all was recalled for lack of room.
+    guesses: usize,
+    /// Endings of the directories that guests have opened.
+    listed: HashSet<Vec<u8>>,
+    /// Endings of the files that guests have opened. Only the content of such files is prefetched.
+    endings: HashMap<Vec<u8>, Allowance>,
+    /// Names of the directories of those files.
+    directories: HashSet<Vec<u8>>,
+}
+
+/// Slow start for the files with one ending: each miss allows four times as many guesses as the last. So one `.py` among
+/// a thousand `.pyc` brings few of its kind.
+#[derive(Default)]
+struct Allowance {
+    granted: usize,
+    left: usize,
+}
+
+impl Allowance {
+    fn renew(&mut self) {
+        self.granted = self.granted.saturating_mul(4).max(2 * FILES_PER_MISS);
+        self.left = self.granted;
+    }
+
+    fn take(&mut self) -> bool {
+        self.left
+            .checked_sub(1)
+            .map(|left| self.left = left)
+            .is_some()
+    }
+}
+
+fn name(path: &[u8]) -> &[u8] {
+    path::split(path).map_or(path, |(_, name)| name)
+}
+
+fn ending(path: &[u8]) -> &[u8] {
+    let name = name(path);
+    name.iter()
+        .rposition(|byte| *byte == b'.')
+        .map_or(&[], |dot| &name[dot..])
+}
+
+impl<F: FileSystem> Server<F> {
+    /// Serves a miss of `host`, which is `rtt` away.
+    pub fn miss(&mut self, host: HostId, want: &Want, rtt: Duration) {
+        let load = self.files.load();
+        // Home cannot tell which guesses were wrong. Those that are still needed come again.
+        if load > FULL
+            || load > FULL_FOR_GUESSES && self.prefetcher.guesses > self.granted.len() / 2
+        {
+            self.recall_all();
+            self.prefetcher.guesses = 0;
+        }
+        let id = self.grant(host, &want.path, want.need);
+        let found = id.and_then(|id| self.granted.get(&id)?.delegation.path.clone());
+        let kind = id.and_then(|id| self.inode(id)).map(|inode| &inode.kind);
+        let (is_opened, is_directory) = (
+            want.need == Need::Open && kind.is_some(),
+            matches!(kind, Some(Kind::Directory(_))),
+        );
+        let (at, prefetcher) = (found.as_ref().unwrap_or(&want.path), &mut self.prefetcher);
+        let parent = path::split(at).map_or(&[][..], |(parent, _)| parent);
+        let learn = |learned: &mut HashSet<Vec<u8>>, new: &[u8]| {
+            learned.extend((is_opened && learned.len() < LEARNED_MAX).then(|| new.to_vec()));
+        };
+        if is_directory {
+            learn(&mut prefetcher.listed, ending(at));
+        } else {
+            let endings = &mut prefetcher.endings;
+            if is_opened && (endings.len() < LEARNED_MAX || endings.contains_key(ending(at))) {
+                endings.entry(ending(at).to_vec()).or_default().renew();
+            }
+            learn(&mut prefetcher.directories, name(parent));
+        }
+        let files = (rtt.div_duration_f64(COST) as usize).min(prefetcher.misses * FILES_PER_MISS);
+        prefetcher.misses += 1;
+        let inside = (is_opened && is_directory).then(|| at.clone());
+        // A plain directory is mostly on the way to a file; one with an ending is one of a kind.
+        let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
+        self.spread(host, inside.into_iter().chain(beside).collect(), files);
+    }
+
+    /// Grants up to so many `files` in the directories of `queue`, and below them.
+    fn spread(&mut self, host: HostId, mut queue: VecDeque<Vec<u8>>, files: usize) {
+        let (mut visits, mut bytes) = (
+            files * VISITS_PER_FILE,
+            (files as u64 * BYTES_PER_FILE).min(BYTES_MAX),
+        );
+        while visits > 0
+            && let Some(directory) = queue.pop_front()
+        {
+            // Not all of `/etc`, for a program that has opened `/etc/passwd`.
+            let is_deep = directory.iter().filter(|byte| **byte == b'/').count() >= 2;
+            let Some(&id) = self.by_path.get(&directory).filter(|_| is_deep) else {
+                continue;
+            };
+            self.list(id, super::SMALL_LISTING_MAX);
+            self.send(host, id);
+            let Some(inode) = self.inode(id).filter(|inode| inode.is_executable) else {
+                continue;
+            };
+            let Kind::Directory(Some(listing)) = inode.kind.clone() else {
+                continue;
+            };
+            for name in listing.names().filter(|name| !name.starts_with(b".")) {
+                if visits == 0 || self.files.load() > FULL_FOR_GUESSES {
+                    return;
+                }
+                let at = path::join(&directory, name);
+                let mut examined = usize::from(self.offer(host, &at, &mut bytes, &mut queue));
+                for inner in self.first_entries(host, &at) {
+                    examined += usize::from(self.offer(host, &inner, &mut bytes, &mut queue));
+                }
+                self.prefetcher.guesses += examined;
+                visits = visits.saturating_sub(1.max(examined * VISITS_PER_FILE));
+            }
+        }
+    }
+
+    /// Lists directory `at` if guests have listed others with its ending, and returns the paths of its first entries.
+    fn first_entries(&mut self, host: HostId, at: &[u8]) -> Vec<Vec<u8>> {
+        let is_likely = |id: &DelegationId| {
+            let is_unlisted =
+                |inode: &Inode| inode.is_executable && inode.kind == Kind::Directory(None);
+            !ending(at).is_empty()
+                && self.prefetcher.listed.contains(ending(at))
+                && self.inode(*id).is_some_and(is_unlisted)
+        };
+        let Some(id) = self.by_path.get(at).copied().filter(is_likely) else {
+            return Vec::new();
+        };
+        self.list(id, super::SMALL_LISTING_MAX);
+        self.send(host, id);
+        let Some(Kind::Directory(Some(listing))) = self.inode(id).map(|inode| &inode.kind) else {
+            return Vec::new();
+        };
+        let names = listing
+            .names()
+            .filter(|name| !name.starts_with(b"."))
+            .take(FILES_PER_MISS);
+        names.map(|name| path::join(at, name)).collect()
+    }
+
+    /// Grants one entry, with its content if `bytes` allow. Returns whether that took an examination.
+    fn offer(
+        &mut self,
+        host: HostId,
+        at: &[u8],
+        bytes: &mut u64,
+        queue: &mut VecDeque<Vec<u8>>,
+    ) -> bool {
+        let Some(id) = self.find(at).filter(|_| at.len() < path::PATH_MAX) else {
+            return true;
+        };
+        let mut need = Need::Attrs;
+        match self.inode(id).map(|inode| inode.kind.clone()) {
+            Some(Kind::Directory(_)) if self.prefetcher.directories.contains(name(at)) => {
+                queue.push_back(at.to_vec())
+            }
+            Some(Kind::File {
+                size,
+                content: Content::Unexamined,
+            }) if size <= *bytes
+                && self.files.is_public(id)
+                && (self.prefetcher.endings.get_mut(ending(at))).is_some_and(Allowance::take) =>
+            {
+                (*bytes, need) = (*bytes - size, Need::Open);
+            }
+            _ => {}
+        }
+        self.complete(id, need);
+        let is_sent = self.send(host, id);
+        if need == Need::Open {
+            self.push(host, Update::Prefetch(id));
+        }
+        is_sent
+    }
+
+    /// Grants what a program has used the last time. Returns `false` if nothing more can be granted.
+    pub fn replay(&mut self, host: HostId, want: &Want) -> bool {
+        let is_file = |server: &Self, id: &DelegationId| {
+            want.need == Need::Open
+                && matches!(
+                    server.inode(*id).map(|inode| &inode.kind),
+                    Some(Kind::File { .. })
+                )
+        };
+        if let Some(id) = self
+            .grant(host, &want.path, want.need)
+            .filter(|id| is_file(self, id))
+        {
+            self.push(host, Update::Prefetch(id));
+        }
+        self.files.load() < FULL_FOR_HISTORY
+    }
+}

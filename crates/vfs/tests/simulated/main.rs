@@ -1,0 +1,42 @@
+//! Clients and a server over a network that delays and reorders, against a plain model of a file system.
+//!
+//! Guests on two hosts look up, open, read, seek, duplicate, write and close files while a program at home changes them.
+//! Each lane keeps its order; lanes overtake each other at random, and a host may be lost. Checked:
+//!
+//! * What a host answers was true at some moment since all that its guests could have learned of.
+//! * A deputy has the guest's descriptors and offsets, and its writes, whenever it executes a call.
+//! * Home keeps no file open in the end.
+#![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+
+mod disk;
+mod world;
+
+use world::{Fault, World};
+
+const STEPS: usize = 1500;
+
+fn run(seed: u64) -> usize {
+    World::run(seed, STEPS, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"))
+}
+
+#[test]
+fn hosts_answer_only_what_was_true() {
+    let hits: usize = (0..150).map(run).sum();
+    assert!(hits > 10_000, "only {hits} calls were answered on hosts");
+}
+
+#[test]
+fn campaign_of_seeds() {
+    assert!((150..3000).map(run).sum::<usize>() > 0);
+}
+
+/// The checker itself: each of the two numbers is needed.
+#[test]
+fn a_message_that_overtakes_is_found() {
+    for fault in [Fault::ReplyOvertakesRecall, Fault::RequestOvertakesLog] {
+        assert!(
+            (0..200).any(|seed| World::run(seed, STEPS, Some(fault)).is_err()),
+            "{fault:?}"
+        );
+    }
+}

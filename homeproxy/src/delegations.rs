@@ -1,0 +1,223 @@
+//! Home's end of the delegations of files: the [`vfs::Server`] of a job behind its lock.
+//!
+//! The kernel queues its report of a change before the changing call returns. So a look at that queue before each message
+//! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
+
+pub(crate) mod asks;
+mod files;
+pub(crate) mod history;
+mod inotify_seats;
+pub(crate) mod log;
+mod mounts;
+mod notifier;
+pub(crate) mod outbox;
+mod private_descriptors;
+pub(crate) mod replay;
+mod reservations;
+mod snapshot;
+mod view;
+pub(crate) mod write_errors;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use image::process_state::mapped_files::Digests;
+use sys::thread::{SMALL_STACK_BYTES, lock};
+use vfs::Server;
+use vfs::messages::Update;
+
+use crate::files::lease_breaks::LeaseBreaks;
+use crate::files::shared_files::SharedFiles;
+use crate::hosts::Host;
+use files::Files;
+use notifier::{Alarm, Notifier};
+use outbox::Outbox;
+pub(crate) use private_descriptors::Inherited;
+use reservations::Reservations;
+
+/// Time without a grant or a read after which all is recalled: watches are scarce, and open files keep mounts busy.
+const TERM: Duration = Duration::from_secs(60);
+/// Least time between two looks of the thread that recalls for guests that make no call at home.
+const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// Time after which a job tries again to get an inotify instance.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Longest wait for hosts to release recalled files.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delegations of a job.
+pub(crate) struct Delegations {
+    /// Locked while one file is examined, never while a host or a deputy is waited for.
+    state: Mutex<State>,
+    released: Condvar,
+    notifier: Arc<Notifier>,
+    neighbours: Arc<OnceLock<Neighbours>>,
+    pub(crate) reservations: Reservations,
+}
+
+struct State {
+    server: Server<Files>,
+    hosts: HashMap<u64, Arc<Outbox>>,
+    last_use: Instant,
+    last_attempt: Option<Instant>,
+}
+
+/// The other features that hold leases on files.
+struct Neighbours {
+    shared: Weak<SharedFiles>,
+    breaks: Weak<LeaseBreaks>,
+}
+
+impl Delegations {
+    pub(crate) fn new(
+        digests: &Arc<Digests>,
+        reservations: Option<&std::path::Path>,
+    ) -> Delegations {
+        let (notifier, neighbours) = (Arc::new(Notifier::default()), Arc::default());
+        let files = Files::new(&notifier, digests, &neighbours);
+        let state = State {
+            server: Server::new(files),
+            hosts: HashMap::new(),
+            last_use: Instant::now(),
+            last_attempt: None,
+        };
+        Delegations {
+            state: state.into(),
+            released: Condvar::new(),
+            notifier,
+            neighbours,
+            reservations: Reservations::new(reservations),
+        }
+    }
+
+    /// Introduces the features that are made after this one.
+    pub(crate) fn meet(&self, shared: &Arc<SharedFiles>, breaks: &Arc<LeaseBreaks>) {
+        self.neighbours.get_or_init(|| Neighbours {
+            shared: Arc::downgrade(shared),
+            breaks: Arc::downgrade(breaks),
+        });
+    }
+
+    /// Uses the server, and sends the updates that follow from that and from changes of files.
+    fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = work(&mut state);
+        for (host, batch) in state.server.take_batches() {
+            state.hosts.get(&host).inspect(|outbox| outbox.send(batch));
+        }
+        self.notifier.are_handled();
+        self.released.notify_all();
+        result
+    }
+
+    /// The same for grants to `host`.
+    fn grant<T>(self: &Arc<Self>, host: &Host, work: impl FnOnce(&mut Server<Files>) -> T) -> T {
+        self.with(|state| {
+            state
+                .hosts
+                .entry(host.number)
+                .or_insert_with(|| Arc::clone(&host.outbox));
+            state.last_use = Instant::now();
+            if !self.notifier.is_on()
+                && state
+                    .last_attempt
+                    .is_none_or(|last| last.elapsed() > RETRY_AFTER)
+            {
+                state.last_attempt = Some(state.last_use);
+                self.begin_watching(&mut state.server.files);
+            }
+            work(&mut state.server)
+        })
+    }
+
+    fn begin_watching(self: &Arc<Self>, files: &mut Files) {
+        let own = Arc::clone(self);
+        let begun = self.notifier.begin().and_then(|(alarm, watches_max)| {
+            sys::thread::spawn("file-watch", SMALL_STACK_BYTES, move || {
+                own.keep_recalling(&alarm)
+            })?;
+            files.begin(watches_max);
+            Ok(())
+        });
+        if let Err(error) = begun {
+            self.notifier.end();
+            tracing::debug!("no file is delegated: {error}");
+        }
+    }
+
+    /// Recalls for guests that make no call at home, and ends the term.
+    fn keep_recalling(&self, alarm: &Alarm) {
+        let mut left = TERM;
+        while !left.is_zero() {
+            alarm.wait(left);
+            left = self.with(|state| {
+                let left = TERM.saturating_sub(state.last_use.elapsed());
+                if left.is_zero() {
+                    state.server.recall_all();
+                    self.notifier.end();
+                }
+                left
+            });
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+        self.reservations.release_unused();
+    }
+
+    /// Recalls what has changed. Afterwards [`Outbox::recalled`] says what a reply or a signal has to follow.
+    pub(crate) fn recall_changed(&self) {
+        if self.notifier.has_events() {
+            self.with(|_| {});
+        }
+    }
+
+    /// Recalls everything, and waits until all files are closed.
+    pub(crate) fn close_all(&self) {
+        self.with(|state| state.server.recall_all());
+        self.reservations.release_unused();
+        let is_awaited = |state: &mut State| state.server.awaits_hosts();
+        drop(
+            self.released
+                .wait_timeout_while(lock(&self.state), RELEASE_TIMEOUT, is_awaited),
+        );
+    }
+
+    /// Takes all write credit back.
+    pub(crate) fn revoke_credit(&self) {
+        self.with(|State { server, hosts, .. }| {
+            hosts
+                .keys()
+                .for_each(|host| server.push(*host, Update::RevokeCredit))
+        });
+    }
+
+    /// Does so if a file with credit has come to be shared: a write in a log would not show in a mapping.
+    pub(crate) fn mind_shared(&self, shared: &SharedFiles) {
+        if shared.is_used()
+            && self
+                .reservations
+                .files()
+                .iter()
+                .any(|file| shared.has(file))
+        {
+            self.revoke_credit();
+        }
+    }
+
+    /// Gives up the room that is reserved for writes, which a call has lacked. Returns whether there was any.
+    pub(crate) fn make_room(&self) -> bool {
+        let had_any = self.reservations.release_all();
+        if had_any {
+            self.revoke_credit();
+        }
+        had_any
+    }
+
+    /// Takes all from a host that is lost. Returns the files that its guests may have written last.
+    pub(crate) fn lose(&self, host: &Host) -> Vec<String> {
+        self.with(|state| {
+            state.hosts.remove(&host.number);
+            state.server.lose(host.number);
+        });
+        self.reservations.names_of(host.number)
+    }
+}

@@ -1,0 +1,221 @@
+//! The delegations that come with the reply to a forwarded call, or with an image.
+
+use std::fs::{self, File};
+use std::io::Seek;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
+use sys::pidfd;
+use sys::window::Slot;
+use vfs::attrs::Attrs;
+use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Update};
+
+use super::files::{Length, attrs_of};
+use super::reservations::Credit;
+use super::{snapshot, view};
+use crate::deputy::{Deputy, DeputyThread};
+use crate::files::file_systems::is_local_at;
+use crate::job::Job;
+
+/// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.
+const WHOLE_BYTES_MAX: u64 = 128 << 10;
+const HEAD_BYTES: u64 = 32 << 10;
+/// The same for a program or a library, which is mapped.
+const ELF_BYTES: usize = 4096;
+/// Most credit for a regular file, and for a pipe or a terminal: that fits into the buffers of a connection.
+const CREDIT_MAX: u64 = 256 << 20;
+const STREAM_CREDIT_MAX: usize = 16 << 10;
+/// Flags with which only home may read or write.
+const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASYNC;
+
+/// Grants what a call of `thread` has asked for, which has returned `result`.
+pub(crate) fn grant(
+    job: &Job,
+    thread: &DeputyThread,
+    slot: &mut Slot,
+    ask: &Ask,
+    result: i64,
+) -> Granted {
+    let deputy = &thread.deputy;
+    if !job.setup.read_ahead || deputy.shares_descriptors {
+        return Granted::default();
+    }
+    let file = |asked: AskFile| {
+        let fd = asked
+            .fd
+            .or(i32::try_from(result).ok())
+            .filter(|fd| *fd >= 0)?;
+        open_file(job, deputy, fd, asked)
+    };
+    Granted {
+        view: ask.view.then(|| view::of(job, thread)),
+        descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
+        file: ask.file.and_then(file),
+        snapshot: if ask.snapshot {
+            snapshot::take(thread, slot)
+        } else {
+            Vec::new()
+        },
+        seen: deputy.host.outbox.last(),
+    }
+}
+
+fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<OpenFile> {
+    // By its name first: closing a copy would flush a file on a network file system, and consume its error.
+    let link = format!("/proc/{}/fd/{fd}", deputy.pid);
+    let is_local = is_local_at(link.as_ref());
+    let is_stream = || {
+        fs::metadata(&link)
+            .is_ok_and(|meta| meta.file_type().is_fifo() || meta.file_type().is_char_device())
+    };
+    (is_local || asked.streams && is_stream()).then_some(())?;
+    let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
+    let flags = fcntl(&theirs, FcntlArg::F_GETFL)
+        .ok()
+        .filter(|flags| flags & AT_HOME == 0)?;
+    let attrs = attrs_of(&theirs)?;
+    let (reads, writes) = (
+        flags & libc::O_ACCMODE == libc::O_RDONLY,
+        matches!(flags & libc::O_ACCMODE, libc::O_WRONLY | libc::O_RDWR),
+    );
+    let mut file = OpenFile {
+        flags,
+        inode: None,
+        offset: None,
+        credit: 0,
+        is_stream: false,
+    };
+    match attrs.kind() {
+        libc::S_IFIFO | libc::S_IFCHR if asked.streams && writes => {
+            let room = sys::room::of(&theirs).ok().filter(|room| *room > 0)?;
+            return Some(OpenFile {
+                credit: room.min(STREAM_CREDIT_MAX) as u64,
+                is_stream: true,
+                ..file
+            });
+        }
+        libc::S_IFREG | libc::S_IFDIR => {}
+        _ => return None,
+    }
+    let offset = theirs.stream_position().ok()?;
+    let is_private = asked.is_private
+        || reads
+            && job
+                .inherited
+                .is_private(deputy.pid, fd, attrs.size().saturating_sub(offset));
+    file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
+    if reads {
+        file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
+    } else if writes && asked.credit > 0 && job.setup.write_behind {
+        file.credit = asked.credit.min(CREDIT_MAX);
+        let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
+        if attrs.size() == 0 && file.offset.is_some() {
+            let host = &deputy.host;
+            let examine =
+                |files: &mut super::Files, id| files.examine_written(id, &theirs, &length);
+            file.inode = job
+                .delegations
+                .grant(host, |server| server.grant_open(host.number, examine));
+        }
+    }
+    // A file that has just been opened can at least be closed without home.
+    Some(file).filter(|file| file.inode.is_some() || file.credit > 0 || reads && asked.fd.is_none())
+}
+
+/// Delegates a file that a guest reads, by its path if possible, and sends its content from `offset` on.
+fn for_reading(
+    job: &Job,
+    deputy: &Deputy,
+    theirs: &File,
+    attrs: &Attrs,
+    offset: u64,
+) -> Option<DelegationId> {
+    let host = &deputy.host;
+    let path = fs::read_link(format!("/proc/self/fd/{}", theirs.as_raw_fd())).ok();
+    let path = path
+        .filter(|path| path.is_absolute() && job.setup.path_cache && host.may_resolve.load(SeqCst));
+    let (id, ours, is_hashed) = job.delegations.grant(host, |server| {
+        let named = path
+            .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
+        let named =
+            named.filter(|id| server.files.is_same(*id, attrs) && server.files.file(*id).is_some());
+        let id = named.or_else(|| {
+            (attrs.kind() == libc::S_IFREG).then_some(())?;
+            server.grant_open(host.number, |files, id| {
+                files.examine_read(id, theirs, attrs)
+            })
+        })?;
+        let is_hashed = matches!(
+            server.inode(id)?.kind,
+            Kind::File {
+                content: Content::Hashed(_),
+                ..
+            }
+        );
+        Some((id, server.files.file(id)?, is_hashed))
+    })?;
+    // A file with a digest is fetched whole or not at all, so that the host can store it.
+    let bytes = match attrs.size().saturating_sub(offset) {
+        rest @ ..=WHOLE_BYTES_MAX => rest,
+        _ if is_hashed => ELF_BYTES as u64,
+        _ => HEAD_BYTES,
+    };
+    let mut data = vec![0; bytes as usize];
+    if attrs.kind() == libc::S_IFREG && bytes > 0 && ours.read_exact_at(&mut data, offset).is_ok() {
+        data.truncate(if data.starts_with(b"\x7fELF") && is_hashed {
+            ELF_BYTES
+        } else {
+            usize::MAX
+        });
+        job.delegations.grant(host, |server| {
+            server.push(host.number, Update::Data { id, offset, data })
+        });
+    }
+    Some(id)
+}
+
+/// Reserves room for so many `bytes` of writes to descriptor `fd`.
+fn for_writing(
+    job: &Job,
+    deputy: &Deputy,
+    fd: i32,
+    theirs: &File,
+    attrs: &Attrs,
+    bytes: u64,
+) -> Option<Arc<Length>> {
+    let is_unlimited =
+        |pid| limits::get(pid, RLIMIT_FSIZE).is_ok_and(|limit| limit.soft == UNLIMITED);
+    let meta = theirs.metadata().ok()?;
+    // A file without a name may be a memfd, which can be sealed.
+    let is_plain =
+        std::os::unix::fs::MetadataExt::nlink(&meta) > 0 && !job.mapped.shared.has(&meta);
+    (is_plain && is_unlimited(deputy.pid) && is_unlimited(0)).then_some(())?;
+    let is_lasting = job.delegations.grant(&deputy.host, |server| {
+        server
+            .files
+            .mounts
+            .get(attrs.mount())
+            .map(|_| server.files.mounts.is_busy(attrs.mount()))
+    })?;
+    let (path, length) = (
+        fs::read_link(format!("/proc/self/fd/{}", theirs.as_raw_fd())).ok()?,
+        Arc::<Length>::default(),
+    );
+    let credit = Credit {
+        host: deputy.host.number,
+        bytes,
+        path,
+        meta,
+        length: Arc::clone(&length),
+        is_lasting,
+    };
+    job.delegations
+        .reservations
+        .reserve((deputy.pid, fd), theirs, credit)
+        .map(|()| length)
+}

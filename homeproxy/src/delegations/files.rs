@@ -1,0 +1,527 @@
+//! Home's file system, as the [`vfs::Server`] sees it. Everything is watched before it is examined, and its directory
+//! before it.
+
+use std::collections::HashMap;
+use std::ffi::{CStr, CString, OsStr};
+use std::fs::{self, File};
+use std::io::Seek;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
+
+use image::process_state::mapped_files::{self, Digests};
+use nix::sys::inotify::{AddWatchFlags as Events, WatchDescriptor};
+use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
+use sys::limits;
+use vfs::attrs::{Attrs, MASK};
+use vfs::listing::Listing;
+use vfs::messages::{Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, Kind};
+use vfs::server::{Change, FileSystem};
+
+use super::Neighbours;
+use super::mounts::Mounts;
+use super::notifier::Notifier;
+use crate::files::writers;
+
+/// What has changed within this time will probably change again. It is delegated only for an open file.
+const SETTLED: Duration = Duration::from_secs(1);
+/// The same for a file of another user than root, whose writers cannot be found.
+const TRUSTED: Duration = Duration::from_secs(60);
+/// Part of the home proxy's limit of open files that delegations may use.
+const FILES_PART: u64 = 2;
+/// Most delegations for each watch: a path that names nothing needs none.
+const PATHS_PER_WATCH: usize = 3;
+
+const ENTRIES: Events = Events::IN_CREATE
+    .union(Events::IN_DELETE)
+    .union(Events::IN_MOVE);
+/// Events after which only the attributes tell what has changed. utimensat(2) reports a single time stamp as a read or a
+/// write. The ioctls of chattr(1) report nothing, but their descriptor is closed.
+const TIMES: Events = Events::IN_ACCESS
+    .union(Events::IN_MODIFY)
+    .union(Events::IN_CLOSE_NOWRITE);
+const ALWAYS: Events = Events::IN_ATTRIB
+    .union(Events::IN_MOVE_SELF)
+    .union(Events::IN_DELETE_SELF);
+
+/// Least and most length of a file while its guest's writes are applied.
+#[derive(Default)]
+pub(super) struct Length {
+    pub(super) least: AtomicU64,
+    pub(super) most: AtomicU64,
+}
+
+/// What it means that somebody opens a file. The kernel does not report what is written through a mapping.
+enum OnOpen {
+    /// Nothing: it is no regular file, or its writers cannot be found.
+    Ignore,
+    /// A lease tells whether that is a writer.
+    Probe,
+    /// The delegation ends.
+    Recall,
+    /// The same, for a file that a guest writes and has to itself.
+    Exclusive(Arc<Length>),
+}
+
+struct Watched {
+    path: CString,
+    watch: WatchDescriptor,
+    /// As hosts know them, or would.
+    attrs: Attrs,
+    on_open: OnOpen,
+}
+
+pub(crate) struct Files {
+    notifier: Arc<Notifier>,
+    digests: Arc<Digests>,
+    neighbours: Arc<OnceLock<Neighbours>>,
+    pub(super) mounts: Mounts,
+    watched: HashMap<DelegationId, Watched>,
+    by_watch: HashMap<WatchDescriptor, Vec<DelegationId>>,
+    /// A guest may have these open before its deputy has, which has to get the very same file.
+    open: HashMap<DelegationId, Arc<File>>,
+    /// Number of delegations, and most watches and open files.
+    count: usize,
+    most: usize,
+}
+
+/// Returns the attributes of what `path` leads to, without waiting for a server.
+pub(super) fn attrs_at(path: &CStr) -> Option<Attrs> {
+    sys::files::statx(
+        None,
+        path,
+        libc::AT_NO_AUTOMOUNT | libc::AT_STATX_DONT_SYNC,
+        MASK,
+    )
+    .ok()
+    .map(Attrs)
+}
+
+pub(super) fn attrs_of(file: &File) -> Option<Attrs> {
+    sys::files::statx(Some(file.as_fd()), c"", libc::AT_EMPTY_PATH, MASK)
+        .ok()
+        .map(Attrs)
+}
+
+fn link_attrs(path: &CStr) -> std::io::Result<Attrs> {
+    let flags = libc::AT_SYMLINK_NOFOLLOW | libc::AT_NO_AUTOMOUNT | libc::AT_STATX_DONT_SYNC;
+    sys::files::statx(None, path, flags, MASK).map(Attrs)
+}
+
+fn age(attrs: &Attrs) -> Duration {
+    let (seconds, nanos) = attrs.changed();
+    let changed = UNIX_EPOCH.checked_add(Duration::new(seconds.max(0) as u64, nanos));
+    changed
+        .and_then(|changed| changed.elapsed().ok())
+        .unwrap_or_default()
+}
+
+fn c_path(canonical: &[u8]) -> Option<CString> {
+    CString::new(if canonical.is_empty() {
+        b"/"
+    } else {
+        canonical
+    })
+    .ok()
+}
+
+fn link_to(file: &File) -> Option<CString> {
+    CString::new(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
+}
+
+fn os(path: &CStr) -> &OsStr {
+    OsStr::from_bytes(path.to_bytes())
+}
+
+fn open_with(path: &CStr, flags: i32) -> Option<File> {
+    File::options()
+        .read(true)
+        .custom_flags(flags)
+        .open(os(path))
+        .ok()
+}
+
+fn regular(attrs: Attrs, content: Content) -> Kind {
+    Kind::File {
+        size: attrs.size(),
+        content,
+    }
+}
+
+impl Files {
+    pub(super) fn new(
+        notifier: &Arc<Notifier>,
+        digests: &Arc<Digests>,
+        neighbours: &Arc<OnceLock<Neighbours>>,
+    ) -> Files {
+        Files {
+            notifier: Arc::clone(notifier),
+            digests: Arc::clone(digests),
+            neighbours: Arc::clone(neighbours),
+            mounts: Mounts::default(),
+            watched: HashMap::new(),
+            by_watch: HashMap::new(),
+            open: HashMap::new(),
+            count: 0,
+            most: 0,
+        }
+    }
+
+    /// Begins a term, in which the job may have so many watches.
+    pub(super) fn begin(&mut self, watches_max: usize) {
+        let files_max =
+            limits::get(0, limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft / FILES_PART);
+        self.most = watches_max.min(files_max as usize);
+        self.mounts.have_changed();
+    }
+
+    /// Returns an open file, also after its recall.
+    pub(super) fn file(&self, id: DelegationId) -> Option<Arc<File>> {
+        self.open.get(&id).cloned()
+    }
+
+    /// Whether delegation `id` is of the file with these attributes.
+    pub(super) fn is_same(&self, id: DelegationId, attrs: &Attrs) -> bool {
+        self.watched
+            .get(&id)
+            .is_some_and(|watched| watched.attrs.identity() == attrs.identity())
+    }
+
+    /// The thread that hears of broken leases.
+    fn watcher(&self) -> Option<i32> {
+        self.neighbours.get()?.breaks.upgrade()?.watcher()
+    }
+
+    /// Whether guests share the file through mappings. Opening it would break home's own lease.
+    fn is_shared(&self, path: &CStr) -> bool {
+        let shared = self
+            .neighbours
+            .get()
+            .and_then(|neighbours| neighbours.shared.upgrade());
+        shared.is_some_and(|shared| {
+            shared.is_used() && fs::metadata(os(path)).is_ok_and(|meta| shared.has(&meta))
+        })
+    }
+
+    /// Watches a file, and then has `check` finish its examination.
+    fn add(
+        &mut self,
+        (id, path): (DelegationId, CString),
+        (events, on_open): (Events, OnOpen),
+        file: Option<File>,
+        check: impl FnOnce(&mut Files, &CStr) -> Option<(Attrs, Kind)>,
+    ) -> Option<Inode> {
+        (self.watched.len() < self.most && self.open.len() < self.most + self.most / 4)
+            .then_some(())?;
+        let watch = self.notifier.watch(&path, events | ALWAYS)?;
+        self.by_watch.entry(watch).or_default().push(id);
+        let Some((attrs, kind)) = check(self, &path) else {
+            self.release_watch(watch, id);
+            return None;
+        };
+        let is_executable =
+            attrs.mode() & 0o111 != 0 && access(path.as_c_str(), AccessFlags::X_OK).is_ok();
+        let is_open = file.is_some();
+        self.open.extend(file.map(|file| (id, file.into())));
+        self.watched.insert(
+            id,
+            Watched {
+                path,
+                watch,
+                attrs,
+                on_open,
+            },
+        );
+        Some(Inode {
+            kind,
+            is_executable,
+            is_open,
+            attrs: None,
+        })
+    }
+
+    fn release_watch(&mut self, watch: WatchDescriptor, id: DelegationId) {
+        let users = self.by_watch.entry(watch).or_default();
+        users.retain(|user| *user != id);
+        if users.is_empty() {
+            self.by_watch.remove(&watch);
+            self.notifier.unwatch(watch);
+        }
+    }
+
+    /// Examines a regular file at `path`, which nobody may be writing. It stays open if it `is_kept`.
+    fn add_regular(
+        &mut self,
+        id: DelegationId,
+        path: CString,
+        before: &Attrs,
+        is_kept: bool,
+    ) -> Option<Inode> {
+        let is_own = geteuid().is_root() || geteuid().as_raw() == before.uid();
+        let is_trusted =
+            before.mode() & 0o022 == 0 && (before.uid() == 0 || age(before) >= TRUSTED);
+        let is_overlay = self.mounts.get(before.mount())?.is_overlay;
+        ((is_own || is_trusted) && !self.is_shared(&path)).then_some(())?;
+        let (file, watcher) = (mapped_files::open(os(&path)).ok()?, self.watcher()?);
+        let watch = match (is_own, is_kept) {
+            (false, _) => (TIMES | Events::IN_CLOSE_WRITE, OnOpen::Ignore),
+            (true, true) => (
+                TIMES | Events::IN_CLOSE_WRITE | Events::IN_OPEN,
+                OnOpen::Probe,
+            ),
+            (true, false) => (TIMES | Events::IN_OPEN, OnOpen::Recall),
+        };
+        // The link that an open file was found by ends with the caller's descriptor.
+        let path = if path.to_bytes().starts_with(b"/proc/") {
+            link_to(&file)?
+        } else {
+            path
+        };
+        let mut inode = self.add((id, path), watch, None, |files, _| {
+            (!is_own || writers::is_open_for_writing(&file, watcher) == Some(false))
+                .then_some(())?;
+            let attrs = attrs_of(&file).filter(|attrs| attrs.identity() == before.identity())?;
+            if is_own && is_overlay {
+                let inode = sys::maps::mapped_inode(file.as_fd()).ok()?.inode;
+                (!files.mounts.has_hidden_writer(inode, age(&attrs))).then_some(())?;
+            }
+            Some((attrs, regular(attrs, Content::Unexamined)))
+        })?;
+        inode.is_open = is_kept;
+        self.open.extend(is_kept.then(|| (id, file.into())));
+        Some(inode)
+    }
+
+    /// Examines a regular file that a guest has open for reading, as `theirs`.
+    pub(super) fn examine_read(
+        &mut self,
+        id: DelegationId,
+        theirs: &File,
+        attrs: &Attrs,
+    ) -> Option<Inode> {
+        let mut inode = self.add_regular(id, link_to(theirs)?, attrs, true)?;
+        if attrs.size() > DATA_MAX {
+            inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id));
+        }
+        inode.attrs = self.watched.get(&id).map(|watched| watched.attrs);
+        self.count += 1;
+        Some(inode)
+    }
+
+    /// Examines a regular file that a guest has open for writing, if it is empty and nobody else has it open.
+    pub(super) fn examine_written(
+        &mut self,
+        id: DelegationId,
+        theirs: &File,
+        length: &Arc<Length>,
+    ) -> Option<Inode> {
+        let (file, watcher) = (open_with(&link_to(theirs)?, libc::O_PATH)?, self.watcher()?);
+        let watch = (
+            Events::IN_OPEN | Events::IN_MODIFY,
+            OnOpen::Exclusive(Arc::clone(length)),
+        );
+        let mut inode = self.add((id, link_to(&file)?), watch, Some(file), |_, _| {
+            sys::lease::is_only_open(theirs.as_fd(), watcher).then_some(())?;
+            let attrs = attrs_of(theirs).filter(|attrs| attrs.size() == 0)?;
+            Some((attrs, regular(attrs, Content::Unhashed)))
+        })?;
+        inode.attrs = self.watched.get(&id).map(|watched| watched.attrs);
+        self.count += 1;
+        Some(inode)
+    }
+
+    fn current(&self, id: DelegationId) -> Option<Attrs> {
+        match self.open.get(&id) {
+            Some(file) => attrs_of(file),
+            None => link_attrs(&self.watched.get(&id)?.path).ok(),
+        }
+    }
+
+    /// Returns what the `events` of a file itself mean.
+    fn judge(&mut self, id: DelegationId, events: Events) -> Option<Change> {
+        let watched = self.watched.get(&id)?;
+        let is_regular = watched.attrs.kind() == libc::S_IFREG;
+        let harmless = TIMES | Events::IN_OPEN | Events::IN_ISDIR;
+        let has_writer = || {
+            Some(writers::is_open_for_writing(self.open.get(&id)?, self.watcher()?) != Some(false))
+        };
+        let is_opened = events.contains(Events::IN_OPEN);
+        let has_changed = match &watched.on_open {
+            _ if !harmless.contains(events) => true,
+            OnOpen::Exclusive(length) => {
+                let (least, now) = (length.least.load(SeqCst), self.current(id));
+                let most = length.most.load(SeqCst);
+                let is_ours = |now: Attrs| {
+                    (least..=most).contains(&now.size()) && (most > 0 || now == watched.attrs)
+                };
+                return (is_opened || !now.is_some_and(is_ours)).then_some(Change::Inode(id));
+            }
+            _ if is_regular && events.contains(Events::IN_MODIFY) => true,
+            OnOpen::Probe => is_opened && has_writer() != Some(false),
+            OnOpen::Recall => is_opened,
+            OnOpen::Ignore => false,
+        };
+        match self.current(id).filter(|_| !has_changed) {
+            Some(now) if now == watched.attrs => None,
+            Some(now) if !is_regular || now.changed() == watched.attrs.changed() => {
+                Some(Change::Attrs(id))
+            }
+            _ => Some(Change::Inode(id)),
+        }
+    }
+}
+
+impl FileSystem for Files {
+    fn examine(&mut self, id: DelegationId, canonical: &[u8]) -> Option<Delegation> {
+        (self.notifier.is_on() && self.count < PATHS_PER_WATCH * self.most).then_some(())?;
+        let path = c_path(canonical)?;
+        let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
+        let (before, is_absent) = match link_attrs(&path) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (parent()?, true),
+            found => (found.ok()?, false),
+        };
+        let mount = self.mounts.get(before.mount())?;
+        let (is_recent, is_busy) = (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
+        let own = Events::IN_DONT_FOLLOW;
+        let inode = match before.kind() {
+            _ if is_absent => None,
+            libc::S_IFDIR => {
+                let file = is_busy
+                    .then(|| open_with(&path, libc::O_DIRECTORY | libc::O_NOFOLLOW))
+                    .flatten();
+                let check = |_: &mut Files, path: &CStr| {
+                    Some((link_attrs(path).ok()?, Kind::Directory(None)))
+                };
+                Some(self.add((id, path), (own | ENTRIES, OnOpen::Ignore), file, check)?)
+            }
+            libc::S_IFLNK if mount.follows_links => {
+                // fs.protected_symlinks.
+                (before.uid() == geteuid().as_raw() || parent()?.mode() & libc::S_ISVTX == 0)
+                    .then_some(())?;
+                let target = fs::read_link(os(&path)).ok()?.into_os_string().into_vec();
+                let check = |_: &mut Files, _: &CStr| Some((before, Kind::Symlink(target)));
+                Some(self.add((id, path), (own | TIMES, OnOpen::Ignore), None, check)?)
+            }
+            libc::S_IFREG if !is_recent => {
+                // Others get the space of a deleted file one RTT late, so only libraries may be large.
+                let is_kept = is_busy
+                    && (before.size() <= DATA_MAX
+                        || memchr::memmem::find(canonical, b".so").is_some());
+                Some(self.add_regular(id, path, &before, is_kept)?)
+            }
+            _ => return None,
+        };
+        self.count += 1;
+        Some(Delegation {
+            id,
+            path: Some(canonical.to_vec()),
+            inode,
+            is_recent,
+        })
+    }
+
+    fn attrs(&mut self, id: DelegationId) -> Option<Attrs> {
+        let mut attrs = self.current(id)?;
+        if attrs.kind() == libc::S_IFDIR {
+            (age(&attrs) >= SETTLED).then_some(())?;
+            self.notifier
+                .watch(&self.watched.get(&id)?.path, TIMES | Events::IN_DONT_FOLLOW)?;
+            attrs = self.current(id).filter(|attrs| age(attrs) >= SETTLED)?;
+        }
+        let watched = self.watched.get_mut(&id)?;
+        // A change of a regular file is for `judge` to find.
+        (attrs.kind() != libc::S_IFREG || attrs.changed() == watched.attrs.changed())
+            .then_some(())?;
+        watched.attrs = attrs;
+        Some(attrs)
+    }
+
+    fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing> {
+        let mut directory = &**self.open.get(&id)?;
+        attrs_of(directory)
+            .filter(|attrs| age(attrs) >= SETTLED && attrs.size() <= 2 * bytes_max as u64)?;
+        directory.rewind().ok()?;
+        let (mut records, mut room) = (Vec::new(), vec![0; 32 << 10]);
+        while records.len() <= bytes_max {
+            match sys::files::read_directory(directory.as_fd(), &mut room).ok()? {
+                0 => return Some(Listing(records)),
+                bytes => records.extend_from_slice(&room[..bytes]),
+            }
+        }
+        None
+    }
+
+    fn content(&mut self, id: DelegationId) -> Content {
+        let mut hash = || {
+            let (attrs, file) = (self.watched.get(&id)?.attrs, self.open.get(&id)?);
+            let mount = self.mounts.get(attrs.mount())?;
+            let (hash, mapped) = self.digests.of_unwritten(file, DATA_MAX)?;
+            Some(Digest {
+                hash,
+                device: mapped.device,
+                inode: mapped.inode,
+                may_execute: mount.may_execute,
+                is_dense: lseek(file, 0, Whence::SeekHole) == Ok(attrs.size() as i64),
+            })
+        };
+        hash().map_or(Content::Unhashed, Content::Hashed)
+    }
+
+    fn is_public(&self, id: DelegationId) -> bool {
+        self.open.contains_key(&id)
+            && self
+                .watched
+                .get(&id)
+                .is_some_and(|watched| watched.attrs.mode() & 0o004 != 0)
+    }
+
+    fn unwatch(&mut self, id: DelegationId) {
+        self.count -= 1;
+        if let Some(watched) = self.watched.remove(&id) {
+            self.release_watch(watched.watch, id);
+        }
+    }
+
+    fn close(&mut self, id: DelegationId) {
+        self.open.remove(&id);
+    }
+
+    fn load(&self) -> f64 {
+        self.watched.len().max(self.count / PATHS_PER_WATCH) as f64 / self.most.max(1) as f64
+    }
+
+    fn changes(&mut self) -> Vec<Change> {
+        let reports = self.notifier.take();
+        if reports.have_mounts_changed
+            || reports
+                .events
+                .iter()
+                .any(|event| event.mask.contains(Events::IN_Q_OVERFLOW))
+        {
+            self.mounts.have_changed();
+            return vec![Change::All];
+        }
+        // Joined, so that a file is checked once.
+        let (mut changes, mut own) = (Vec::new(), HashMap::new());
+        for event in reports.events {
+            for &id in self.by_watch.get(&event.wd).into_iter().flatten() {
+                match &event.name {
+                    None => *own.entry(id).or_insert(event.mask) |= event.mask,
+                    Some(name) if event.mask.intersects(ENTRIES) => {
+                        changes.push(Change::Entry(id, name.as_bytes().into()))
+                    }
+                    // An entry whose attributes matter has a watch of its own.
+                    Some(_) => {}
+                }
+            }
+        }
+        changes.extend(
+            own.into_iter()
+                .filter_map(|(id, events)| self.judge(id, events)),
+        );
+        changes
+    }
+}

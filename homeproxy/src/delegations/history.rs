@@ -1,0 +1,220 @@
+//! What programs have used the last time. It is granted in one go while a program starts again.
+//!
+//! A program is known by its executable and its first two arguments. Paths below its working directory are kept
+//! relative, so they fit another copy of a project.
+
+use std::collections::HashSet;
+use std::fs;
+use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use node::cache::Store;
+use protocol::messages::batch;
+use sys::thread::{SMALL_STACK_BYTES, lock};
+use vfs::messages::Want;
+use vfs::path::{self, PATH_MAX};
+
+use super::Delegations;
+use crate::hosts::Host;
+
+/// Size limit of the histories of a user, together with the digests.
+const STORED_BYTES_MAX: u64 = 128 << 20;
+/// Most programs of a job, and most bytes of paths that it records.
+const PROGRAMS_MAX: usize = 1024;
+const BYTES_MAX: usize = 16 << 20;
+/// Fewest paths that are worth a file.
+const PATHS_MIN: usize = 8;
+/// Paths that are granted under one lock, and in one frame of a file.
+const AT_ONCE: usize = 128;
+
+pub(crate) struct History {
+    store: Option<Store>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    programs: Vec<Program>,
+    bytes: usize,
+}
+
+struct Program {
+    key: [u8; 32],
+    cwd: Vec<u8>,
+    /// Hosts that have been granted its history.
+    hosts: Vec<u64>,
+    used: Vec<Want>,
+    /// How many of those have been saved.
+    saved: usize,
+}
+
+/// Returns key and working directory of the program of process `pid`.
+fn identify(pid: i32) -> Option<([u8; 32], Vec<u8>)> {
+    let link = |name| {
+        Some(
+            fs::read_link(format!("/proc/{pid}/{name}"))
+                .ok()?
+                .into_os_string()
+                .into_vec(),
+        )
+    };
+    let mut key = blake3::Hasher::new();
+    key.update(&link("exe")?);
+    for argument in sys::proc_text::bytes(format!("/proc/{pid}/cmdline"))
+        .ok()?
+        .split_inclusive(|byte| *byte == 0)
+        .take(3)
+    {
+        key.update(argument);
+    }
+    Some((key.finalize().into(), link("cwd")?))
+}
+
+fn encode(program: &Program) -> Vec<u8> {
+    let (mut bytes, mut seen) = (Vec::new(), HashSet::new());
+    let relative = |want: &Want| {
+        let below = want
+            .path
+            .strip_prefix(program.cwd.as_slice())
+            .and_then(|rest| rest.strip_prefix(b"/"));
+        Want {
+            path: below
+                .filter(|rest| !rest.starts_with(b"/"))
+                .unwrap_or(&want.path)
+                .to_vec(),
+            ..*want
+        }
+    };
+    let all = Vec::from_iter(
+        program
+            .used
+            .iter()
+            .filter(|want| seen.insert(*want))
+            .map(relative),
+    );
+    for part in all.chunks(AT_ONCE) {
+        // Paths can be encoded.
+        let _ = batch::encode(&part, &mut bytes);
+    }
+    bytes
+}
+
+impl History {
+    /// The history that is kept in `directory`.
+    pub(crate) fn new(directory: Option<&Path>) -> History {
+        let store = directory
+            .and_then(|directory| Store::open(directory.join("programs"), STORED_BYTES_MAX));
+        History {
+            store,
+            state: Mutex::default(),
+        }
+    }
+
+    fn load(&self, key: &[u8; 32]) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.store
+            .as_ref()?
+            .get(key)?
+            .take(2 * BYTES_MAX as u64)
+            .read_to_end(&mut bytes)
+            .ok()?;
+        Some(bytes)
+    }
+
+    /// Begins to grant `host` what the program that process `pid` has just executed used the last time. Returns the
+    /// number under which its use is to be recorded.
+    pub(crate) fn begin(
+        &self,
+        delegations: &Arc<Delegations>,
+        host: &Arc<Host>,
+        pid: i32,
+    ) -> Option<u32> {
+        let (key, cwd) = self.store.as_ref().and_then(|_| identify(pid))?;
+        let mut state = lock(&self.state);
+        let all = &mut state.programs;
+        let number = all
+            .iter()
+            .position(|known| known.key == key && known.cwd == cwd)
+            .unwrap_or(all.len());
+        if number == all.len() && number < PROGRAMS_MAX {
+            all.push(Program {
+                key,
+                cwd: cwd.clone(),
+                hosts: Vec::new(),
+                used: Vec::new(),
+                saved: 0,
+            });
+        }
+        let hosts = &mut all.get_mut(number)?.hosts;
+        if !hosts.contains(&host.number) {
+            hosts.push(host.number);
+            drop(state);
+            let parts = self.load(&key).and_then(|bytes| batch::decode(&bytes).ok());
+            replay(delegations, host, cwd, parts.unwrap_or_default());
+        }
+        Some(number as u32)
+    }
+
+    /// Records paths that a program has used.
+    pub(super) fn record(&self, program: u32, paths: Vec<Want>) {
+        let State { programs, bytes } = &mut *lock(&self.state);
+        *bytes = paths.iter().fold(*bytes, |bytes, want| {
+            bytes.saturating_add(want.path.len() + 32)
+        });
+        if let Some(program) = programs
+            .get_mut(program as usize)
+            .filter(|_| *bytes <= BYTES_MAX)
+        {
+            program.used.extend(paths);
+        }
+    }
+
+    /// Saves what has been recorded.
+    pub(crate) fn save(&self) {
+        let Some(store) = &self.store else { return };
+        for program in &mut lock(&self.state).programs {
+            let count = program.used.len();
+            if count < PATHS_MIN || std::mem::replace(&mut program.saved, count) == count {
+                continue;
+            }
+            let (bytes, before) = (encode(program), self.load(&program.key));
+            if before.as_ref() != Some(&bytes) {
+                store.remove(&program.key);
+                store.put(&program.key, bytes.len() as u64, bytes.as_slice());
+            }
+            // Now and then: it reads the whole directory.
+            if before.is_none() && program.key[0] < 4 {
+                store.trim();
+            }
+        }
+    }
+}
+
+/// Grants the first of `parts` now, so that it precedes the image, and the others on a thread.
+fn replay(delegations: &Arc<Delegations>, host: &Arc<Host>, cwd: Vec<u8>, parts: Vec<Vec<Want>>) {
+    let (delegations, host, mut parts) =
+        (Arc::clone(delegations), Arc::clone(host), parts.into_iter());
+    let grant = move |part: Vec<Want>| {
+        let absolute = |want: Want| match want.path.starts_with(b"/") {
+            true => want,
+            false => Want {
+                path: path::join(&cwd, &want.path),
+                ..want
+            },
+        };
+        let mut all = part
+            .into_iter()
+            .filter(|want| want.path.len() <= 2 * PATH_MAX)
+            .map(absolute);
+        host.outbox.await_room()
+            && delegations.grant(&host, |server| {
+                all.all(|want| server.replay(host.number, &want))
+            })
+    };
+    if parts.next().is_some_and(&grant) && parts.len() > 0 {
+        // Without a thread the program asks for each path.
+        let _ = sys::thread::spawn("history", SMALL_STACK_BYTES, move || parts.all(grant));
+    }
+}

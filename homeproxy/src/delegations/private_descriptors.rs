@@ -1,0 +1,137 @@
+//! Finds out whether anybody shares the offset of a descriptor. A host knows that only of those which a guest has opened
+//! there, and has not passed on.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use image::capture::status_field;
+
+use crate::files::writers::processes;
+
+/// Fewest unread bytes that are worth a search of all processes.
+const FILE_BYTES_MIN: u64 = 256 << 10;
+
+/// A regular file that a process has open.
+#[derive(Debug, Clone, Copy)]
+struct Open {
+    fd: i32,
+    inode: (u64, u64),
+}
+
+/// Files that the job has inherited. Whoever has started it may hide that it has them, too.
+pub(crate) struct Inherited(BTreeSet<(u64, u64)>);
+
+impl Inherited {
+    /// Records the files of the job's first process, before it executes the command.
+    pub(crate) fn of(pid: i32) -> Inherited {
+        Inherited(
+            regular_files(pid)
+                .into_iter()
+                .flatten()
+                .map(|open| open.inode)
+                .collect(),
+        )
+    }
+
+    /// Whether descriptor `fd` of process `pid`, with so many bytes `left` to read, is the only one of its file.
+    pub(super) fn is_private(&self, pid: i32, fd: i32, left: u64) -> bool {
+        let own = (left >= FILE_BYTES_MIN)
+            .then(|| regular_files(pid).ok())
+            .flatten()
+            .unwrap_or_default();
+        let Some(Open { inode, .. }) = own.iter().find(|open| open.fd == fd) else {
+            return false;
+        };
+        let may_share = |other: i32| {
+            let theirs = regular_files(other);
+            let has_it = theirs
+                .iter()
+                .flatten()
+                .any(|open| open.inode == *inode && (other, open.fd) != (pid, fd));
+            let hides = theirs.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+            has_it || is_of_job(other) && (hides || expects_descriptors(other))
+        };
+        let proxy = std::process::id().cast_signed();
+        !self.0.contains(inode) && !processes().filter(|other| *other != proxy).any(may_share)
+    }
+}
+
+fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
+    let open = |link: fs::DirEntry| {
+        let fd = link.file_name().to_str()?.parse().ok()?;
+        let file = fs::metadata(link.path()).ok()?;
+        file.is_file().then(|| Open {
+            fd,
+            inode: (file.dev(), file.ino()),
+        })
+    };
+    Ok(fs::read_dir(format!("/proc/{pid}/fd"))?
+        .flatten()
+        .filter_map(open)
+        .collect())
+}
+
+fn is_of_job(pid: i32) -> bool {
+    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    status_field(&status, "TracerPid:")
+        .is_some_and(|tid| Path::new("/proc/self/task").join(tid).exists())
+}
+
+/// Whether descriptors wait in a socket of process `pid`.
+fn expects_descriptors(pid: i32) -> bool {
+    let mut descriptors = fs::read_dir(format!("/proc/{pid}/fdinfo"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    descriptors.any(|entry| {
+        let shown = sys::proc_text::read(entry.path()).unwrap_or_default();
+        status_field(&shown, "scm_fds:").is_some_and(|count| count != "0")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_descriptor_is_private_unless_it_is_duplicated_shared_or_inherited() -> io::Result<()> {
+        let file = tempfile::tempfile()?;
+        file.set_len(FILE_BYTES_MIN)?;
+        let holder = |output| {
+            Command::new("sleep")
+                .arg("60")
+                .stdin(file.try_clone()?)
+                .stdout(output)
+                .spawn()
+        };
+        let (fresh, inherited) = (
+            Inherited(BTreeSet::new()),
+            Inherited::of(std::process::id().cast_signed()),
+        );
+        let mut found = Vec::new();
+        for outputs in [
+            vec![Stdio::null()],
+            vec![file.try_clone()?.into()],
+            vec![Stdio::null(), Stdio::null()],
+        ] {
+            let holders = outputs
+                .into_iter()
+                .map(holder)
+                .collect::<io::Result<Vec<_>>>()?;
+            found.push([&fresh, &inherited].map(|job| {
+                u8::from(job.is_private(holders[0].id().cast_signed(), 0, FILE_BYTES_MIN))
+            }));
+            for mut holder in holders {
+                holder.kill()?;
+                holder.wait()?;
+            }
+        }
+        assert_eq!(found, [[1, 0], [0, 0], [0, 0]]);
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! Calls that a host has answered already, and that the deputy makes before its next request.
+//!
+//! They wait in a queue of their process, so a deputy that is stopped or blocked holds up no other.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use sys::errno::RESTARTS;
+use sys::limits::{RLIMIT_NOFILE, Raised};
+use sys::ptrace;
+use sys::thread::lock;
+use sys::window::Call;
+use vfs::call::OPEN_FLAGS;
+use vfs::messages::{DeputyCall, PIPE_BUF};
+
+use crate::deputy::{DeputyThread, GONE, has_returned};
+use crate::inbox::Order;
+use crate::job::Job;
+use crate::user_message;
+
+/// Most calls that wait for one deputy.
+const CALLS_MAX: usize = 16 << 10;
+/// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a
+/// file while the kernel has no room for one.
+const FULL_PAUSE: Duration = Duration::from_millis(1);
+
+/// The queue of one process: each call, with the file that it opens.
+#[derive(Default)]
+pub(crate) struct Replay {
+    queue: Mutex<VecDeque<(DeputyCall, Option<Arc<File>>)>>,
+    /// Locked by the lane that has the deputy make them. A call leaves the queue when it is made.
+    making: Mutex<()>,
+}
+
+impl Replay {
+    pub(super) fn push(
+        &self,
+        call: DeputyCall,
+        file: Option<Arc<File>>,
+    ) -> Result<(), &'static str> {
+        let mut queue = lock(&self.queue);
+        if queue.len() >= CALLS_MAX
+            || matches!(&call, DeputyCall::Write { data, .. } if data.len() > PIPE_BUF)
+        {
+            return Err("more deferred calls than allowed");
+        }
+        queue.push_back((call, file));
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.queue).is_empty()
+    }
+}
+
+/// Has `thread` make the calls that wait for its process.
+pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
+    let replay = &thread.deputy.replay;
+    let _making = lock(&replay.making);
+    let next = || lock(&replay.queue).front().cloned();
+    while let Some((call, file)) = next() {
+        thread.begins();
+        if !has_returned(make(job, thread, call, file.as_deref())) {
+            // The thread has ended. Another one goes on.
+            return;
+        }
+        lock(&replay.queue).pop_front();
+    }
+}
+
+fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>) -> i64 {
+    match made {
+        DeputyCall::Open { flags, fd, .. } => allocate(job, thread, fd, || {
+            open(thread, file, flags & OPEN_FLAGS, fd)
+        }),
+        DeputyCall::Dup { from, fd, cloexec } => {
+            allocate(job, thread, fd, || dup(thread, from, fd, cloexec))
+        }
+        DeputyCall::Close(fd) => plain(thread, libc::SYS_close, [fd]),
+        DeputyCall::Seek { fd, offset } => {
+            call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])
+        }
+        DeputyCall::SetCloexec { fd, cloexec } => {
+            plain(thread, libc::SYS_fcntl, [fd, libc::F_SETFD, cloexec.into()])
+        }
+        DeputyCall::Ignore { signal, is_ignored } => {
+            // SIG_DFL is 0, and SIG_IGN is 1.
+            let action = [is_ignored.into(), 0, 0, 0].map(u64::to_ne_bytes);
+            call(
+                thread,
+                libc::SYS_rt_sigaction,
+                action.as_flattened(),
+                |at| [signal as u64, at, 0, 8],
+            )
+        }
+        DeputyCall::Write { fd, data } => write(thread, fd, &data),
+    }
+}
+
+/// Has the deputy make a call until nothing interrupts it. `args` gets the address of `data`.
+fn call<const N: usize>(
+    thread: &DeputyThread,
+    nr: i64,
+    data: &[u8],
+    args: impl Fn(u64) -> [u64; N],
+) -> i64 {
+    let mut slot = thread.own_slot();
+    while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.rerun.is_undone() {
+        slot.data()[..data.len()].copy_from_slice(data);
+        let at = thread.place.address + slot.data_offset();
+        let result = slot.call(Call::new(nr, &args(at)));
+        if !RESTARTS.contains(&result) && result != -i64::from(libc::EINTR) {
+            return result;
+        }
+    }
+    GONE
+}
+
+fn plain<const N: usize>(thread: &DeputyThread, nr: i64, args: [i32; N]) -> i64 {
+    call(thread, nr, &[], |_| args.map(|arg| arg as u64))
+}
+
+/// Duplicates `from` as the first free descriptor from `fd` on.
+fn dup(thread: &DeputyThread, from: i32, fd: i32, cloexec: bool) -> i64 {
+    plain(
+        thread,
+        libc::SYS_fcntl,
+        [
+            from,
+            if cloexec {
+                libc::F_DUPFD_CLOEXEC
+            } else {
+                libc::F_DUPFD
+            },
+            fd,
+        ],
+    )
+}
+
+/// Has `attempt` make descriptor `fd`, which the guest has already.
+fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64) -> i64 {
+    let pid = thread.deputy.pid;
+    let mut result = attempt();
+    if [libc::EMFILE, libc::EINVAL]
+        .map(|errno| -i64::from(errno))
+        .contains(&result)
+    {
+        // Another process has lowered the limit since, which does not concern a file that is open. The host would go on
+        // opening files.
+        job.inbox.order(Order::FileChanges {
+            pid,
+            why: "its limit of open files has been lowered".to_owned(),
+        });
+        let _raised = Raised::to(pid, RLIMIT_NOFILE, fd as u64 + 1);
+        result = attempt();
+    }
+    if result != i64::from(fd) && has_returned(result) {
+        let text = format!(
+            "process {pid} has ended: the file that it has opened as descriptor {fd} cannot be opened at home any more \
+             (result {result}); run it with --path-cache off"
+        );
+        user_message::write(pid, &text);
+        // ESRCH: it has ended by itself.
+        let _ = ptrace::kill(pid, libc::SIGKILL);
+    }
+    result
+}
+
+/// Opens the very file that the guest has opened, whatever has its name now.
+fn open(thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i32) -> i64 {
+    let Some(file) = file else {
+        return -i64::from(libc::ESTALE);
+    };
+    let link = |file: &File| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+    // The open itself would have failed on another process's lease with O_NONBLOCK.
+    let reopen = |file: &File, flags: i32| {
+        open_path(
+            thread,
+            link(file).into_bytes(),
+            flags & !(libc::O_NOFOLLOW | libc::O_NONBLOCK),
+        )
+    };
+    // Only its name takes O_NOFOLLOW, which F_GETFL shows.
+    let by_name = || {
+        let name = fs::read_link(link(file)).ok()?.into_os_string().into_vec();
+        let opened = Some(open_path(
+            thread,
+            name,
+            flags | libc::O_NONBLOCK | libc::O_NOCTTY,
+        ))
+        .filter(|fd| *fd >= 0)?;
+        let inode = |path: String| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+        let is_same = inode(format!("/proc/{}/fd/{opened}", thread.tid)) == inode(link(file));
+        (!is_same).then(|| plain(thread, libc::SYS_close, [opened as i32]));
+        is_same.then_some(opened)
+    };
+    let mut opened = (flags & libc::O_NOFOLLOW != 0)
+        .then(by_name)
+        .flatten()
+        .unwrap_or_else(|| reopen(file, flags));
+    if has_returned(opened) && opened < 0 && opened != -i64::from(libc::EMFILE) {
+        // The loss of the right to read does not concern a file that is open.
+        opened = copy_of(file).map_or_else(
+            |_| reopen(file, flags | libc::O_PATH),
+            |copy| reopen(&copy, flags),
+        );
+    }
+    let Ok(first @ 0..) = i32::try_from(opened) else {
+        return opened;
+    };
+    if flags & (libc::O_NONBLOCK | libc::O_NOFOLLOW) != 0 {
+        plain(
+            thread,
+            libc::SYS_fcntl,
+            [first, libc::F_SETFL, flags & libc::O_NONBLOCK],
+        );
+    }
+    if first != fd {
+        opened = dup(thread, first, fd, flags & libc::O_CLOEXEC != 0);
+        plain(thread, libc::SYS_close, [first]);
+    }
+    opened
+}
+
+fn open_path(thread: &DeputyThread, mut path: Vec<u8>, flags: i32) -> i64 {
+    path.push(0);
+    loop {
+        match call(thread, libc::SYS_openat, &path, |at| {
+            [libc::AT_FDCWD as u64, at, flags as u64]
+        }) {
+            lack if [libc::ENFILE, libc::ENOMEM]
+                .map(|errno| -i64::from(errno))
+                .contains(&lack) =>
+            {
+                std::thread::sleep(FULL_PAUSE)
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Returns a file in memory with the content of `file`.
+fn copy_of(file: &File) -> io::Result<File> {
+    let (mut copy, mut piece, mut offset) =
+        (sys::memfd::create(c"homenode-copy")?, vec![0; 64 << 10], 0);
+    while let bytes @ 1.. = file.read_at(&mut piece, offset)? {
+        copy.write_all(&piece[..bytes])?;
+        offset += bytes as u64;
+    }
+    copy.set_modified(file.metadata()?.modified()?)?;
+    Ok(copy)
+}
+
+/// After an error the data are lost, as they are natively when the reader ends before it has read them. The guest
+/// gets the error from a later write.
+fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) -> i64 {
+    while !data.is_empty() {
+        match call(thread, libc::SYS_write, data, |at| {
+            [fd as u64, at, data.len() as u64]
+        }) {
+            written @ 1.. => data = data.get(written as usize..).unwrap_or_default(),
+            full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),
+            failed => return failed,
+        }
+    }
+    0
+}

@@ -1,0 +1,154 @@
+//! Room at home for the writes that hosts answer themselves.
+//!
+//! The room is allocated to one unnamed file on each file system, and freed when a write lacks it. So it shows in no
+//! guest's file, and `kill -9` leaves nothing allocated.
+
+use std::collections::HashMap;
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use nix::fcntl::{FallocateFlags, fallocate};
+use sys::thread::lock;
+
+use super::files::Length;
+
+/// Credit is granted only while the file system has this much room, and four times what is reserved.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// Most open files of a job that have credit.
+const CREDITS_MAX: usize = 1024;
+
+/// The write credit of one descriptor.
+pub(super) struct Credit {
+    pub(super) host: u64,
+    pub(super) bytes: u64,
+    pub(super) path: PathBuf,
+    pub(super) meta: Metadata,
+    pub(super) length: Arc<Length>,
+    /// Whether its mount is busy anyway, so that its room may stay reserved for the next file.
+    pub(super) is_lasting: bool,
+}
+
+pub(crate) struct Reservations {
+    /// Where unnamed files are made if that is the same file system: watchers of a directory hear of them.
+    quiet: Vec<PathBuf>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By pid and descriptor.
+    credits: HashMap<(i32, i32), Credit>,
+    /// By device: the file, and its length.
+    reserved: HashMap<u64, (File, u64)>,
+}
+
+impl State {
+    fn needed(&self, device: u64) -> u64 {
+        self.credits
+            .values()
+            .filter(|credit| credit.meta.dev() == device)
+            .map(|credit| credit.bytes)
+            .sum()
+    }
+}
+
+impl Reservations {
+    pub(super) fn new(own: Option<&Path>) -> Reservations {
+        let quiet = own.into_iter().chain(["/var/tmp", "/tmp"].map(Path::new));
+        Reservations {
+            quiet: quiet.map(Path::to_owned).collect(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Reserves room for the `credit` of descriptor `key`, which is open as `file`.
+    pub(super) fn reserve(&self, key: (i32, i32), file: &File, credit: Credit) -> Option<()> {
+        let (mut state, device) = (lock(&self.state), credit.meta.dev());
+        state.credits.remove(&key);
+        let needed = state.needed(device) + credit.bytes;
+        let disk = nix::sys::statvfs::fstatvfs(file).ok()?;
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        (free >= FREE_BYTES_MIN + 4 * needed && state.credits.len() < CREDITS_MAX).then_some(())?;
+        let (room, bytes) = match state.reserved.remove(&device) {
+            Some(known) => known,
+            None => {
+                let is_there =
+                    |path: &&Path| fs::metadata(path).is_ok_and(|meta| meta.dev() == device);
+                let places = self
+                    .quiet
+                    .iter()
+                    .map(PathBuf::as_path)
+                    .chain(credit.path.parent());
+                let make = |path| {
+                    File::options()
+                        .write(true)
+                        .mode(0o600)
+                        .custom_flags(libc::O_TMPFILE)
+                        .open(path)
+                        .ok()
+                };
+                (places.filter(is_there).find_map(make)?, 0)
+            }
+        };
+        let is_enough =
+            needed <= bytes || fallocate(&room, FallocateFlags::empty(), 0, needed as i64).is_ok();
+        if !is_enough {
+            // A quota. What was allocated in part is freed.
+            room.set_len(bytes).ok()?;
+        }
+        state.reserved.insert(
+            device,
+            (room, if is_enough { needed.max(bytes) } else { bytes }),
+        );
+        is_enough.then(|| drop(state.credits.insert(key, credit)))
+    }
+
+    /// Returns the expected length of the file of a descriptor with credit.
+    pub(super) fn length(&self, key: (i32, i32)) -> Option<Arc<Length>> {
+        lock(&self.state)
+            .credits
+            .get(&key)
+            .map(|credit| Arc::clone(&credit.length))
+    }
+
+    /// Ends the credit of the descriptors that `is_meant`.
+    pub(crate) fn end(&self, is_meant: impl Fn(&(i32, i32)) -> bool) {
+        let mut state = lock(&self.state);
+        for (_, ended) in Vec::from_iter(state.credits.extract_if(|key, _| is_meant(key))) {
+            if !ended.is_lasting && state.needed(ended.meta.dev()) == 0 {
+                state.reserved.remove(&ended.meta.dev());
+            }
+        }
+    }
+
+    /// Frees the room that no credit needs.
+    pub(crate) fn release_unused(&self) {
+        let State { credits, reserved } = &mut *lock(&self.state);
+        reserved.retain(|device, _| credits.values().any(|credit| credit.meta.dev() == *device));
+    }
+
+    /// Frees all room. Returns whether there was any.
+    pub(super) fn release_all(&self) -> bool {
+        lock(&self.state).reserved.drain().count() > 0
+    }
+
+    pub(super) fn files(&self) -> Vec<Metadata> {
+        lock(&self.state)
+            .credits
+            .values()
+            .map(|credit| credit.meta.clone())
+            .collect()
+    }
+
+    /// Returns the files for which `host` has credit.
+    pub(super) fn names_of(&self, host: u64) -> Vec<String> {
+        let state = lock(&self.state);
+        let own = state.credits.values().filter(|credit| credit.host == host);
+        let mut names = Vec::from_iter(own.map(|credit| credit.path.display().to_string()));
+        names.sort();
+        names.dedup();
+        names
+    }
+}

@@ -1,0 +1,51 @@
+//! The answers that nothing can be watched for. The deputy makes all their calls in one batch.
+
+use sys::window::{Call, Slot};
+use vfs::messages::{Probe, Probed};
+
+use crate::deputy::DeputyThread;
+
+const LIMITS: u32 = 16;
+/// Room for the output of each call, and where that begins in the slot's data: behind that of the call which asks.
+const ROOM_BYTES: usize = 128;
+const AT: usize = image::deputy::GEOMETRY.data_bytes - 4096;
+
+pub(super) fn take(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> {
+    // Only the standard streams: to any other device `TCGETS` may mean something else.
+    let all = Vec::from_iter(
+        (0..LIMITS)
+            .map(Probe::Limit)
+            .chain([Probe::System])
+            .chain((0..3).map(Probe::Terminal)),
+    );
+    let base = thread.place.address + slot.data_offset() + AT as u64;
+    let call = |(probe, at): (&Probe, u64)| match *probe {
+        Probe::Limit(resource) => (Call::new(libc::SYS_getrlimit, &[resource.into(), at]), 16),
+        Probe::System => (Call::new(libc::SYS_sysinfo, &[at]), 112),
+        Probe::Terminal(fd) => (
+            Call::new(libc::SYS_ioctl, &[fd as u64, libc::TCGETS as _, at]),
+            36,
+        ),
+    };
+    let (calls, lengths): (Vec<_>, Vec<_>) = all
+        .iter()
+        .zip((base..).step_by(ROOM_BYTES))
+        .map(call)
+        .unzip();
+    slot.post(&calls);
+    slot.wait(None);
+    // The first result tells if the batch has not been made.
+    let count = if slot.result(0) == 0 { all.len() } else { 0 };
+    let answer = |index: usize| {
+        let (probe, result) = (all[index], slot.result(index));
+        let data = slot.data()[AT + index * ROOM_BYTES..]
+            [..if result == 0 { lengths[index] } else { 0 }]
+            .to_vec();
+        (result == 0 || result == -i64::from(libc::ENOTTY)).then_some(Probed {
+            probe,
+            result,
+            data,
+        })
+    };
+    (0..count).filter_map(answer).collect()
+}

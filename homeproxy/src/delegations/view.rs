@@ -1,0 +1,126 @@
+//! What a host has to know of a process to resolve paths and allocate descriptors for it. Delegations are made with the
+//! rights of the home proxy, so they serve only processes that have the same.
+
+use std::ffi::CString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering::SeqCst;
+
+use image::capture::status_field;
+use nix::unistd::{getegid, geteuid, getgid, getuid};
+use sys::limits::{self, RLIMIT_NOFILE};
+use syscalls::descriptors::NEARLY_HIGH;
+use vfs::messages::{DelegationId, Descriptors, Need, View};
+
+use super::files::attrs_at;
+use crate::deputy::DeputyThread;
+use crate::hosts::Host;
+use crate::job::Job;
+
+/// Most descriptors that are listed, and that are checked for locks.
+const LISTED_MAX: usize = 1024;
+const CHECKED_MAX: usize = 128;
+
+/// Fields of `/proc/PID/status` that decide what a thread may do. Landlock needs the last one.
+const RIGHTS: [&str; 5] = ["Uid:", "Gid:", "Groups:", "CapEff:", "NoNewPrivs:"];
+
+/// What the result of the lookup of an absolute path depends on.
+#[derive(PartialEq, Eq)]
+struct Standpoint {
+    rights: [Option<String>; 5],
+    root: PathBuf,
+    mounts: PathBuf,
+    /// Of a security module.
+    label: Option<Vec<u8>>,
+}
+
+impl Standpoint {
+    fn of(thread: &Path) -> Option<Standpoint> {
+        let status = sys::proc_text::read(thread.join("status")).ok()?;
+        Some(Standpoint {
+            rights: RIGHTS.map(|name| status_field(&status, name).map(str::to_owned)),
+            root: fs::read_link(thread.join("root")).ok()?,
+            mounts: fs::read_link(thread.join("ns/mnt")).ok()?,
+            label: fs::read(thread.join("attr/current")).ok(),
+        })
+    }
+}
+
+/// Returns the view of the process of `thread`.
+pub(super) fn of(job: &Job, thread: &DeputyThread) -> View {
+    static OWN: LazyLock<Option<Standpoint>> = LazyLock::new(|| {
+        Standpoint::of(Path::new("/proc/self"))
+            .filter(|_| getuid() == geteuid() && getgid() == getegid())
+    });
+    let is_like_ours =
+        |tid: i32| OWN.is_some() && Standpoint::of(Path::new(&format!("/proc/{tid}"))) == *OWN;
+    if !job
+        .deputies
+        .threads_of(&thread.deputy)
+        .iter()
+        .all(|thread| is_like_ours(thread.tid))
+    {
+        return View::default();
+    }
+    let host = &thread.deputy.host;
+    host.may_resolve.store(true, SeqCst);
+    let cwd = job
+        .setup
+        .path_cache
+        .then(|| working_directory(job, host, thread.tid))
+        .flatten();
+    View {
+        ids: Some([getuid().as_raw(), getgid().as_raw()]),
+        cwd,
+    }
+}
+
+fn working_directory(job: &Job, host: &Host, tid: i32) -> Option<DelegationId> {
+    let attrs = |name| attrs_at(&CString::new(format!("/proc/{tid}/{name}")).ok()?);
+    let (cwd, program) = (attrs("cwd")?, attrs("exe")?);
+    let path = fs::read_link(format!("/proc/{tid}/cwd"))
+        .ok()
+        .filter(|path| path.is_absolute())?;
+    job.delegations.grant(host, |server| {
+        [cwd, program]
+            .iter()
+            .for_each(|attrs| server.files.mounts.set_busy(attrs.mount()));
+        let id = server.grant(host.number, path.as_os_str().as_bytes(), Need::Attrs);
+        id.filter(|id| server.files.is_same(*id, &cwd))
+    })
+}
+
+/// Returns the descriptors of the process of `thread`.
+pub(super) fn descriptors(thread: &DeputyThread) -> Option<Descriptors> {
+    let tid = thread.tid;
+    let number =
+        |entry: std::io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
+    let open: Vec<i32> = fs::read_dir(format!("/proc/{tid}/fd"))
+        .ok()?
+        .take(LISTED_MAX + 1)
+        .map(number)
+        .collect::<Option<_>>()?;
+    // A file that is open for writing is not delegated. Reading `/proc/locks` would take milliseconds.
+    let has_lock = |fd: &i32| {
+        let shown = sys::proc_text::read(format!("/proc/{tid}/fdinfo/{fd}")).unwrap_or_default();
+        let flags =
+            status_field(&shown, "flags:").and_then(|octal| i32::from_str_radix(octal, 8).ok());
+        flags.is_none_or(|flags| flags & libc::O_ACCMODE == libc::O_RDONLY)
+            && shown
+                .lines()
+                .any(|line| line.starts_with("lock:") && line.contains("POSIX"))
+    };
+    let has_locks = open.len() > CHECKED_MAX || open.iter().any(has_lock);
+    // Home has to see high descriptors coming.
+    let limit = limits::get(tid, RLIMIT_NOFILE)
+        .ok()?
+        .soft
+        .min(NEARLY_HIGH.into()) as i32;
+    (open.len() <= LISTED_MAX).then_some(Descriptors {
+        open,
+        limit,
+        has_locks,
+    })
+}

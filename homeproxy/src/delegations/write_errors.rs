@@ -1,0 +1,45 @@
+//! Errors of writes that had returned already. A process learns of each by a later call, or by its exit status.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use sys::thread::lock;
+use syscalls::wire::WireCall;
+
+/// Exit status of a process that would have reported success: `EX_IOERR` of sysexits(3).
+pub(crate) const STATUS: i32 = 74;
+
+/// The unreported errors of one process, by descriptor.
+#[derive(Default)]
+pub(crate) struct WriteErrors(Mutex<BTreeMap<i32, i32>>);
+
+impl WriteErrors {
+    /// Records an error. Returns whether it is the descriptor's first.
+    pub(super) fn add(&self, fd: i32, errno: i32) -> bool {
+        lock(&self.0).insert(fd, errno).is_none()
+    }
+
+    /// Takes the error that `call` reports, as its result.
+    pub(crate) fn take(&self, call: &WireCall<'_>) -> Option<i64> {
+        use libc::{
+            SYS_close, SYS_fdatasync, SYS_fsync, SYS_pwrite64, SYS_pwritev, SYS_write, SYS_writev,
+        };
+        const REPORTING: [i64; 7] = [
+            SYS_write,
+            SYS_pwrite64,
+            SYS_writev,
+            SYS_pwritev,
+            SYS_fsync,
+            SYS_fdatasync,
+            SYS_close,
+        ];
+        REPORTING.contains(&call.nr.into()).then_some(())?;
+        lock(&self.0)
+            .remove(&(call.args[0] as i32))
+            .map(|errno| -i64::from(errno))
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        !lock(&self.0).is_empty()
+    }
+}

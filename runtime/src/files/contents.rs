@@ -1,0 +1,108 @@
+//! Content that this host has without home: its own files, and its cache. Whatever is found is checked against its digest.
+
+use std::fs::File;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use image::process_state::mapped_files::{FileIdentity, LocalFiles};
+use node::cache::Store;
+use vfs::client::{Piece, Source};
+use vfs::messages::DATA_MAX;
+
+pub(crate) struct Contents {
+    pub(crate) files: Arc<LocalFiles>,
+    pub(crate) store: Option<Store>,
+}
+
+/// Returns what a mapping of `source` shows.
+pub(crate) fn identity(
+    Source {
+        path, size, digest, ..
+    }: &Source,
+) -> FileIdentity {
+    FileIdentity {
+        digest: digest.hash,
+        bytes: *size,
+        path: String::from_utf8_lossy(path).into_owned(),
+        device: digest.device,
+        inode: digest.inode,
+    }
+}
+
+/// Fault injected here: no file of this node has the content.
+fn has_own_files() -> bool {
+    protocol::fault_injection::point("local-file").is_ok()
+}
+
+fn read_part(file: &File, part: Range<u64>) -> Option<Vec<u8>> {
+    let mut content = vec![0; (part.end - part.start) as usize];
+    file.read_exact_at(&mut content, part.start)
+        .ok()
+        .map(|()| content)
+}
+
+impl Contents {
+    pub(crate) fn has_store(&self) -> bool {
+        self.store.is_some()
+    }
+
+    /// Returns a file with the content of `wanted`, to be mapped.
+    pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        if let Some(file) = has_own_files().then(|| self.files.find(wanted)).flatten() {
+            return Some(file);
+        }
+        let store = self.store.as_ref()?;
+        let mut stored = store.get(&wanted.digest)?;
+        if sys::executable::try_map(stored.as_fd()).is_err() || self.files.has_other_name(wanted) {
+            let mut copy = sys::memfd::create(c"homenode-file").ok()?;
+            std::io::copy(&mut stored, &mut copy).ok()?;
+            stored = copy;
+        }
+        self.files
+            .adopt(wanted, stored)
+            .inspect_err(|_| store.remove(&wanted.digest))
+            .ok()
+    }
+
+    /// Returns a `part` of `source`, which is all of it if that is small.
+    pub(crate) fn read(&self, source: &Source, part: Range<u64>) -> Option<Vec<u8>> {
+        let wanted = identity(source);
+        if source.size > DATA_MAX {
+            return read_part(&*self.find(&wanted)?, part);
+        }
+        let checked = |file: File| {
+            read_part(&file, part.clone()).filter(|all| blake3::hash(all) == wanted.digest)
+        };
+        let own = has_own_files()
+            .then(|| self.files.open_own(&wanted))
+            .flatten();
+        own.and_then(checked).or_else(|| {
+            let store = self.store.as_ref()?;
+            let content = checked(store.get(&wanted.digest)?);
+            if content.is_none() {
+                store.remove(&wanted.digest);
+            }
+            content
+        })
+    }
+
+    /// Keeps the content that `pieces` make up for later jobs.
+    pub(crate) fn store_pieces(&self, pieces: &[Piece]) {
+        if let Some(store) = &self.store {
+            let content = Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat();
+            let digest = blake3::hash(&content);
+            store.put(digest.as_bytes(), content.len() as u64, content.as_slice());
+        }
+    }
+
+    /// The same for a file that has been copied from home.
+    pub(crate) fn store_copy(&self, identity: &FileIdentity, copy: &File) {
+        if let Some(store) = &self.store
+            && let Ok(content) = File::open(format!("/proc/self/fd/{}", copy.as_raw_fd()))
+        {
+            store.put(&identity.digest, identity.bytes, content);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The [`vfs::Client`] of this host behind its lock, and the two numbers that order other lanes against its own.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use protocol::messages::batch;
+use protocol::{Kind, Sender};
+use sys::thread::{Ranked, lock};
+use vfs::Client;
+use vfs::client::{Chores, Options};
+use vfs::messages::Update;
+
+use crate::lock_order::LOG;
+
+pub(crate) struct Delegations {
+    client: Mutex<Client>,
+    /// Number of the last batch of updates. It changes while `client` is locked.
+    applied: AtomicU64,
+    updated: Condvar,
+    /// Locked from when entries are taken from the log until they are sent.
+    log: OnceLock<Ranked<Sender>>,
+    /// The flusher's timer is running. It changes while `client` is locked.
+    is_armed: AtomicBool,
+    alarm: Mutex<Alarm>,
+    rung: Condvar,
+    began: Instant,
+}
+
+/// Why the flusher is to wake up.
+#[derive(Default)]
+struct Alarm {
+    /// The log is to be sent now.
+    is_urgent: bool,
+    /// Since when something is unsent.
+    since: Option<Instant>,
+}
+
+impl Delegations {
+    pub(crate) fn new(options: Options) -> Delegations {
+        Delegations {
+            client: Client::new(options).into(),
+            applied: 0.into(),
+            updated: Condvar::new(),
+            log: OnceLock::new(),
+            is_armed: false.into(),
+            alarm: Mutex::default(),
+            rung: Condvar::new(),
+            began: Instant::now(),
+        }
+    }
+
+    /// The client's clock.
+    pub(crate) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Uses the client. What that leaves unsent is flushed soon.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Client) -> T) -> T {
+        let mut client = lock(&self.client);
+        let result = work(&mut client);
+        if client.is_dirty() && !self.is_armed.swap(true, SeqCst) {
+            lock(&self.alarm).since = Some(Instant::now());
+            self.rung.notify_one();
+        }
+        result
+    }
+
+    /// Gives the log its lane.
+    pub(crate) fn connect(&self, sender: Sender) {
+        self.log.get_or_init(|| Ranked::new(&LOG, sender));
+    }
+
+    /// Sends the log. Waits while the lane is full.
+    pub(crate) fn flush(&self) {
+        let mut sender = lock(self.log.wait());
+        let entries = lock(&self.client).take_log();
+        if !entries.is_empty() {
+            // The reader of the lane notices its loss.
+            let _ = batch::send(&mut sender, Kind::Log, 0, &entries);
+        }
+    }
+
+    /// Returns the number of the last entry of the log, which another thread sends at once.
+    pub(crate) fn flush_soon(&self) -> u64 {
+        let client = lock(&self.client);
+        if client.has_unsent() {
+            lock(&self.alarm).is_urgent = true;
+            self.rung.notify_one();
+        }
+        client.logged()
+    }
+
+    /// Waits until the flusher has work. Returns whether something has been unsent for `interval`.
+    pub(crate) fn await_alarm(&self, interval: Duration) -> bool {
+        let mut alarm = lock(&self.alarm);
+        loop {
+            let left = alarm
+                .since
+                .map(|since| interval.saturating_sub(since.elapsed()));
+            let is_due = left.is_some_and(|left| left.is_zero());
+            if std::mem::take(&mut alarm.is_urgent) || is_due {
+                alarm.since.take_if(|_| is_due);
+                return is_due;
+            }
+            let woken = self.rung.wait_timeout(alarm, left.unwrap_or(Duration::MAX));
+            alarm = woken.unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Ends a tick of the flusher. The timer goes on if the client has changed again.
+    pub(crate) fn disarm(&self) {
+        self.with(|_| self.is_armed.store(false, SeqCst));
+    }
+
+    /// Applies batch `number` of updates.
+    pub(crate) fn apply(&self, number: u64, updates: Vec<Update>) -> Chores {
+        let chores = self.with(|client| {
+            self.applied.store(number, SeqCst);
+            client.apply(number, updates)
+        });
+        self.updated.notify_all();
+        chores
+    }
+
+    /// Number of the last batch of updates.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied.load(SeqCst)
+    }
+
+    /// Waits until batch `number` has been applied. If its lane is lost, the runtime ends.
+    pub(crate) fn await_updates(&self, number: u64) {
+        if self.applied() < number {
+            drop(
+                self.updated
+                    .wait_while(lock(&self.client), |_| self.applied() < number),
+            );
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Requests that fetch the image of a process, or send it home.
+
+use image::Image;
+use image::postcopy::source::Source;
+use image::process_state::clocks::Clocks;
+use image::schema::IMAGE_BYTES_MAX;
+use protocol::{Kind, LaneError};
+
+use super::Link;
+
+/// Most bytes for which memory is reserved before they arrive.
+const RESERVED_BYTES_MAX: u64 = 1 << 30;
+/// Bytes of an image in one frame.
+const PART_BYTES: usize = 512 * 1024;
+
+impl Link {
+    /// Asks for the image of the bound process. `later`: pages may follow when the process runs already.
+    pub(crate) fn ask_for_image(&mut self, later: bool) -> Result<(), LaneError> {
+        self.begin_request();
+        let sender = &mut self.sender;
+        sender.begin().push(u8::from(later));
+        sender.send(Kind::FetchImage, self.request)
+    }
+
+    /// Receives the number of the last signal that home has sent for the bound process and that of its program, its
+    /// image, and the contents of its pages.
+    pub(crate) fn receive_image(&mut self) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
+        let front = self.receive_numbers()?;
+        let encoded = self.receive_parts(IMAGE_BYTES_MAX as u64)?;
+        let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;
+        let pages = self.receive_parts(image.page_bytes())?;
+        Ok((front, image, pages))
+    }
+
+    /// Receives numbers that are part of an image.
+    fn receive_numbers<const N: usize>(&mut self) -> Result<[u64; N], LaneError> {
+        let frame = self.receive()?;
+        let numbers = frame
+            .payload
+            .as_chunks()
+            .0
+            .first_chunk()
+            .filter(|_| frame.kind == Kind::ImagePart);
+        Ok(numbers
+            .ok_or(LaneError::Refused("no image to fetch"))?
+            .map(u64::from_le_bytes))
+    }
+
+    /// Receives a length, then that many bytes in parts.
+    fn receive_parts(&mut self, bytes_max: u64) -> Result<Vec<u8>, LaneError> {
+        let [length] = self.receive_numbers()?;
+        if length > bytes_max {
+            return Err(LaneError::Refused("an image larger than allowed"));
+        }
+        // Reserves only address space until it is filled.
+        let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX) as usize);
+        while (bytes.len() as u64) < length {
+            let frame = self.receive()?;
+            if frame.kind != Kind::ImagePart || frame.payload.is_empty() {
+                return Err(LaneError::Refused("an incomplete image"));
+            }
+            bytes.extend_from_slice(frame.payload);
+        }
+        Ok(bytes)
+    }
+
+    /// Sends home the image of the bound process, with the pages of its stopped body `outer`, and
+    /// waits for the answer: the reason if the process does not resume at home. `seen`: the time that
+    /// the process has seen.
+    pub(crate) fn send_home(
+        &mut self,
+        image: &Image,
+        outer: i32,
+        seen: Clocks,
+    ) -> Result<Result<(), String>, LaneError> {
+        let encoded = match image.encode() {
+            Ok(encoded) => encoded,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        self.begin_request();
+        let request = self.request;
+        let lengths = [encoded.len() as u64, image.page_bytes()].map(u64::to_le_bytes);
+        let sender = &mut self.sender;
+        let out = sender.begin();
+        out.extend_from_slice(lengths.as_flattened());
+        out.extend_from_slice(&seen.to_bytes());
+        sender.send_packed(Kind::Return, request)?;
+        for part in encoded.chunks(PART_BYTES) {
+            sender.begin().extend_from_slice(part);
+            sender.send_packed(Kind::Return, request)?;
+        }
+        let mut source = Source::new(outer, &image.pages);
+        let io = |source| LaneError::Io {
+            doing: "read the pages of a process",
+            source,
+        };
+        while source.contents(sender.begin()).map_err(io)? {
+            sender.send_packed(Kind::Return, request)?;
+        }
+        let frame = self.receive()?;
+        if frame.kind != Kind::Returned || frame.request != request {
+            return Err(LaneError::Refused("no answer to an image"));
+        }
+        match String::from_utf8_lossy(frame.payload).into_owned() {
+            why if why.is_empty() => Ok(Ok(())),
+            why => Ok(Err(why)),
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Answers calls by the host's [delegations](crate::files::delegations), and keeps those right around the calls that go
+//! home.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
+
+use protocol::Kind;
+use sys::thread::lock;
+use syscalls::{GuestMemory, Row};
+use vfs::Client;
+use vfs::call::{Call, Command};
+use vfs::client::{Answer, Caller, Piece};
+use vfs::messages::{Ask, DATA_MAX};
+
+use super::own_calls::{NOTHING, RENEW};
+use super::remote_call::{Verdict, Worker};
+use super::round_trip;
+use crate::guest::Thread;
+use crate::supervisor::Supervisor;
+
+/// Most bytes of a read that are gathered at once.
+const READ_BYTES_MAX: u64 = 4 << 20;
+
+/// A call that is left to home.
+#[derive(Default)]
+pub(crate) struct Miss {
+    /// The delegations that are to come with its reply.
+    pub(crate) ask: Ask,
+    /// Bytes that it has transferred here.
+    pub(super) done: u64,
+}
+
+impl From<Ask> for Miss {
+    fn from(ask: Ask) -> Miss {
+        Miss { ask, done: 0 }
+    }
+}
+
+impl Supervisor {
+    pub(crate) fn caller(&self, thread: &Thread) -> Caller {
+        let process = &thread.process;
+        Caller {
+            table: process.table,
+            now: self.delegations.now(),
+            rtt: round_trip::time(),
+            // Through paged memory it could tell another host of a write that is still in the log.
+            may_write: process.apart().is_none(),
+            epoch: None,
+        }
+    }
+
+    /// Answers a call about a descriptor that is known not to be open.
+    pub(crate) fn answer_closed(&self, thread: &Thread, fd: i32) -> Option<i64> {
+        let (caller, call) = (self.caller(thread), Call::Descriptor(fd, Command::GetFlags));
+        match self
+            .delegations
+            .with(|client| client.answer(&caller, &call))
+        {
+            Ok(Answer::Value(errno @ ..0)) => Some(errno),
+            _ => None,
+        }
+    }
+
+    /// Has the deputies of these tables, which are sorted, make the calls that were answered here. Does not wait for them.
+    pub(crate) fn catch_up(&self, tables: &[u64]) {
+        let mut left = tables.to_vec();
+        for thread in self.threads.all() {
+            if let Ok(at) = left.binary_search(&thread.process.table)
+                && let Some(mut link) = thread.link.try_lock()
+                && let Some(link) = link.as_mut()
+            {
+                link.catch_up();
+                left.remove(at);
+            }
+        }
+    }
+
+    /// Logs the files that are no longer [mapped](crate::files::unmapped), before a call of `thread`.
+    pub(super) fn report_unmapped(&self, thread: &Thread) {
+        // Another thread may be about to map the file again.
+        if !thread.process.is_alone() || lock(&thread.state).mapped_data.is_empty() {
+            return;
+        }
+        let mut data = std::mem::take(&mut lock(&thread.state).mapped_data);
+        let gone = data.take_unmapped(&self.files, thread.outer);
+        lock(&thread.state).mapped_data = data;
+        for file in gone {
+            self.delegations
+                .with(|client| client.unmap(thread.process.table, file.device, file.inode));
+        }
+    }
+
+    /// Lets the next request of any guest see the calls of all others.
+    pub(crate) fn catch_up_all(&self) {
+        let mut lagging = self.delegations.with(Client::lagging);
+        lagging.sort_unstable();
+        self.catch_up(&lagging);
+        self.delegations.with(Client::barrier);
+    }
+}
+
+/// Whether a path may show the descriptors of another process: proc_pid_fd(5).
+fn names_descriptors(path: &[u8]) -> bool {
+    matches!(path.strip_prefix(b"/proc/"), Some(rest @ [b'0'..=b'9', ..]) if memchr::memmem::find(rest, b"/fd").is_some())
+}
+
+impl Worker {
+    /// Answers a call if the host has the rights that it needs.
+    pub(crate) fn answer_here(
+        &mut self,
+        thread: &Thread,
+        row: &Row,
+        args: &[u64; 6],
+    ) -> Result<i64, Miss> {
+        let (call, at) = Call::decode(row, args, &thread.memory()).ok_or_else(Miss::default)?;
+        let mut caller = self.supervisor.caller(thread);
+        match &call {
+            Call::Write { .. }
+            | Call::Probe(_)
+            | Call::Descriptor(_, Command::IsTerminal | Command::Close) => {
+                caller.epoch = self.supervisor.epoch(thread)
+            }
+            Call::Lookup { path, .. } if names_descriptors(path) => self.supervisor.catch_up_all(),
+            _ => {}
+        }
+        self.epoch = caller.epoch;
+        match call {
+            Call::Read { bytes, .. } | Call::Write { bytes, .. } if bytes > DATA_MAX => {
+                self.answer_in_pieces(thread, &caller, &call, at)
+            }
+            _ => Ok(self.answer(thread, &caller, &call, at)?),
+        }
+    }
+
+    /// Answers a large read or write, for which it is worth asking for a delegation first.
+    fn answer_in_pieces(
+        &mut self,
+        thread: &Thread,
+        caller: &Caller,
+        call: &Call,
+        at: u64,
+    ) -> Result<i64, Miss> {
+        let (mut done, mut has_asked) = (0, false);
+        loop {
+            let mut rest = call.clone();
+            let most = if matches!(call, Call::Read { .. }) {
+                READ_BYTES_MAX
+            } else {
+                DATA_MAX
+            };
+            let (Call::Read { fd, offset, bytes } | Call::Write { fd, offset, bytes }) = &mut rest
+            else {
+                return Err(Miss::default());
+            };
+            let (fd, left) = (*fd, *bytes - done);
+            (*offset, *bytes) = (offset.map(|offset| offset + done), left.min(most));
+            match self.answer(thread, caller, &rest, at + done) {
+                Ok(more) if more < 0 && done == 0 => return Ok(more),
+                Ok(more) if more < most as i64 || more as u64 == left => {
+                    return Ok(done as i64 + more.max(0));
+                }
+                Ok(more) => (done, has_asked) = (done + more as u64, false),
+                Err(ask) if ask.file.is_some() && !has_asked => {
+                    has_asked = true;
+                    self.at_home(
+                        thread,
+                        (&RENEW, &[fd as u64, 0, 0, 0, 0, 0]),
+                        ask,
+                        |worker| worker.ask_only(thread),
+                    );
+                }
+                Err(_) => {
+                    return Err(Miss {
+                        done,
+                        ..Miss::default()
+                    });
+                }
+            }
+        }
+    }
+
+    fn ask_only(&mut self, thread: &Thread) -> Verdict {
+        let memory = thread.memory();
+        match self.marshal(thread, &NOTHING, &[0; 6], &memory) {
+            Ok(()) => self.round_trip(thread, Kind::Call, &memory, None, false),
+            Err(verdict) => verdict,
+        }
+    }
+
+    /// Answers `call`, whose buffer is at `at`. The guest's memory is used without the client's lock: a page may have to
+    /// come from home first.
+    fn answer(
+        &mut self,
+        thread: &Thread,
+        caller: &Caller,
+        call: &Call,
+        at: u64,
+    ) -> Result<i64, Ask> {
+        let (delegations, memory) = (&self.supervisor.delegations, thread.memory());
+        let (fd, offset, bytes) = match *call {
+            Call::Read { fd, offset, bytes } | Call::Write { fd, offset, bytes } => {
+                (fd, offset, bytes)
+            }
+            Call::Descriptor(fd, _) => (fd, None, 0),
+            _ => (-1, None, 0),
+        };
+        loop {
+            let applied = delegations.applied();
+            let (answer, is_urgent) =
+                delegations.with(|client| (client.answer(caller, call), client.is_urgent()));
+            if is_urgent {
+                delegations.flush();
+            }
+            match answer? {
+                Answer::Value(result) => return Ok(result),
+                Answer::Output(result, data) => {
+                    return memory
+                        .write(at, &data)
+                        .map(|()| result)
+                        .map_err(|_| Ask::default());
+                }
+                Answer::Writable => {
+                    self.piece.resize(bytes as usize, 0);
+                    let is_written = memory.read(at, &mut self.piece).is_ok()
+                        && delegations.with(|client| client.write(caller, fd, offset, &self.piece));
+                    return is_written.then_some(bytes as i64).ok_or_else(Ask::default);
+                }
+                Answer::Data { pieces, from } => {
+                    let (copied, is_whole) = copy(&pieces, &memory, at);
+                    if is_whole {
+                        return Ok(copied as i64);
+                    }
+                    // Home knows what becomes of a buffer that cannot be written.
+                    if let Some(from) = from {
+                        delegations.with(|client| client.set_offset(caller.table, fd, from));
+                    }
+                    return Err(Ask::default());
+                }
+                Answer::Missing { id, range, source } => {
+                    match source
+                        .and_then(|source| self.supervisor.contents.read(&source, range.clone()))
+                    {
+                        Some(content) => {
+                            delegations.with(|client| client.supply(id, range.start, content))
+                        }
+                        None => {
+                            let since = Instant::now();
+                            delegations.with(|client| client.fetch(caller, id, range));
+                            delegations.flush();
+                            delegations.await_updates(applied + 1);
+                            if let Some(link) = lock(&thread.link).as_mut() {
+                                link.stopwatch
+                                    .has_read(fd, since.elapsed(), &mut link.sender);
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Has `execute` make a call that is not answered here, which asks for delegations.
+    pub(crate) fn at_home(
+        &mut self,
+        thread: &Thread,
+        (row, args): (&Row, &[u64; 6]),
+        ask: Ask,
+        execute: impl FnOnce(&mut Worker) -> Verdict,
+    ) -> Verdict {
+        let caller = self.supervisor.caller(thread);
+        let ticket = self
+            .supervisor
+            .delegations
+            .with(|client| client.begin(&caller, row.effect_of(args), row.affected(args)));
+        self.ask = (ask != Ask::default()).then_some(ask);
+        let verdict = execute(self);
+        let result = match verdict {
+            Verdict::Answer(result) => Some(result),
+            Verdict::Native | Verdict::Gone => None,
+        };
+        let mut ends = [[0; 4]; 2];
+        let has_pipe = matches!(
+            (row.nr.into(), result),
+            (libc::SYS_pipe | libc::SYS_pipe2, Some(0))
+        ) && thread.process.is_alone()
+            && thread
+                .memory()
+                .read(args[0], ends.as_flattened_mut())
+                .is_ok();
+        let caller = Caller {
+            epoch: self.epoch.take(),
+            ..self.supervisor.caller(thread)
+        };
+        let reply = self.reply.take();
+        self.supervisor.delegations.with(|client| {
+            if has_pipe {
+                client.made_pipe(caller.table, ticket, ends.map(i32::from_ne_bytes));
+            }
+            client.end(&caller, ticket, result, reply);
+        });
+        self.ask = None;
+        verdict
+    }
+
+    /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
+    pub(super) fn end_transient(&self, thread: &Thread) {
+        let table = thread.process.table;
+        match self
+            .supervisor
+            .delegations
+            .with(|client| client.stream(table))
+        {
+            // The thread's next call reports a lost connection.
+            Some((_, true)) => drop(lock(&thread.link).as_mut().map(|link| link.barrier())),
+            _ => self
+                .supervisor
+                .delegations
+                .with(|client| client.end_transient(table)),
+        }
+    }
+}
+
+impl Supervisor {
+    /// Returns the number of signals that the process has got, if only its calls show how far `thread` is.
+    fn epoch(&self, thread: &Thread) -> Option<u64> {
+        let process = &thread.process;
+        (process.is_alone() && !self.shares_memory(thread)).then(|| process.arrivals.load(SeqCst))
+    }
+}
+
+/// Copies `pieces` to address `at`. Returns how many bytes, and whether those were all.
+fn copy(pieces: &[Piece], memory: &dyn GuestMemory, at: u64) -> (u64, bool) {
+    let mut copied = 0;
+    let is_whole = pieces.iter().all(|piece| {
+        copied += piece.len() as u64;
+        memory
+            .write(at + copied - piece.len() as u64, piece)
+            .is_ok()
+    });
+    (copied, is_whole)
+}

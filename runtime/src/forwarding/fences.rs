@@ -1,0 +1,95 @@
+//! Orders the frames of a thread's lane against those of other lanes: the log, recalls, and changes of shared objects.
+
+use std::sync::Arc;
+
+use protocol::{Frame, Kind, LaneError, Sender};
+use vfs::client::TableId;
+
+use crate::files::delegations::Delegations;
+use crate::files::shared_objects::SharedObjects;
+
+/// What one lane has told home to wait for.
+pub(crate) struct Fences {
+    objects: Arc<SharedObjects>,
+    /// After how many messages about shared objects the next frame follows.
+    objects_told: u64,
+    delegations: Arc<Delegations>,
+    /// The descriptor table of the lane's thread.
+    pub(crate) table: TableId,
+    /// After which entry of the log the next frame follows. `None`: the lane is bound to no thread.
+    log_told: Option<u64>,
+    /// The process had rights at the last request that end with its reply.
+    has_transient: bool,
+}
+
+impl Fences {
+    pub(crate) fn new(objects: &Arc<SharedObjects>, delegations: &Arc<Delegations>) -> Fences {
+        Fences {
+            objects: Arc::clone(objects),
+            objects_told: 0,
+            delegations: Arc::clone(delegations),
+            table: 0,
+            log_told: None,
+            has_transient: false,
+        }
+    }
+
+    /// The lane gets another thread.
+    pub(super) fn bind(&mut self) {
+        (self.table, self.log_told) = (0, Some(0));
+    }
+
+    /// Sends the log with the changes of the thread's table, and has home apply it before the next frame of `sender`.
+    pub(super) fn put_after_log(&mut self, sender: &mut Sender) {
+        let (table, Some(told)) = (self.table, self.log_told) else {
+            return;
+        };
+        let (last, has_unsent, has_transient) = self.delegations.with(|client| {
+            (
+                client.sync(table),
+                client.has_unsent(),
+                client.has_transient(table),
+            )
+        });
+        self.has_transient = has_transient;
+        if has_unsent {
+            self.delegations.flush();
+        }
+        if last != told {
+            self.log_told = Some(last);
+            // The next frame fails, too.
+            let _ = sender.queue(Kind::After, last);
+        }
+    }
+
+    /// Has home receive `told` messages about shared objects before the next frame of `sender`.
+    pub(super) fn put_after_changes(
+        &mut self,
+        told: u64,
+        sender: &mut Sender,
+    ) -> Result<(), LaneError> {
+        if told == std::mem::replace(&mut self.objects_told, told) {
+            return Ok(());
+        }
+        sender.begin().extend_from_slice(&told.to_le_bytes());
+        sender.queue(Kind::Objects, 0)
+    }
+
+    /// Waits for what `fence`, a frame of home, puts before the next answer.
+    pub(super) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
+        match (fence.kind, fence.payload.first_chunk()) {
+            (Kind::After, _) => self.delegations.await_updates(fence.request),
+            (_, Some(count)) => self.objects.await_changes(u64::from_le_bytes(*count)),
+            (_, None) => return Err(LaneError::Refused("no count of changes")),
+        }
+        Ok(())
+    }
+
+    /// An answer has arrived.
+    pub(super) fn answered(&mut self) {
+        if std::mem::take(&mut self.has_transient) {
+            self.delegations
+                .with(|client| client.end_transient(self.table));
+        }
+    }
+}

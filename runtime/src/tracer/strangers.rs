@@ -1,0 +1,47 @@
+//! Signals that a process of the host sends to a body, as a shutdown does to all. They are not the program's.
+
+use sys::errno::ERESTARTNOHAND;
+use sys::ptrace::{self, SignalInfo};
+use sys::thread::lock;
+
+use super::{Result, Tracer};
+use crate::guest::Thread;
+use crate::signals::{SI_TKILL, SI_USER};
+
+/// `si_code` of sigqueue(3).
+const SI_QUEUE: i32 = -1;
+
+/// Whether a signal with these details was sent from outside the guests' namespace, which shows as pid 0.
+pub(super) fn is_from_outside(info: &SignalInfo) -> bool {
+    let word = |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
+    [SI_USER, SI_TKILL, SI_QUEUE].contains(&word(8)) && word(16) == 0
+}
+
+/// Whether the runtime has sent `signal` to `thread` or its process.
+fn is_expected(thread: &Thread, signal: i32) -> bool {
+    let process = &thread.process;
+    let incoming = lock(&process.incoming);
+    let mut sent = incoming.iter().filter(|sent| sent.signal == signal);
+    process.holds(signal) || sent.any(|sent| [0, thread.tid].contains(&sent.tid))
+}
+
+impl Tracer {
+    /// Discards the signal that thread `outer` is about to receive if a stranger has sent it. Returns whether it did.
+    pub(super) fn discard_strange(&mut self, outer: i32, signal: i32) -> Result<bool> {
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return Ok(false);
+        };
+        if is_expected(&thread, signal) || !is_from_outside(&ptrace::signal_info(outer)?) {
+            return Ok(false);
+        }
+        let rest = self.shortenings.interrupted(outer)?;
+        self.end_suspension(outer, &thread)?;
+        let mut regs = ptrace::registers(outer)?;
+        if regs.orig_rax as i64 >= 0 && regs.rax as i64 == -i64::from(libc::EINTR) {
+            // The call is repeated, unless a handler runs first.
+            regs.rax = ERESTARTNOHAND as u64;
+            ptrace::set_registers(outer, &regs)?;
+        }
+        self.shortenings.resume(outer, rest).map(|()| true)
+    }
+}

@@ -1,0 +1,160 @@
+//! What a host keeps of its guests' files beyond their jobs: `mosctl cache`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use homenode_tests::cluster::{Cluster, Node};
+use serde_json::Value;
+
+const FILES: usize = 24;
+const FILE_BYTES: usize = 100_000;
+
+/// Two nodes. The second one may not use the files that it sees of the first, because they are private.
+fn cluster(config: &str) -> Cluster {
+    let cluster = Cluster::of(2, config);
+    in_work(
+        &cluster,
+        &format!(
+            "umask 077; for n in $(seq {FILES}); do head -c {FILE_BYTES} /dev/urandom > $n; done; sleep 1.1"
+        ),
+    );
+    cluster
+}
+
+fn in_work(cluster: &Cluster, script: &str) -> String {
+    let top = cluster.directory().display();
+    let before = format!("export HOMENODE_CACHE={top}/history; mkdir -p {top}/work; cd {top}/work");
+    cluster.node(1).script(&format!("{before}; {script}")).ok()
+}
+
+/// Reads all files on the second node, and returns the bytes that the job has sent there.
+fn read_all(cluster: &Cluster) -> usize {
+    let job = "mosexec --on n2 --lock --report -- sha256sum * 2> ../report";
+    assert_eq!(in_work(cluster, job), in_work(cluster, "sha256sum *"));
+    let carried = in_work(
+        cluster,
+        "awk '$2 == \"carried\" { print $3 $4 }' ../report | numfmt --from auto --suffix B",
+    );
+    carried
+        .trim_end_matches(['B', '\n'])
+        .parse()
+        .expect("bytes")
+}
+
+fn cached_files(node: &Node) -> usize {
+    let parts: Value = serde_json::from_str(&node.mosctl(&["cache", "--json"]).ok()).expect("JSON");
+    let parts = parts.as_array().expect("a list").iter();
+    parts
+        .map(|part| part["files"].as_u64().expect("a count") as usize)
+        .sum()
+}
+
+/// Runs the job until the second node has all its files.
+fn fill(cluster: &Cluster) -> Vec<PathBuf> {
+    assert!(read_all(cluster) > FILES * FILE_BYTES);
+    let root = cluster.node(2).directory().join("state/cache");
+    let entries = || {
+        let partitions = fs::read_dir(&root).into_iter().flatten().flatten();
+        let all =
+            partitions.flat_map(|one| fs::read_dir(one.path()).expect("a partition").flatten());
+        let ours = all.filter(|entry| {
+            entry
+                .metadata()
+                .is_ok_and(|meta| meta.len() == FILE_BYTES as u64)
+        });
+        Vec::from_iter(ours.map(|entry| entry.path()))
+    };
+    homenode_tests::cluster::wait_for(|| entries().len() == FILES, || format!("{:?}", entries()));
+    entries()
+}
+
+#[test]
+fn a_second_job_is_sent_only_what_has_changed() {
+    let cluster = cluster("");
+    fill(&cluster);
+    assert!(cached_files(cluster.node(2)) >= FILES);
+    assert!(cluster.node(2).mosctl(&["cache"]).ok().contains("n1"));
+    in_work(
+        &cluster,
+        "echo more >> 7; printf x | dd of=8 conv=notrunc status=none",
+    );
+    let sent = read_all(&cluster);
+    assert!(sent < FILES * FILE_BYTES / 2, "{sent}");
+}
+
+#[test]
+fn a_long_file_that_was_read_is_not_sent_again() {
+    const BYTES: usize = 20 << 20;
+    let cluster = cluster("");
+    in_work(
+        &cluster,
+        &format!("rm *; umask 077; head -c {BYTES} /dev/urandom > long"),
+    );
+    assert!(read_all(&cluster) >= BYTES);
+    let cached = || cluster.node(2).mosctl(&["cache", "--json"]).ok();
+    let stored = || {
+        in_work(
+            &cluster,
+            &format!(
+                "find {} -size {BYTES}c",
+                cluster.node(2).directory().display()
+            ),
+        )
+    };
+    homenode_tests::cluster::wait_for(|| !stored().is_empty(), cached);
+    let sent = read_all(&cluster);
+    assert!(sent < BYTES / 4, "{sent}");
+    in_work(
+        &cluster,
+        "printf x | dd of=long bs=1 seek=9999999 conv=notrunc status=none",
+    );
+    assert!(read_all(&cluster) >= BYTES);
+}
+
+#[test]
+fn a_cleared_cache_is_filled_again() {
+    let cluster = cluster("");
+    fill(&cluster);
+    drop(cluster.node(2).mosctl(&["cache", "--clear"]).ok());
+    assert_eq!(cached_files(cluster.node(2)), 0);
+    fill(&cluster);
+}
+
+#[test]
+fn damaged_entries_are_fetched_again() {
+    let cluster = cluster("");
+    for (number, entry) in fill(&cluster).iter().enumerate() {
+        match number % 4 {
+            0 => fs::write(entry, vec![0; FILE_BYTES]),
+            1 => fs::write(entry, "short"),
+            2 => fs::remove_file(entry).and_then(|()| fs::create_dir(entry)),
+            _ => {
+                fs::remove_file(entry).and_then(|()| std::os::unix::fs::symlink("/dev/zero", entry))
+            }
+        }
+        .expect("damage");
+    }
+    assert!(read_all(&cluster) > FILES * FILE_BYTES);
+    in_work(
+        &cluster,
+        "find ../history -type f -exec sh -c 'head -c 9999 /dev/urandom > $0' {} ';'",
+    );
+    read_all(&cluster);
+}
+
+#[test]
+fn a_cache_that_cannot_be_written_is_no_fault() {
+    let cluster = cluster("");
+    let root = cluster.node(2).directory().join("state/cache");
+    fs::write(root, "no directory").expect("a file in its place");
+    read_all(&cluster);
+    assert!(read_all(&cluster) > FILES * FILE_BYTES);
+}
+
+#[test]
+fn the_configuration_turns_it_off() {
+    let cluster = cluster("[guests]\ncache_mib = 0");
+    read_all(&cluster);
+    assert!(read_all(&cluster) > FILES * FILE_BYTES);
+    assert_eq!(cached_files(cluster.node(2)), 0);
+}
