@@ -33,6 +33,8 @@ const NOT_HERE: u8 = 0;
 const HERE: u8 = 1;
 /// No longer needed. The next idle thread of the deputy unmaps it.
 const DUE: u8 = 2;
+/// A thread is unmapping it. No other may do so again: the deputy maps memory for calls into the gaps.
+const DROPPING: u8 = 3;
 
 impl Kept {
     /// Creates that of a process that has just become a deputy.
@@ -71,7 +73,7 @@ impl Kept {
 
     /// Whether the body still needs some of it.
     pub(crate) fn is_needed(&self) -> bool {
-        self.state.load(Ordering::SeqCst) == HERE || lock(&self.offer).is_some()
+        matches!(self.state.load(Ordering::SeqCst), HERE | DROPPING) || lock(&self.offer).is_some()
     }
 
     /// Returns where pages are that follow the image, if not here.
@@ -112,7 +114,7 @@ impl Kept {
     pub(crate) fn begin_drop(&self) -> Option<Vec<(u64, u64)>> {
         let mine = self
             .state
-            .compare_exchange(DUE, HERE, Ordering::SeqCst, Ordering::SeqCst);
+            .compare_exchange(DUE, DROPPING, Ordering::SeqCst, Ordering::SeqCst);
         mine.ok().map(|_| lock(&self.ranges).clone())
     }
 
@@ -140,5 +142,24 @@ impl Kept {
     /// Records that these ranges have been mapped.
     pub(crate) fn add_mapped(&self, ranges: &[(u64, u64)]) {
         lock(&self.ranges).extend(ranges);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_unmapped_once() {
+        let kept = Kept::default();
+        kept.begin_map();
+        kept.add_mapped(&[(0x1000, 0x2000)]);
+        kept.make_due();
+        assert_eq!(kept.begin_drop(), Some(vec![(0x1000, 0x2000)]));
+        kept.make_due();
+        assert_eq!(kept.begin_drop(), None);
+        kept.is_dropped();
+        kept.make_due();
+        assert_eq!(kept.begin_drop(), None);
     }
 }
