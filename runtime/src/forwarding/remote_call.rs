@@ -168,6 +168,10 @@ impl Worker {
             // The deputy was stopped for something that the guest does not see: natively the call
             // would have continued.
             let restarts = RESTARTS.contains(&answer.result);
+            if restarts && !interruptible {
+                // Its caller would take the code for an answer, also in a process that leaves.
+                continue;
+            }
             if (answer.result == EINTR || restarts) && !signals::is_due(thread, temporary) {
                 self.has_waited |= answer.result == EINTR;
                 if thread.process.is_leaving() {
