@@ -270,8 +270,12 @@ pub(crate) fn paragraph(row: &Row) -> String {
     };
     let sharing = process.sharing.as_deref().map(job::shown);
     let sharing = sharing.map_or(String::new(), |text| format!(" {text}"));
+    let exposed = process.exposed.as_deref().map(job::shown);
+    let exposed = exposed.map_or(String::new(), |why| {
+        format!(" It is exposed, and would end with its host: {why}.")
+    });
     format!(
-        "Process {pid} ({command}) of user {user} has run for {stay} {place}. {moves} {may}{sharing}"
+        "Process {pid} ({command}) of user {user} has run for {stay} {place}. {moves} {may}{sharing}{exposed}"
     )
 }
 

@@ -222,6 +222,7 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
         | Request::Start { .. }
         | Request::Place { .. }
         | Request::Why { .. }
+        | Request::Recovered { .. }
         | Request::Ran { .. } => Ok(()),
         _ => bail!("user {user} may not do this: ask root"),
     }
@@ -293,6 +294,18 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::Why { pid } => Ok(Reply::Why(balancer::explain(daemon, pid))),
         Request::Ran { runs } => {
             program_profiles::learn(daemon, &runs);
+            Ok(Reply::Done)
+        }
+        Request::Recovered { pid, node, lost_ms } => {
+            let node = lock(&daemon.members)
+                .by_name(&node)
+                .map(|member| member.name.clone());
+            let (node, lost) = (node.context("there is no such node")?, lost_ms as f64 / 1e3);
+            daemon.counters.recoveries.add(1);
+            daemon.counters.lost_ms.add(lost_ms);
+            daemon.event(&format!(
+                "process {pid} has outlived node {node}, and repeats {lost:.1} s of work"
+            ));
             Ok(Reply::Done)
         }
         Request::Drain { closed } => {
@@ -420,6 +433,7 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
         pid: std::process::id(),
         lanes: lanes(daemon),
         processor: daemon.config.processor.clone(),
+        survive: daemon.config.survive,
         nodes,
     })
 }

@@ -64,6 +64,8 @@ pub struct Config {
     pub memory: Option<u64>,
     /// What programs that start here may use of processors; all if `None`.
     pub processor: Option<String>,
+    /// Whether jobs that start here run as with `mosexec --survive`.
+    pub survive: bool,
     /// Limits for guests of other nodes.
     pub guests: Guests,
     /// Decisions about where programs run.
@@ -123,6 +125,7 @@ impl Default for Config {
             secret: None,
             memory: None,
             processor: None,
+            survive: false,
             guests: Guests::default(),
             balance: Balance::default(),
             users: BTreeMap::new(),

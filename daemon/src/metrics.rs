@@ -30,6 +30,9 @@ pub(crate) struct Counters {
     pub(crate) received: Traffic,
     /// Calls that this node's jobs have forwarded.
     pub(crate) calls: Count,
+    /// Processes of this node that have outlived a host, and the work that they have lost.
+    pub(crate) recoveries: Count,
+    pub(crate) lost_ms: Count,
     /// Movements by our order, by reason and whether the process has moved.
     moves: Mutex<BTreeMap<(Why, bool), u64>>,
 }
@@ -278,6 +281,16 @@ const FIGURES: &[Figure] = &[
             };
             moves.iter().map(sample).collect()
         },
+    ),
+    counter(
+        "recoveries",
+        "Processes of this node's jobs that have outlived their host",
+        |seen| plain(seen.counters.recoveries.get() as f64),
+    ),
+    counter(
+        "recovery_lost_seconds",
+        "Work that such processes have had to repeat",
+        |seen| plain(seen.counters.lost_ms.get() as f64 / 1e3),
     ),
     counter(
         "forwarded_calls",

@@ -21,7 +21,7 @@ use crate::migration::retained_memory::Kept;
 use crate::pending_signals::set::{Waiting, has_due_signal};
 use crate::placement::traffic::GuestTraffic;
 use crate::procfs::open_files::OpenFiles;
-use crate::rerun::Rerun;
+use crate::recovery::Recovery;
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
 const LOWEST_RESULT: i64 = -4095;
@@ -92,8 +92,8 @@ pub(crate) struct Deputy {
     pub(crate) parent: AtomicI32,
     /// Image of the process until its body runs: if that fails, the process resumes at home.
     pub(crate) image: Mutex<Option<Arc<Captured>>>,
-    /// Whether its program can start again if its host is lost.
-    pub(crate) rerun: Rerun,
+    /// What it continues from if its host is lost.
+    pub(crate) recovery: Recovery,
     /// Memory retained until the body has all of it.
     pub(crate) kept: Kept,
     /// Whether it has been forked and its host has bound no lane to it yet: its body may not exist.
@@ -181,7 +181,7 @@ impl Deputy {
             signals: 0.into(),
             parent: 0.into(),
             image: Mutex::default(),
-            rerun: Rerun::default(),
+            recovery: Recovery::default(),
             kept: Kept::default(),
             lacks_body: false.into(),
             has_begun: false.into(),

@@ -3,6 +3,7 @@
 pub(crate) mod accept;
 pub(crate) mod body_queries;
 pub(crate) mod body_usage;
+mod heartbeat;
 pub(crate) mod host;
 pub(crate) mod launch;
 pub(crate) mod nodes;

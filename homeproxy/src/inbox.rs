@@ -16,6 +16,7 @@ use crate::deputy::Deputy;
 use crate::hosts::host::Host;
 use crate::migration::postcopy_in::Arrival;
 use crate::migration::precopy_out::Precopy;
+use crate::recovery::journal::Patches;
 
 /// Orders to the tracer that it has not taken yet.
 pub(crate) struct Inbox {
@@ -47,6 +48,8 @@ pub(crate) enum Order {
         to: Destination,
         done: Done,
     },
+    /// This call waits for a snapshot of its process.
+    Snapshot { tid: i32, request: u64 },
     /// Take a checkpoint.
     Save { pid: i32, done: Sender<Taken> },
     /// List all processes.
@@ -67,7 +70,7 @@ pub(crate) enum Order {
     },
     /// A guest is about to map shared memory: check whether processes at home do.
     WatchAttachers { done: Sender<()> },
-    /// A host is lost: end its guests.
+    /// A host is lost: recover its guests, or end them.
     HostLost { host: Arc<Host>, reason: String },
 }
 
@@ -78,6 +81,8 @@ pub(crate) struct Returned {
     pub(crate) deputy: Arc<Deputy>,
     pub(crate) image: Image,
     pub(crate) pages: Vec<u8>,
+    /// What calls have written since the image was captured.
+    pub(crate) patches: Patches,
     /// When the whole image had arrived.
     pub(crate) since: Instant,
     /// Receives whether the process runs elsewhere.

@@ -12,7 +12,7 @@
 //! | features | `inbox.rs` | what other threads ask of the tracer |
 //! | | `deputies.rs`, `deputy.rs` | processes whose user code is elsewhere |
 //! | | `pending_signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
-//! | | `rerun` | programs that start again when their host is lost |
+//! | | `recovery` | snapshots, from which guests continue when their host is lost |
 //! | | `delegations` | what hosts may do with files, and their logs |
 //! | | `files` | mapped files, shared objects, shortcuts of pipes |
 //! | | `migration` | images and pages on the wire |
@@ -35,7 +35,7 @@ mod migration;
 mod pending_signals;
 mod placement;
 mod procfs;
-mod rerun;
+mod recovery;
 mod rlimits;
 #[cfg(test)]
 mod tests;

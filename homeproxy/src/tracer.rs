@@ -37,9 +37,11 @@ mod precopy_out;
 mod process;
 pub(crate) mod process_list;
 mod recall;
+mod recover;
 mod refused_instructions;
 mod send_back;
 mod signal_delivery;
+mod snapshots;
 mod tracee;
 
 use std::collections::HashMap;
@@ -106,6 +108,10 @@ pub(crate) struct Tracer {
     attachers: attachers::Attachers,
     /// Hosts that are about to end.
     evacuations: Vec<evacuation::Evacuation>,
+    /// Hosts that are lost, and have guests left.
+    losses: Vec<host_loss::Loss>,
+    /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
+    snapshots_until: Option<Instant>,
     /// When the processes that run apart were last looked at; `None`: there are none.
     apart_look: Option<Instant>,
 }
@@ -146,6 +152,8 @@ impl Tracer {
             beginnings: HashMap::new(),
             attachers: attachers::Attachers::default(),
             evacuations: Vec::new(),
+            losses: Vec::new(),
+            snapshots_until: setup.survive.then(Instant::now),
             apart_look: None,
         };
         if setup.shuffle_ms.is_some() {
@@ -221,6 +229,8 @@ impl Tracer {
         self.send_begun();
         self.look_at_sharers();
         self.continue_evacuations();
+        self.continue_losses();
+        self.take_due_snapshots();
         let now = Instant::now();
         let Some((interval, next)) = self.shuffle else {
             return;
@@ -249,6 +259,8 @@ impl Tracer {
             self.attachers.until(),
             self.sharers_until(),
             self.evacuations_until(),
+            self.losses_until(),
+            self.snapshots_until,
             shuffle,
         ];
         let Some(next) = due.into_iter().flatten().min() else {
@@ -531,6 +543,9 @@ impl Tracer {
         };
         // If the request has not arrived yet, its lane asks again.
         thread.interrupt.store(request, Ordering::SeqCst);
+        if self.job.setup.survive {
+            thread.deputy.recovery.wake();
+        }
         self.end_call(tid, request)
     }
 

@@ -86,6 +86,9 @@ pub(crate) struct Args {
     /// Let every write wait until home has made it
     #[arg(long)]
     pub(crate) no_write_behind: bool,
+    /// Keep snapshots at home, so that the job continues when a host is lost
+    #[arg(long, conflicts_with = "apart")]
+    pub(crate) survive: bool,
     /// Keep processes that share memory on one node
     #[arg(long)]
     pub(crate) together: bool,
@@ -217,6 +220,7 @@ impl Args {
                 others,
             }),
             withheld,
+            survive: self.survive || status.survive && !self.apart,
         })
     }
 
@@ -260,6 +264,7 @@ impl Args {
             node,
             cluster: None,
             withheld: self.withheld(None),
+            survive: self.survive,
         })
     }
 }
@@ -272,6 +277,8 @@ pub(crate) struct Place {
     pub(crate) cluster: Option<Cluster>,
     /// Features of processors that programs are to do without.
     pub(crate) withheld: Features,
+    /// Whether the job keeps snapshots, by its options or the node's configuration.
+    pub(crate) survive: bool,
 }
 
 fn is_host(word: &str) -> Result<bool, String> {

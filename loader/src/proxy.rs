@@ -65,6 +65,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         node,
         cluster,
         withheld,
+        survive,
     } = args.place()?;
     let log = std::env::var("HOMENODE_LOG")
         .ok()
@@ -90,7 +91,8 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         read_ahead: !args.no_read_ahead,
         path_cache: args.path_cache,
         write_behind: !args.no_write_behind,
-        sharers: match args.together {
+        survive,
+        sharers: match args.together || survive {
             true => Some(Sharers::Together),
             false => args.apart.then_some(Sharers::Apart),
         },

@@ -62,6 +62,7 @@ impl Dispositions {
 }
 
 /// A signal that was sent into the body and is not yet delivered, with its original details.
+#[derive(Clone)]
 pub(crate) struct Incoming {
     /// The thread that it is meant for, by its id at home; 0: the process, whichever thread it was sent to.
     pub(crate) tid: i32,

@@ -271,7 +271,11 @@ pub(crate) fn take_incoming(process: &Process, tid: i32, signal: i32) -> Option<
 }
 
 /// Dequeues as the kernel does: what is pending for the thread precedes what is pending for its process.
-fn take_next(incoming: &mut VecDeque<Incoming>, tid: i32, signal: i32) -> Option<Incoming> {
+pub(crate) fn take_next(
+    incoming: &mut VecDeque<Incoming>,
+    tid: i32,
+    signal: i32,
+) -> Option<Incoming> {
     let of = |tid| {
         incoming
             .iter()

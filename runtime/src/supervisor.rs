@@ -88,6 +88,8 @@ pub(crate) struct Supervisor {
     pub(crate) delegations: Arc<Delegations>,
     /// Whether writes may return before home has made them.
     pub(crate) writes_behind: bool,
+    /// Whether home keeps snapshots of the guests.
+    pub(crate) survive: bool,
     /// Of all pipes between guests.
     pub(crate) shortcuts: Shortcuts,
     /// Files that guests share.
@@ -182,7 +184,8 @@ impl Supervisor {
             files,
             large_files: LargeFiles::new(setup, bodies),
             delegations,
-            writes_behind: setup.write_behind && setup.read_ahead,
+            writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
+            survive: setup.survive,
             shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
             spare: Mutex::default(),

@@ -24,6 +24,7 @@ mod robust_futexes;
 mod segments;
 mod send_home;
 mod signal_delivery;
+mod snapshots;
 mod stop_threads;
 mod stopped_call;
 mod strangers;
@@ -101,6 +102,8 @@ pub(crate) struct Tracer {
     recall_later: HashMap<i32, Apart>,
     /// Processes (pid at home) whose memory is pre-copied home.
     preceding: HashMap<i32, precopy_out::Preceding>,
+    /// Processes (pid at home) of which home has a snapshot.
+    baselines: HashMap<i32, snapshots::Baseline>,
     /// Threads that may wait for a signal under a temporary mask.
     suspended: HashMap<i32, suspension::Suspended>,
     /// Threads that repeat an interrupted call.
@@ -137,6 +140,7 @@ impl Tracer {
             leaving: HashMap::new(),
             recall_later: HashMap::new(),
             preceding: HashMap::new(),
+            baselines: HashMap::new(),
             suspended: HashMap::new(),
             shortenings: Shortenings::new(is_executed_here),
         }

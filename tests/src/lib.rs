@@ -22,6 +22,7 @@ pub mod fuzz;
 mod guest;
 pub mod hosts;
 pub mod http;
+mod power_cuts;
 mod processes;
 mod random;
 mod run;

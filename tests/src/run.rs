@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use nix::pty::openpty;
 use nix::sys::prctl::set_child_subreaper;
 
+use crate::power_cuts::PowerCuts;
 use crate::processes::{self, Process};
 use crate::{Case, PATH, Status, Way, mosexec, tree};
 
@@ -118,6 +119,7 @@ pub struct Running {
     deadline: Instant,
     time_limit: Duration,
     ignored_files: Vec<&'static str>,
+    power_cuts: Option<PowerCuts>,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -195,6 +197,7 @@ impl Running {
             terminal = None;
         }
         Running {
+            power_cuts: (way == Way::Dying).then(|| PowerCuts::new(child.id().into())),
             child,
             status: None,
             directory,
@@ -287,6 +290,9 @@ impl Running {
         while !(self.take_status() && self.stdout.at_end() && self.stderr.at_end()) {
             if processes::has_zombie() {
                 processes::reap(self.unended().as_slice());
+            }
+            if let Some(cuts) = &mut self.power_cuts {
+                cuts.strike();
             }
             if Instant::now() >= self.deadline {
                 problems.push(self.describe_hang());

@@ -28,6 +28,8 @@ pub enum Way {
     AmongThree,
     /// As [`Way::AmongThree`], and moved to one of the others all the time.
     Wandering,
+    /// Under `--survive` among four nodes, and moved now and then. One host after another is killed while it has guests.
+    Dying,
 }
 
 impl Way {
@@ -69,6 +71,15 @@ impl Way {
                 "2",
                 "--on",
                 "2",
+            ]),
+            Way::Dying => Some(&[
+                "--survive",
+                "--embedded",
+                "4",
+                "--on",
+                "2",
+                "--shuffle",
+                "150",
             ]),
             Way::AmongThree => Some(&["--embedded", "3", "--on", "2"]),
             Way::Wandering => Some(&[

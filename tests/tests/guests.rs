@@ -57,6 +57,9 @@ macro_rules! guests {
             $(#[test] fn $name() { super::check(super::Way::Wandering, &super::guest(stringify!($name))) })*
             $(#[test] fn $bound() { super::check(super::Way::Wandering, &super::guest(stringify!($bound))) })*
         }
+        mod campaign_dying {
+            $(#[test] fn $name() { super::check(super::Way::Dying, &super::guest(stringify!($name))) })*
+        }
         // Elsewhere as all others.
         mod elsewhere_traced {
             $(#[test] fn $traced() { super::check(super::Way::Elsewhere, &super::guest(stringify!($traced))) })*
@@ -103,7 +106,9 @@ fn every_guest_program_is_listed() {
     let mut names = guest_names();
     names.retain(|name| !name.starts_with("scale_") && !name.starts_with("checkpoint_"));
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
-    names.retain(|name| name != "interrupted_calls" && name != "outgrown");
+    names.retain(|name| {
+        name != "interrupted_calls" && name != "outgrown" && name != "survive_chain"
+    });
     assert_eq!(names, listed);
 }
 

@@ -27,13 +27,29 @@ fn campaign_more_programs_move_between_machines_that_differ() {
     ]);
 }
 
+#[test]
+fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
+    let machines = [
+        ("KERNELS", "6.1 6.12 6.1"),
+        ("CPUS", "max max max"),
+        ("PATIENCE", "900"),
+    ];
+    run_scenario(&["losses"], &[], &machines);
+}
+
 /// Runs the scenario `moves`, which moves Python and whichever of its guest programs it is given.
 fn run(guests: &[&str]) {
+    run_scenario(&["moves", "jumps", "clocks.py"], guests, &[]);
+}
+
+/// `files`: the scenario, and what else of `machines/` it needs.
+fn run_scenario(files: &[&str], guests: &[&str], environment: &[(&str, &str)]) {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("machines");
     let programs = mosexec();
     let done = Command::new(scripts.join("run"))
-        .args(["moves", "jumps", "clocks.py"].map(|name| scripts.join(name)))
+        .args(files.iter().map(|name| scripts.join(name)))
         .args(guests.iter().copied().map(guest_program))
+        .envs(environment.iter().copied())
         .env("HOMENODE_BIN_DIR", programs.parent().expect("a directory"))
         .env("PATH", PATH)
         .output()

@@ -88,6 +88,28 @@ fn no_effect_is_had_twice() {
 }
 
 #[test]
+fn what_another_process_has_written_is_not_taken_back() {
+    let program =
+        "import os; os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL)\nwhile True: pass";
+    let running = Running::start(
+        &Case::new(["python3", "-BS", "-c", program]),
+        Way::Elsewhere,
+    );
+    let (runtime, file) = (
+        running.await_processes("homenode-runtime")[0].pid,
+        running.work().join("ready"),
+    );
+    wait_for(|| file.exists(), || "it is not ready".to_owned());
+    fs::write(&file, "foreign").expect("a file of our own");
+    kill(Pid::from_raw(runtime), Signal::SIGKILL).expect("a runtime");
+    let outcome = running.finish();
+    assert!(
+        outcome.status.as_shell() == 137 && outcome.files.contains_key("ready"),
+        "{outcome:?}"
+    );
+}
+
+#[test]
 fn a_compiler_starts_again() {
     let around = r#"for n in $(seq 2500); do echo "int f$n(int x) { return x * $n / (x + 1); }"; done > big.c
         cc1=$(gcc -print-prog-name=cc1); $cc1 -quiet -O2 big.c -o right

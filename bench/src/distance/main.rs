@@ -3,6 +3,7 @@
 mod costs;
 mod cpu_time;
 mod jobs;
+mod recovery;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -18,9 +19,10 @@ use clap::{Parser, ValueEnum};
 
 use jobs::Job;
 
-/// Select what is no job: the throughput of a move, and the check of the balancer's costs.
+/// Select what is no job: the throughput of a move, the check of the balancer's costs, and the time of a recovery.
 const MOVE: &str = "move";
 const COSTS: &str = "costs";
+const POWER_CUT: &str = "power-cut";
 /// Memory of the process that moves, in MiB.
 const MOVED_MIB: u32 = 256;
 /// Time after the start of a job at which `--becomes` changes the cable.
@@ -41,7 +43,8 @@ const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 struct Options {
     /// make, pool, xz, two-builds, small-files, walks, pipeline; for the far node: imports, compiles, tree,
     /// small-writes, read, write; move: 256 MiB of random memory / the cable's rate;
-    /// costs: measured times / what the balancer and the simulator charge
+    /// costs: measured times / what the balancer and the simulator charge;
+    /// power-cut: seconds until a process of 256 MiB runs again
     #[arg(default_values = ["make", "pool", "xz", MOVE])]
     jobs: Vec<String>,
     /// Time this shell command instead, in an empty directory
@@ -101,6 +104,10 @@ enum Way {
     Far,
     /// The same once more
     FarAgain,
+    /// mosexec --best --survive
+    Survive,
+    /// mosexec --on far --lock --survive
+    FarSurvive,
     /// mosexec without options
     Plain,
     /// mosexec --home
@@ -137,7 +144,7 @@ fn bench(options: &Options) -> Result<()> {
         _ => options
             .jobs
             .iter()
-            .filter(|name| ![MOVE, COSTS].contains(&name.as_str()))
+            .filter(|name| ![MOVE, COSTS, POWER_CUT].contains(&name.as_str()))
             .map(|name| Job::named(name))
             .collect::<Result<_>>()?,
     };
@@ -161,6 +168,11 @@ fn bench(options: &Options) -> Result<()> {
             let shares =
                 (0..options.runs).map(|_| Ok(least / costs::large_move(&pair, MOVED_MIB)?));
             show(MOVE, "/ rate", &shares.collect::<Result<Vec<_>>>()?, "");
+        }
+        if is_wanted(POWER_CUT) {
+            let times = (0..options.runs)
+                .map(|_| recovery::seconds(&Pair::start(setup)?, *shape, MOVED_MIB));
+            show(POWER_CUT, "s", &times.collect::<Result<Vec<_>>>()?, "");
         }
         if is_wanted(COSTS) {
             let pair = Pair::start(setup)?;
@@ -296,6 +308,11 @@ fn run(
         Way::Far | Way::FarAgain => {
             command.env("RUN", format!("mosexec {report} --on far --lock --"))
         }
+        Way::Survive => command.env("RUN", format!("mosexec {report} --best --survive --")),
+        Way::FarSurvive => command.env(
+            "RUN",
+            format!("mosexec {report} --on far --lock --survive --"),
+        ),
         Way::Plain => command.env("RUN", format!("mosexec {report} --")),
         Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
         Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),

@@ -10,6 +10,7 @@ pub mod copies;
 pub mod iovec;
 pub mod low_water;
 pub mod mmsg;
+pub mod next_call;
 pub mod receive_all;
 pub mod resume;
 pub mod short_reads;
@@ -446,7 +447,6 @@ pub(crate) fn is_about_to_call(regs: &Registers, nr: u32) -> bool {
 /// Whether stopped thread `tid` of this node is about to make that call, or to repeat it. A program may compute
 /// with the number of a call where calls have theirs, so its next instruction counts as well.
 pub fn is_next(tid: i32, unfinished: &Unfinished) -> bool {
-    const SYSCALL: [u8; 2] = [0x0f, 0x05];
     // ESRCH: the thread has ended.
     let Ok(regs) = ptrace::registers(tid) else {
         return false;
@@ -455,7 +455,7 @@ pub fn is_next(tid: i32, unfinished: &Unfinished) -> bool {
     regs.orig_rax == u64::from(unfinished.nr) && RESTARTS.contains(&(regs.rax as i64))
         || regs.rax == u64::from(unfinished.nr)
             && memory_of(tid)(regs.rip, &mut next)
-            && next == SYSCALL
+            && next == next_call::SYSCALL
 }
 
 /// Makes a thread with these registers return from the call that it is about to make.

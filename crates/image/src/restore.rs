@@ -2,6 +2,7 @@
 
 pub mod at_home;
 pub mod body;
+pub mod descriptors;
 pub mod init;
 pub mod precopy_target;
 pub mod remove_window;

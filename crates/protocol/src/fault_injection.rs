@@ -2,11 +2,14 @@
 //! so that tests can see the consequences.
 //!
 //! `HOMENODE_FAULT` names the points, separated by commas. Without it the only cost is reading a
-//! flag.
+//! flag. With `CRASH:N` a runtime is killed when it passes that one of [`CRASHES`] for the Nth time.
 
 use std::collections::HashSet;
 use std::io;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use nix::sys::signal::{Signal, raise};
 
 /// The points, in the order of a movement, and what a failure there means.
 pub const POINTS: &[&str] = &[
@@ -67,11 +70,32 @@ pub const POINTS: &[&str] = &[
     // The host has the vDSO of home: a copy of home's stands in its place.
     "same-vdso",
     //
+    // Writing a snapshot at home: the process is exposed.
+    "store",
+    //
     // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
     "pipe",
     //
     // A write that has returned already: a later call fails, or the process.
     "write-back",
+];
+
+/// Moments at which a host can be lost.
+pub const CRASHES: [&str; 7] = [
+    // It has received an image, but made no body.
+    "fetched",
+    // A body is about to run.
+    "running",
+    // Home has made a call, whose thread has not got the result.
+    "result",
+    // A process has stopped for a snapshot or a move.
+    "stopped",
+    // A part of its image is sent.
+    "amid-image",
+    // All of it is.
+    "sent",
+    // Home has answered that.
+    "answered",
 ];
 
 static WANTED: LazyLock<HashSet<String>> = LazyLock::new(|| {
@@ -89,4 +113,20 @@ pub fn point(name: &'static str) -> io::Result<()> {
         return Err(io::Error::other(format!("the fault \"{name}\" was wanted")));
     }
     Ok(())
+}
+
+/// Kills this process if that is wanted here and now.
+pub fn crash_point(name: &'static str) {
+    static CRASH: LazyLock<Option<(&str, AtomicU32)>> = LazyLock::new(|| {
+        let (name, count) = WANTED.iter().find_map(|wanted| wanted.split_once(':'))?;
+        Some((name, AtomicU32::new(count.parse().ok()?)))
+    });
+    debug_assert!(CRASHES.contains(&name));
+    if CRASH
+        .as_ref()
+        .is_some_and(|(wanted, left)| *wanted == name && left.fetch_sub(1, Relaxed) == 1)
+    {
+        // It cannot fail.
+        let _ = raise(Signal::SIGKILL);
+    }
 }

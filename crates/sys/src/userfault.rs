@@ -275,6 +275,14 @@ impl WriteWatch {
         let mut words = [start, bytes, REGISTER_MODE_WP, 0];
         self.userfault.ioctl(UFFDIO_REGISTER, &mut words)
     }
+
+    /// Has all pages of this registered range count as written.
+    ///
+    /// # Errors
+    /// As [`Userfault::protect`].
+    pub fn unprotect(&self, start: u64, bytes: u64) -> io::Result<()> {
+        self.userfault.protect(start, bytes, false)
+    }
 }
 
 /// Whether this kernel has [`WriteWatch`]es and lets us make one.

@@ -13,8 +13,8 @@ use crate::errno::Errno;
 use crate::memory::GuestMemory;
 use crate::row::Row;
 use crate::wire::{
-    ALWAYS, Allowance, CallHeader, LIMIT_COUNT, LIMIT_RESULT, LIMIT_WHOLE, OWN_MAPPING, OutRange,
-    RANGES_MAX, SLACK_BYTES_MAX, read_u32,
+    ALWAYS, Allowance, CallHeader, INTERNAL, LIMIT_COUNT, LIMIT_RESULT, LIMIT_WHOLE, OWN_MAPPING,
+    OutRange, RANGES_MAX, SLACK_BYTES_MAX, read_u32,
 };
 
 pub use crate::wire::{CALL_BYTES_MAX, Malformed, WireCall};
@@ -142,6 +142,7 @@ pub struct Marshalled {
     bytes_max: usize,
     /// The space must be a mapping of its own, whatever its size.
     kept: bool,
+    is_internal: bool,
 }
 
 impl Marshalled {
@@ -195,6 +196,12 @@ impl Marshalled {
         self.late = None;
         self.bytes_max = CALL_BYTES_MAX + SLACK_BYTES_MAX;
         self.kept = false;
+        self.is_internal = false;
+    }
+
+    /// Tells home whether the host would never interrupt this call.
+    pub fn set_internal(&mut self, is_internal: bool) {
+        self.is_internal = is_internal;
     }
 
     /// Number of the call that was marshalled last.
@@ -238,6 +245,9 @@ impl Marshalled {
         }
         if self.wants_own_mapping() {
             pointers |= OWN_MAPPING;
+        }
+        if self.is_internal {
+            pointers |= INTERNAL;
         }
         let header = CallHeader {
             nr: U32::new(self.nr),

@@ -44,6 +44,8 @@ pub const EXEC_WIRE_BYTES_MAX: usize = size_of::<CallHeader>() + EXEC_BYTES_MAX 
 
 /// Bit of the header's `pointers`: the space is to be a mapping of its own.
 pub(crate) const OWN_MAPPING: u32 = 1 << 31;
+/// In the same word: the host does not interrupt the call, since the guest would not repeat it.
+pub(crate) const INTERNAL: u32 = 1 << 30;
 
 /// Start of every encoded call.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -51,7 +53,7 @@ pub(crate) const OWN_MAPPING: u32 = 1 << 31;
 pub(crate) struct CallHeader {
     /// System call number.
     pub(crate) nr: U32,
-    /// Bit i set: argument i is an offset into the space. Bit 31: [`OWN_MAPPING`].
+    /// Bit i set: argument i is an offset into the space. Also [`OWN_MAPPING`] and [`INTERNAL`].
     pub(crate) pointers: U32,
     /// Number of relocations.
     pub(crate) relocations: U32,
@@ -162,6 +164,7 @@ pub struct WireCall<'a> {
     pub args: [u64; 6],
     pointers: u32,
     own_mapping: bool,
+    is_internal: bool,
     relocations: &'a [U32],
     ranges: &'a [OutRange],
     input: &'a [u8],
@@ -205,7 +208,8 @@ impl WireCall<'_> {
         let call = WireCall {
             nr: header.nr.get(),
             args: header.args.map(U64::get),
-            pointers: header.pointers.get() & !OWN_MAPPING,
+            pointers: header.pointers.get() & !(OWN_MAPPING | INTERNAL),
+            is_internal: header.pointers.get() & INTERNAL != 0,
             own_mapping,
             relocations,
             ranges,
@@ -271,6 +275,11 @@ impl WireCall<'_> {
     /// call writes nothing, so that there is nothing to [`collect`](Self::collect).
     pub fn wants_own_mapping(&self) -> bool {
         self.own_mapping
+    }
+
+    /// As set by [`Marshalled::set_internal`](crate::marshal::Marshalled::set_internal).
+    pub fn is_internal(&self) -> bool {
+        self.is_internal
     }
 
     /// Room the call needs in the deputy's data area, in bytes; at most

@@ -126,6 +126,8 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         seen,
         stay.as_ref().and_then(|stay| stay.refused.as_deref()),
     );
+    let guest = seen.deputy.as_ref().filter(|_| job.setup.survive);
+    let exposed = guest.and_then(|deputy| deputy.recovery.exposure());
     let calls = seen.deputy.as_ref();
     let calls = calls.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
     let left = job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
@@ -146,6 +148,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         rests: seen.rests,
         tied: seen.is_tied,
         sharing: seen.sharing.clone(),
+        exposed: exposed.map(|why| cut(&why)),
         why: why.map(|why| cut(&why)),
         cpu: home.cpu + abroad.map_or(0.0, |usage| usage.cpu) + left,
         cpu_there: there.map(|usage| usage.cpu),

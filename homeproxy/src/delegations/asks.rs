@@ -91,7 +91,7 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         is_stream: false,
     };
     match attrs.kind() {
-        libc::S_IFIFO | libc::S_IFCHR if asked.streams && writes => {
+        libc::S_IFIFO | libc::S_IFCHR if asked.streams && writes && !job.setup.survive => {
             let room = sys::room::of(&theirs).ok().filter(|room| *room > 0)?;
             return Some(OpenFile {
                 credit: room.min(STREAM_CREDIT_MAX) as u64,
@@ -109,9 +109,11 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
                 .inherited
                 .is_private(deputy.pid, fd, attrs.size().saturating_sub(offset));
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
+    // What others append too could not be taken back.
+    let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());
     if reads {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
-    } else if writes && asked.credit > 0 && job.setup.write_behind {
+    } else if writes && asked.credit > 0 && may_defer {
         file.credit = asked.credit.min(CREDIT_MAX);
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
         if attrs.size() == 0 && file.offset.is_some() {

@@ -103,7 +103,12 @@ fn apply(
             fd,
             offset,
             data,
-        } => drop(deputy(pid).inspect(|deputy| write(job, deputy, fd, offset, &data))),
+        } => {
+            if let Some(deputy) = deputy(pid) {
+                let write = || write(job, &deputy, fd, offset, &data);
+                deputy.recovery.write(&deputy, fd, offset, write);
+            }
+        }
         Op::ReturnCredit { pid, fd } => {
             drop(deputy(pid).inspect(|_| delegations.reservations.end(|key| *key == (pid, fd))))
         }
@@ -121,20 +126,22 @@ fn apply(
                 job.mapped.release_of(pid);
             }
         }
-        Op::Unmap { pid, device, inode } if deputy(pid).is_some() => {
-            job.mapped.unmap(pid, MappedInode { device, inode })
+        Op::Unmap { pid, device, inode } => {
+            let file = MappedInode { device, inode };
+            if deputy(pid).is_some_and(|deputy| !deputy.recovery.postpones_unmap(file)) {
+                job.mapped.unmap(pid, file);
+            }
         }
-        Op::Map { .. } | Op::Unmap { .. } => {}
+        Op::Map { .. } => {}
         Op::Deputy { pid, call } => {
             let opened = if let DeputyCall::Open { id, .. } = call {
                 file(id)
             } else {
                 None
             };
-            if let Some(deputy) = deputy(pid)
-                && let Some(_admitted) = deputy.rerun.admit_deferred(&call)
-            {
-                deputy.replay.push(call, opened)?;
+            if let Some(deputy) = deputy(pid) {
+                let queue = |call| deputy.replay.push(call, opened);
+                deputy.recovery.defer(&deputy, call, queue).transpose()?;
             }
         }
         Op::Barrier => {
@@ -168,9 +175,6 @@ fn read(job: &Job, host: &Host, (id, file): (DelegationId, &File), offset: u64, 
 
 /// Makes a write of a guest. After an error the descriptor's next write, fsync or close fails, as on NFS.
 fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) {
-    let Some(_admitted) = deputy.rerun.admit_write(fd) else {
-        return;
-    };
     // An error means that the process has been killed.
     let Ok(file) = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from) else {
         return;

@@ -112,7 +112,7 @@ fn call<const N: usize>(
     args: impl Fn(u64) -> [u64; N],
 ) -> i64 {
     let mut slot = thread.own_slot();
-    while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.rerun.is_undone() {
+    while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.recovery.is_frozen() {
         slot.data()[..data.len()].copy_from_slice(data);
         let at = thread.place.address + slot.data_offset();
         let result = slot.call(Call::new(nr, &args(at)));

@@ -9,12 +9,13 @@
 //! | point | features |
 //! |---|---|
 //! | before the call: [`Server::before`] | pending signals, files that home has open |
-//! | around it | the journal of [`rerun`](crate::rerun) |
+//! | around it | [`admission`] by the journal of the process's recovery |
 //! | behind it, in the same batch: [`run`] | high descriptors, pending signals |
 //! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests |
 //! | after the call: [`Server::after`] | getppid, `/proc/PID` of guests, CPU time |
 //! | before the answer: [`Server::grant`], [`Server::put_after_changes`] | delegations, shared objects |
 
+mod admission;
 mod requests;
 
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use crate::migration::image_receiver::Coming;
 use crate::pending_signals::{self, set};
 use crate::placement::traffic::LaneCounter;
 use crate::procfs;
+use crate::recovery::Request;
 
 /// Calls that a deputy makes in one go.
 type Batch = SmallVec<[Call; 4]>;
@@ -117,7 +119,8 @@ impl Server<'_> {
     /// A system call: any that the table can describe, execve included.
     fn call(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let mut parts = std::mem::take(&mut self.parts);
-        let call = WireCall::parse(joined(&mut parts, frame.payload))?;
+        let wire = joined(&mut parts, frame.payload);
+        let call = WireCall::parse(wire)?;
         let ask = self.ask.take();
         thread.deputy.call_counts.add(call.nr);
         self.meter.call(&call, thread.tid);
@@ -129,13 +132,17 @@ impl Server<'_> {
             return self.answer(frame, result, Some(thread));
         }
         thread.begins();
-        let mut slot = thread.own_slot();
-        let (pid, rerun) = (thread.deputy.pid, &thread.deputy.rerun);
-        let (false, Ok(pending)) = (
-            thread.is_over.load(Ordering::SeqCst),
-            rerun.before(pid, &call),
-        ) else {
-            return self.answer(frame, GONE, None);
+        let mut request = Request {
+            tid: thread.tid,
+            call: &call,
+            wire,
+            may_wait: self.job.setup.survive,
+        };
+        let (mut slot, admitted) = self.admit(&mut request, thread, frame.request);
+        let pending = match admitted {
+            Ok(pending) => pending,
+            Err(GONE) => return self.answer(frame, GONE, None),
+            Err(code) => return self.answer_call(frame, thread, (&call, None), code, slot),
         };
 
         self.before(&call, thread, &mut slot);
@@ -147,9 +154,9 @@ impl Server<'_> {
             Some(result)
         });
         let result = late_error.or(result).unwrap_or(GONE);
-        pending
-            .into_iter()
-            .for_each(|pending| rerun.after(pid, pending, result));
+        if let Some(pending) = pending {
+            self.record((&request, pending), thread, &mut slot, result);
+        }
 
         self.answer_call(frame, thread, (&call, ask), result, slot)?;
         if result != EXECUTED {

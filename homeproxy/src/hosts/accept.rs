@@ -8,13 +8,14 @@ use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
 use protocol::messages::pages::Opening;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::SMALL_STACK_BYTES;
 
 use super::host::{Abilities, Host};
 use super::open_lanes::Open;
 use crate::delegations::log;
 use crate::files::{parts, pipes};
 use crate::forwarding::server;
+use crate::hosts::heartbeat;
 use crate::inbox::Order;
 use crate::job::Job;
 use crate::migration::page_lanes;
@@ -152,7 +153,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 .first_chunk()
                 .map_or(0, |inode| u64::from_le_bytes(*inode));
             let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
-            lock(&host.buffered_pipes).insert(inode);
+            host.note_buffered(inode);
             let end = pipes::serve(inode, (sender, receiver), is_guest);
             return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
         }
@@ -181,6 +182,9 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             return tracing::warn!("a second control lane of node {} was refused", host.name);
         }
         tracing::debug!("runtime {pid} of node {node} is ready");
+        if job.setup.survive {
+            heartbeat::start(job, host);
+        }
         listen(job, host, receiver);
     }
 }
@@ -224,12 +228,6 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 }
             }
             Ok(message) => {
-                if let ToHome::BodyExited { pid, .. } = message {
-                    // Its end is on its way to the tracer: what it has written must stay.
-                    job.deputies
-                        .deputy_at(host, pid)
-                        .inspect(|deputy| _ = deputy.rerun.expose());
-                }
                 let host = Arc::clone(host);
                 job.inbox.order(Order::Said { host, message });
             }
@@ -237,7 +235,6 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
         }
     };
     host.lose(&format!("node {} is lost ({reason})", host.name));
-    crate::rerun::undo_all(job, host);
     let host = Arc::clone(host);
     job.inbox.order(Order::HostLost { host, reason });
 }

@@ -31,6 +31,9 @@ use crate::delegations::outbox::Outbox;
 use crate::files::message_count::MessageCount;
 use crate::lock_order::CONTROL;
 
+/// Most pipes that are remembered for a host.
+const PIPES_MAX: usize = 64 << 10;
+
 /// The supervisor on another node. It has a listener and a secret of its own: so each lane belongs
 /// to one host.
 pub(crate) struct Host {
@@ -55,8 +58,8 @@ pub(crate) struct Host {
     pub(crate) lanes: Lanes,
     /// Executables that were placed there, each with its first process.
     pub(crate) executables: Mutex<HashMap<PathBuf, i32>>,
-    /// Inodes of the pipes that have had a shortcut there.
-    pub(crate) buffered_pipes: Mutex<HashSet<u64>>,
+    /// Inodes of the pipes that have had a shortcut there. Beyond [`PIPES_MAX`] every pipe counts as one.
+    buffered_pipes: Mutex<HashSet<u64>>,
     /// Whether its silence is to be looked at.
     pub(crate) sent: Sent,
     /// The lane on which home asks about bodies.
@@ -245,6 +248,14 @@ impl Host {
         is_ready
     }
 
+    /// Notes that the content of a pipe is on this host.
+    pub(crate) fn note_buffered(&self, inode: u64) {
+        let mut pipes = lock(&self.buffered_pipes);
+        if pipes.len() < PIPES_MAX {
+            pipes.insert(inode);
+        }
+    }
+
     /// Whether process `pid` has a pipe open whose content has been on this host.
     pub(crate) fn has_buffered_for(&self, pid: i32) -> bool {
         let pipes = lock(&self.buffered_pipes);
@@ -253,7 +264,8 @@ impl Host {
             .flatten()
             .flatten();
         let mut files = open.filter_map(|link| std::fs::metadata(link.path()).ok());
-        files.any(|meta| meta.file_type().is_fifo() && pipes.contains(&meta.ino()))
+        let is_buffered = |inode| pipes.len() == PIPES_MAX || pipes.contains(&inode);
+        files.any(|meta| meta.file_type().is_fifo() && is_buffered(meta.ino()))
     }
 
     /// Whether the host is lost: it never takes guests again.
@@ -298,6 +310,19 @@ impl Host {
             .sent
             .await_silence(|| self.unanswered_for(), || self.is_lost())
         {
+            self.lanes.close();
+        }
+    }
+
+    /// Closes the lanes if the host has not acknowledged for `limit` what was sent, and this node is not to blame.
+    pub(super) fn limit_silence(&self, limit: Duration) {
+        let silence = self.unanswered_for().filter(|silence| *silence >= limit);
+        let stream = lock(&self.control).as_ref().map(|control| control.stream());
+        if silence
+            .zip(stream)
+            .is_some_and(|(silence, stream)| !absence::excuses(&stream, silence))
+        {
+            self.sent.give_up();
             self.lanes.close();
         }
     }

@@ -29,6 +29,11 @@ impl Sent {
         self.changed.notify_one();
     }
 
+    /// The host was silent for too long.
+    pub(super) fn give_up(&self) {
+        self.is_over.store(true, Ordering::SeqCst);
+    }
+
     /// Whether the lanes were closed because the host was silent.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
@@ -55,7 +60,7 @@ impl Sent {
                     break;
                 }
                 if silence >= SILENCE_MAX {
-                    self.is_over.store(true, Ordering::SeqCst);
+                    self.give_up();
                     return true;
                 }
                 std::thread::sleep(SILENCE_MAX - silence);

@@ -79,6 +79,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         read_ahead: true,
         path_cache: true,
         write_behind: true,
+        survive: false,
         sharers: None,
         command: Vec::new(),
         programs: String::new(),

@@ -106,7 +106,8 @@ impl Tracer {
                 if let Some(leader) = self.tracees.get(&pid).and_then(|t| t.thread.as_ref()) {
                     let deputy = Arc::clone(&leader.deputy);
                     let arrivals = &self.job.arrivals;
-                    if takes_later && arrivals.userfaults.is_some() {
+                    // Pages that follow would be lost with their host.
+                    if takes_later && arrivals.userfaults.is_some() && !self.job.setup.survive {
                         recall.offer = Some(Arc::new(arrivals.announce(&deputy.host)));
                     }
                     let later = recall.offer.as_ref().map(|offer| Follow {

@@ -22,7 +22,7 @@ use crate::hosts::Host;
 use crate::pending_signals::set::{self, Waiting};
 use crate::placement::ask_daemon;
 use crate::procfs::open_files::OpenFiles;
-use crate::rerun::Rerun;
+use crate::recovery::Recovery;
 
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
@@ -208,7 +208,7 @@ impl Tracer {
         });
         let deputy = Arc::new(Deputy {
             placement: start.image.placement,
-            rerun: Rerun::from(&start),
+            recovery: Recovery::at_execve(&start),
             image: Mutex::new(Some(start)),
             proc_files,
             waiting,

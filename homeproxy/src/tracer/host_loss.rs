@@ -1,75 +1,176 @@
-//! The loss of a host.
+//! The loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if they were in
+//! transit to it. The others end as if killed, and one of them tells its user why.
 
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
 
+use protocol::messages::control::ToHost;
 use sys::ptrace;
 
 use super::Tracer;
+use super::recover::Progress;
+use crate::deputy::Deputy;
 use crate::hosts::Host;
 use crate::user_message;
 
-impl Tracer {
-    /// Whether all that the program of process `pid` has done is undone, and no signal has gone to its host since.
-    fn starts_again(&self, pid: i32) -> bool {
-        let deputy = self
-            .job
-            .deputies
-            .deputy(pid)
-            .filter(|_| self.has_image(pid));
-        deputy.is_some_and(|deputy| deputy.rerun.is_undone() && deputy.signals.load(SeqCst) == 0)
-    }
+/// Longest time until the deputy of a covered guest is idle.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Intervals at which that is checked, and whether a stopped one has been continued.
+const BUSY_INTERVAL: Duration = Duration::from_millis(1);
+const STOPPED_INTERVAL: Duration = Duration::from_millis(100);
 
-    /// Handles the loss of a host. Its guests end as if killed, and one of them tells its user why.
-    /// Processes in transit to it are restored at home, and so are programs that [start again](crate::rerun).
+/// Lost bodies whose deputies are left.
+pub(super) struct Loss {
+    host: Arc<Host>,
+    /// The processes; `None`: all guests of the host.
+    only: Option<Vec<i32>>,
+    /// In words.
+    what: String,
+    /// Files that may lack what guests have written last.
+    incomplete: Vec<String>,
+    /// Guests that have been killed.
+    killed: HashSet<i32>,
+    is_told: bool,
+    next: Instant,
+    deadline: Instant,
+}
+
+impl Tracer {
     pub(super) fn host_lost(&mut self, host: &Arc<Host>, reason: &str) {
         let mut incomplete = self.job.delegations.lose(host);
         incomplete.extend(self.job.mapped.shared.host_lost(host));
-        let guests = self.tracees.iter().filter(|(tid, t)| **tid == t.pid);
-        let mut pids: Vec<i32> = guests.map(|(tid, _)| *tid).collect();
-        pids.retain(|pid| self.is_at(*pid, host));
-        // Begin with the command: it is the most likely to reach its user.
-        pids.sort_unstable_by_key(|pid| (*pid != self.command, *pid));
-        let node = &host.name;
-        tracing::info!("node {node} is lost ({reason})");
-        self.cancel_precopies_to(host, &format!("node {node} is lost ({reason})"));
-        let missing = match incomplete.as_slice() {
+        let what = format!("node {} is lost ({reason})", host.name);
+        tracing::info!("{what}");
+        self.cancel_precopies_to(host, &what);
+        self.begin_loss(host, None, what, incomplete);
+    }
+
+    /// Whether process `pid` is a guest of `host` that would continue without its body.
+    pub(super) fn outlives_body(&self, pid: i32, host: &Arc<Host>) -> bool {
+        let is_covered = |deputy: Arc<Deputy>| deputy.recovery.exposure().is_none();
+        self.job.setup.survive
+            && self.leads_at(pid, host)
+            && self.job.deputies.deputy(pid).is_some_and(is_covered)
+    }
+
+    pub(super) fn is_recovering(&self, pid: i32) -> bool {
+        let deputy = self.job.deputies.deputy(pid);
+        deputy.is_some_and(|deputy| deputy.recovery.is_frozen())
+    }
+
+    /// Recovers process `pid`, and those that share its memory, from a host that is still there.
+    pub(super) fn body_lost(&mut self, pid: i32, host: &Arc<Host>, reason: &str) {
+        let group = self
+            .job
+            .deputies
+            .deputy(pid)
+            .and_then(|deputy| self.stopped_with(&deputy));
+        let pids = group.map_or(vec![pid], |group| {
+            group.iter().map(|deputy| deputy.pid).collect()
+        });
+        for pid in &pids {
+            host.tell(&ToHost::Kill { pid: *pid });
+        }
+        let what = format!("node {} has lost process {pid} ({reason})", host.name);
+        self.begin_loss(host, Some(pids), what, Vec::new());
+    }
+
+    fn begin_loss(
+        &mut self,
+        host: &Arc<Host>,
+        only: Option<Vec<i32>>,
+        what: String,
+        incomplete: Vec<String>,
+    ) {
+        let now = Instant::now();
+        self.losses.push(Loss {
+            host: Arc::clone(host),
+            only,
+            what,
+            incomplete,
+            killed: HashSet::new(),
+            is_told: false,
+            next: now,
+            deadline: now + QUIESCE_TIMEOUT,
+        });
+        self.continue_losses();
+    }
+
+    /// When the next step of a recovery is due.
+    pub(super) fn losses_until(&self) -> Option<Instant> {
+        self.losses.iter().map(|loss| loss.next).min()
+    }
+
+    /// Takes the steps that are due.
+    pub(super) fn continue_losses(&mut self) {
+        let now = Instant::now();
+        for mut loss in Vec::from_iter(self.losses.extract_if(.., |loss| loss.next <= now)) {
+            let mut pids = loss
+                .only
+                .clone()
+                .unwrap_or_else(|| self.processes.pids().collect());
+            // Begin with the command: it is the most likely to reach its user.
+            pids.sort_unstable_by_key(|pid| (*pid != self.command, *pid));
+            let waits = pids
+                .into_iter()
+                .filter_map(|pid| self.continue_guest(pid, &mut loss));
+            if let Some(interval) = waits.min() {
+                loss.next = now + interval;
+                self.losses.push(loss);
+            }
+        }
+    }
+
+    /// Returns the time until process `pid` needs another step, if it is a guest of the lost host and does.
+    fn continue_guest(&mut self, pid: i32, loss: &mut Loss) -> Option<Duration> {
+        (self.is_at(pid, &loss.host) && !loss.killed.contains(&pid)).then_some(())?;
+        self.job.precopies.end(pid);
+        let deputy = self.job.deputies.deputy(pid)?;
+        if self.has_not_begun(pid) && self.stopped_with(&deputy).is_none() {
+            if let Err(error) = self.bring_back(pid, &loss.what) {
+                tracing::debug!("take process {pid} back: {error}");
+            }
+            return None;
+        }
+        let why = match self.recover(pid, &loss.what) {
+            Ok(Progress::Done) => return None,
+            Ok(Progress::Stopped) => {
+                loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
+                return Some(STOPPED_INTERVAL);
+            }
+            Ok(Progress::Busy) if Instant::now() < loss.deadline => return Some(BUSY_INTERVAL),
+            Ok(Progress::Busy) => "its last call does not end".to_owned(),
+            Err(why) => why,
+        };
+        self.end_with_host(pid, loss, &why);
+        None
+    }
+
+    fn end_with_host(&mut self, pid: i32, loss: &mut Loss, why: &str) {
+        tracing::debug!("process {pid} cannot be recovered: {why}");
+        loss.killed.insert(pid);
+        if let Some(deputy) = self.job.deputies.deputy(pid) {
+            // Those that share its memory end too.
+            drop(deputy.recovery.take());
+        }
+        self.tell_command_over(pid);
+        let ended = match self.job.setup.survive {
+            true => format!("process {pid} has ended, since it was exposed ({why})"),
+            false => format!("process {pid} and all other processes of this job there have ended"),
+        };
+        let missing = match loss.incomplete.as_slice() {
             [] => String::new(),
             files => format!(
                 ". What they have written last may be missing in {}",
                 files.join(", ")
             ),
         };
-        let mut is_told = false;
-        for pid in pids {
-            self.job.precopies.end(pid);
-            let starts_again = self.starts_again(pid);
-            if starts_again {
-                let narrator = &self.job.narrator;
-                narrator.say(|| {
-                    format!("process {pid} starts again at home: node {node} is lost ({reason})")
-                });
-            } else {
-                self.tell_command_over(pid);
-            }
-            if starts_again || self.has_not_begun(pid) {
-                let why = format!("node {node} is lost ({reason})");
-                if let Err(error) = self.bring_back(pid, &why) {
-                    tracing::debug!("take process {pid} back: {error}");
-                }
-                continue;
-            }
-            // A process that is about to end has no standard error any more.
-            is_told = is_told
-                || user_message::write(
-                    pid,
-                    &format!(
-                        "node {node} is lost ({reason}): process {pid} and all other processes of this job there have ended{missing}"
-                    ),
-                );
-            self.job.mapped.release_of(pid);
-            // ESRCH: it has ended by itself.
-            let _ = ptrace::kill(pid, libc::SIGKILL);
-        }
+        // A process that is about to end has no standard error any more.
+        loss.is_told =
+            loss.is_told || user_message::write(pid, &format!("{}: {ended}{missing}", loss.what));
+        self.job.mapped.release_of(pid);
+        // ESRCH: it has ended by itself.
+        let _ = ptrace::kill(pid, libc::SIGKILL);
     }
 }

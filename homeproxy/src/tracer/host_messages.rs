@@ -22,7 +22,13 @@ impl Tracer {
             ToHome::Interrupt { tid, request } if self.is_at(tid, host) => {
                 self.interrupt(tid, request)
             }
-            ToHome::ThreadExited { tid, .. } if self.is_at(tid, host) => self.end_thread(tid),
+            ToHome::ThreadExited { tid, .. } if self.is_at(tid, host) => {
+                let thread = self.job.deputies.thread(tid);
+                match thread.is_some_and(|thread| thread.deputy.recovery.postpones_exit(tid)) {
+                    true => Ok(()),
+                    false => self.end_thread(tid),
+                }
+            }
             // The process may have come home or executed a program since.
             ToHome::Used {
                 pid,
@@ -36,7 +42,31 @@ impl Tracer {
                 self.needs.used(pid, host.node, used, peak_bytes);
                 Ok(())
             }
+            ToHome::BodyExited { pid, .. } | ToHome::Cannot { pid, .. }
+                if self.is_recovering(pid) =>
+            {
+                Ok(())
+            }
+            // By the host's OOM killer, say. One that has killed itself does so again at home.
+            ToHome::BodyExited {
+                pid,
+                wait_status: libc::SIGKILL,
+            } if self.outlives_body(pid, host) => {
+                self.body_lost(pid, host, "it was killed");
+                Ok(())
+            }
+            ToHome::Cannot { pid, reason }
+                if self.outlives_body(pid, host) && !self.has_image(pid) =>
+            {
+                self.body_lost(pid, host, &reason);
+                Ok(())
+            }
             ToHome::BodyExited { pid, wait_status } if self.leads_at(pid, host) => {
+                // What it has written must stay, also if its host is lost next.
+                self.job
+                    .deputies
+                    .deputy(pid)
+                    .inspect(|deputy| _ = deputy.recovery.expose("it has ended"));
                 self.ended_away(pid);
                 self.tell_command_over(pid);
                 self.end(pid, wait_status)
@@ -140,7 +170,7 @@ impl Tracer {
     }
 
     /// Returns whether the body of process `pid` is on `host`.
-    fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
+    pub(super) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
         self.is_deputy(pid) && self.is_at(pid, host)
     }
 

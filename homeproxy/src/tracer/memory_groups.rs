@@ -235,7 +235,7 @@ impl Tracer {
             // The recall of `with` was refused meanwhile.
             return Ok(());
         };
-        let to = recall.to.clone();
+        let (to, is_snapshot) = (recall.to.clone(), recall.snapshot.is_some());
         let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
         if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
             let reason = GROUP_STOPPED.to_owned();
@@ -244,6 +244,9 @@ impl Tracer {
                 .host
                 .tell(&ToHost::Remain { pid: with, reason });
             return self.stay_on_host(with, GROUP_STOPPED);
+        }
+        if is_snapshot {
+            return self.begin_snapshot(pid);
         }
         let reason = format!("it shares memory with process {with}, which leaves");
         let to = self.part_on_host(with).or(to);

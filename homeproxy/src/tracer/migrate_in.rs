@@ -74,6 +74,14 @@ impl Tracer {
             tracing::debug!("limit of CPU time of process {pid}: {error}");
         }
         let mut all = self.gather(returned)?;
+        if self.job.setup.survive && !all.is_empty() {
+            all = self.store_images(all)?;
+            let waits = |r: &Returned| self.has_other_threads(r) && r.since.elapsed() < LET_GO_MAX;
+            if all.iter().any(waits) {
+                thread::sleep(LET_GO_LOOK);
+                return self.retry(all);
+            }
+        }
         if all.is_empty() {
             return Ok(());
         }
@@ -253,6 +261,19 @@ impl Tracer {
         userfault: Option<Userfault>,
     ) {
         let (pid, image) = (returned.pid, &returned.image);
+        let patch = |(at, bytes): &(u64, Vec<u8>)| {
+            sys::vm::write(pid, *at, bytes).ok() == Some(bytes.len())
+        };
+        if !returned.patches.iter().all(patch) {
+            self.message(
+                pid,
+                &format!(
+                    "process {pid} is lost: the result of its last call cannot be given to it"
+                ),
+            );
+            // ESRCH: it has ended.
+            let _ = ptrace::kill(pid, libc::SIGKILL);
+        }
         let recall = self.processes.recall_mut(pid);
         let offer = recall.and_then(|recall| recall.offer.take());
         let arrival = self.begin_postcopy_in(pid, image, userfault, offer);
@@ -371,18 +392,14 @@ impl Tracer {
         self.has_image(pid) && thread.is_some_and(|thread| thread.deputy.is_on_its_way())
     }
 
-    /// Restores a process at home that was in transit to a host which cannot run it.
-    pub(super) fn bring_back(&mut self, pid: i32, reason: &str) -> Result<()> {
-        let Some(thread) = self.tracees.get(&pid).and_then(|t| t.thread.clone()) else {
-            return Ok(());
-        };
-        let Some(captured) = lock(&thread.deputy.image).take() else {
-            return Ok(());
-        };
-        // The host need not retain anything for it.
-        thread.deputy.host.tell(&ToHost::Kill { pid });
-        Self::withdraw(&thread.deputy.host, &captured.image);
-        tracing::warn!("process {pid} cannot run on its host: {reason}");
+    /// Prepares the deputy of process `pid` for a restore from an image that home has. `reason` cancels its migration, and
+    /// `why` is that of its return.
+    pub(super) fn recall_without_host(
+        &mut self,
+        pid: i32,
+        reason: &str,
+        why: String,
+    ) -> Result<()> {
         let recall = self.processes.recall_mut(pid);
         let mut stops = recall.map_or_else(Vec::new, |recall| std::mem::take(&mut recall.stops));
         self.cancel(pid, reason);
@@ -400,13 +417,28 @@ impl Tracer {
             ptrace::set_signal_mask(tid, HELD_SIGNALS)?;
             ptrace::resume(tid, 0)?;
         }
-        let why = format!("its host could not run it: {reason}");
         let recall = Recall {
             asked: Some(Instant::now()),
             stops,
             ..Recall::new(why, false, None)
         };
         self.processes.enter(pid, Phase::Recalled(recall), reason);
+        Ok(())
+    }
+
+    /// Restores a process at home that was in transit to a host which cannot run it.
+    pub(super) fn bring_back(&mut self, pid: i32, reason: &str) -> Result<()> {
+        let Some(thread) = self.tracees.get(&pid).and_then(|t| t.thread.clone()) else {
+            return Ok(());
+        };
+        let Some(captured) = lock(&thread.deputy.image).take() else {
+            return Ok(());
+        };
+        // The host need not retain anything for it.
+        thread.deputy.host.tell(&ToHost::Kill { pid });
+        Self::withdraw(&thread.deputy.host, &captured.image);
+        tracing::warn!("process {pid} cannot run on its host: {reason}");
+        self.recall_without_host(pid, reason, format!("its host could not run it: {reason}"))?;
         let image = &captured.image;
         let (none_came, mut read) = (Came::default(), Vec::new());
         let threads = self.image_threads(pid, image);
@@ -582,14 +614,14 @@ pub(super) fn returning<'a>(
 }
 
 /// Takes the slots of all threads; `None`: a lane holds one.
-fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuard<'_, Slot>>> {
+pub(super) fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuard<'_, Slot>>> {
     let taken = threads.iter().map(|thread| thread.slot.try_lock());
     taken.collect()
 }
 
 /// Returns the end of a thread that was reported during another operation, and is not reported
 /// again.
-fn end_seen(error: &ImageError) -> Option<(i32, Change)> {
+pub(super) fn end_seen(error: &ImageError) -> Option<(i32, Change)> {
     match error {
         ImageError::Ended { pid, change } => Some((*pid, *change)),
         _ => None,

@@ -62,6 +62,7 @@ impl Tracer {
             answer,
             ..
         } = returned;
+        drop(old.recovery.take());
         let departure = self.job.next_placement();
         (image.departure, image.placement) = (departure, departure);
         image.held = held;

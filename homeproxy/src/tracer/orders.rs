@@ -28,6 +28,7 @@ impl Tracer {
                 self.move_asked(who, &to, &done);
                 Ok(())
             }
+            Order::Snapshot { tid, request } => self.snapshot_for(tid, request),
             Order::Save { pid, done } => {
                 self.save(pid, done);
                 Ok(())

@@ -84,6 +84,8 @@ pub(super) struct Recall {
     pub(super) reason: String,
     /// Whether it has to stay at home for a while at least.
     pub(super) binds: bool,
+    /// When home has asked for nothing but a snapshot, after which the process stays; `None`: it has to leave.
+    pub(super) snapshot: Option<Instant>,
     /// Whether it may first run on until most of its memory has been copied.
     pub(super) can_wait: bool,
     /// Where it resumes; `None`: at home.
@@ -107,6 +109,7 @@ impl Recall {
         Recall {
             reason,
             binds,
+            snapshot: None,
             can_wait: false,
             to,
             open: HashSet::new(),
@@ -116,6 +119,20 @@ impl Recall {
             returned: None,
             stops: Vec::new(),
         }
+    }
+
+    /// Has a process that is being stopped for a snapshot leave with that. Returns whether it is.
+    pub(super) fn leave_instead(
+        &mut self,
+        reason: &str,
+        binds: bool,
+        to: Option<&Arc<Host>>,
+    ) -> bool {
+        let is_snapshot = self.snapshot.take().is_some();
+        if is_snapshot {
+            (self.reason, self.binds, self.to) = (reason.to_owned(), binds, to.cloned());
+        }
+        is_snapshot
     }
 
     /// Whether the host has been asked for its image: it takes no signals any more.

@@ -11,11 +11,18 @@ use super::process::{Phase, Process};
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
 use crate::migration::precopy_in::Approach;
+use crate::recovery::snapshot::Snapshot;
 
 impl Tracer {
     /// Decides whether the memory of process `pid` is copied before its host is asked for its
     /// image. It is where it cannot follow the process, or where the user prefers that.
     pub(super) fn precopy_in_for(&mut self, pid: i32, deputy: &Arc<Deputy>) -> Before {
+        if self.job.setup.survive {
+            return Before::Unchanged {
+                since: deputy.recovery.with_snapshot(Snapshot::number).unwrap_or(0),
+                number: self.job.next_placement(),
+            };
+        }
         let Some(recall) = self.processes.recall_mut(pid) else {
             return Before::None;
         };

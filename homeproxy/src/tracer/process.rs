@@ -191,10 +191,17 @@ impl Process {
         !self.phase.is_at_rest()
     }
 
+    /// Whether it is being stopped for nothing but a snapshot.
+    pub(super) fn is_in_snapshot(&self) -> bool {
+        self.phase
+            .recall()
+            .is_some_and(|recall| recall.snapshot.is_some())
+    }
+
     /// Where it goes if it is leaving its host, or is about to; `Some(None)`: home.
     pub(super) fn leaves_for(&self) -> Option<Option<&Arc<Host>>> {
         match &self.phase {
-            Phase::Recalled(recall) => Some(recall.to.as_ref()),
+            Phase::Recalled(recall) if recall.snapshot.is_none() => Some(recall.to.as_ref()),
             Phase::PrecopyIn(copy) => Some(copy.to.as_ref()),
             _ => None,
         }

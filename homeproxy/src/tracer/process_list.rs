@@ -29,7 +29,7 @@ impl Tracer {
                     rests: bound.and_then(Bound::rests),
                     refused: self.refusing_nodes(process),
                     is_stopped: leader.stopped,
-                    is_moving: arrives || process.is_busy(),
+                    is_moving: arrives || process.is_busy() && !process.is_in_snapshot(),
                     deputy,
                 })
             })

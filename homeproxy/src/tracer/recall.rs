@@ -21,12 +21,14 @@ impl Tracer {
     /// Whether process `pid` is a guest that neither moves nor is stopped.
     pub(super) fn can_be_recalled(&self, pid: i32) -> bool {
         let runs = self.is_deputy(pid) && !self.tracees[&pid].stopped;
-        runs && !self.has_image(pid) && self.processes.recall(pid).is_none()
+        let recall = self.processes.recall(pid);
+        runs && !self.has_image(pid) && recall.is_none_or(|recall| recall.snapshot.is_some())
     }
 
     /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
     pub(super) fn recall_home(&mut self, pid: i32, reason: String, binds: bool) -> Result<()> {
         if let Some(recall) = self.processes.recall_mut(pid) {
+            recall.leave_instead(&reason, binds, None);
             recall.can_wait = false;
             if recall.to.take().is_some() {
                 let diverted = format!("it has to come home: {reason}");
@@ -68,7 +70,11 @@ impl Tracer {
         binds: bool,
         to: Option<Arc<Host>>,
     ) -> Result<()> {
-        if !self.is_deputy(pid) || self.processes.recall(pid).is_some() {
+        if let Some(recall) = self.processes.recall_mut(pid) {
+            recall.leave_instead(&reason, binds, to.as_ref());
+            return Ok(());
+        }
+        if !self.is_deputy(pid) {
             return Ok(());
         }
         let threads = self.processes.threads_of(pid);
@@ -113,6 +119,11 @@ impl Tracer {
         let Some(recall) = self.processes.end_recall(pid, Phase::Away, reason) else {
             return Ok(());
         };
+        if recall.snapshot.is_some() {
+            self.end_snapshot(pid, reason);
+            let stops = self.cancel_recall(pid, recall, reason);
+            return self.resume_on_host(pid, &stops);
+        }
         tracing::info!("process {pid} stays where it is: {reason}");
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);

@@ -2,16 +2,19 @@
 
 use std::time::Instant;
 
-use node::api::job::HOME_NODE;
+use node::api::job::{HOME_NODE, Kept};
 
 use super::Tracer;
 use super::bound::{Bound, STAY_MAX};
 use crate::inbox::Destination;
 
 impl Tracer {
-    /// Returns whether the job sends processes back. In a cluster the policy decides.
+    /// Returns whether the job sends processes back. In a cluster the policy decides, which moves nothing under `--lock`; but
+    /// under `--survive` every fork brings its process home.
     fn sends_back(&self) -> bool {
-        self.job.setup.cluster.is_none() && self.job.setup.node != HOME_NODE
+        let setup = &self.job.setup;
+        let is_locked = setup.survive && setup.kept == Kept::Locked;
+        (setup.cluster.is_none() || is_locked) && setup.node != HOME_NODE
     }
 
     /// Returns the processes at home that have come for a call.

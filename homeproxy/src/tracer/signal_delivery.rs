@@ -3,6 +3,7 @@
 
 use image::interrupted_calls::{self, resume};
 use image::process_state::{fatal_signals, vdso};
+use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
 use sys::errno::ERESTARTSYS;
 use sys::ptrace::{self, Change};
@@ -144,6 +145,8 @@ impl Tracer {
             0
         };
         let pid = tracee.pid;
+        let kept = PendingSignal { tid: target, info };
+        thread.deputy.recovery.keep_signal(kept);
         // A signal can say that a shared file was written.
         self.job.mapped.shared.tell_changes(&thread.deputy.host);
         self.job.delegations.recall_changed();

@@ -122,6 +122,7 @@ impl Worker {
         let Some(link) = link.as_mut() else {
             return Verdict::Gone;
         };
+        self.call.set_internal(!interruptible);
         let told = self.supervisor.tell_changes();
         if let Err(error) = link.put_after_changes(told) {
             return self.lost(thread, &error);
@@ -190,6 +191,7 @@ impl Worker {
                 }
                 continue;
             }
+            protocol::fault_injection::crash_point("result");
             return match self.call.scatter(answer.result, answer.data, memory) {
                 Ok(result) => Verdict::Answer(result),
                 Err(malformed) => self.lost(thread, &LaneError::Refused(malformed.0)),

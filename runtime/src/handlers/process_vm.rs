@@ -34,7 +34,9 @@ pub(crate) fn copy(
     let Some(other) = worker.supervisor.threads.at_home(pid as i32) else {
         return worker.migrate_home(thread, row.name);
     };
-    if other.process.is_leaving() {
+    if other.process.is_leaving()
+        || worker.supervisor.survive && other.process.pid != thread.process.pid
+    {
         return worker.migrate_home(thread, row.name);
     }
     if flags != 0 {

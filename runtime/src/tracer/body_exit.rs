@@ -101,6 +101,7 @@ impl Tracer {
         self.supervisor.tell_unused_objects();
         self.frozen.remove(&process.pid);
         self.end_preceding(process.pid);
+        self.baselines.remove(&process.pid);
         let was_recalled = self.forget_recall(process.pid);
         self.leave_without(process.pid);
         latency::report(&self.supervisor.home, process.pid, process.calls.as_ref());

@@ -62,6 +62,11 @@ impl Tracer {
         {
             return self.park(outer, &thread, "fork with more memory than its host has");
         }
+        if self.supervisor.survive && !birth.is_thread() && self.obstacle(&thread.process).is_none()
+        {
+            // No snapshot shows a child before it exists.
+            return self.park(outer, &thread, "fork under --survive");
+        }
         if let Some(what) = paged_memory::hinders_birth(&thread, &birth)
             && self.obstacle(&thread.process).is_none()
         {

@@ -40,6 +40,7 @@ const EARLY_MAX: Duration = Duration::from_secs(20);
 impl Tracer {
     /// A program has arrived: its body is made now, or once the old body has ended.
     pub(super) fn arrive(&mut self, arrival: Box<Arrival>) {
+        protocol::fault_injection::crash_point("fetched");
         let pid = arrival.image.pid;
         match self.process(pid) {
             Some(old) => {
@@ -309,6 +310,7 @@ impl Tracer {
             pid,
             placement: image.placement,
         });
+        protocol::fault_injection::crash_point("running");
         // Serve page faults first: shortening a call may access memory that has not arrived.
         if image.departure != 0 {
             let filler = body.userfault.map(|u| Filler::new(u, &image, body.pid));

@@ -19,7 +19,9 @@ use std::time::{Duration, Instant};
 use image::capture;
 use image::interrupted_calls;
 use image::interrupted_calls::wait_start;
-use protocol::messages::control::{Apart, Before, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, ToHome};
+use protocol::messages::control::{
+    Apart, Before, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED, ToHome,
+};
 use sys::ptrace;
 use sys::thread::lock;
 
@@ -150,7 +152,7 @@ impl Tracer {
             self.end_preceding(pid);
         }
         let refusal = match self.process(pid) {
-            Some(_) if self.frozen.contains_key(&pid) => Some("it is stopped".to_owned()),
+            Some(_) if self.frozen.contains_key(&pid) => Some(STOPPED.to_owned()),
             Some(process) if capture::has_lost_leader(process.outer) => {
                 Some(LOST_LEADER.to_owned())
             }
@@ -335,10 +337,8 @@ impl Tracer {
                 }
             }
             Err(reason) => {
-                if reason == GROUP_CHANGED
-                    && let Some(leaving) = self.leaving.get_mut(&pid)
-                {
-                    leaving.asks = false;
+                if [GROUP_CHANGED, SNAPSHOT].contains(&reason.as_str()) {
+                    self.will_ask_again(pid);
                 }
                 self.end_preceding(pid);
                 self.remain(pid, &reason);

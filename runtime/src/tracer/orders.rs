@@ -129,6 +129,7 @@ impl Tracer {
             | ToHost::Files { .. }
             | ToHost::Prepare { .. }
             | ToHost::Object { .. }
+            | ToHost::Heartbeat
             | ToHost::Shutdown => {}
         }
     }

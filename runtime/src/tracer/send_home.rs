@@ -29,6 +29,7 @@ impl Tracer {
     /// Captures and sends one stopped process, or all that share memory. All resume if one cannot
     /// migrate.
     pub(super) fn send_group(&mut self, group: &[i32]) {
+        protocol::fault_injection::crash_point("stopped");
         let mut images = Vec::new();
         let mut memory = Group::default();
         for pid in group {
@@ -84,6 +85,7 @@ impl Tracer {
     /// Sends a captured process; home decides about it.
     fn send(&mut self, process: &Arc<Process>, threads: Vec<Arc<Thread>>, mut image: Image) {
         let pid = process.pid;
+        self.cut_unchanged(process, &mut image);
         if image.group.is_empty()
             && let Some(preceding) = self.preceded(pid)
         {
@@ -136,13 +138,14 @@ impl Tracer {
     }
 
     fn capture(
-        &self,
+        &mut self,
         process: &Arc<Process>,
         threads: &[Arc<Thread>],
         group: &[i32],
         memory: &mut Group,
     ) -> Result<Image, ImageError> {
         process.captured.store(true, Ordering::SeqCst);
+        self.track_writes(process)?;
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
         for thread in threads {
@@ -172,6 +175,7 @@ impl Tracer {
             .into_iter()
             .flat_map(|apart| apart.areas(process.outer, 0, u64::MAX));
         watched.extend(paged.map(|area| (area.start, area.end)));
+        watched.extend(self.baselines.get(&process.pid).map(|_| (0, u64::MAX)));
         let mut surroundings = Surroundings {
             identify: &mut |line| {
                 let home = self.supervisor.files.home_of(line.inode, &line.name);
@@ -219,6 +223,8 @@ impl Tracer {
         }
         image::process_state::rlimits::make_whole(&mut image.limits, process.spent);
         image.asks_cpu_time = process.asks_cpu_time(image.spent);
+        // A copy: the process may stay.
+        let mut incoming = lock(&process.incoming).clone();
         image.pending.retain_mut(|waiting| {
             let word = |at: usize| {
                 let mut word = [0; 4];
@@ -229,9 +235,9 @@ impl Tracer {
             let (signal, code, sender) = (word(0), word(8), word(16));
             let is_plain = code == signals::SI_USER || code == signals::SI_TKILL;
             let is_ours = sender == 0 && is_plain;
-            let sent = is_ours.then(|| signals::take_incoming(process, waiting.tid, signal));
+            let sent = is_ours.then(|| signals::take_next(&mut incoming, waiting.tid, signal));
             match sent.flatten() {
-                Some(info) => waiting.info = info,
+                Some(sent) => waiting.info = sent.info,
                 // The signal is pending at home.
                 None if is_plain && process.holds(signal) => return false,
                 None if strangers::is_from_outside(&waiting.info) => return false,

@@ -10,6 +10,7 @@ mod connections;
 mod laptop;
 mod paths;
 mod reruns;
+mod survive;
 mod switched_off;
 
 use std::fs;

@@ -36,14 +36,8 @@ impl Tracker {
         let step = |doing| ImageError::step(doing, pid);
         let lines = maps::read(pid).map_err(step("read the mappings"))?;
         let page_map = PageMap::of(pid).map_err(step("open the page map"))?;
-        let mut areas: Areas = lines
-            .iter()
-            .filter(|line| can_go_ahead(line) && line.end - line.start >= bytes_min)
-            .map(|line| (line.start, line.end))
-            .collect();
-        areas.truncate(AREAS_MAX);
         let watch = watch(pid, pid, Loan::of(pid, &lines)?)?;
-        areas.retain(|(start, end)| watch.register(*start, end - start).is_ok());
+        let areas = register(&watch, &lines, bytes_min);
         if areas.is_empty() {
             let reason = "it has no memory that can be copied before it migrates".to_owned();
             return Err(ImageError::Stays { pid, reason });
@@ -53,6 +47,26 @@ impl Tracker {
             areas,
             watch: Mutex::new(Some(watch)),
         })
+    }
+
+    /// Watches the mappings that stopped process `pid` has by now, as [`begin`](Self::begin) does, and counts all their
+    /// pages as not written. Returns those that did so already.
+    ///
+    /// # Errors
+    /// The process has ended, or the watch.
+    pub fn renew(&mut self, pid: i32, bytes_min: u64) -> io::Result<Vec<PageRun>> {
+        let clean = self.pages(Writes::None)?;
+        let watch = lock(&self.watch);
+        let watch = watch.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        self.areas = register(watch, &maps::read(pid)?, bytes_min);
+        for &(start, end) in &self.areas {
+            // Before Linux 6.13 pages that mremap(2) has moved look protected, although they are not.
+            let next = clean.get(clean.partition_point(|run| run.end() <= start));
+            if next.is_none_or(|run| run.start >= end) {
+                watch.unprotect(start, end - start)?;
+            }
+        }
+        self.pages(Writes::ToldOnce).map(|_| clean)
     }
 
     /// Watched memory.
@@ -78,6 +92,16 @@ impl Tracker {
         let watch = lock(&self.watch).take();
         drop(watch);
     }
+}
+
+/// Has `watch` record the writes to those of the mappings that have at least `bytes_min` bytes. Returns them.
+fn register(watch: &WriteWatch, lines: &[Line], bytes_min: u64) -> Areas {
+    let is_large = |line: &&Line| can_go_ahead(line) && line.end - line.start >= bytes_min;
+    let large = lines.iter().filter(is_large).take(AREAS_MAX);
+    large
+        .filter(|line| watch.register(line.start, line.end - line.start).is_ok())
+        .map(|line| (line.start, line.end))
+        .collect()
 }
 
 fn can_go_ahead(line: &Line) -> bool {

@@ -188,7 +188,7 @@ pub struct PageRun {
 
 impl PageRun {
     /// The pages between two addresses.
-    pub(crate) fn between(start: u64, end: u64) -> PageRun {
+    pub fn between(start: u64, end: u64) -> PageRun {
         PageRun {
             start,
             count: (end - start) / PAGE_BYTES,
@@ -196,12 +196,12 @@ impl PageRun {
     }
 
     /// Length in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.count * PAGE_BYTES
     }
 
     /// Address behind the last page.
-    pub(crate) fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.start + self.bytes()
     }
 }

@@ -69,6 +69,15 @@ pub enum Request {
         /// Each.
         runs: Vec<Run>,
     },
+    /// A process has outlived its host.
+    Recovered {
+        /// The process.
+        pid: i32,
+        /// Name of the host.
+        node: String,
+        /// Age of the snapshot from which it continues.
+        lost_ms: u64,
+    },
     /// Take no guests any more, or take them again.
     Drain {
         /// Whether guests are refused.
@@ -220,6 +229,9 @@ pub struct Status {
     /// What programs of this node may use of processors, by its configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processor: Option<String>,
+    /// Whether jobs of this node run as with `--survive`, by its configuration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub survive: bool,
     /// All members, this node first.
     pub nodes: Vec<Node>,
 }

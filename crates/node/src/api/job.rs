@@ -236,6 +236,9 @@ pub struct Process {
     /// How it shares memory with processes on other nodes, or why it does not any more; in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sharing: Option<String>,
+    /// Under `--survive`: why it would end with its host all the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exposed: Option<String>,
     /// Whether a trial has shown that it is slow apart from the processes that share its memory.
     #[serde(default)]
     pub tied: bool,
@@ -682,6 +685,7 @@ mod tests {
     fn a_full_listing_fits_its_line() {
         let text = "\u{1}".repeat(TEXT_BYTES_MAX);
         let process = Process {
+            exposed: None,
             pid: i32::MAX,
             parent: i32::MAX,
             uid: u32::MAX,

@@ -65,6 +65,9 @@ pub struct Setup {
     /// Whether small writes may return before home has made them.
     #[serde(default)]
     pub write_behind: bool,
+    /// Whether guests get snapshots, from which they continue when their host is lost.
+    #[serde(default)]
+    pub survive: bool,
     /// What becomes of processes that share memory in every move; `None`: what the move asks for.
     #[serde(default)]
     pub sharers: Option<super::job::Sharers>,

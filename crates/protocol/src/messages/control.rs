@@ -150,6 +150,8 @@ pub enum ToHost {
         /// The message about it.
         news: FromHome,
     },
+    /// Nothing: the host's kernel acknowledges it.
+    Heartbeat,
 }
 
 /// Memory of a process on its way home that travels apart from its image.
@@ -171,6 +173,13 @@ pub enum Before {
     May(Follow),
     /// The pages that were sent with this number have arrived.
     Are(u64),
+    /// Home keeps the image as a snapshot. Pages may be left out that were not written since the last one.
+    Unchanged {
+        /// Number of the snapshot that home has.
+        since: u64,
+        /// Number of this one.
+        number: u64,
+    },
 }
 
 /// Which pages may come apart from the image, and how.
@@ -356,6 +365,12 @@ pub const GROUP_STOPPED: &str = "a process that shares its memory is stopped";
 /// Reason why a process stays at its host: one that shares its memory, and was to leave with it,
 /// has ended. The next attempt can succeed.
 pub const GROUP_CHANGED: &str = "a process that shared its memory has ended meanwhile";
+
+/// Reason why a process stays at its host: home has only wanted a snapshot.
+pub const SNAPSHOT: &str = "its snapshot is taken";
+
+/// Reason why a process stays at its host until it is continued.
+pub const STOPPED: &str = "it is stopped";
 
 /// Reason why a process stays at its host that was refused an instruction there: it gets its signal.
 pub const NO_PROCESSOR: &str = "no node of the job has a processor that executes its instruction";

@@ -49,6 +49,9 @@ pub struct RuntimeSetup {
     /// Whether writes may return before home has made them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub write_behind: bool,
+    /// Whether home takes snapshots: then guests tell each other nothing without it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub survive: bool,
     /// Whether a process may continue before all of its memory has arrived.
     pub post_copy: bool,
     /// The user who has started the job, as home's daemon has found.

@@ -22,6 +22,7 @@ use crate::inbox::{Order, Returned};
 use crate::lock_order::BIRTHS;
 use crate::migration::image_receiver::{Come, Coming};
 use crate::migration::image_sender;
+use crate::recovery::snapshot::Stored;
 
 use super::{Server, begin_answer, bind, bound_thread};
 
@@ -66,9 +67,6 @@ impl Server<'_> {
         if matches!(frame.kind, Kind::Call | Kind::Exec | Kind::Fork) {
             thread.deputy.calls.fetch_add(1, Ordering::Relaxed);
             self.job.calls.fetch_add(1, Ordering::Relaxed);
-        }
-        if matches!(frame.kind, Kind::Fork | Kind::Return) && !thread.deputy.rerun.expose() {
-            return self.answer(frame, GONE, None);
         }
         self.meter.begin(frame, thread.tid);
         let served = match frame.kind {
@@ -186,7 +184,12 @@ impl Server<'_> {
         }
         thread.begins();
         let mut slot = thread.own_slot();
-        if thread.is_over.load(Ordering::SeqCst) {
+        // A recovery ends the threads that its snapshot lacks.
+        let is_admitted = match is_thread {
+            true => !thread.deputy.recovery.is_frozen(),
+            false => thread.deputy.recovery.expose("it has forked on its host"),
+        };
+        if thread.is_over.load(Ordering::SeqCst) || !is_admitted {
             return self.answer(frame, GONE, None);
         }
         let room = self.job.deputies.check_room(1).ok();
@@ -212,6 +215,9 @@ impl Server<'_> {
             return self.answer(frame, GONE, Some(thread));
         };
         let (job, deputy) = (self.job, &thread.deputy);
+        if job.setup.survive && captured.image.departure != 0 {
+            job.keep_snapshot(deputy, Stored::of_departure(&captured));
+        }
         let ask = Ask {
             view: true,
             descriptors: true,
@@ -252,6 +258,7 @@ impl Server<'_> {
             deputy: Arc::clone(&thread.deputy),
             image,
             pages,
+            patches: Vec::new(),
             since: Instant::now(),
             answer,
         })));
@@ -275,8 +282,8 @@ impl Server<'_> {
         let described =
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
         if matches!(described, Ok(Mappable::Shared { .. })) {
-            // After an undo no host receives the answer.
-            thread.deputy.rerun.expose();
+            // If it is too late, no host receives the answer.
+            thread.deputy.recovery.expose("it has mapped a shared file");
         }
         self.put_after_changes()?;
         let out = self.sender.begin();

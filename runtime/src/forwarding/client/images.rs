@@ -4,6 +4,7 @@ use image::Image;
 use image::postcopy::source::Source;
 use image::process_state::clocks::Clocks;
 use image::schema::IMAGE_BYTES_MAX;
+use protocol::fault_injection::crash_point;
 use protocol::{Kind, LaneError};
 
 use super::Link;
@@ -89,6 +90,7 @@ impl Link {
             sender.begin().extend_from_slice(part);
             sender.send_packed(Kind::Return, request)?;
         }
+        crash_point("amid-image");
         let mut source = Source::new(outer, &image.pages);
         let io = |source| LaneError::Io {
             doing: "read the pages of a process",
@@ -97,7 +99,9 @@ impl Link {
         while source.contents(sender.begin()).map_err(io)? {
             sender.send_packed(Kind::Return, request)?;
         }
+        crash_point("sent");
         let frame = self.receive()?;
+        crash_point("answered");
         if frame.kind != Kind::Returned || frame.request != request {
             return Err(LaneError::Refused("no answer to an image"));
         }

@@ -1,0 +1,86 @@
+//! A call's way through the [`recovery`](crate::recovery) of its process.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use sys::errno::ERESTARTNOINTR;
+use sys::thread::RankedGuard;
+use sys::window::Slot;
+
+use super::Server;
+use crate::deputy::{DeputyThread, GONE};
+use crate::inbox::Order;
+use crate::recovery::{Admission, Pending, Request};
+
+/// Interval at which a call that waits for a snapshot orders it again: its process may have been unable to stop.
+const ORDER_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Server<'_> {
+    /// Locks the slot of `thread` for request `number`. An error is the result of a call that is not executed now.
+    pub(super) fn admit<'t>(
+        &self,
+        request: &mut Request<'_>,
+        thread: &'t DeputyThread,
+        number: u64,
+    ) -> (RankedGuard<'t, Slot>, Result<Option<Pending>, i64>) {
+        let deputy = &thread.deputy;
+        loop {
+            let mut slot = thread.own_slot();
+            if thread.is_over.load(SeqCst) {
+                return (slot, Err(GONE));
+            }
+            match deputy.recovery.admit(deputy, request, &self.job.mapped) {
+                Admission::Now(pending) => return (slot, Ok(pending)),
+                Admission::Never => return (slot, Err(GONE)),
+                Admission::AfterSnapshot if thread.interrupt.load(SeqCst) == number => {
+                    // The answer has the call's buffers as they came.
+                    if !request.call.wants_own_mapping() {
+                        let base = thread.place.address + slot.data_offset();
+                        request.call.place(slot.data(), base);
+                    }
+                    return (slot, Err(ERESTARTNOINTR));
+                }
+                Admission::AfterSnapshot => {}
+            }
+            drop(slot);
+            request.may_wait = self.await_interruption(thread, number);
+        }
+    }
+
+    /// Waits until the host interrupts a request, as it does to take the snapshot. Returns `false` if it will not.
+    fn await_interruption(&self, thread: &DeputyThread, request: u64) -> bool {
+        let is_interrupted = || thread.interrupt.load(SeqCst) == request;
+        while !is_interrupted() {
+            let tid = thread.tid;
+            self.job.inbox.order(Order::Snapshot { tid, request });
+            if !thread.deputy.recovery.wait(ORDER_INTERVAL, is_interrupted)
+                || self.job.deputies.is_gone(thread)
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Records the `result` of an admitted call, whose output is still in `slot`.
+    pub(super) fn record(
+        &self,
+        admitted: (&Request<'_>, Pending),
+        thread: &DeputyThread,
+        slot: &mut Slot,
+        result: i64,
+    ) {
+        let (deputy, call) = (&thread.deputy, admitted.0.call);
+        let response = || {
+            let mut response = Vec::new();
+            if !call.wants_own_mapping() {
+                call.collect(result, slot.data(), &mut response);
+            }
+            (!thread.is_below_low_water.load(SeqCst)).then_some(response)
+        };
+        let outcome = (result, response);
+        deputy
+            .recovery
+            .record(deputy, admitted, outcome, &self.job.mapped);
+    }
+}

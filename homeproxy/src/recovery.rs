@@ -1,0 +1,379 @@
+//! What home keeps so that a guest can continue after the loss of its host: `docs/design/recovery.md`.
+//!
+//! A process is *covered* while home has a [`Snapshot`] of it and a [`Journal`] of all that it has done since. Each call is
+//! admitted first, and [`effects`] says what it adds to the journal. One that cannot be undone needs a snapshot that shows
+//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host.
+//!
+//! Without `--survive` the only snapshot is the image of a program's execve.
+
+mod effects;
+pub(crate) mod journal;
+mod outputs;
+pub(crate) mod pace;
+mod page_store;
+mod receipts;
+pub(crate) mod snapshot;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use image::schema::PendingSignal;
+use sys::maps::MappedInode;
+use sys::thread::lock;
+use syscalls::wire::WireCall;
+use vfs::messages::DeputyCall;
+
+use crate::deputy::{Captured, Deputy};
+use crate::files::mapped_files::Mapped;
+use journal::{Journal, Undoable};
+use pace::Pace;
+use receipts::Expected;
+use snapshot::{Snapshot, Stored};
+
+/// Most snapshots for one call: its handler on the host may have changed it, so that none ever shows it.
+const SNAPSHOTS_PER_CALL: usize = 2;
+
+/// The recovery of one program on one host.
+#[derive(Default)]
+pub(crate) struct Recovery {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// Also kept while the process is exposed, as the base of the next one.
+    snapshot: Option<Snapshot>,
+    /// `None`: the process is exposed.
+    journal: Option<Journal>,
+    /// What has exposed it.
+    why: String,
+    /// Its host is lost: nothing more is admitted.
+    is_frozen: bool,
+    /// For each thread whose call waits for a snapshot: the numbers of those that did not show the call.
+    missed: HashMap<i32, Vec<u64>>,
+    postponed: Postponed,
+    pace: Pace,
+}
+
+/// What the body has given up and the snapshot still needs.
+#[derive(Default)]
+pub(crate) struct Postponed {
+    pub(crate) threads: Vec<i32>,
+    pub(crate) files: Vec<MappedInode>,
+}
+
+/// A forwarded call.
+pub(crate) struct Request<'a> {
+    pub(crate) tid: i32,
+    pub(crate) call: &'a WireCall<'a>,
+    /// The call as it has arrived.
+    pub(crate) wire: &'a [u8],
+    /// Whether it may wait for a snapshot.
+    pub(crate) may_wait: bool,
+}
+
+/// Whether a call may be executed.
+pub(crate) enum Admission {
+    /// Yes. Its result must be [recorded](Recovery::record) before its slot is released.
+    Now(Option<Pending>),
+    AfterSnapshot,
+    /// Its host is lost.
+    Never,
+}
+
+/// What the result of an admitted call is going to mean.
+pub(crate) enum Pending {
+    Undoable(Undoable),
+    /// The snapshot shows the call.
+    Expected(Box<Expected>),
+    Exposes,
+}
+
+impl State {
+    fn expose(&mut self, why: impl Into<String>) {
+        if self.journal.take().is_some() {
+            self.why = why.into();
+        }
+        self.snapshot
+            .take_if(|snapshot| snapshot.stored().is_none());
+    }
+
+    /// Has `note` extend the journal. It returns whether that could be undone.
+    fn note(&mut self, why: &str, note: impl FnOnce(&mut Journal) -> bool) {
+        if self
+            .journal
+            .as_mut()
+            .is_some_and(|journal| !note(journal) || journal.is_full())
+        {
+            self.expose(why);
+        }
+    }
+
+    /// The snapshot that covers the process, unless that is the image of its execve.
+    fn covering(&self) -> Option<&Stored> {
+        self.journal.as_ref().and(self.snapshot.as_ref()?.stored())
+    }
+
+    fn admit_effect(&mut self, request: &Request<'_>, files: &Mapped) -> Admission {
+        let (tid, call) = (request.tid, request.call);
+        let is_next = |journal: &Journal| journal.allows_receipt(tid, call);
+        let shown = self
+            .covering()
+            .filter(|_| self.journal.as_ref().is_some_and(is_next));
+        let expected = shown.and_then(|stored| Expected::of(stored, request, files));
+        if expected.is_none()
+            && request.may_wait
+            && receipts::can_have_one(call)
+            && self.pace.allows(Instant::now())
+        {
+            let number = self.snapshot.as_ref().map_or(0, Snapshot::number);
+            let missed = self.missed.entry(tid).or_default();
+            if !missed.contains(&number) {
+                missed.push(number);
+            }
+            if missed.len() <= SNAPSHOTS_PER_CALL {
+                return Admission::AfterSnapshot;
+            }
+        }
+        self.missed.remove(&tid);
+        let pending = expected.map(|expected| Pending::Expected(Box::new(expected)));
+        let pending = pending.unwrap_or(Pending::Exposes);
+        Admission::Now(self.journal.is_some().then_some(pending))
+    }
+}
+
+impl Recovery {
+    /// For a program that begins as `start`.
+    pub(crate) fn at_execve(start: &Arc<Captured>) -> Recovery {
+        let recovery = Recovery::default();
+        recovery.cover(Snapshot::Execve(Arc::clone(start)));
+        recovery
+    }
+
+    /// Returns the state, unless it is too late for any effect.
+    fn unfrozen(&self) -> Option<MutexGuard<'_, State>> {
+        Some(lock(&self.state)).filter(|state| !state.is_frozen)
+    }
+
+    /// Admits an effect that cannot be undone. Returns `false` if it is too late.
+    pub(crate) fn expose(&self, why: &str) -> bool {
+        self.unfrozen().map(|mut state| state.expose(why)).is_some()
+    }
+
+    /// Admits a call of `deputy`, whose slot the caller holds.
+    pub(crate) fn admit(
+        &self,
+        deputy: &Deputy,
+        request: &Request<'_>,
+        files: &Mapped,
+    ) -> Admission {
+        let Some(mut state) = self.unfrozen() else {
+            return Admission::Never;
+        };
+        if state.journal.is_none() && !request.may_wait {
+            return Admission::Now(None);
+        }
+        let effect = effects::of(request.call);
+        if effect == effects::Effect::None {
+            return Admission::Now(None);
+        }
+        let journal = state.journal.as_mut();
+        match journal.and_then(|journal| journal.begin(deputy, effect, request.call)) {
+            Some(undoable) => Admission::Now(Some(Pending::Undoable(undoable))),
+            None => state.admit_effect(request, files),
+        }
+    }
+
+    /// Records the `result` of an admitted call. `response` collects what the call has written; `None`: it was cut short.
+    pub(crate) fn record(
+        &self,
+        deputy: &Deputy,
+        (request, pending): (&Request<'_>, Pending),
+        (result, response): (i64, impl FnOnce() -> Option<Vec<u8>>),
+        files: &Mapped,
+    ) {
+        let (mut state, tid) = (lock(&self.state), request.tid);
+        let name = syscalls::row(request.call.nr).map_or("a system call", |row| row.name);
+        let why = format!("it called {name}");
+        match pending {
+            Pending::Undoable(undoable) => {
+                state.note(&why, |journal| journal.end(deputy, undoable, result));
+            }
+            _ if effects::had_none(request.call.nr, result) => {
+                state.note(&why, |journal| journal.note_attempt(tid));
+            }
+            Pending::Expected(expected) => {
+                let receipt = state
+                    .covering()
+                    .and_then(|stored| expected.receipt(stored, result, &response()?, files));
+                state.note(&why, |journal| {
+                    receipt.is_some_and(|receipt| journal.keep_receipt(tid, request.call, receipt))
+                });
+            }
+            Pending::Exposes => state.expose(why),
+        }
+    }
+
+    /// Has `write` make a write from the log, unless it is too late.
+    pub(crate) fn write(&self, deputy: &Deputy, fd: i32, at: Option<u64>, write: impl FnOnce()) {
+        const WHY: &str = "it wrote over a file's content, or others write that file too";
+        if let Some(mut state) = self.unfrozen() {
+            state.note(WHY, |journal| journal.begin_write(deputy, fd, at));
+            write();
+            state.note(WHY, |journal| journal.end_write(deputy, fd));
+        }
+    }
+
+    /// Has `queue` pass on a call that the host has answered, unless it is too late.
+    pub(crate) fn defer<T>(
+        &self,
+        deputy: &Deputy,
+        call: DeputyCall,
+        queue: impl FnOnce(DeputyCall) -> T,
+    ) -> Option<T> {
+        let mut state = self.unfrozen()?;
+        let why = "its host has answered a call that cannot be undone";
+        state.note(why, |journal| journal.defer(deputy, &call));
+        Some(queue(call))
+    }
+
+    /// Keeps a signal that goes to the host, to deliver it again.
+    pub(crate) fn keep_signal(&self, signal: PendingSignal) {
+        let mut state = lock(&self.state);
+        let snapshot = state.snapshot.as_ref();
+        let is_expected = snapshot.is_some_and(|snapshot| snapshot.outlives(signal.number()));
+        state.note("it has got a signal", |journal| {
+            is_expected && journal.keep_signal(signal)
+        });
+    }
+
+    /// Returns whether the deputy's thread `tid`, whose body has ended, has to stay until the next snapshot.
+    pub(crate) fn postpones_exit(&self, tid: i32) -> bool {
+        let mut state = lock(&self.state);
+        let is_needed = state
+            .covering()
+            .is_some_and(|stored| stored.thread(tid).is_some());
+        if is_needed && !state.postponed.threads.contains(&tid) {
+            state.postponed.threads.push(tid);
+        }
+        is_needed
+    }
+
+    /// Returns whether home has to hold a file that the body has unmapped until the next snapshot.
+    pub(crate) fn postpones_unmap(&self, file: MappedInode) -> bool {
+        let mut state = lock(&self.state);
+        let is_needed = state.covering().is_some_and(|stored| stored.maps(file));
+        if is_needed && !state.postponed.files.contains(&file) {
+            state.postponed.files.push(file);
+        }
+        is_needed
+    }
+
+    /// Takes what no snapshot needs any more.
+    pub(crate) fn take_unneeded(&self) -> Postponed {
+        let mut state = lock(&self.state);
+        let mut all = std::mem::take(&mut state.postponed);
+        if let Some(stored) = state.covering() {
+            let threads = all
+                .threads
+                .extract_if(.., |tid| stored.thread(*tid).is_some());
+            let files = all.files.extract_if(.., |file| stored.maps(*file));
+            state.postponed = Postponed {
+                threads: threads.collect(),
+                files: files.collect(),
+            };
+        }
+        all
+    }
+
+    /// Takes the last snapshot, to update it. The process is exposed until it is [covered](Self::cover) again.
+    pub(crate) fn take_base(&self) -> Option<Option<Stored>> {
+        let mut state = self.unfrozen()?;
+        state.expose("its snapshot is being written");
+        Some(match state.snapshot.take() {
+            Some(Snapshot::Stored(stored)) => Some(*stored),
+            _ => None,
+        })
+    }
+
+    /// Covers the process by a snapshot of its present state.
+    pub(crate) fn cover(&self, snapshot: Snapshot) {
+        let mut state = lock(&self.state);
+        if let Some(stored) = snapshot.stored() {
+            state.missed.retain(|tid, _| stored.thread(*tid).is_some());
+            // It has mapped them again.
+            state.postponed.files.retain(|file| !stored.maps(*file));
+        }
+        (state.snapshot, state.journal) = (Some(snapshot), Some(Journal::default()));
+    }
+
+    /// Notes that no snapshot can be taken for now. Returns whether the reason is new.
+    fn fail(&self, why: &str) -> bool {
+        let pace = &mut lock(&self.state).pace;
+        let is_new = pace.failure() != Some(why);
+        pace.fail(Instant::now(), why);
+        self.changed.notify_all();
+        is_new
+    }
+
+    /// Returns what `read` finds in the snapshot, whether or not that covers the process.
+    pub(crate) fn with_snapshot<T>(&self, read: impl FnOnce(&Snapshot) -> T) -> Option<T> {
+        lock(&self.state).snapshot.as_ref().map(read)
+    }
+
+    pub(crate) fn with_pace<T>(&self, change: impl FnOnce(&mut Pace) -> T) -> T {
+        change(&mut lock(&self.state).pace)
+    }
+
+    /// Whether a snapshot is due that no call waits for.
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        let state = lock(&self.state);
+        let is_urgent = state.journal.is_none() || !state.postponed.threads.is_empty();
+        !state.is_frozen && state.pace.is_due(now, is_urgent)
+    }
+
+    /// Waits at most `timeout` until `is_over`, or until snapshots fail. Returns whether they may still succeed.
+    pub(crate) fn wait(&self, timeout: Duration, is_over: impl Fn() -> bool) -> bool {
+        let is_possible = |state: &State| !state.is_frozen && state.pace.allows(Instant::now());
+        let waits = |state: &mut State| is_possible(state) && !is_over();
+        let waited = self
+            .changed
+            .wait_timeout_while(lock(&self.state), timeout, waits);
+        waited.is_ok_and(|(state, _)| is_possible(&state))
+    }
+
+    /// Has those who [`wait`](Self::wait) check again.
+    pub(crate) fn wake(&self) {
+        drop(lock(&self.state));
+        self.changed.notify_all();
+    }
+
+    /// Returns why the process would end with its host, if it would.
+    pub(crate) fn exposure(&self) -> Option<String> {
+        let state = lock(&self.state);
+        let why = match (state.pace.failure(), state.why.as_str()) {
+            (Some(why), _) => why,
+            (None, "") => "it has no snapshot yet",
+            (None, why) => why,
+        };
+        state.journal.is_none().then(|| why.to_owned())
+    }
+
+    /// Admits nothing from now on. Calls that are under way are still recorded.
+    pub(crate) fn freeze(&self) {
+        lock(&self.state).is_frozen = true;
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        lock(&self.state).is_frozen
+    }
+
+    /// Takes all that covers the process, which has ended, left its host, or is being recovered.
+    pub(crate) fn take(&self) -> Option<(Snapshot, Journal)> {
+        let mut state = lock(&self.state);
+        state.snapshot.take().zip(state.journal.take())
+    }
+}

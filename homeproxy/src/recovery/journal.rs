@@ -1,0 +1,271 @@
+//! What a process has done since its snapshot, and how each of it is undone or given to it again.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use image::capture::status_field;
+use image::restore::at_home::Returning;
+use image::restore::descriptors::Former;
+use image::schema::{PendingSignal, SignalAction};
+use image::{Image, ImageError};
+use sys::limits::{self, Limit, Resource};
+use sys::pidfd;
+use syscalls::wire::WireCall;
+use vfs::messages::DeputyCall;
+
+use super::effects::Effect;
+use super::outputs::{self, Before, Outputs};
+pub(crate) use super::receipts::Patches;
+use super::receipts::Receipt;
+use crate::deputy::Deputy;
+
+/// Most descriptors, files or signals in a journal.
+const ENTRIES_MAX: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Journal {
+    /// Numbers of the descriptors that it has opened, whether or not they are still open.
+    opened: BTreeSet<i32>,
+    /// Descriptors of the snapshot that its host has moved, changed or closed, each with its former offset. In that order.
+    touched: Vec<(Former, u64)>,
+    outputs: Outputs,
+    /// Limits as they were before it set them.
+    limits: BTreeMap<Resource, Limit>,
+    signals: Vec<PendingSignal>,
+    /// By thread.
+    receipts: HashMap<i32, Receipt>,
+    /// Number of changes to files and descriptors.
+    changes: u64,
+    /// Threads whose call of the snapshot has returned without an effect, with `changes` at that time.
+    attempts: HashMap<i32, u64>,
+}
+
+/// What home has found before it executes a call that can be undone.
+pub(crate) struct Undoable(Effect, Option<Before>);
+
+/// Whether a call may make or close descriptors.
+fn changes_descriptors(call: &WireCall<'_>) -> bool {
+    syscalls::row(call.nr).is_none_or(|row| row.effect_of(&call.args).changes_descriptors())
+}
+
+/// Returns the flags of a descriptor, and all of proc_pid_fdinfo(5).
+fn flags_of(deputy: &Deputy, fd: i32) -> Option<(i32, String)> {
+    let info = sys::proc_text::read(format!("/proc/{}/fdinfo/{fd}", deputy.pid)).ok()?;
+    let flags = i32::from_str_radix(status_field(&info, "flags:")?, 8).ok()?;
+    Some((flags, info))
+}
+
+impl Journal {
+    pub(super) fn is_full(&self) -> bool {
+        let lengths = [
+            self.opened.len(),
+            self.touched.len(),
+            self.outputs.len(),
+            self.signals.len(),
+            self.attempts.len(),
+        ];
+        lengths.into_iter().any(|length| length > ENTRIES_MAX)
+    }
+
+    /// Prepares for a forwarded call. `None`: it could not be undone.
+    pub(super) fn begin(
+        &mut self,
+        deputy: &Deputy,
+        effect: Effect,
+        call: &WireCall<'_>,
+    ) -> Option<Undoable> {
+        let mut before = None;
+        let is_undoable = match effect {
+            Effect::None | Effect::OpensInput => true,
+            Effect::Uses(fd) | Effect::Duplicates(fd) => self.owns(fd),
+            // Programs clear the flag of their standard streams.
+            Effect::SetsCloexec(fd, is_set) => {
+                self.owns(fd)
+                    || flags_of(deputy, fd)
+                        .is_some_and(|(flags, _)| (flags & libc::O_CLOEXEC != 0) == is_set)
+            }
+            Effect::Writes(fd) => self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd),
+            Effect::OpensOutput { path } => {
+                before = call
+                    .path(path)
+                    .and_then(|path| Before::at(deputy.pid, path));
+                before.is_some()
+            }
+            Effect::SetsLimit(resource) => limits::get(deputy.pid, resource)
+                .map(|limit| self.limits.entry(resource).or_insert(limit))
+                .is_ok(),
+            Effect::Other => false,
+        };
+        is_undoable.then_some(Undoable(effect, before))
+    }
+
+    /// Whether `fd` is a file that it has opened since the snapshot.
+    fn owns(&self, fd: i32) -> bool {
+        self.opened.contains(&fd)
+    }
+
+    /// Records the `result` of that call. Returns whether it can still be undone.
+    pub(super) fn end(&mut self, deputy: &Deputy, undoable: Undoable, result: i64) -> bool {
+        let (Undoable(effect, before), pid) = (undoable, deputy.pid);
+        self.changes += 1;
+        let (is_undoable, made) = match (effect, i32::try_from(result)) {
+            (Effect::Writes(fd), _) => return self.end_write(deputy, fd),
+            // Raising a hard limit needs a privilege.
+            (Effect::SetsLimit(resource), _) => {
+                let both = limits::get(pid, resource)
+                    .ok()
+                    .zip(self.limits.get(&resource));
+                return both.is_some_and(|(now, former)| now.hard >= former.hard);
+            }
+            (Effect::OpensInput, Ok(fd @ 0..)) => (outputs::is_repeatable(pid, fd), fd),
+            (Effect::OpensOutput { .. }, Ok(fd @ 0..)) => (
+                before.is_some_and(|before| self.outputs.add(pid, fd, before)),
+                fd,
+            ),
+            (Effect::Duplicates(_), Ok(fd @ 0..)) => (true, fd),
+            _ => return true,
+        };
+        self.opened.insert(made);
+        is_undoable
+    }
+
+    /// Prepares for a write from the log, `at` an offset. Returns whether it can be undone.
+    pub(super) fn begin_write(&mut self, deputy: &Deputy, fd: i32, at: Option<u64>) -> bool {
+        self.changes += 1;
+        if self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd) {
+            return true;
+        }
+        let file = self
+            .touch(deputy, fd)
+            .map(|former| Arc::clone(&former.file));
+        at.zip(file)
+            .is_some_and(|(at, file)| self.outputs.extend(file, at))
+    }
+
+    pub(super) fn end_write(&mut self, deputy: &Deputy, fd: i32) -> bool {
+        self.outputs.note_length(deputy.pid, fd)
+    }
+
+    /// Records a call that the host has answered. Returns whether it can be undone.
+    pub(super) fn defer(&mut self, deputy: &Deputy, call: &DeputyCall) -> bool {
+        self.changes += 1;
+        let (used, made) = match *call {
+            DeputyCall::Open { fd, .. } => (None, Some(fd)),
+            DeputyCall::Dup { from, .. } if !self.owns(from) => return false,
+            DeputyCall::Dup { fd, .. } => (None, Some(fd)),
+            DeputyCall::Close(fd)
+            | DeputyCall::Seek { fd, .. }
+            | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
+            DeputyCall::Ignore { .. } => (None, None),
+            DeputyCall::Write { .. } => return false,
+        };
+        self.opened.extend(made);
+        let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {
+            return true;
+        };
+        let is_closed = matches!(call, DeputyCall::Close(_));
+        let former = self.touch(deputy, fd);
+        former.map(|former| former.is_closed |= is_closed).is_some()
+    }
+
+    /// Saves descriptor `fd` of the snapshot before its first change. `None`: it is no plain file, or it
+    /// has a lock, which our copy would keep.
+    fn touch(&mut self, deputy: &Deputy, fd: i32) -> Option<&mut Former> {
+        let known = self.touched.iter().position(|(former, _)| former.fd == fd);
+        if known.is_none() {
+            let (flags, info) = flags_of(deputy, fd)?;
+            (outputs::is_repeatable(deputy.pid, fd) && !info.contains("\nlock:")).then_some(())?;
+            let former = Former {
+                fd,
+                file: Arc::new(File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?)),
+                is_cloexec: flags & libc::O_CLOEXEC != 0,
+                is_closed: false,
+            };
+            let offset = status_field(&info, "pos:")?.parse().ok()?;
+            self.touched.push((former, offset));
+        }
+        let index = known.unwrap_or(self.touched.len() - 1);
+        Some(&mut self.touched[index].0)
+    }
+
+    /// Always returns `true`, as the other entries do that can be undone.
+    pub(super) fn keep_signal(&mut self, signal: PendingSignal) -> bool {
+        self.signals.push(signal);
+        true
+    }
+
+    /// Notes that a call of thread `tid` has had no effect. Always returns `true`.
+    pub(super) fn note_attempt(&mut self, tid: i32) -> bool {
+        self.attempts.entry(tid).or_insert(self.changes);
+        true
+    }
+
+    /// Whether `call` may count as the first one of thread `tid` after the snapshot, whatever is undone.
+    pub(super) fn allows_receipt(&self, tid: i32, call: &WireCall<'_>) -> bool {
+        let is_named = |(former, _): &(Former, u64)| former.fd == call.args[0] as i32;
+        let has_other_descriptors =
+            !self.opened.is_empty() || self.touched.iter().any(|(former, _)| former.is_closed);
+        !(self.receipts.contains_key(&tid)
+            || self
+                .attempts
+                .get(&tid)
+                .is_some_and(|then| *then != self.changes)
+            || self.touched.iter().any(is_named)
+            || has_other_descriptors && changes_descriptors(call))
+    }
+
+    /// Returns `false` if another thread has done what forbids the receipt while `call` waited.
+    pub(super) fn keep_receipt(&mut self, tid: i32, call: &WireCall<'_>, receipt: Receipt) -> bool {
+        self.attempts.remove(&tid);
+        self.allows_receipt(tid, call) && self.receipts.insert(tid, receipt).is_none()
+    }
+
+    /// Takes files and `deputy` back to the snapshot, and adds to its `image` what the process has been given since. Returns
+    /// what is to be written into the restored memory.
+    pub(crate) fn undo(
+        self,
+        image: &mut Image,
+        deputy: &mut Returning<'_>,
+    ) -> Result<Patches, ImageError> {
+        let pid = image.pid;
+        let step = |doing| ImageError::step(doing, pid);
+        self.outputs.undo().map_err(step("take back its writes"))?;
+        for (resource, limit) in self.limits {
+            limits::set(pid, resource, limit).map_err(step("restore a limit"))?;
+        }
+        for (former, offset) in self.touched.iter().rev() {
+            let moved = (&*former.file).seek(SeekFrom::Start(*offset));
+            moved.map_err(step("restore an offset"))?;
+        }
+        let touched = Vec::from_iter(self.touched.into_iter().map(|(former, _)| former));
+        deputy.restore_descriptors(&Vec::from_iter(self.opened), &touched)?;
+        // The deputy may ignore signals by now, and a restore sets only the actions that the image names.
+        for signal in (1..=64).filter(|signal| ![libc::SIGKILL, libc::SIGSTOP].contains(signal)) {
+            if image.actions.iter().all(|known| known.signal != signal) {
+                let action = [0; 4];
+                image.actions.push(SignalAction { signal, action });
+            }
+        }
+        for mut signal in self.signals {
+            if image.threads.iter().all(|thread| thread.tid != signal.tid) {
+                signal.tid = 0;
+            }
+            image.pending.push(signal);
+        }
+        let mut receipts = self.receipts;
+        let apply = |thread: &mut image::schema::Thread| {
+            receipts
+                .remove(&thread.tid)
+                .map(|receipt| receipt.apply(thread))
+        };
+        Ok(image
+            .threads
+            .iter_mut()
+            .filter_map(apply)
+            .flatten()
+            .collect())
+    }
+}

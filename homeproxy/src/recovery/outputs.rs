@@ -1,0 +1,156 @@
+//! Files that a process has written since its snapshot. Only what it has added to a file can be taken back.
+
+use std::collections::HashMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use crate::files::file_systems::is_local_at;
+
+/// `/dev/null`, `/dev/zero`, `/dev/random` and `/dev/urandom`.
+const HARMLESS_DEVICES: [(u32, u32); 4] = [(1, 3), (1, 5), (1, 8), (1, 9)];
+
+/// What a path named before a program opened it for writing. Former content could not be brought back.
+#[derive(Clone, Copy)]
+pub(super) enum Before {
+    Absent,
+    /// An empty file, with its identity and the time of its last change.
+    Empty((u64, u64), SystemTime),
+}
+
+/// The files, by device and inode.
+#[derive(Default)]
+pub(super) struct Outputs(HashMap<(u64, u64), Output>);
+
+struct Output {
+    origin: Origin,
+    /// Length after the last write of the process. Another one means that somebody else has written.
+    length: u64,
+}
+
+enum Origin {
+    /// The process has opened it since. It is not kept open: then it could not be executed.
+    Opened(PathBuf, Before),
+    /// It was open in the snapshot, with this length and time of its last change.
+    Open(Arc<File>, u64, SystemTime),
+}
+
+fn identity(meta: &Metadata) -> (u64, u64) {
+    (meta.dev(), meta.ino())
+}
+
+fn link(pid: i32, fd: i32) -> PathBuf {
+    format!("/proc/{pid}/fd/{fd}").into()
+}
+
+/// Whether reading descriptor `fd` of process `pid` takes nothing from others.
+pub(super) fn is_repeatable(pid: i32, fd: i32) -> bool {
+    fs::metadata(link(pid, fd)).is_ok_and(|meta| {
+        let device = (libc::major(meta.rdev()), libc::minor(meta.rdev()));
+        meta.is_file()
+            || meta.is_dir()
+            || meta.file_type().is_char_device() && HARMLESS_DEVICES.contains(&device)
+    })
+}
+
+impl Before {
+    /// Examines `path` of process `pid`.
+    pub(super) fn at(pid: i32, path: &Path) -> Option<Before> {
+        let ours = match path.strip_prefix("/") {
+            Ok(below) => Path::new(&format!("/proc/{pid}/root")).join(below),
+            Err(_) => Path::new(&format!("/proc/{pid}/cwd")).join(path),
+        };
+        // Below `/proc/self` and `/dev/fd` a path means something else to us, and may lead nowhere.
+        let has_plain_directory = || ours.parent().is_some_and(is_local_at);
+        match fs::symlink_metadata(&ours) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                has_plain_directory().then_some(Before::Absent)
+            }
+            Ok(meta) if meta.is_file() && meta.len() == 0 => {
+                Some(Before::Empty(identity(&meta), meta.modified().ok()?))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Outputs {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Adds the file that process `pid` has just opened as `fd`. Returns whether that is the one of `before`.
+    pub(super) fn add(&mut self, pid: i32, fd: i32, before: Before) -> bool {
+        let link = link(pid, fd);
+        let (Ok(meta), Ok(path)) = (fs::metadata(&link), fs::read_link(&link)) else {
+            return false;
+        };
+        let is_meant = match before {
+            Before::Absent => true,
+            Before::Empty(former, _) => former == identity(&meta),
+        };
+        let output = self.0.entry(identity(&meta)).or_insert(Output {
+            origin: Origin::Opened(path, before),
+            length: 0,
+        });
+        let is_opened = matches!(output.origin, Origin::Opened(..)) && output.length == 0;
+        is_meant && is_opened && meta.is_file() && is_local_at(&link)
+    }
+
+    /// Whether descriptor `fd` of process `pid` is a file that it has opened, and that nobody else has written.
+    pub(super) fn is_untouched(&self, pid: i32, fd: i32) -> bool {
+        fs::metadata(link(pid, fd)).is_ok_and(|meta| {
+            self.0.get(&identity(&meta)).is_some_and(|output| {
+                matches!(output.origin, Origin::Opened(..)) && output.length == meta.len()
+            })
+        })
+    }
+
+    /// Prepares for a write `at` an offset of a `file` that was open in the snapshot. Returns whether it can be undone.
+    pub(super) fn extend(&mut self, file: Arc<File>, at: u64) -> bool {
+        let Ok((meta, modified)) = file
+            .metadata()
+            .and_then(|meta| Ok((meta.clone(), meta.modified()?)))
+        else {
+            return false;
+        };
+        let output = self.0.entry(identity(&meta)).or_insert(Output {
+            origin: Origin::Open(file, meta.len(), modified),
+            length: meta.len(),
+        });
+        output.length == meta.len() && matches!(output.origin, Origin::Open(_, end, _) if end <= at)
+    }
+
+    /// Records the length of a file behind a write of process `pid`. Returns whether the file is known.
+    pub(super) fn note_length(&mut self, pid: i32, fd: i32) -> bool {
+        fs::metadata(link(pid, fd)).is_ok_and(|meta| {
+            let output = self.0.get_mut(&identity(&meta));
+            output.map(|output| output.length = meta.len()).is_some()
+        })
+    }
+
+    /// Makes the files as they were, or none if somebody else has written, moved or replaced one.
+    pub(super) fn undo(&self) -> io::Result<()> {
+        for (known, output) in &self.0 {
+            let meta = match &output.origin {
+                Origin::Opened(path, _) => fs::symlink_metadata(path)?,
+                Origin::Open(file, ..) => file.metadata()?,
+            };
+            if (identity(&meta), meta.len()) != (*known, output.length) {
+                return Err(io::Error::other("another process has changed the file"));
+            }
+        }
+        let cut =
+            |file: &File, length, modified| file.set_len(length).and(file.set_modified(modified));
+        self.0.values().try_for_each(|output| match &output.origin {
+            Origin::Opened(path, Before::Absent) => fs::remove_file(path),
+            Origin::Opened(path, Before::Empty(_, modified)) => {
+                cut(&File::options().write(true).open(path)?, 0, *modified)
+            }
+            Origin::Open(file, length, modified) => cut(file, *length, *modified),
+        })
+    }
+}

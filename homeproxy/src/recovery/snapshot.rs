@@ -1,0 +1,231 @@
+//! A process as it was at one moment, from which it can continue.
+
+use std::io;
+use std::sync::Arc;
+
+use image::Image;
+use image::page_runs;
+use image::postcopy::source::Source;
+use image::schema::{CpuTime, FIRST_AT_HOME, PageRun, Thread};
+use sys::maps::MappedInode;
+
+use super::page_store::{self, PageStore};
+use crate::deputy::{Captured, Contents, Deputy};
+use crate::job::Job;
+use crate::user_message;
+
+pub(crate) enum Snapshot {
+    /// The image of a program that has just been executed.
+    Execve(Arc<Captured>),
+    Stored(Box<Stored>),
+}
+
+/// The image of a running process, with all its pages on disk.
+pub(crate) struct Stored {
+    pub(super) image: Image,
+    pub(super) store: PageStore,
+    /// The same for the processes that share memory and were stopped together.
+    round: u64,
+}
+
+impl Snapshot {
+    pub(crate) fn image(&self) -> &Image {
+        match self {
+            Snapshot::Execve(start) => &start.image,
+            Snapshot::Stored(stored) => &stored.image,
+        }
+    }
+
+    pub(super) fn stored(&self) -> Option<&Stored> {
+        match self {
+            Snapshot::Execve(_) => None,
+            Snapshot::Stored(stored) => Some(stored),
+        }
+    }
+
+    /// The number by which its host knows it.
+    pub(crate) fn number(&self) -> u64 {
+        self.image().departure
+    }
+
+    pub(crate) fn round(&self) -> u64 {
+        self.stored().map_or(0, |stored| stored.round)
+    }
+
+    /// Whether `signal` would not end the process at once. If it would, the work since may have installed a handler.
+    pub(super) fn outlives(&self, signal: i32) -> bool {
+        use libc::{SIGCHLD, SIGCONT, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
+        let image = self.image();
+        [
+            SIGCHLD, SIGCONT, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH,
+        ]
+        .contains(&signal)
+            || image
+                .actions
+                .iter()
+                .any(|of| of.signal == signal && of.action[0] != 0)
+            || image
+                .threads
+                .iter()
+                .all(|thread| thread.mask >> (signal - 1) & 1 == 1)
+    }
+
+    /// Returns it as a host would send it home: an image with all pages, and their contents.
+    pub(crate) fn load(&self) -> io::Result<(Image, Vec<u8>)> {
+        let mut image = self.image().clone();
+        let pages = match self {
+            Snapshot::Execve(start) => {
+                forget_cpu_time(&mut image);
+                match &start.contents {
+                    Contents::Bytes(pages) => pages.clone(),
+                    Contents::Kept => return Err(io::ErrorKind::NotFound.into()),
+                }
+            }
+            Snapshot::Stored(stored) => {
+                let mut pages = Vec::new();
+                pages.try_reserve_exact(image.page_bytes() as usize)?;
+                for run in &image.pages {
+                    let done = pages.len();
+                    pages.resize(done + run.bytes() as usize, 0);
+                    stored.store.read(run.start, &mut pages[done..])?;
+                }
+                pages
+            }
+        };
+        Ok((image, pages))
+    }
+}
+
+/// An image for a host tells the CPU time that home has counted already.
+fn forget_cpu_time(image: &mut Image) {
+    image.spent = CpuTime::default();
+    for thread in &mut image.threads {
+        thread.spent = CpuTime::default();
+    }
+}
+
+/// Returns `image` with the pages that came before it among its own. Runs stay apart: each must lie within one mapping.
+fn whole(image: &Image) -> Result<Image, String> {
+    if image.shared.iter().any(|number| *number >= FIRST_AT_HOME) {
+        return Err("it has mapped a shared file or System V segment that can be written".into());
+    }
+    if !image.later.is_empty() {
+        return Err("its memory is not all there".into());
+    }
+    let mut image = image.clone();
+    image.pages.append(&mut image.before);
+    image.pages.sort_unstable_by_key(|run| run.start);
+    Ok(image)
+}
+
+fn cannot_write(error: io::Error) -> String {
+    let directory = page_store::directory();
+    format!(
+        "{CANNOT_WRITE} {}: {error}; make room there, or set TMPDIR",
+        directory.display()
+    )
+}
+
+/// Beginning of the reason why there is no snapshot, if home's disk is to blame.
+const CANNOT_WRITE: &str = "its snapshot cannot be written in";
+
+impl Stored {
+    /// Stores a process that is on its way to a host.
+    ///
+    /// # Errors
+    /// Why it cannot have a snapshot, for the user.
+    pub(crate) fn of_departure(captured: &Captured) -> Result<Stored, String> {
+        let mut image = whole(&captured.image)?;
+        forget_cpu_time(&mut image);
+        let mut store = PageStore::new().map_err(cannot_write)?;
+        let written = match &captured.contents {
+            Contents::Bytes(pages) => write(&mut store, &image.pages, pages),
+            Contents::Kept => copy(&mut store, image.pid, &image.pages),
+        };
+        written.map_err(cannot_write)?;
+        Ok(Stored {
+            round: image.departure,
+            image,
+            store,
+        })
+    }
+
+    /// Stores what a host has sent. The pages that came `before` its image are those of `base`.
+    ///
+    /// # Errors
+    /// As [`of_departure`](Self::of_departure).
+    pub(crate) fn of_guest(
+        base: Option<Stored>,
+        (sent, pages): (&Image, &[u8]),
+        round: u64,
+    ) -> Result<Stored, String> {
+        let known = base.as_ref().map_or(&[][..], |base| &base.image.pages);
+        if !page_runs::without(&sent.before, known).is_empty() {
+            return Err("its host has left out pages that home lacks".into());
+        }
+        let image = whole(sent)?;
+        let store = base.map_or_else(PageStore::new, |base| Ok(base.store));
+        let mut store = store.map_err(cannot_write)?;
+        store.retain(&image.pages);
+        write(&mut store, &sent.pages, pages).map_err(cannot_write)?;
+        Ok(Stored {
+            image,
+            store,
+            round,
+        })
+    }
+
+    pub(super) fn thread(&self, tid: i32) -> Option<&Thread> {
+        self.image.threads.iter().find(|thread| thread.tid == tid)
+    }
+
+    pub(super) fn maps(&self, file: MappedInode) -> bool {
+        self.image.files.iter().any(|own| own.mapped() == file)
+    }
+}
+
+fn write(store: &mut PageStore, runs: &[PageRun], mut contents: &[u8]) -> io::Result<()> {
+    for run in runs {
+        let own = contents.split_off(..run.bytes() as usize);
+        store.write(run.start, own.ok_or(io::ErrorKind::UnexpectedEof)?)?;
+    }
+    Ok(())
+}
+
+/// Copies `runs` from the memory of process `pid`.
+fn copy(store: &mut PageStore, pid: i32, runs: &[PageRun]) -> io::Result<()> {
+    let mut piece = Vec::new();
+    for run in runs {
+        let (mut source, mut at) = (Source::new(pid, std::slice::from_ref(run)), run.start);
+        while source.contents(&mut piece)? {
+            store.write(at, &piece)?;
+            at += piece.len() as u64;
+            piece.clear();
+        }
+    }
+    Ok(())
+}
+
+impl Job {
+    /// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
+    pub(crate) fn keep_snapshot(&self, deputy: &Deputy, stored: Result<Stored, String>) -> bool {
+        let why = match stored {
+            Ok(stored) => {
+                deputy.recovery.cover(Snapshot::Stored(Box::new(stored)));
+                return true;
+            }
+            Err(why) => why,
+        };
+        let text = format!(
+            "process {} would end with node {}: {why}",
+            deputy.pid, deputy.host.name
+        );
+        let is_new = deputy.recovery.fail(&why);
+        match why.starts_with(CANNOT_WRITE) {
+            true if is_new => drop(user_message::write(deputy.pid, &text)),
+            false if is_new => self.narrator.say(|| text),
+            _ => {}
+        }
+        false
+    }
+}

@@ -1,0 +1,50 @@
+//! Kills the hosts of a private cluster at random moments, for [`Way::Dying`](crate::Way::Dying).
+
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::Random;
+use crate::processes::{self, Process};
+
+/// Longest time between two attempts.
+const INTERVAL_MAX_US: u64 = 400_000;
+
+pub(crate) struct PowerCuts {
+    next: Instant,
+    random: Random,
+}
+
+impl PowerCuts {
+    /// The moments differ with `seed`; which work they meet depends on the machine's speed in any case.
+    pub(crate) fn new(seed: u64) -> PowerCuts {
+        let mut cuts = PowerCuts {
+            next: Instant::now(),
+            random: Random::new(seed),
+        };
+        cuts.plan();
+        cuts
+    }
+
+    fn plan(&mut self) {
+        let interval = self.random.below(INTERVAL_MAX_US);
+        self.next = Instant::now() + Duration::from_micros(interval);
+    }
+
+    /// Kills a runtime that has guests, if it is time.
+    pub(crate) fn strike(&mut self) {
+        if Instant::now() < self.next {
+            return;
+        }
+        let all = processes::descendants();
+        let parent = |child: &Process| all.iter().find(|process| process.pid == child.parent);
+        // A body is a child of the init of its host.
+        let mut grandparents = all.iter().filter_map(parent).filter_map(parent);
+        if let Some(runtime) = grandparents.find(|process| process.is("homenode-runtime")) {
+            // ESRCH: its job has ended.
+            let _ = kill(Pid::from_raw(runtime.pid), Signal::SIGKILL);
+        }
+        self.plan();
+    }
+}
