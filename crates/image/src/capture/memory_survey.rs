@@ -65,8 +65,15 @@ pub(crate) fn during<R>(
             large.map(runs).collect()
         });
         let failed = |_| Err(io::Error::other("a thread failed"));
-        let lines = flags.join().unwrap_or_else(failed);
-        let survey = lines.and_then(|lines| {
+        let range = |line: &Line| (line.start, line.end);
+        let survey = flags.join().unwrap_or_else(failed).and_then(|found| {
+            // The caller's calls may have mapped a page for a moment.
+            let is_same = found.iter().map(range).eq(lines.iter().map(range));
+            let lines = if is_same {
+                found
+            } else {
+                maps::read_with_flags(pid)?
+            };
             let written = written?;
             Ok(Survey { lines, written })
         });
