@@ -73,7 +73,7 @@ macro_rules! guests {
 
 guests! {
     anywhere:
-        ahead_position ahead_signals ahead_threads amx_permission another_user barriers
+        ahead_position ahead_signals ahead_threads amx_permission another_user barriers busy_waits
         clocks_by_vdso clocks_deadlines clocks_interrupted clone_raw clone_shared core_file cpu_time cpu_timers daemon debugger descriptors epoll_wait event_fds errors_descriptor errors_length
         errors_number errors_order errors_partial errors_path errors_pointer exec_arguments exec_errors
         exec_keeps exec_scripts exec_ways families files_at files_basic files_big files_copy files_directory

@@ -19,7 +19,7 @@ pub mod socket_timeout;
 pub mod wait_start;
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::time::{ClockId, clock_gettime};
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
@@ -249,10 +249,18 @@ pub(crate) fn hexadecimal(word: &str) -> Option<u64> {
     u64::from_str_radix(word.strip_prefix("0x")?, 16).ok()
 }
 
-/// Stack pointer of a thread of this node that is blocked in a call.
+/// Stack pointer of a thread of this node that waits for the answer to a notification. A signal wakes such a thread for a
+/// moment, in which the kernel does not tell; on a busy node that moment is long.
 pub fn stack_pointer(tid: i32) -> Option<u64> {
-    let text = sys::proc_text::read(format!("/proc/{tid}/syscall")).ok()?;
-    hexadecimal(text.split_whitespace().nth(7)?)
+    const RUNNING_MAX: Duration = Duration::from_secs(5);
+    let since = Instant::now();
+    loop {
+        let text = sys::proc_text::read(format!("/proc/{tid}/syscall")).ok()?;
+        if !text.starts_with("running") || since.elapsed() > RUNNING_MAX {
+            return hexadecimal(text.split_whitespace().nth(7)?);
+        }
+        std::thread::sleep(Duration::from_micros(100));
+    }
 }
 
 /// Reads the memory of thread `tid` of this node.

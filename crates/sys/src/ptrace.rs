@@ -229,11 +229,16 @@ pub fn detach(pid: i32, signal: i32) -> io::Result<()> {
     request(libc::PTRACE_DETACH, pid, 0, signal as u64).map(drop)
 }
 
-/// General-purpose registers of a stopped tracee.
+/// General-purpose registers of a stopped tracee. One that the kernel has just put before its `syscall` instruction again,
+/// to restart a call, is in no call: its `rax` would look like a result otherwise.
 pub fn registers(pid: i32) -> io::Result<Registers> {
     // SAFETY: an all-zero register set is a valid value.
     let mut regs: Registers = unsafe { std::mem::zeroed() };
     request(libc::PTRACE_GETREGS, pid, 0, &raw mut regs as u64)?;
+    // The instruction leaves the address behind it in rcx.
+    if regs.rax == regs.orig_rax && regs.rcx == regs.rip.wrapping_add(2) {
+        regs.orig_rax = u64::MAX;
+    }
     Ok(regs)
 }
 
