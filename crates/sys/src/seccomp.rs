@@ -371,6 +371,11 @@ impl Listener {
         Listener { fd, polling }
     }
 
+    /// Waits at most `timeout` until a call is notified. Returns whether one is.
+    pub fn is_notified(&self, timeout: std::time::Duration) -> bool {
+        self.poll(timeout.as_millis() as i32) & libc::POLLIN != 0
+    }
+
     /// Sleeps until a call is notified.
     ///
     /// `ENOENT`: the caller was killed or interrupted meanwhile, or the last

@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use sys::ptrace::{self, Change};
+use sys::seccomp::Listener;
 use sys::window::{BATCH_CALLS_MAX, Call, Slot};
 
 use crate::ImageError;
@@ -91,12 +92,40 @@ impl<'a> Maker<'a> {
         Ok(result)
     }
 
-    /// Waits until the batch is over. Resumes the thread if it stops meanwhile because of an
-    /// earlier interruption.
+    /// Makes one call that notifies `listener`, and lets it pass. Returns its result.
+    pub(crate) fn run_notified(
+        &mut self,
+        call: Call,
+        listener: &Listener,
+        doing: &'static str,
+    ) -> Result<i64, ImageError> {
+        self.slot.post(&[call]);
+        self.await_that(doing, |slot| {
+            if listener.is_notified(LOOK_INTERVAL) {
+                // ENOENT: a signal has interrupted the call, which the thread repeats.
+                let _ = listener
+                    .receive()
+                    .and_then(|call| listener.proceed(call.id));
+            }
+            slot.wait(Some(LOOK_INTERVAL))
+        })?;
+        Ok(self.slot.result(0))
+    }
+
     fn await_batch(&mut self, doing: &'static str) -> Result<(), ImageError> {
+        self.await_that(doing, |slot| slot.wait(Some(LOOK_INTERVAL)))
+    }
+
+    /// Repeats `is_over`, which waits for a moment. Resumes the thread if it stops meanwhile, because of an
+    /// earlier interruption or of a signal.
+    fn await_that(
+        &mut self,
+        doing: &'static str,
+        is_over: impl Fn(&Slot) -> bool,
+    ) -> Result<(), ImageError> {
         let (tid, since) = (self.tid, Instant::now());
         let step = |error: io::Error| ImageError::step(doing, tid)(error);
-        while !self.slot.wait(Some(LOOK_INTERVAL)) {
+        while !is_over(self.slot) {
             match ptrace::wait(tid, true).map_err(step)? {
                 Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
                     return Err(ImageError::Ended { pid, change });

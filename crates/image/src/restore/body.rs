@@ -15,10 +15,10 @@ use sys::pidfd;
 use sys::ptrace;
 use sys::seccomp::Listener;
 use sys::userfault::Userfault;
-use sys::window::{Call, Slot};
+use sys::window::Call;
 
 use crate::ImageError;
-use crate::inject::batches::{BATCH_TIMEOUT, Maker};
+use crate::inject::batches::Maker;
 use crate::page_runs;
 use crate::page_sums;
 use crate::process_state::memory_locks::Held;
@@ -227,7 +227,7 @@ impl Builder {
         image.cpu_timers.arm(leader)?;
         finish_thread(leader, &image.threads[0]);
         let listener = self.install_filter(leader, ground.filter)?;
-        self.close_listener(leader.slot, &listener)?;
+        self.close_listener(leader, &listener)?;
         self.remove_window(image)?;
         for (thread, (tid, _)) in image.threads.iter().zip(&self.threads) {
             load_registers(*tid, thread).map_err(step("load the registers"))?;
@@ -292,24 +292,19 @@ impl Builder {
     }
 
     /// Makes the body close its own end of the listener: the first call under the filter.
-    fn close_listener(&self, slot: &mut Slot, listener: &Listener) -> Result<(), ImageError> {
-        let step = |doing| ImageError::step(doing, self.pid);
-        slot.post(&[Call::new(
-            libc::SYS_close_range,
-            &[0, u64::from(u32::MAX), 0],
-        )]);
-        let call = listener
-            .receive()
-            .map_err(step("receive the body's first call"))?;
-        listener
-            .proceed(call.id)
-            .map_err(step("allow the body's first call"))?;
-        if slot.wait(Some(BATCH_TIMEOUT)) && slot.result(0) == 0 {
-            return Ok(());
+    fn close_listener(
+        &self,
+        leader: &mut Maker<'_>,
+        listener: &Listener,
+    ) -> Result<(), ImageError> {
+        let doing = "close the body's descriptors";
+        let call = Call::new(libc::SYS_close_range, &[0, u64::from(u32::MAX), 0]);
+        match leader.run_notified(call, listener, doing)? {
+            0 => Ok(()),
+            result => Err(ImageError::step(doing, self.pid)(io::Error::other(
+                format!("result {result}"),
+            ))),
         }
-        Err(step("close the body's descriptors")(io::Error::other(
-            format!("result {}", slot.result(0)),
-        )))
     }
 
     /// Stops the leader and removes the window.
