@@ -273,7 +273,18 @@ const FIGURES: &[Figure] = &[
         "moves",
         "Movements of this node's processes that the cluster's policy has ordered, by reason and result",
         |seen| {
-            let moves = lock(&seen.counters.moves);
+            let mut moves = lock(&seen.counters.moves).clone();
+            // rate() misses the first move of a series that begins with it.
+            for why in [
+                Why::Sooner,
+                Why::MemoryShort,
+                Why::Forwarding,
+                Why::Draining,
+                Why::HomeDrains,
+            ] {
+                moves.entry((why, true)).or_default();
+                moves.entry((why, false)).or_default();
+            }
             let sample = |((why, has_moved), count): (&(Why, bool), &u64)| {
                 let result = if *has_moved { "moved" } else { "failed" };
                 let labels = vec![("reason", label(*why)), ("result", result.to_owned())];
@@ -464,6 +475,7 @@ mod tests {
             "# TYPE homenode_moves_total counter",
             "homenode_moves_total{reason=\"memory_short\",result=\"moved\"} 1.0",
             "homenode_moves_total{reason=\"sooner\",result=\"failed\"} 1.0",
+            "homenode_moves_total{reason=\"sooner\",result=\"moved\"} 0.0",
             "# TYPE homenode_draining gauge",
             "homenode_draining 1.0",
             "homenode_job_processes{place=\"home\"} 4.0",

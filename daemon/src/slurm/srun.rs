@@ -43,7 +43,8 @@ impl Step {
             let is_option = [&b"SLURM_"[..], b"SRUN_"]
                 .iter()
                 .any(|start| name_bytes.starts_with(start));
-            if is_option && name_bytes != b"SLURM_CONF" {
+            // These tell where Slurm's configuration is.
+            if is_option && ![&b"SLURM_CONF"[..], b"SLURM_CONF_SERVER"].contains(&name_bytes) {
                 command.env_remove(&name);
             }
         }
