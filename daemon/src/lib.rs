@@ -50,6 +50,7 @@ mod placement;
 mod port;
 mod process_samples;
 mod program_profiles;
+mod revocation;
 mod runtimes;
 pub mod shared_secret;
 pub mod slurm;
@@ -97,6 +98,8 @@ use crate::token::Invitations;
 const STACK_BYTES: usize = 256 * 1024;
 /// Longest time for which a start waits for the node that this one may be a copy of.
 const ORIGINAL_WITHIN: Duration = Duration::from_millis(300);
+/// Limit of open files that the daemon asks for.
+const DESCRIPTORS: u64 = 1 << 16;
 /// Events that are kept.
 const EVENTS_MAX: usize = 1000;
 
@@ -185,9 +188,11 @@ impl Daemon {
     /// Learns what another node knows of members.
     fn take_in(&self, entries: Vec<Member>) {
         let mut members = lock(&self.members);
+        let before = members.clone();
         if !members.merge(entries) {
             return;
         }
+        revocation::enforce(self, &before, &members);
         if let Err(error) = self.state.save(&members) {
             tracing::error!("the list of members is not saved: {error:#}");
         }
@@ -205,6 +210,7 @@ impl Daemon {
         let mut changed = members.clone();
         changed.change(key, change);
         self.state.save(&changed)?;
+        revocation::enforce(self, &members, &changed);
         *members = changed;
         drop(members);
         self.list_changed.notify_one();
@@ -237,6 +243,8 @@ impl Daemon {
 /// The daemon cannot start: no state, an address or socket in use; the message says what to do.
 pub fn run(mut config: Config) -> anyhow::Result<()> {
     api::hold_signals()?;
+    // Each job with guests costs descriptors, and systemd's default is 1024. With fewer, fewer are served.
+    let _ = sys::limits::raise(0, sys::limits::RLIMIT_NOFILE, DESCRIPTORS);
     let state = State::at(&config.state);
     let shared = config
         .secret

@@ -115,6 +115,19 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
             Ok(()) => Ok(Reply::Saved),
             Err(why) => Err(format!("no checkpoint of process {pid}: {why}")),
         },
+        Ok(Request::Revoke { home, nodes }) => {
+            if job
+                .setup
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.key == home)
+            {
+                let hosts = job.hosts.others_started();
+                let revoked = hosts.iter().filter(|host| nodes.contains(&host.name));
+                revoked.for_each(|host| host.revoke());
+            }
+            Ok(Reply::Revoked)
+        }
         Ok(Request::List) => process_list::of(job).map(Reply::Listed),
         Ok(Request::Describe { pid }) => process_list::describe_one(job, pid).map(Reply::Described),
         Err(error) => Err(format!("the request is not understood: {error}")),

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
@@ -202,6 +203,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                     .then_some(message)
                     .ok_or(LaneError::Refused("its log is incomplete"))
             }),
+            Err(_) if host.is_revoked.load(Ordering::SeqCst) => break "it was revoked".to_owned(),
             Err(_) if host.sent.is_over() => break LaneError::Silent.to_string(),
             Err(error) => break error.to_string(),
         };

@@ -60,6 +60,8 @@ pub(crate) struct Host {
     pub(crate) executables: Mutex<HashMap<PathBuf, i32>>,
     /// Inodes of the pipes that have had a shortcut there. Beyond [`PIPES_MAX`] every pipe counts as one.
     buffered_pipes: Mutex<HashSet<u64>>,
+    /// Whether it is lost because its node was revoked.
+    pub(crate) is_revoked: AtomicBool,
     /// Whether its silence is to be looked at.
     pub(crate) sent: Sent,
     /// The lane on which home asks about bodies.
@@ -155,6 +157,7 @@ impl Host {
             lanes: Lanes::default(),
             executables: Mutex::default(),
             buffered_pipes: Mutex::default(),
+            is_revoked: false.into(),
             sent: Sent::default(),
             inspector: Arc::default(),
             bodies: Arc::default(),
@@ -266,6 +269,12 @@ impl Host {
         let mut files = open.filter_map(|link| std::fs::metadata(link.path()).ok());
         let is_buffered = |inode| pipes.len() == PIPES_MAX || pipes.contains(&inode);
         files.any(|meta| meta.file_type().is_fifo() && is_buffered(meta.ino()))
+    }
+
+    /// Gives the host up, because its node is no member any more.
+    pub(crate) fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::SeqCst);
+        self.lose(&format!("node {} was revoked", self.name));
     }
 
     /// Whether the host is lost: it never takes guests again.

@@ -384,3 +384,17 @@ fn a_process_that_cannot_reach_a_node_goes_on_where_it_was() {
     jobs.into_iter().for_each(ends_right);
     await_nothing_left(&cluster, &[1, 2, 3]);
 }
+
+#[test]
+fn a_revoked_node_has_no_guests_and_sends_none() {
+    let Some(cluster) = Cluster::of_hosts(3, "") else {
+        return;
+    };
+    let script = "while :; do sleep 0.1; done";
+    let to_it = start_exposed(cluster.node(1), "n2", script, &[]);
+    let from_it = start_exposed(cluster.node(2), "n3", script, &[]);
+    let _ = cluster.node(3).mosctl(&["revoke", "n2"]).ok();
+    ends_as_lost(to_it, "n2");
+    ends_as_lost(from_it, "n3");
+    await_nothing_left(&cluster, &[1, 3]);
+}

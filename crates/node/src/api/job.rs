@@ -68,6 +68,13 @@ pub enum Request {
         /// The file, by its whole path.
         file: String,
     },
+    /// Treat these nodes as lost.
+    Revoke {
+        /// Key of the node that asks: a machine can have several, of different clusters.
+        home: String,
+        /// Their names.
+        nodes: Vec<String>,
+    },
     /// Say what its processes are and do.
     List,
     /// Describe one process further than the list does.
@@ -85,6 +92,8 @@ pub enum Reply {
     Migrated(Migrated),
     /// To [`Request::Checkpoint`]: it is written.
     Saved,
+    /// To [`Request::Revoke`].
+    Revoked,
     /// To [`Request::List`].
     Listed(Listing),
     /// To [`Request::Describe`].
@@ -459,6 +468,15 @@ impl Client {
             Reply::Saved => Ok(()),
             _ => anyhow::bail!("the job gives another answer"),
         }
+    }
+
+    /// Has a job of the node with the key `home` close its lanes to these nodes.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn revoke(self, home: &str, nodes: &[String]) -> anyhow::Result<()> {
+        let (home, nodes) = (home.to_owned(), nodes.to_vec());
+        self.ask(&Request::Revoke { home, nodes }).map(drop)
     }
 
     /// Asks for the job's processes.
