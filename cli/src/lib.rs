@@ -3,6 +3,7 @@
 //! | file | concept |
 //! |---|---|
 //! | `processes.rs` | processes of jobs: listed, put in rows and columns, explained |
+//! | `why_word.rs` | the word in the column `WHY` |
 //! | `guests.rs` | processes of other nodes that run here |
 //! | `top.rs` | `mostop`: nodes and processes on a terminal |
 #![forbid(unsafe_code)]
@@ -10,3 +11,4 @@
 pub mod guests;
 pub mod processes;
 pub mod top;
+mod why_word;

@@ -174,11 +174,11 @@ mod tests {
 
     #[test]
     fn a_table_has_a_line_for_each_process() {
-        let rows = [row(7, 3, None), row(4711, 1, Some("it maps a file"))];
+        let rows = [row(7, 3, None), row(4711, 1, Some("it has mapped a file"))];
         let expected = "\
-\x20PID USER HOME HOST MIGR NMIGS WHY            %CPU  RSS FWD/S    TIME COMMAND
-   7 ann  1    3    >3       0 -              99.9 1.5M    12 0:01:01 sleep?[2J 1
-4711 ann  1    1    -        0 it maps a file 99.9 1.5M    12 0:01:01 sleep?[2J 1
+\x20PID USER HOME HOST MIGR NMIGS WHY         %CPU  RSS FWD/S    TIME COMMAND
+   7 ann  1    3    >3       0 -           99.9 1.5M    12 0:01:01 sleep?[2J 1
+4711 ann  1    1    -        0 mapped-file 99.9 1.5M    12 0:01:01 sleep?[2J 1
 ";
         assert_eq!(table(&rows, Column::value_variants()), expected);
         assert_eq!(table(&[], &[Column::Pid, Column::Why]), "PID WHY\n");

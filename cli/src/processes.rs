@@ -7,9 +7,11 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use nix::unistd::{Uid, User};
-use node::api::daemon;
 use node::api::job::{self, Client, HOME_NODE, Kept, Listing, Process};
+use node::api::{daemon, reason};
 use serde::Serialize;
+
+use crate::why_word;
 
 /// Longest time that one job may take to answer.
 const JOB_TIMEOUT: Duration = Duration::from_secs(6);
@@ -163,7 +165,7 @@ impl Column {
             Column::Migr if process.node == HOME_NODE => "-".to_owned(),
             Column::Migr => format!(">{}", process.host),
             Column::Nmigs => process.moves.to_string(),
-            Column::Why => process.why.clone().unwrap_or_else(|| "-".to_owned()),
+            Column::Why => process.why.as_deref().map_or("-", why_word::of).to_owned(),
             Column::Cpu => format!("{:.1}", row.percent_cpu),
             Column::Rss => process.memory.map_or_else(|| "?".to_owned(), size),
             Column::Fwd => format!("{:.0}", row.forwarded_per_second),
@@ -214,13 +216,19 @@ pub fn explain(pid: i32) -> anyhow::Result<String> {
     let rows = rows(listing, &mut Names::default());
     let row = rows.into_iter().find(|row| row.process.pid == pid);
     let row = row.with_context(|| format!("process {pid} has ended, or is a thread"))?;
-    let mut text = paragraph(&row);
+    let mut lines = vec![paragraph(&row)];
     if !row.process.moving && row.process.why.is_none() {
-        text.extend(
-            policy(pid).map(|decision| format!(" By the cluster's policy it now {decision}.")),
-        );
+        lines.extend(policy(pid).iter().flat_map(|decision| verdict(decision)));
     }
-    Ok(job::shown(&text))
+    let lines: Vec<String> = lines.iter().map(|line| job::shown(line)).collect();
+    Ok(lines.join("\n"))
+}
+
+/// Puts a decision of the node daemon in sentences: the reason, then its figures.
+pub(crate) fn verdict(decision: &str) -> impl Iterator<Item = String> {
+    let (reason, figures) = reason::split(decision);
+    let figures = figures.map(|figures| format!("Figures: {figures}."));
+    std::iter::once(format!("Balancer: it {reason}.")).chain(figures)
 }
 
 /// The node daemon's answer; `None`: there is no daemon, or it does not answer.
@@ -256,12 +264,12 @@ pub(crate) fn paragraph(row: &Row) -> String {
     let may = match (&process.why, process.moving) {
         (_, true) => "It is in transit, or part of its memory still is.".to_owned(),
         (None, _) if process.node == HOME_NODE => {
-            "It may move: nothing that it does keeps it at home.".to_owned()
+            "It may move: nothing keeps it at home.".to_owned()
         }
-        (None, _) => "It may move on, and home.".to_owned(),
+        (None, _) => "It is free to move.".to_owned(),
         (Some(why), _) if process.bound => match process.rests {
             Some(left) => format!(
-                "It has come home because {why}, and may leave again in {} s.",
+                "It moved home because {why}, and may leave again in {} s.",
                 left.max(0.0).ceil()
             ),
             None => format!("It stays there until it executes another program: {why}."),
@@ -316,7 +324,7 @@ pub(crate) mod tests {
     #[test]
     fn a_process_is_explained() {
         let said = paragraph(&row(7, 3, None));
-        let expected = "has run for 1:02:03 on node 3; its home is node 1. It has not moved. It may move on, and home.";
+        let expected = "has run for 1:02:03 on node 3; its home is node 1. It has not moved. It is free to move.";
         assert!(said.contains(expected), "{said}");
         let said = paragraph(&row(7, 1, Some("it maps a file")));
         assert!(said.ends_with("It stays there: it maps a file."), "{said}");

@@ -131,7 +131,11 @@ pub(crate) fn explain(daemon: &Daemon, pid: i32) -> Option<String> {
     let process = surroundings.running(pid, &looked);
     let settings = placement::settings(daemon);
     let decision = migration::explain(&step, &process, &settings, &mut *lock(&daemon.random));
-    Some(placement::words(daemon, &decision))
+    let why = placement::words(daemon, looked.here, &decision);
+    Some(match decision.action {
+        Action::Stay => format!("stays, because {why}"),
+        Action::Go(to) => format!("moves to {}, because {why}", placement::name(daemon, to)?),
+    })
 }
 
 /// State of the nodes at one moment.
@@ -519,18 +523,19 @@ impl Mover {
         self.prints
             .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;
-        let why = placement::words(&daemon, &order.decision);
-        let what = format!("process {pid} ({})", process.name);
+        let why = placement::words(&daemon, from, &order.decision);
+        let what = format!("{}[{pid}]", process.name);
         let done = self.done.clone();
         let started = sys::thread::spawn("migrate", STACK_BYTES, move || {
             let moved = migrate(proxy, pid, &to_name, &why);
             daemon.counters.moved(reason, moved.is_ok());
+            let way = format!("{from_name} → {to_name}");
             daemon.event(&match &moved {
-                    Ok(()) => format!("{what} has moved from node {from_name} to node {to_name}: {why}"),
-                    Err(error) => format!(
-                        "{what} has not moved from node {from_name} to node {to_name}: {error:#}; ordered since it {why}"
-                    ),
-                });
+                Ok(()) => format!("{what} moved {way}: {why}"),
+                Err(error) => {
+                    format!("{what} could not move {way}: {error:#}; tried because {why}")
+                }
+            });
             // Fails if the daemon ends.
             let _ = done.send((pid, moved.is_ok()));
         });

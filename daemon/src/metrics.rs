@@ -305,7 +305,7 @@ const FIGURES: &[Figure] = &[
     ),
     counter(
         "forwarded_calls",
-        "System calls that this node's jobs have forwarded home, as of the last look at each job",
+        "System calls that this node's jobs have forwarded home, as of the last sample of each job",
         |seen| plain(seen.counters.calls.get() as f64),
     ),
     gauge(
@@ -346,12 +346,12 @@ const FIGURES: &[Figure] = &[
     ),
     counter(
         "datagrams_received",
-        "Datagrams that have come, also from strangers",
+        "Datagrams received, also from non-members",
         |seen| plain(seen.counters.received.datagrams.get() as f64),
     ),
     counter(
         "datagram_received_bytes",
-        "Bytes in datagrams that have come, also from strangers",
+        "Bytes in datagrams received, also from non-members",
         |seen| plain(seen.counters.received.bytes.get() as f64),
     ),
     gauge(

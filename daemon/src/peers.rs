@@ -260,7 +260,7 @@ pub(crate) fn exchange(daemon: &Daemon, member: &Member) -> anyhow::Result<()> {
             daemon.take_in(members);
             Ok(())
         }
-        _ => bail!("node {} gives another answer", member.name),
+        _ => bail!("unexpected reply from node {}", member.name),
     }
 }
 
@@ -275,7 +275,7 @@ pub(crate) fn who(daemon: &Daemon, member: &Member) -> anyhow::Result<(Who, Dura
     let asked = Instant::now();
     match wire::ask(lane, &Question::Who, ANSWER_TIMEOUT)? {
         Answer::Who(who) => Ok((who, asked.elapsed())),
-        _ => bail!("node {} gives another answer", member.name),
+        _ => bail!("unexpected reply from node {}", member.name),
     }
 }
 
@@ -311,7 +311,7 @@ pub(crate) fn start(
             Ok(receiver)
         }
         Answer::Refused(why) => bail!("node {name} takes no guests of this job: {why}"),
-        _ => bail!("node {name} gives another answer"),
+        _ => bail!("unexpected reply from node {name}"),
     }
 }
 

@@ -16,6 +16,7 @@ use cluster::settings::Settings;
 use nix::errno::Errno;
 use nix::unistd::Pid;
 use node::api::daemon::{Reply, StartContext};
+use node::api::reason;
 use sys::thread::lock;
 
 use crate::core_demand::{CoreDemand, Demand};
@@ -190,8 +191,8 @@ pub(crate) fn place(
     if let Some((load, _)) = lock(&daemon.view).loads.get_mut(&place) {
         load.memory_free = load.memory_free.saturating_sub(need.memory);
     }
-    let why = words(daemon, &decision);
-    tracing::debug!("{executable} {why}");
+    let why = words(daemon, own.node, &decision);
+    tracing::debug!("{executable} starts on node {place}: {why}");
     Reply::Place {
         node: (place != own.node).then(|| name(daemon, place)).flatten(),
         why,
@@ -230,16 +231,10 @@ pub(crate) fn name(daemon: &Daemon, id: NodeId) -> Option<String> {
     members.by_id(id).map(|member| member.name.clone())
 }
 
-/// A decision in words, with names for nodes.
-pub(crate) fn words(daemon: &Daemon, decision: &Decision) -> String {
-    let text = decision.to_string();
-    match decision.action {
-        Action::Stay => text,
-        Action::Go(id) => match name(daemon, id) {
-            Some(name) => text.replace(&format!("(to node {id})"), &format!("(to node {name})")),
-            None => text,
-        },
-    }
+/// Returns the reason of a decision about a process on node `here`, with its figures.
+pub(crate) fn words(daemon: &Daemon, here: NodeId, decision: &Decision) -> String {
+    let here = name(daemon, here).unwrap_or_else(|| here.to_string());
+    reason::of(decision, &here)
 }
 
 /// A generator of random numbers that differ between daemons.

@@ -176,7 +176,7 @@ impl Web {
         let (daemon, to) = (Arc::clone(&self.daemon), to.to_owned());
         let (done, outcome) = oneshot::channel();
         let started = sys::thread::spawn("web move", STACK_BYTES, move || {
-            let moved = balancer::migrate(process.proxy, pid, &to, "the web page was asked to");
+            let moved = balancer::migrate(process.proxy, pid, &to, "requested on the web page");
             let what = format!("process {pid} ({})", process.name);
             let text = match &moved {
                 Ok(()) => format!("{what} has moved to node {to}: by hand, on the web page"),

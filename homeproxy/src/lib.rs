@@ -114,7 +114,9 @@ pub fn run() -> anyhow::Result<()> {
             if job.setup.verbose && is_reached {
                 // Before the command has begun: nothing can be in the way.
                 let node = job.hosts.nodes.name(job.setup.node);
-                user_message::write(job.setup.target, &format!("runs on node {node}{why}"));
+                let line = format!("runs on node {node}{why}");
+                let line = accounting::narrator::shown(&line, job.setup.figures);
+                user_message::write(job.setup.target, &line);
             }
             channel
                 .stream

@@ -65,9 +65,9 @@ pub(crate) struct Args {
     /// Seed for --shuffle: the same N repeats its choices (default: another each time, shown in the statistics)
     #[arg(long, value_name = "N", requires = "shuffle")]
     pub(crate) seed: Option<u64>,
-    /// Say on standard error where the command runs, and when and why its processes move
-    #[arg(short, long)]
-    pub(crate) verbose: bool,
+    /// Print placements and moves; -vv adds the figures
+    #[arg(short, long, action = clap::ArgAction::Count)]
+    pub(crate) verbose: u8,
     /// At the end, write statistics as JSON to FILE (-: standard error)
     #[arg(long, value_name = "FILE")]
     pub(crate) stats: Option<PathBuf>,
@@ -241,8 +241,8 @@ impl Args {
         nodes.push(own);
         let withheld = baseline.withheld(&nodes);
         let names = baseline::names(Features(withheld.0 & own.0)).join(", ");
-        if self.verbose && !names.is_empty() {
-            eprintln!("mosexec: programs are to do without {names} of the processors");
+        if self.verbose > 0 && !names.is_empty() {
+            eprintln!("mosexec: CPU features hidden from programs: {names}");
         }
         withheld
     }

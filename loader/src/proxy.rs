@@ -84,7 +84,8 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         shuffle_ms: args.shuffle,
         seed: args.seed(),
         log,
-        verbose: args.verbose,
+        verbose: args.verbose > 0,
+        figures: args.verbose > 1,
         stats: stats.map(|path| path.to_string_lossy().into_owned()),
         report: args.report,
         timeline: timeline.as_ref().map(File::as_raw_fd),
@@ -131,7 +132,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         why => match why.strip_prefix(UNABLE) {
             // The command needs nothing of it there.
             Some(why) if args.home => {
-                if args.verbose || args.stats.is_some() || args.is_profiled() {
+                if args.verbose > 0 || args.stats.is_some() || args.is_profiled() {
                     eprintln!("mosexec: runs without Homenode: {why}");
                 }
                 Ok(withheld)

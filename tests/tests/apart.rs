@@ -170,7 +170,7 @@ fn they_stay_together_where_the_user_or_the_host_says_so() {
     let kept: fn(Case) -> Case = |case| case.option("--together");
     let unable: fn(Case) -> Case = |case| case.env("HOMENODE_FAULT", "share-pages");
     for (change, reason) in [
-        (kept, "(--together)"),
+        (kept, "it was started with --together"),
         (unable, "cannot share memory with other nodes"),
     ] {
         let (running, child) = counters("0.001", change);

@@ -276,14 +276,20 @@ fn jobs_go_by_themselves_where_they_are_done_sooner() {
     });
     let home = cluster.node(1);
     assert_eq!(home.places(&jobs)[3], "-", "--home");
-    let expected =
-        "(sh) has moved from node n1 to node n2: goes: it is done sooner there (to node n2)";
-    await_text(|| home.mosctl(&["events"]).ok(), &[expected]);
+    let expected = [" sh[", "] moved n1 → n2: ", " [figures: needs "];
+    await_text(|| home.mosctl(&["events"]).ok(), &expected);
+    let events = home.mosctl(&["events"]).ok();
+    let causes = ["n2: n1 is overloaded (", "n2: it finishes sooner there"];
+    assert!(
+        causes.iter().any(|cause| events.contains(cause)),
+        "{events}"
+    );
     // Part of its memory may still be in transit.
     let pid = jobs[0].id().to_string();
     let expected = [
         "on node n2; its home is node n1",
-        "By the cluster's policy it now stays",
+        "\nBalancer: it stays, because ",
+        "\nFigures: needs ",
     ];
     await_text(|| home.run("mosps", &["--why", &pid]).ok(), &expected);
     all_end_right(home, jobs);
@@ -326,7 +332,7 @@ fn a_home_that_drains_calls_its_processes() {
     home.await_places(&jobs, |places| places[..2].iter().all(|place| place == "-"));
     assert_eq!(home.places(&jobs)[2], ">n2", "--lock");
     let events = home.mosctl(&["events"]).ok();
-    assert!(events.contains("belongs at home, which drains"), "{events}");
+    assert!(events.contains("its home is draining"), "{events}");
     all_end_right(home, jobs);
 }
 
@@ -342,10 +348,7 @@ fn locked_processes_stay() {
     let why = home
         .run("mosps", &["--why", &jobs[0].id().to_string()])
         .ok();
-    assert!(
-        why.contains("its user keeps it where it is (--lock)"),
-        "{why}"
-    );
+    assert!(why.contains("it is locked (--lock)"), "{why}");
     all_end_right(home, jobs);
 }
 

@@ -29,7 +29,7 @@ fn said(faults: &str) -> String {
 fn a_reader_of_a_large_file_stays_away() {
     if has_fuse() {
         let said = said("local-file");
-        assert!(!said.contains("has come home"), "{said}");
+        assert!(!said.contains("moved home"), "{said}");
     }
 }
 

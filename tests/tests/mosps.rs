@@ -63,7 +63,9 @@ fn a_process_is_shown_where_it_runs() {
     shows(pid, columns, "1 2 >2 0 -");
     migrate(pid, "3");
     shows(pid, columns, "1 3 >3 1 -");
-    assert!(why(pid).contains("on node 3; its home is node 1. It has moved once. It may move on"));
+    assert!(
+        why(pid).contains("on node 3; its home is node 1. It has moved once. It is free to move")
+    );
     migrate(pid, "home");
     shows(pid, columns, "1 1 - 2 -");
     assert!(why(pid).contains("at home, on node 1. It has moved 2 times. It may move:"));
@@ -120,13 +122,26 @@ fn all_jobs_move() {
 }
 
 #[test]
+fn a_move_is_told_in_one_line() {
+    let case = Case::script("sh", SCRIPT).option("-v").time_limit(60);
+    let running = Running::start(&case, Way::AmongThree);
+    running.await_output("ready");
+    let pid = running.pid();
+    migrate(pid, "3");
+    kill(Pid::from_raw(pid), Signal::SIGTERM).expect("a process of one's own");
+    let said = String::from_utf8_lossy(&running.finish().stderr).into_owned();
+    let expected = format!("mosexec: sh[{pid}] moved 2 → 3: requested by the user\n");
+    assert!(said.contains(&expected), "{said}");
+}
+
+#[test]
 fn why_a_process_stays_is_told() {
     let case = Case::script("python3", BOUND_TO_HOME).time_limit(60);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();
     let reason = "it called modify_ldt";
-    shows(pid, "migr,why", &format!("- {reason}"));
+    shows(pid, "migr,why", "- modify_ldt");
     let expected = format!("It stays there until it executes another program: {reason}.");
     assert!(why(pid).contains(&expected), "{}", why(pid));
     end(running, pid);
@@ -167,7 +182,12 @@ fn restrictions_by_the_user_are_shown() {
     let running = Running::start(&case, Way::AtHome);
     running.await_output("ready");
     let pid = running.pid();
-    shows(pid, "migr,why", "- its user keeps it at home (--home)");
+    shows(pid, "migr,why", "- home-only");
+    assert!(
+        why(pid).contains("it was started with --home"),
+        "{}",
+        why(pid)
+    );
     end(running, pid);
 }
 

@@ -167,7 +167,7 @@ fn a_key_moves_a_process() {
     top.press("\r");
     // It is no longer on its way.
     top.press("i");
-    top.await_shown("It may move on, and home");
+    top.await_shown("It is free to move");
     top.press("G");
     top.await_shown("best: where it is done soonest");
     top.press("home\r");

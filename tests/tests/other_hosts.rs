@@ -68,8 +68,8 @@ fn programs_that_begin_for_better_processors_can_go_home() {
 #[test]
 fn refused_instructions_are_tried_on_other_processors() {
     for (fault, moves) in [
-        ("processor", "has come home: the processors of node 2 lack"),
-        ("same-processor", "goes to node 2: the processors here"),
+        ("processor", "moved home: the processors of node 2 lack"),
+        ("same-processor", "moves to node 2: the processors here"),
     ] {
         let done = Command::new(mosexec())
             .args(["--verbose", "--embedded", "2", "--on", "2", "--"])

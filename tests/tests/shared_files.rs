@@ -129,7 +129,7 @@ fn others_open_the_file_all_the_time() {
     let outcome = told(Case::script("python3", script).around(around));
     assert_eq!(String::from_utf8_lossy(&outcome.stdout), "3000\n");
     let said = stderr(&outcome);
-    let expected = "has come home: a process at home opens";
+    let expected = "moved home: a process at home opens";
     assert_eq!(said.matches(expected).count(), 1, "{said}");
 }
 
@@ -181,5 +181,5 @@ fn processes_with_much_shared_memory_and_many_calls_stay_away() {
     }
     let outcome = told(guest("shared_calls").env("TURNS", "60"));
     assert_eq!(outcome.status.as_shell(), 0, "{outcome:?}");
-    assert!(!stderr(&outcome).contains("come home"), "{outcome:?}");
+    assert!(!stderr(&outcome).contains("moved home"), "{outcome:?}");
 }

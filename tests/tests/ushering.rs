@@ -117,7 +117,7 @@ fn nodes_of_a_cluster_with_a_limit() {
     let events = home.mosctl(&["events"]).ok();
     assert!(status.success(), "{status:?}\n{events}");
     assert!(least.iter().all(|free| *free > 0), "{least:?}\n{events}");
-    assert!(events.contains("has moved from node n1"), "{events}");
+    assert!(events.contains("] moved n1 → "), "{events}");
     assert!(
         least.iter().sum::<u64>() < 2 * LIMIT_MIB * MIB,
         "{least:?}\n{events}"

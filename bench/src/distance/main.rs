@@ -322,7 +322,7 @@ fn run(
     }
     let moves = || -> Result<Vec<String>> {
         let events = output(&mut pair.near.mosctl(&["events"]))?;
-        let moves = events.lines().filter(|event| event.contains(" has moved "));
+        let moves = events.lines().filter(|event| event.contains("] moved "));
         Ok(moves.map(str::to_owned).collect())
     };
     let before = moves()?.len();

@@ -115,7 +115,7 @@ fn others(
 fn links(client: Client) -> anyhow::Result<Vec<Link>> {
     match client.ask(&Request::Examine)? {
         Reply::Examined(links) => Ok(links),
-        _ => bail!("the node daemon gives another reply"),
+        _ => bail!("unexpected reply from the node daemon"),
     }
 }
 
@@ -142,7 +142,7 @@ pub(crate) fn is_connected(status: &Status, config: &Config) -> anyhow::Result<b
 /// What the daemon has last said of peers that do not let it in.
 fn refusal(cli: &Cli, config: &Config) -> anyhow::Result<String> {
     let Reply::Events(events) = client(cli, config)?.ask(&Request::Events)? else {
-        bail!("the node daemon gives another reply");
+        bail!("unexpected reply from the node daemon");
     };
     let mut said = events.into_iter().rev().map(|event| event.what);
     let refusal = said.find(|what| what.starts_with("no other node is known yet"));

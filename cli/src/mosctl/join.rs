@@ -66,7 +66,7 @@ pub(crate) fn invite(
 ) -> anyhow::Result<()> {
     let seconds = minutes.saturating_mul(60);
     let Reply::Invitation(token) = daemon()?.ask(&Request::Invite { seconds })? else {
-        bail!("the node daemon gives another reply");
+        bail!("unexpected reply from the node daemon");
     };
     let addresses = addresses(&daemon()?.status()?, config);
     let (first, others) = match addresses.split_first() {

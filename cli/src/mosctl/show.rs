@@ -17,7 +17,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(300);
 pub(crate) fn web(client: Client) -> anyhow::Result<()> {
     match client.ask(&Request::Web)? {
         Reply::Web(address) => println!("{address}"),
-        _ => bail!("the node daemon gives another reply"),
+        _ => bail!("unexpected reply from the node daemon"),
     }
     Ok(())
 }
@@ -25,7 +25,7 @@ pub(crate) fn web(client: Client) -> anyhow::Result<()> {
 /// Shows the cache of guests' files; with `clear` after emptying it.
 pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<()> {
     let Reply::Cache(all) = client(cli, config)?.ask(&Request::Cache { clear })? else {
-        bail!("the node daemon gives another reply");
+        bail!("unexpected reply from the node daemon");
     };
     if cli.json {
         return print_json(&all);
@@ -70,7 +70,7 @@ pub(crate) fn events(
 ) -> anyhow::Result<()> {
     let ask = || match client(cli, config)?.ask(&Request::Events)? {
         Reply::Events(events) => Ok(events),
-        _ => bail!("the node daemon gives another reply"),
+        _ => bail!("unexpected reply from the node daemon"),
     };
     let mut events = ask()?;
     events.drain(..events.len().saturating_sub(lines.unwrap_or(usize::MAX)));

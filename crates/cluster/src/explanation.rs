@@ -1,4 +1,4 @@
-//! Decisions, each with its reason and the figures that led to it: for `mosps --why` and
+//! Decisions, each with its reason and the figures that led to it: for `mosexec -v`, `mosps --why` and
 //! `mosctl events`.
 
 use std::fmt;
@@ -62,34 +62,6 @@ pub enum Why {
     HomeDrains,
 }
 
-impl Why {
-    /// The reason in words, to follow the name of a process.
-    pub fn words(self) -> &'static str {
-        match self {
-            Why::Locked => "is locked by its user",
-            Why::KeptHome => "is kept at home by its user",
-            Why::HomeIdle => "stays: home has cores to spare",
-            Why::NoGain => "stays: it would not be done sooner elsewhere",
-            Why::TooFar => "stays: the network would cost more than another core gains",
-            Why::Unknown => "stays: it is unknown, and is watched at home first",
-            Why::DearThere => "stays: elsewhere it would slow other programs more",
-            Why::NothingKnown => "stays: no recent figures of other nodes",
-            Why::NotAllowed => "stays: it may not run on any known node",
-            Why::Features => "stays: known nodes lack a CPU feature that it needs",
-            Why::NoMemory => "stays: known nodes have not enough memory",
-            Why::NoGuests => "stays: known nodes take no guests",
-            Why::Version => "stays: known nodes run another version",
-            Why::JustCame => "stays: it has only just arrived",
-            Why::OneInFlight => "stays: one process is in transit to each better node",
-            Why::Sooner => "goes: it is done sooner there",
-            Why::MemoryShort => "goes: memory runs out here",
-            Why::Forwarding => "goes home: it forwards too many calls",
-            Why::Draining => "goes: this node takes no more guests",
-            Why::HomeDrains => "belongs at home, which drains",
-        }
-    }
-}
-
 /// Figures that led to a decision; 0 if they were not needed.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Figures {
@@ -132,50 +104,86 @@ pub struct Decision {
     pub figures: Figures,
 }
 
-impl fmt::Display for Decision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Figures {
-            load,
-            cpu,
-            memory,
-            memory_free,
-            round_trips,
-            round_trip,
-            here,
-            there,
-            moving,
-            cost_here,
-            cost_there,
-            nodes,
-            barred,
-        } = self.figures;
-        let mib = |bytes: u64| bytes >> 20;
-        write!(f, "{}", self.why.words())?;
-        if let Action::Go(node) = self.action {
-            write!(f, " (to node {node})")?;
+/// Runnable processes per core above which a node is called overloaded: what shows as 1.0 is not.
+const OVERLOADED: f64 = 1.05;
+
+impl Decision {
+    /// Returns the reason as one clause for the user. `here` is the name of the node that the process is on.
+    pub fn reason(&self, here: &str) -> String {
+        let fixed = match self.why {
+            Why::Sooner => return self.figures.gain(here),
+            Why::HomeIdle => return format!("{here} has idle cores"),
+            Why::MemoryShort => return format!("{here} is running out of memory"),
+            Why::Draining => return format!("{here} is draining"),
+            Why::Locked => "it is locked (--lock)",
+            Why::KeptHome => "it was started with --home",
+            Why::NoGain => "no other node would finish it sooner",
+            Why::TooFar => "the network would cost more time than another core saves",
+            Why::Unknown => "the program is new, so it is measured at home first",
+            Why::DearThere => "it would slow down other programs more on another node",
+            Why::NothingKnown => "no other node has reported its load recently",
+            Why::NotAllowed => "no other node is allowed (--nodes, or users in the configuration)",
+            Why::Features => "the other nodes lack a CPU feature that it needs",
+            Why::NoMemory => "no other node has enough free memory",
+            Why::NoGuests => "no other node accepts guests",
+            Why::Version => "the other nodes run another version of Homenode",
+            Why::JustCame => "it moved a moment ago",
+            Why::OneInFlight => "another process is in transit to each better node",
+            Why::Forwarding => "it forwards too many system calls",
+            Why::HomeDrains => "its home is draining",
+        };
+        fixed.to_owned()
+    }
+}
+
+impl Figures {
+    /// Says what leaving node `here` gains.
+    fn gain(&self, here: &str) -> String {
+        let saved = self.here - self.there;
+        let cause = if self.load > OVERLOADED {
+            format!("{here} is overloaded ({:.1} per core)", self.load)
+        } else if saved > 0.0 {
+            "it finishes sooner there".to_owned()
+        } else {
+            format!("that frees a core on {here}")
+        };
+        match saved {
+            10.0.. => format!("{cause}, about {saved:.0} s saved"),
+            0.1.. => format!("{cause}, about {saved:.1} s saved"),
+            _ => cause,
         }
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: u64| bytes >> 20;
         write!(
             f,
-            ": {cpu:.2} s of CPU, {} MiB, {round_trips:.0} round trips a second; here {load:.2} runnable processes \
-             per core, {} MiB free",
-            mib(memory),
-            mib(memory_free)
+            "needs {:.2} s of CPU, {} MiB, {:.0} round trips/s; here: load {:.2} per core, {} MiB free",
+            self.cpu,
+            mib(self.memory),
+            self.round_trips,
+            self.load,
+            mib(self.memory_free)
         )?;
-        if round_trip > 0.0 {
-            write!(f, ", RTT {:.2} ms", round_trip * 1e3)?;
+        if self.here > 0.0 {
+            write!(f, ", done in {:.2} s", self.here)?;
         }
-        if here > 0.0 {
-            write!(f, ", done in {here:.2} s")?;
-        }
-        if there > 0.0 {
+        if self.there > 0.0 {
             write!(
                 f,
-                "; on the best node in {there:.2} s, {moving:.3} s of them for the move; cost to others \
-                 {cost_there:.3} there, {cost_here:.3} here"
+                "; best other node: done in {:.2} s, with {:.3} s for the move; cost to other processes: \
+                 {:.3} here, {:.3} there",
+                self.there, self.moving, self.cost_here, self.cost_there
             )?;
         }
-        if nodes > 0 {
-            write!(f, "; {nodes} nodes considered, {barred} of them barred")?;
+        if self.round_trip > 0.0 {
+            write!(f, "; RTT {:.2} ms", self.round_trip * 1e3)?;
+        }
+        if self.nodes > 0 {
+            let eligible = self.nodes.saturating_sub(self.barred);
+            write!(f, "; eligible nodes: {eligible} of {}", self.nodes)?;
         }
         Ok(())
     }
@@ -185,33 +193,59 @@ impl fmt::Display for Decision {
 mod tests {
     use super::*;
 
+    const FIGURES: Figures = Figures {
+        load: 2.0,
+        cpu: 3.0,
+        memory: 64 << 20,
+        memory_free: 1 << 30,
+        here: 6.0,
+        there: 3.1,
+        moving: 0.1,
+        cost_here: 90.0,
+        cost_there: 9.0,
+        nodes: 3,
+        barred: 1,
+        round_trips: 0.0,
+        round_trip: 0.002,
+    };
+
     #[test]
-    fn a_decision_reads_as_a_sentence() {
-        let decision = Decision {
-            action: Action::Go(NodeId(7)),
-            why: Why::Sooner,
-            figures: Figures {
-                load: 2.0,
-                cpu: 3.0,
-                memory: 64 << 20,
-                memory_free: 1 << 30,
-                here: 6.0,
-                there: 3.1,
-                moving: 0.1,
-                cost_here: 90.0,
-                cost_there: 9.0,
-                nodes: 3,
-                barred: 1,
-                round_trips: 0.0,
-                round_trip: 0.002,
-            },
-        };
+    fn a_move_names_its_cause_and_only_a_real_gain() {
+        for (load, here, expected) in [
+            (
+                2.0,
+                6.0,
+                "a is overloaded (2.0 per core), about 2.9 s saved",
+            ),
+            (
+                3.12,
+                15.0,
+                "a is overloaded (3.1 per core), about 12 s saved",
+            ),
+            (2.0, 3.0, "a is overloaded (2.0 per core)"),
+            (1.0, 6.0, "it finishes sooner there, about 2.9 s saved"),
+            (1.0, 3.0, "that frees a core on a"),
+        ] {
+            let decision = Decision {
+                action: Action::Go(NodeId(7)),
+                why: Why::Sooner,
+                figures: Figures {
+                    load,
+                    here,
+                    ..FIGURES
+                },
+            };
+            assert_eq!(decision.reason("a"), expected);
+        }
+    }
+
+    #[test]
+    fn figures_are_labelled() {
         assert_eq!(
-            decision.to_string(),
-            "goes: it is done sooner there (to node 7): 3.00 s of CPU, 64 MiB, 0 round trips a second; \
-             here 2.00 runnable processes per core, 1024 MiB free, RTT 2.00 ms, done in 6.00 s; on the best node \
-             in 3.10 s, 0.100 s of them for the move; cost to others 9.000 there, 90.000 here; 3 \
-             nodes considered, 1 of them barred"
+            FIGURES.to_string(),
+            "needs 3.00 s of CPU, 64 MiB, 0 round trips/s; here: load 2.00 per core, 1024 MiB free, done in \
+             6.00 s; best other node: done in 3.10 s, with 0.100 s for the move; cost to other processes: 90.000 \
+             here, 9.000 there; RTT 2.00 ms; eligible nodes: 2 of 3"
         );
     }
 }

@@ -5,5 +5,6 @@ pub mod job;
 pub mod job_setup;
 pub mod lanes;
 pub mod paths;
+pub mod reason;
 pub mod server;
 pub mod slurm;

@@ -68,6 +68,7 @@ fn without_distance(figures: &Figures) -> String {
             return "--best, with several programs at a time: everything ran at home".to_owned();
         }
         if let Some((program, reason)) = &figures.totals.busiest_at_home {
+            let (reason, _) = node::api::reason::split(reason);
             return format!("work that can leave: {program} ran at home ({reason})");
         }
     }

@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use node::api::job_setup::Setup;
+use node::api::{job, reason};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::user_message;
@@ -23,6 +24,8 @@ pub(crate) struct Narrator(Option<Writer>);
 
 struct Writer {
     is_verbose: bool,
+    /// Whether lines keep the figures behind a decision.
+    has_figures: bool,
     lines: SyncSender<Word>,
     /// Closed when all lines before the command's end are written.
     written: Mutex<Receiver<()>>,
@@ -56,6 +59,7 @@ impl Narrator {
         let written = Mutex::new(written);
         Narrator(started.ok().map(|_| Writer {
             is_verbose: setup.verbose,
+            has_figures: setup.figures,
             lines,
             written,
         }))
@@ -64,9 +68,19 @@ impl Narrator {
     /// Says a line soon.
     pub(crate) fn say(&self, line: impl FnOnce() -> String) {
         if let Some(writer) = self.0.as_ref().filter(|writer| writer.is_verbose) {
+            let line = shown(&line(), writer.has_figures);
             // Fails if the reader is too slow.
-            let _ = writer.lines.try_send(Word::Line(line()));
+            let _ = writer.lines.try_send(Word::Line(line));
         }
+    }
+
+    /// Says a line about process `pid`, which begins with its name: `make[4711]`.
+    pub(crate) fn say_of(&self, pid: i32, predicate: impl FnOnce() -> String) {
+        self.say(|| {
+            // Fails if the process has ended.
+            let name = sys::proc_text::read(format!("/proc/{pid}/comm")).unwrap_or_default();
+            format!("{}[{pid}] {}", name.trim_end(), predicate())
+        });
     }
 
     /// Says the last lines. Returns when they are written, or the reader is too slow.
@@ -93,6 +107,15 @@ impl Narrator {
             let _ = lock(&writer.written).recv_timeout(LAST_LINES_TIMEOUT);
         }
     }
+}
+
+/// Returns a line without control characters, and without the figures of its reason unless they are wanted.
+pub(crate) fn shown(line: &str, has_figures: bool) -> String {
+    job::shown(if has_figures {
+        line
+    } else {
+        reason::split(line).0
+    })
 }
 
 /// Writes lines to the command's standard error until the command is over. It is kept open: a command may end

@@ -176,7 +176,7 @@ fn why(job: &Job, seen: &Seen, refused: Option<&str>) -> Option<String> {
     if seen.deputy.is_some() {
         let locked = job.setup.kept == Kept::Locked;
         return locked
-            .then(|| "its user keeps it where it is (--lock)".to_owned())
+            .then(|| "it is locked (--lock)".to_owned())
             .or_else(|| seen.refused.clone())
             .or_else(|| refused.map(str::to_owned));
     }
@@ -185,8 +185,8 @@ fn why(job: &Job, seen: &Seen, refused: Option<&str>) -> Option<String> {
     }
     match job.setup.kept {
         Kept::Free => {}
-        Kept::Home => return Some("its user keeps it at home (--home)".to_owned()),
-        Kept::Locked => return Some("its user keeps it where it is (--lock)".to_owned()),
+        Kept::Home => return Some("it was started with --home".to_owned()),
+        Kept::Locked => return Some("it is locked (--lock)".to_owned()),
     }
     if capture::has_lost_leader(seen.pid) {
         return Some("its leading thread has ended".to_owned());

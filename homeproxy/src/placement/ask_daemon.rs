@@ -39,8 +39,10 @@ pub(crate) fn host(job: &Arc<Job>, pid: i32) -> Result<Arc<Host>, String> {
         pid: Some(pid),
         ..context(job, &executable)
     };
-    let (name, _) = ask(&executable, arguments, &job.setup, context)?;
+    let (name, why) = ask(&executable, arguments, &job.setup, context)?;
     let host = launch::ready_within(job, job.hosts.nodes.find(&name)?, START_TIMEOUT)?;
+    job.narrator
+        .say_of(pid, || format!("is placed on {name}: {why}"));
     let mut executables = lock(&host.executables);
     if executables.len() < EXECUTABLES_MAX {
         executables.entry(executable).or_insert(pid);
@@ -139,7 +141,7 @@ fn ask(
             why,
         }) => Ok((name, why)),
         Ok(Reply::Place { node: None, why }) => Err(why),
-        Ok(_) => Err("the node daemon gives another reply".to_owned()),
+        Ok(_) => Err("unexpected reply from the node daemon".to_owned()),
         Err(error) => Err(format!("{error:#}")),
     }
 }

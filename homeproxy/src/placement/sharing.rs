@@ -77,15 +77,15 @@ impl Sharing {
         }) = self.last
         {
             return Some(format!(
-                "Its shared memory is in use on {nodes} nodes, which lose {:.0} % of their time on pages that \
-                 go to and fro.",
+                "Its shared memory is in use on {nodes} nodes, which lose {:.0} % of their time waiting for \
+                 pages.",
                 lost.min(1.0) * 100.0
             ));
         }
         let seconds = self.time_together(Instant::now())?.as_secs() + 1;
         Some(format!(
-            "For {seconds} s it moves only with the processes that share its memory: apart they passed pages \
-             to and fro too often."
+            "For {seconds} s it moves only with the processes that share its memory: on separate nodes that \
+             memory thrashed."
         ))
     }
 }

@@ -19,6 +19,7 @@ use cluster::random::Random;
 use cluster::settings::Settings;
 use node::api::job::HOME_NODE;
 use node::api::job::{Kept, Listing, Process};
+use node::api::reason;
 use node::resources::memory::{Counted, Meter};
 use node::supervisor_process;
 
@@ -278,11 +279,10 @@ impl Usher {
                 Err(why) => return tracing::info!("process {pid} does not leave its node: {why}"),
             },
         };
-        tracing::info!("process {pid} of node {from} {}", order.decision);
-        let decision = &order.decision;
-        self.job
-            .narrator
-            .say(|| format!("process {pid} {decision}"));
+        let why = reason::of(&order.decision, &format!("node {from}"));
+        let what = format!("moves {from} → {to}: {why}");
+        tracing::info!("process {pid} {what}");
+        self.job.narrator.say_of(pid, || what);
         self.prints.leaves(order.process, to, now);
         self.ordered.insert(pid, number);
         self.job.inbox.order(Order::Move {

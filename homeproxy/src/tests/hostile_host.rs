@@ -68,6 +68,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         kept: Default::default(),
         log: None,
         verbose: false,
+        figures: false,
         stats: None,
         report: false,
         timeline: None,

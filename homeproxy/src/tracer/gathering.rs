@@ -115,10 +115,7 @@ impl Tracer {
                 continue;
             };
             if process.sharing.is_too_slow(looks.get(&pid).copied(), now) {
-                self.gather_guest(
-                    pid,
-                    "it passes pages to and fro with processes that share its memory",
-                );
+                self.gather_guest(pid, "its shared memory thrashes between nodes");
             } else if is_near_host_idle && guests.get(&pid) == Some(&HOME_NODE) {
                 self.gather_guest(pid, "it shares no memory with other nodes any more");
             }

@@ -344,7 +344,7 @@ impl Tracer {
         if recall.reason != ASKED && !threads.iter().any(|thread| thread.deputy.host.is_near()) {
             let reason = &recall.reason;
             let narrator = &self.job.narrator;
-            narrator.say(|| format!("process {pid} has come home: {reason}"));
+            narrator.say_of(pid, || format!("moved home: {reason}"));
         }
         self.has_arrived(pid);
         if recall.to.is_none() {

@@ -55,7 +55,7 @@ impl Tracer {
         }
         match (asked, sharers) {
             (Sharers::Apart, Sharers::Together) => {
-                return Err("its user keeps it with the others (--together)".to_owned());
+                return Err("it was started with --together".to_owned());
             }
             (_, Sharers::Together) => return self.start_move(pid, to),
             _ => {}

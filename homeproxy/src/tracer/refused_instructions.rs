@@ -98,9 +98,9 @@ impl Tracer {
             );
             return Ok(false);
         }
-        self.job.narrator.say(|| {
+        self.job.narrator.say_of(pid, || {
             let node = &to.name;
-            format!("process {pid} goes to node {node}: the processors here lack an instruction")
+            format!("moves to node {node}: the processors here lack an instruction")
         });
         self.stop_all(pid, Goal::Leave(to, None));
         // The interruption comes before the instruction.

@@ -6,7 +6,7 @@ use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Borders, Paragraph, Widget, Wrap};
 
-use crate::processes::{paragraph, time};
+use crate::processes::{paragraph, time, verdict};
 use crate::top::schemes::Look;
 use crate::top::state::State;
 
@@ -50,7 +50,7 @@ fn lines(state: &State, look: Look) -> Vec<Line<'static>> {
         .as_ref()
         .filter(|_| !process.moving && process.why.is_none())
     {
-        about.push_str(&format!(" By the cluster's policy it now {decision}."));
+        about.extend(verdict(decision).map(|sentence| format!(" {sentence}")));
     }
     let title = |text: &str| {
         let style = look.colour(Color::Green).add_modifier(Modifier::BOLD);

@@ -212,11 +212,11 @@ fn a_message_is_shown_to_its_end() {
 #[test]
 fn wide_letters_are_cut_where_the_column_ends() {
     let mut wide = own(7, 1, 0);
-    wide.row.process.why = Some("漢".repeat(30));
+    wide.row.user = "漢".repeat(30);
     let mut state = state(vec![wide], 0);
     let lines = shown(&mut state, 200, 20);
     let seen = lines[2].matches('漢').count();
-    assert!(seen == 9 && lines[2].contains('…'), "{lines:#?}");
+    assert!(seen == 4 && lines[2].contains('…'), "{lines:#?}");
     assert!(lines[2].contains("/usr/bin/burn7"), "{lines:#?}");
 }
 
@@ -233,7 +233,7 @@ fn a_process_is_described() {
     };
     let details = Details {
         description,
-        policy: Some("stays: it waits".to_owned()),
+        policy: Some("stays, because it waits".to_owned()),
         files: vec![(0, "/dev/null".to_owned()), (7, "pipe:[1]".to_owned())],
     };
     let (id, _) = state.question().unwrap();
@@ -242,7 +242,7 @@ fn a_process_is_described() {
         let all = shown(&mut state, width, height).join(" ");
         for expected in [
             "Process 7",
-            "policy it now stays",
+            "Balancer: it stays",
             "1 0:01:05 → 3 1:02:03",
             "15 forwarded: read 12 write 3",
             "0 /dev/null 7 pipe:[1]",

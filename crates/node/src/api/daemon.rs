@@ -447,7 +447,7 @@ impl Client {
     pub fn guests(self) -> anyhow::Result<Vec<Guest>> {
         match self.ask(&Request::Guests)? {
             Reply::Guests(guests) => Ok(guests),
-            _ => bail!("the node daemon gives another reply"),
+            _ => bail!("unexpected reply from the node daemon"),
         }
     }
 
@@ -458,7 +458,7 @@ impl Client {
     pub fn status(self) -> anyhow::Result<Status> {
         match self.ask(&Request::Status)? {
             Reply::Status(status) => Ok(*status),
-            _ => bail!("the node daemon gives another reply"),
+            _ => bail!("unexpected reply from the node daemon"),
         }
     }
 }

@@ -454,7 +454,7 @@ impl Client {
                 }
                 Ok(migrated)
             }
-            _ => anyhow::bail!("the job gives another answer"),
+            _ => anyhow::bail!("unexpected reply from the job"),
         }
     }
 
@@ -466,7 +466,7 @@ impl Client {
         let file = file.to_owned();
         match self.ask(&Request::Checkpoint { pid, file })? {
             Reply::Saved => Ok(()),
-            _ => anyhow::bail!("the job gives another answer"),
+            _ => anyhow::bail!("unexpected reply from the job"),
         }
     }
 
@@ -489,7 +489,7 @@ impl Client {
                 listing.processes.truncate(PROCESSES_MAX);
                 Ok(listing)
             }
-            _ => anyhow::bail!("the job gives another answer"),
+            _ => anyhow::bail!("unexpected reply from the job"),
         }
     }
 
@@ -503,7 +503,7 @@ impl Client {
                 description.stays.truncate(STAYS_MAX);
                 Ok(description)
             }
-            _ => anyhow::bail!("the job gives another answer"),
+            _ => anyhow::bail!("unexpected reply from the job"),
         }
     }
 }

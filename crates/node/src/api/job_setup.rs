@@ -49,6 +49,9 @@ pub struct Setup {
     pub log: Option<String>,
     /// Whether the user is told where the processes run, and when and why they move.
     pub verbose: bool,
+    /// Whether those lines include the figures behind each decision (`-vv`).
+    #[serde(default)]
+    pub figures: bool,
     /// File for the statistics; `-`: standard error.
     pub stats: Option<String>,
     /// Whether the user is told at the end where the time went.
