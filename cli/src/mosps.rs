@@ -25,10 +25,10 @@ pub(crate) struct Args {
     #[arg(long)]
     json: bool,
     /// Sort by this column
-    #[arg(long, value_name = "KEY", default_value = "pid")]
+    #[arg(long, value_name = "KEY", default_value = "pid", ignore_case = true)]
     sort: Column,
     /// Show these columns
-    #[arg(short = 'o', value_name = "COLUMNS", value_delimiter = ',', conflicts_with_all = ["json", "why"])]
+    #[arg(short = 'o', value_name = "COLUMNS", value_delimiter = ',', ignore_case = true, conflicts_with_all = ["json", "why"])]
     columns: Option<Vec<Column>>,
     /// Show only the guests: processes of other nodes that run here
     #[arg(long, conflicts_with_all = ["columns", "why"])]

@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[arg(short = 'F', long, value_name = "TEXT")]
     filter: Option<String>,
     /// Sort by this column
-    #[arg(short, long, alias = "sort-key", value_name = "KEY", value_parser = PossibleValuesParser::new(column_names()))]
+    #[arg(short, long, alias = "sort-key", value_name = "KEY", ignore_case = true, value_parser = PossibleValuesParser::new(column_names()))]
     sort: Option<String>,
     /// Change nothing: no moves, signals or nice values
     #[arg(long)]
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         no_mouse: args.no_mouse,
         no_unicode: args.no_unicode,
         changes: args.highlight_changes,
-        sort: args.sort,
+        sort: args.sort.map(|key| key.to_ascii_lowercase()),
         read_only: args.readonly,
     };
     match cli::top::run(options) {

@@ -141,7 +141,7 @@ impl Baseline {
             named: Features(0),
             common: false,
         };
-        for word in text.split(',').map(str::trim) {
+        for word in text.to_ascii_lowercase().split(',').map(str::trim) {
             let level = LEVELS.iter().position(|(level, _)| *level == word);
             let added = match (word, level) {
                 ("all", _) => Features(u64::MAX),
@@ -159,7 +159,7 @@ impl Baseline {
                 let levels = LEVELS.map(|(level, _)| level).join(", ");
                 let names: Vec<&str> = FEATURES.iter().map(|feature| feature.name).collect();
                 bail!(
-                    "{word:?} is nothing that processors have: allowed are all, common, {levels}, {}",
+                    "{word:?} is not a known CPU level or feature: allowed are all, common, {levels}, {}",
                     names.join(", ")
                 );
             }
@@ -264,9 +264,11 @@ mod tests {
         let more = withheld("x86-64-v3, avx512f", &home);
         assert_eq!(more.len() + 1, v3.len());
         assert_eq!(withheld("x86-64", &home).len(), FEATURES.len());
-        for wrong in ["", "x86-64-v5", "AVX2", "avx2,,fma"] {
+        assert_eq!(withheld("X86-64-V3, AVX512F", &home), more);
+        assert_eq!(withheld("All", &home), withheld("all", &home));
+        for wrong in ["", "x86-64-v5", "avx3", "avx2,,fma"] {
             let error = Baseline::parse(wrong).unwrap_err().to_string();
-            assert!(error.contains("is nothing that processors have"), "{error}");
+            assert!(error.contains("is not a known CPU level or feature"), "{error}");
             assert!(error.contains("common, x86-64, x86-64-v2"), "{error}");
         }
     }

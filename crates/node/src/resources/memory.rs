@@ -227,7 +227,7 @@ pub const LIMIT_WORDS: &str =
 /// # Errors
 /// It is none, with what is allowed.
 pub fn limit(text: &str) -> anyhow::Result<u64> {
-    let (digits, shift) = match text.char_indices().last() {
+    let (digits, shift) = match text.to_ascii_uppercase().char_indices().last() {
         Some((at, 'K')) => (&text[..at], 10),
         Some((at, 'M')) => (&text[..at], 20),
         Some((at, 'G')) => (&text[..at], 30),
@@ -269,6 +269,7 @@ mod tests {
             ("16777216", 16 << 20),
             ("512M", 512 << 20),
             ("2G", 2 << 30),
+            ("2g", 2 << 30),
             ("1T", 1 << 40),
             ("32768K", 32 << 20),
         ] {
@@ -281,7 +282,6 @@ mod tests {
             "-1G",
             "+1G",
             "1.5G",
-            "2g",
             "99999999T",
             "1 G",
             "G1",
