@@ -8,8 +8,7 @@ use anyhow::Context;
 use clap::Parser;
 use node::api::job::{self, Client};
 
-/// Moves process PID, which was started by mosexec, to another node while it
-/// runs, or writes a checkpoint of it.
+/// Moves a running process of mosexec to another node, or checkpoints it.
 #[derive(Debug, Parser)]
 #[command(name = "migrate", version, long_about = None, allow_missing_positional = true)]
 #[command(
@@ -17,23 +16,22 @@ use node::api::job::{self, Client};
                             migrate PID checkpoint FILE"
 )]
 #[command(
-    after_help = "Exit status: 0 if it has moved; 1 if it stays where it was, with the reason on \
-                        standard error; 2 for wrong usage."
+    after_help = "Exit status: 0 if it moved; 1 if not, with the reason on standard error;\n2 for wrong usage."
 )]
 pub(crate) struct Args {
     /// Move all processes of the job that PID belongs to
     #[arg(long)]
     job: bool,
-    /// Leave the processes that share memory with PID on their node
+    /// Move PID without the processes that share its memory
     #[arg(long, conflicts_with_all = ["job", "all"])]
     alone: bool,
-    /// Move all processes of all your jobs on this node, for root everybody's
+    /// Move the processes of all your jobs (root: of all users)
     #[arg(long, conflicts_with_all = ["job", "pid"])]
     all: bool,
     /// The process
     #[arg(value_parser = clap::value_parser!(i32).range(1..), required_unless_present = "all")]
     pid: Option<i32>,
-    /// New node: its name, the number of a private node, home, or best (without a cluster of daemons: home)
+    /// Target: a node, home, or best (home without a cluster)
     #[arg(value_name = "NODE|home|best")]
     to: String,
 }

@@ -10,16 +10,14 @@ use cli::guests;
 use cli::processes::{Column, Names, Row, explain, listings, rows};
 use node::api::daemon::Guest;
 
-/// Shows the processes that were started by mosexec on this node (yours, for root everybody's), and the
-/// guests of other nodes.
+/// Lists your mosexec processes (root: everybody's) and the guests of this node.
 #[derive(Debug, Parser)]
 #[command(name = "mosps", version, long_about = None)]
-#[command(
-    after_help = "MIGR: >NODE is away there, - runs at home. NMIGS: how often it has moved. WHY: why it does not move, - \
-                        if it may.\n%CPU and TIME: CPU time at home and where it runs now. FWD/S: calls that it has \
-                        forwarded, for each second since it came where it runs.\n\
-                        Exit status: 0, also if there are none; 1 if a job could not be asked; 2 for wrong usage."
-)]
+#[command(after_help = "\
+Columns:
+  MIGR   >NODE if it runs there, - at home       NMIGS  number of moves
+  WHY    why it does not move, - if it may       FWD/S  forwarded calls a second
+Exit status: 0; 1 if a job did not answer; 2 for wrong usage.")]
 pub(crate) struct Args {
     /// Print JSON
     #[arg(long)]
@@ -30,10 +28,10 @@ pub(crate) struct Args {
     /// Show these columns
     #[arg(short = 'o', value_name = "COLUMNS", value_delimiter = ',', ignore_case = true, conflicts_with_all = ["json", "why"])]
     columns: Option<Vec<Column>>,
-    /// Show only the guests: processes of other nodes that run here
+    /// Show only guests: other nodes' processes that run here
     #[arg(long, conflicts_with_all = ["columns", "why"])]
     guests: bool,
-    /// Say of this process where it is, and why it stays there or may move
+    /// Explain where this process runs, and why
     #[arg(long, value_name = "PID", value_parser = clap::value_parser!(i32).range(1..))]
     why: Option<i32>,
 }

@@ -9,37 +9,36 @@ use clap::Parser;
 use clap::builder::PossibleValuesParser;
 use cli::top::{Options, column_names};
 
-/// Shows the nodes of the cluster, the processes that were started by mosexec on this node (yours, for
-/// root everybody's), and guests of other nodes, again and again.
+/// Shows nodes, mosexec processes and guests live, like htop.
 #[derive(Debug, Parser)]
 #[command(name = "mostop", version, long_about = None)]
 #[command(
-    after_help = "%CPU and FWD/S (forwarded calls in a second) are those since the last sample, the other columns those \
-                  of mosps. Keys are those of htop; G moves a process, F1 shows all."
+    after_help = "Keys are those of htop; G moves a process, F1 lists all keys. Columns are those\n\
+                  of mosps, but %CPU and FWD/S cover the last refresh interval."
 )]
 pub(crate) struct Args {
-    /// Seconds from one sample to the next
+    /// Refresh interval
     #[arg(short, long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]
     delay: f64,
     /// Only these processes
     #[arg(short, long = "pid", value_name = "PID", value_delimiter = ',')]
     pids: Vec<i32>,
-    /// Only processes of this user, by name or number
+    /// Only this user, by name or uid
     #[arg(short, long)]
     user: Option<String>,
-    /// Only processes with this in their command or user; | separates several
+    /// Only matching commands or users; | means or
     #[arg(short = 'F', long, value_name = "TEXT")]
     filter: Option<String>,
     /// Sort by this column
     #[arg(short, long, alias = "sort-key", value_name = "KEY", ignore_case = true, value_parser = PossibleValuesParser::new(column_names()))]
     sort: Option<String>,
-    /// Change nothing: no moves, signals or nice values
+    /// Allow no moves, signals or nice changes
     #[arg(long)]
     readonly: bool,
     /// Show children below their parents
     #[arg(short, long)]
     tree: bool,
-    /// Use no colours; nor with NO_COLOR in the environment
+    /// Use no colours (also with NO_COLOR)
     #[arg(short = 'C', long, alias = "no-colour")]
     no_color: bool,
     /// Leave the mouse to the terminal
@@ -48,7 +47,7 @@ pub(crate) struct Args {
     /// Draw ASCII characters only
     #[arg(short = 'U', long)]
     no_unicode: bool,
-    /// Let processes stand out for so long that are new, have moved or have ended
+    /// Highlight new, moved and ended processes
     #[arg(short = 'H', long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=3600))]
     highlight_changes: Option<u16>,
 }

@@ -18,13 +18,13 @@ use daemon::slurm;
                         there is one.\nEnvironment: HOMENODE_LOG=debug logs more to standard error."
 )]
 pub(crate) struct Args {
-    /// The configuration
+    /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Name of this node when it becomes a member (default: as configured, else the host's name)
     #[arg(long)]
     name: Option<String>,
-    /// The nodes of the Slurm job that this is run by are peers, too (needs secret in the configuration)
+    /// Use the nodes of the enclosing Slurm job as peers, too (needs secret in the configuration)
     #[arg(long)]
     slurm: bool,
     /// Part in the cluster that mosexec --slurm makes, which starts it

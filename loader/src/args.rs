@@ -15,110 +15,136 @@ use node::resources::baseline::{self, Baseline, Features};
 /// Most nodes of a private cluster.
 const NODES_MAX: u32 = 64;
 
-/// Starts COMMAND, to run on another node; it keeps its pid, files, terminal
-/// and children here.
+/// Headings of the help.
+const WHERE: &str = "Where it runs";
+const SAFETY: &str = "Safety";
+const CHECKPOINTS: &str = "Checkpoints";
+const DIAGNOSIS: &str = "Diagnosis";
+const TUNING: &str = "Tuning";
+const TESTING: &str = "Testing";
+
+const EXAMPLES: &str = "\
+Examples:
+  mosexec --best make -j8             spread a build over the cluster
+  mosexec -v --on beta ./compute      run on node beta, and print moves
+  mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
+
+const STATUS_AND_ENVIRONMENT: &str = "\
+Exit status:
+  That of COMMAND; 125 if Homenode itself failed, 126 if COMMAND cannot be
+  executed, 127 if it is not found.
+
+Environment:
+  HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
+
+/// Runs COMMAND on other nodes, while its pid, files and terminal stay here.
 #[derive(Debug, Parser)]
 #[command(name = "mosexec", version, long_about = None)]
-#[command(
-    after_help = "Exit status: that of COMMAND; 125 if Homenode itself failed, 126 if COMMAND cannot be \
-                        executed, 127 if it is not found.\n\
-                        Environment: HOMENODE_LOG=call=debug writes every forwarded call, with arguments and \
-                        result, to standard error."
-)]
+#[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
 pub(crate) struct Args {
-    /// Run on this node
-    #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"])]
-    on: Option<String>,
-    /// Run here, and go elsewhere only by migrate
-    #[arg(long, conflicts_with = "best")]
-    pub(crate) home: bool,
-    /// Run where it is best (without a cluster of daemons: here)
-    #[arg(long)]
+    /// Start each program where it finishes soonest
+    #[arg(long, help_heading = WHERE)]
     best: bool,
-    /// Let the cluster move no process of the command; migrate still does
-    #[arg(long)]
+    /// Start on this node
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"], help_heading = WHERE)]
+    on: Option<String>,
+    /// Start here; only migrate moves its processes away
+    #[arg(long, conflicts_with = "best", help_heading = WHERE, hide_short_help = true)]
+    pub(crate) home: bool,
+    /// Use all nodes of the enclosing Slurm job, as with --best
+    #[arg(long, conflicts_with = "embedded", help_heading = WHERE, hide_short_help = true)]
+    pub(crate) slurm: bool,
+    /// Make N private nodes on this machine; node 1 is home
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
+    #[arg(help_heading = WHERE)]
+    embedded: Option<u32>,
+    /// Let the balancer move none of its processes; migrate still can
+    #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     lock: bool,
-    /// Let its processes go by themselves only to these nodes of the cluster, and home; --on and migrate still take them anywhere
+    /// Let the balancer use only these nodes and home; --on and migrate are not restricted
     #[arg(
         long = "nodes",
         value_name = "NODE,...",
         value_delimiter = ',',
         conflicts_with = "embedded"
     )]
+    #[arg(help_heading = SAFETY, hide_short_help = true)]
     allowed: Option<Vec<String>>,
-    /// What programs may use of processors: common (what all nodes have), a level such as x86-64-v3, features as in /proc/cpuinfo, or all
+    /// CPU features that programs may use: all, common (those of all nodes), a level such as x86-64-v3, or names
+    /// from /proc/cpuinfo
     #[arg(long, value_name = "WHAT,...", value_parser = Baseline::parse, conflicts_with = "restart")]
+    #[arg(help_heading = SAFETY, hide_short_help = true)]
     processor: Option<Baseline>,
-    /// Run on all nodes of the Slurm job that this is in, each program where it is best
-    #[arg(long, conflicts_with = "embedded")]
-    pub(crate) slurm: bool,
-    /// Make a private cluster of N nodes on this machine for this command; node 1 is home
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
-    embedded: Option<u32>,
-    /// Memory of each of these nodes; processes leave one that runs out of it: with K, M, G or T,
-    /// at least 16M
-    #[arg(long, value_name = "SIZE", requires = "embedded", value_parser = node::resources::memory::limit)]
-    pub(crate) memory_per_node: Option<u64>,
-    /// Move every process of the command to another node, MS milliseconds after the last move
-    #[arg(long, value_name = "MS", requires = "embedded", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) shuffle: Option<u64>,
-    /// Seed for --shuffle: the same N repeats its choices (default: another each time, shown in the statistics)
-    #[arg(long, value_name = "N", requires = "shuffle")]
-    pub(crate) seed: Option<u64>,
-    /// Print placements and moves; -vv adds the figures
-    #[arg(short, long, action = clap::ArgAction::Count)]
-    pub(crate) verbose: u8,
-    /// At the end, write statistics as JSON to FILE (-: standard error)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) stats: Option<PathBuf>,
-    /// At the end, say on standard error where the time went, and what would help most
-    #[arg(long)]
-    pub(crate) report: bool,
-    /// At the end, write programs, moves and waits to FILE as a Chrome trace, which Perfetto opens (-: standard error)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) timeline: Option<PathBuf>,
-    /// Delegate no file to a host: home makes every call, and watches no file
-    #[arg(long)]
-    pub(crate) no_read_ahead: bool,
-    /// Who resolves paths: host, or off for home (compilers and all mean host)
-    #[arg(long, value_name = "WHO", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
-    pub(crate) path_cache: bool,
-    /// Let every write wait until home has made it
-    #[arg(long)]
+    /// Make every write wait until it has reached home
+    #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     pub(crate) no_write_behind: bool,
-    /// Keep snapshots at home, so that the job continues when a host is lost
-    #[arg(long, conflicts_with = "apart")]
+    /// Keep snapshots at home, so that the job outlives a host
+    #[arg(long, conflicts_with = "apart", help_heading = SAFETY)]
     pub(crate) survive: bool,
-    /// Keep processes that share memory on one node
-    #[arg(long)]
-    pub(crate) together: bool,
-    /// Move processes that share memory one by one, however slow that makes them
-    #[arg(long, conflicts_with = "together")]
-    pub(crate) apart: bool,
-    /// Let a migrating process continue only when all of its memory has been copied
-    #[arg(long)]
-    pub(crate) no_post_copy: bool,
-    /// Copy most of a process's memory before it moves, while it still runs
-    #[arg(long)]
-    pub(crate) pre_copy: bool,
-    /// Size from which memory may follow a process that moves: for tests
-    #[arg(long, value_name = "BYTES", hide = true)]
-    pub(crate) later_min: Option<u64>,
-    /// Continue from the checkpoint FILE, of your own, in a new process: it runs what is in the
-    /// file
-    #[arg(long, value_name = "FILE", conflicts_with = "command")]
-    pub(crate) restart: Option<PathBuf>,
     /// Write a checkpoint of the command to FILE from time to time
     #[arg(long, value_name = "FILE", requires = "checkpoint_every")]
+    #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint: Option<PathBuf>,
     /// Interval of checkpoints, in seconds
     #[arg(long, value_name = "SECONDS", requires = "checkpoint", value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
+    #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint_every: Option<u64>,
+    /// Continue from the checkpoint FILE, of your own, in a new process: it runs what is in the
+    /// file
+    #[arg(long, value_name = "FILE", conflicts_with = "command")]
+    #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
+    pub(crate) restart: Option<PathBuf>,
+    /// Print placements and moves; -vv adds the figures
+    #[arg(short, long, action = clap::ArgAction::Count, help_heading = DIAGNOSIS)]
+    pub(crate) verbose: u8,
+    /// At exit, print where the time went and what would help
+    #[arg(long, help_heading = DIAGNOSIS)]
+    pub(crate) report: bool,
+    /// At exit, write programs, moves and waits to FILE as a Chrome trace, for Perfetto (-: standard error)
+    #[arg(long, value_name = "FILE", help_heading = DIAGNOSIS, hide_short_help = true)]
+    pub(crate) timeline: Option<PathBuf>,
+    /// At exit, write statistics as JSON to FILE (-: standard error)
+    #[arg(long, value_name = "FILE", help_heading = DIAGNOSIS, hide_short_help = true)]
+    pub(crate) stats: Option<PathBuf>,
+    /// Keep processes that share memory on one node
+    #[arg(long, help_heading = TUNING, hide_short_help = true)]
+    pub(crate) together: bool,
+    /// Move processes that share memory separately, even if that slows them down
+    #[arg(long, conflicts_with = "together", help_heading = TUNING, hide_short_help = true)]
+    pub(crate) apart: bool,
+    /// Copy most of a process's memory before it moves, while it still runs
+    #[arg(long, help_heading = TUNING, hide_short_help = true)]
+    pub(crate) pre_copy: bool,
+    /// Resume a migrating process only when all of its memory has been copied
+    #[arg(long, help_heading = TUNING, hide_short_help = true)]
+    pub(crate) no_post_copy: bool,
+    /// Turn off read-ahead and file caching on hosts: forward every file call home
+    #[arg(long, help_heading = TUNING, hide_short_help = true)]
+    pub(crate) no_read_ahead: bool,
+    /// Where path lookups are cached: host, or off (compilers and all mean host)
+    #[arg(long, value_name = "WHO", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
+    #[arg(help_heading = TUNING, hide_short_help = true)]
+    pub(crate) path_cache: bool,
+    /// Memory limit of each private node, such as 512M or 2G (at least 16M); processes leave a node that runs out
+    #[arg(long, value_name = "SIZE", requires = "embedded", value_parser = node::resources::memory::limit)]
+    #[arg(help_heading = TESTING, hide_short_help = true)]
+    pub(crate) memory_per_node: Option<u64>,
+    /// Move every process to another private node, MS milliseconds after its last move
+    #[arg(long, value_name = "MS", requires = "embedded", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(help_heading = TESTING, hide_short_help = true)]
+    pub(crate) shuffle: Option<u64>,
+    /// Seed for --shuffle (default: random, shown by --stats)
+    #[arg(long, value_name = "N", requires = "shuffle", help_heading = TESTING, hide_short_help = true)]
+    pub(crate) seed: Option<u64>,
+    /// Size from which memory may follow a process that moves: for tests
+    #[arg(long, value_name = "BYTES", hide = true)]
+    pub(crate) later_min: Option<u64>,
     /// The command and its arguments
     #[arg(
         required_unless_present = "restart",
         trailing_var_arg = true,
-        value_name = "COMMAND"
+        value_name = "COMMAND",
+        hide_short_help = true
     )]
     pub(crate) command: Vec<OsString>,
 }
@@ -285,6 +311,6 @@ fn is_host(word: &str) -> Result<bool, String> {
     match word.to_lowercase().as_str() {
         "off" => Ok(false),
         "host" | "compilers" | "all" => Ok(true),
-        _ => Err("say off, host, compilers or all".to_owned()),
+        _ => Err("expected off, host, compilers or all".to_owned()),
     }
 }

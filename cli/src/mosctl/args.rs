@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 #[derive(Debug, Parser)]
 #[command(name = "mosctl", version, long_about = None)]
 pub(crate) struct Cli {
-    /// The node daemon's configuration
+    /// Configuration file of the daemon
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON
@@ -21,11 +21,11 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Make a cluster of this node alone, start its daemon, and print the command with which another joins
+    /// Create a cluster, start the daemon, and print a join command
     Init(New),
-    /// Print the command with which one other node joins
+    /// Print a join command for one more node
     Invite {
-        /// For how many minutes it is good
+        /// Minutes until the invitation expires
         #[arg(long, value_name = "MINUTES", default_value_t = INVITATION_MINUTES)]
         valid: u64,
     },
@@ -39,22 +39,22 @@ pub(crate) enum Verb {
         /// Address of that member's daemon
         #[arg(value_name = "ADDRESS[:PORT]")]
         address: Option<String>,
-        /// The nodes of the Slurm job that this is run by are peers, too
+        /// Use the nodes of the enclosing Slurm job as peers, too
         #[arg(long)]
         slurm: bool,
         #[command(flatten)]
         new: New,
     },
-    /// Make a file with a new secret, to be given to all nodes of a cluster (secret in the configuration)
+    /// Generate a shared secret, for `secret` in the configuration
     Secret {
         /// The file, which must not exist
         file: PathBuf,
     },
     /// Start this node's daemon
     Start,
-    /// End this node's daemon; the node stays a member
+    /// Stop this node's daemon; the node stays a member
     Stop,
-    /// Show this node, and how many others there are
+    /// Show the state of this node
     Status,
     /// Show all nodes and their load
     Nodes,
@@ -64,49 +64,49 @@ pub(crate) enum Verb {
         #[arg(long)]
         clear: bool,
     },
-    /// Show what has happened lately
+    /// Show recent events: joins, moves, errors
     Events {
-        /// Go on with what happens from now on
+        /// Keep printing new events
         #[arg(short, long)]
         follow: bool,
         /// Show only the last N
         #[arg(short = 'n', long, value_name = "N")]
         lines: Option<usize>,
     },
-    /// Try all that a cluster needs, and say what to do about what fails
+    /// Check kernel, configuration and network, and suggest fixes
     ///
     /// Exit status: 0 if nothing fails, else 1.
     Doctor,
-    /// Print the address of this node's web page (web in the configuration)
+    /// Print the URL of this node's web page
     ///
-    /// It has a token: whoever has that can move the processes of this node's jobs.
+    /// Needs `web` in the configuration. Whoever has the token in the URL can move the processes of this node's jobs.
     Web,
-    /// Let this node take no guests any more
+    /// Stop accepting guests, and let those here move away
     Drain {
         /// Also do what expel does
         #[arg(long)]
         wait: bool,
-        /// Wait no longer than this
+        /// Timeout of the wait
         #[arg(long, value_name = "SECONDS", requires = "wait")]
         within: Option<u64>,
     },
-    /// Send all guests home, also those of --lock, and wait until their last page has left
+    /// Send all guests home now, and wait until they have left
     ///
-    /// Exit status: 0 if none is left, else 1.
+    /// That includes guests started with --lock. Exit status: 0 if none is left, else 1.
     Expel {
-        /// Wait no longer than this
+        /// Timeout of the wait
         #[arg(long, value_name = "SECONDS")]
         within: Option<u64>,
     },
-    /// Let this node take guests again
+    /// Accept guests again
     Undrain,
-    /// Call all of your processes home, for root everybody's of this node
+    /// Move all your processes home (root: everybody's)
     ///
     /// The node daemon may move them away again, unless it is configured otherwise (`[balance] migrate`).
     Bring,
-    /// Leave the cluster: the daemon ends, and its state is removed
+    /// Leave the cluster: stop the daemon, and remove its state
     Leave,
-    /// Never accept this node's key again
+    /// Make all nodes refuse the key of a node for ever
     Revoke {
         /// Name of the node
         node: String,

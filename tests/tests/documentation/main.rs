@@ -103,6 +103,17 @@ fn is_run(line: &str) -> bool {
     !NOT_RUN.iter().any(|(start, _)| line.starts_with(start))
 }
 
+/// Makes nodes alpha and beta a cluster, as `docs/cluster.md` shows it.
+fn make_cluster(session: &mut Session) {
+    let all = Page::read("docs/cluster.md").commands();
+    let is_last = |line: &str| line.starts_with("mosctl nodes");
+    let until = all.iter().position(|command| is_last(&command.line));
+    let until = until.expect("the page shows the cluster that it has made");
+    all[..=until]
+        .iter()
+        .for_each(|command| session.run(command));
+}
+
 fn run_commands(name: &str) {
     let commands = Page::read(name).commands();
     let mut session = Session::new();
@@ -110,13 +121,7 @@ fn run_commands(name: &str) {
         // The page's commands are for the cluster that it creates.
         let nodes: BTreeSet<_> = commands.iter().filter_map(|c| c.node.as_ref()).collect();
         if !nodes.is_empty() {
-            let all = Page::read("docs/cluster.md").commands();
-            let is_last = |line: &str| line.starts_with("mosctl nodes");
-            let until = all.iter().position(|command| is_last(&command.line));
-            let until = until.expect("the page shows the cluster that it has made");
-            all[..=until]
-                .iter()
-                .for_each(|command| session.run(command));
+            make_cluster(&mut session);
         }
     }
     let commands = commands.iter().filter(|command| is_run(&command.line));
@@ -152,6 +157,40 @@ fn help(program: &str) -> String {
         }
     }
     text
+}
+
+#[test]
+fn the_short_help_of_mosexec_fits_one_screen() {
+    let said = Command::new(mosexec()).arg("-h").output().expect("mosexec");
+    let text = String::from_utf8_lossy(&said.stdout);
+    assert!(
+        text.contains("Examples:") && text.lines().count() <= 24,
+        "{text}"
+    );
+    assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+}
+
+#[test]
+fn the_examples_in_the_help_run() {
+    let mut session = Session::new();
+    make_cluster(&mut session);
+    let text = help("mosexec");
+    let examples = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("  mosexec "));
+    // A comment follows each, and the program that computes would take a minute.
+    let examples = examples.filter_map(|line| line.split("  ").next());
+    let examples: Vec<_> = examples
+        .map(|line| line.replace("./compute", "true"))
+        .collect();
+    assert_eq!(examples.len(), 3, "{text}");
+    for example in examples {
+        session.run(&pages::Command {
+            line: format!("mosexec {example}"),
+            node: Some("alpha".to_owned()),
+            output: None,
+        });
+    }
 }
 
 /// Options that begin with two dashes.

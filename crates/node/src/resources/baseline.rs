@@ -268,7 +268,10 @@ mod tests {
         assert_eq!(withheld("All", &home), withheld("all", &home));
         for wrong in ["", "x86-64-v5", "avx3", "avx2,,fma"] {
             let error = Baseline::parse(wrong).unwrap_err().to_string();
-            assert!(error.contains("is not a known CPU level or feature"), "{error}");
+            assert!(
+                error.contains("is not a known CPU level or feature"),
+                "{error}"
+            );
             assert!(error.contains("common, x86-64, x86-64-v2"), "{error}");
         }
     }
