@@ -152,7 +152,7 @@ static void places(void)
     EQUAL(status[2], -EFAULT);
     where[0] = at;
     status[0] = 77;
-    // After a move home the page may still be in transit: docs/limits.md.
+    // After a move home the page may still be in transit: docs/differences.md.
     for (int tries = 0; tries < 9 && (status[0] == 77 || status[0] == -ENOENT); tries++) {
         at[0]++;
         ZERO(syscall(SYS_move_pages, getpid(), 3, where, NULL, status, 0));

@@ -6,7 +6,7 @@ use homenode_tests::{Way, check, guest, guest_names};
 
 /// One test function per program and way; `needs_home` programs use what no call can forward, so
 /// that they go home; `sees_moves` programs can tell a move from none; `seen_traced` ones see at home that they are
-/// traced; `gap` ones use what docs/limits.md names.
+/// traced; `gap` ones use what docs/differences.md names.
 macro_rules! guests {
     (
         anywhere: $($name:ident)*;
@@ -39,7 +39,7 @@ macro_rules! guests {
             $(#[test] fn $seeing() { super::check(super::Way::Elsewhere, &super::guest(stringify!($seeing))) })*
             $(
                 #[test]
-                #[ignore = "a gap that docs/limits.md names"]
+                #[ignore = "a gap that docs/differences.md names"]
                 fn $gap() { super::check(super::Way::Elsewhere, &super::guest(stringify!($gap))) }
             )*
         }
@@ -48,7 +48,7 @@ macro_rules! guests {
             $(#[test] fn $bound() { super::check(super::Way::Shuffled, &super::guest(stringify!($bound))) })*
             $(
                 #[test]
-                #[ignore = "what a move still shows is in docs/limits.md"]
+                #[ignore = "what a move still shows is in docs/differences.md"]
                 fn $seeing() { super::check(super::Way::Shuffled, &super::guest(stringify!($seeing))) }
             )*
         }

@@ -45,7 +45,7 @@ const INTERRUPTED: &str = "
 
 A move interrupts the call that a thread is in. These calls continue with the rest: a *timeout*, or that of
 a socket, ends when it would have, and the *count* that the call returns is that of the whole transfer.
-[limits.md](limits.md#signals-timers-and-sleeps) has the exceptions.
+[differences.md](differences.md#timeouts) has the exceptions.
 
 | call | kept |
 |---|---|
