@@ -88,6 +88,7 @@ run! {
     balancing: "docs/balancing.md"
     checkpoints: "docs/checkpoints.md"
     cluster: "docs/cluster.md"
+    guide: "docs/guide.md"
     usage: "docs/usage.md"
 }
 

@@ -30,6 +30,8 @@ enum Block {
     Sh { node: Option<String> },
     /// Commands after `$ `, with their output.
     Console { node: Option<String> },
+    /// A file that later commands use.
+    File { name: String },
     /// Pictures, configurations.
     Other,
 }
@@ -91,6 +93,11 @@ impl Page {
         for Line { text, block } in &self.lines {
             match block {
                 Block::None | Block::Other => {}
+                Block::File { name } => commands.push(Command {
+                    line: format!("echo '{}' >> {name}", text.replace('\'', r"'\''")),
+                    node: None,
+                    output: None,
+                }),
                 Block::Sh { .. } if text.is_empty() => {}
                 Block::Sh { node } => commands.push(Command {
                     line: text.clone(),
@@ -155,6 +162,7 @@ impl Block {
         match language {
             Some("sh") => Block::Sh { node },
             Some("console") => Block::Console { node },
+            Some("python") => node.map_or(Block::Other, |name| Block::File { name }),
             _ => Block::Other,
         }
     }
