@@ -6,6 +6,7 @@ const CALLED: &str = "it called ";
 /// Phrases of reasons, each with its word. The first match counts.
 const WORDS: &[(&str, &str)] = &[
     ("--lock", "locked"),
+    ("snapshots take", "snapshots"),
     ("--home", "home-only"),
     ("its home is node", "guest"),
     ("is stopped", "stopped"),

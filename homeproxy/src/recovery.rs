@@ -31,8 +31,8 @@ use pace::Pace;
 use receipts::Expected;
 use snapshot::{Snapshot, Stored};
 
-/// Most snapshots for one call: its handler on the host may have changed it, so that none ever shows it.
-const SNAPSHOTS_PER_CALL: usize = 2;
+/// Most snapshots for one call. One may find the thread in a signal handler; but if the host changes the call, none ever shows it.
+const SNAPSHOTS_PER_CALL: usize = 5;
 
 /// The recovery of one program on one host.
 #[derive(Default)]

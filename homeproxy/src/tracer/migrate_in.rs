@@ -341,7 +341,10 @@ impl Tracer {
         self.job.mapped.shared.runs_at_home(pid);
         let journal = &self.job.journal;
         journal.came_home(pid, &recall.reason, page_bytes, recall.asked);
-        if recall.reason != ASKED && !threads.iter().any(|thread| thread.deputy.host.is_near()) {
+        // A recovery has a message of its own.
+        let is_quiet =
+            |of: &Arc<DeputyThread>| of.deputy.host.is_near() || of.deputy.recovery.is_frozen();
+        if recall.reason != ASKED && !threads.iter().any(is_quiet) {
             let reason = &recall.reason;
             let narrator = &self.job.narrator;
             narrator.say_of(pid, || format!("moved home: {reason}"));

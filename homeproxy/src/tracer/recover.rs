@@ -167,10 +167,10 @@ impl Tracer {
     /// Tells the user and the node's daemon of a recovery, which has `lost` that much work.
     fn announce(&self, deputy: &Deputy, starts_again: bool, lost: Duration, loss: &str) {
         let pid = deputy.pid;
-        self.job.narrator.say(|| match starts_again {
-            true => format!("process {pid} starts again at home: {loss}"),
+        self.job.narrator.say_of(pid, || match starts_again {
+            true => format!("starts again at home: {loss}"),
             false => format!(
-                "process {pid} continues at home from its snapshot of {:.1} s ago: {loss}",
+                "continues at home from its snapshot of {:.1} s ago: {loss}",
                 lost.as_secs_f64()
             ),
         });
