@@ -23,7 +23,8 @@ pub(super) struct PageStore {
 /// Directory of the files. `/tmp` is often memory.
 pub(super) fn directory() -> PathBuf {
     let chosen = std::env::var_os("TMPDIR").filter(|path| !path.is_empty());
-    chosen.map_or("/var/tmp".into(), PathBuf::from)
+    let on_disk = Some(PathBuf::from("/var/tmp")).filter(|path| path.is_dir());
+    chosen.map(PathBuf::from).or(on_disk).unwrap_or_else(|| "/tmp".into())
 }
 
 /// Splits the `bytes` from `address` on at the borders of chunks: the chunk, the offset in it, and the part of the bytes.

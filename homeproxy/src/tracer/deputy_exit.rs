@@ -1,5 +1,6 @@
 //! The end of a body: its deputy ends in the same way.
 
+use protocol::messages::control::ENDED;
 use sys::ptrace;
 use sys::stub;
 use sys::window::{Call, Slot};
@@ -35,7 +36,7 @@ impl Tracer {
         if self.processes.recall(pid).is_some() {
             // The thread's signals are deferred: release them first, and end it at its next stop.
             tracee.ending = Some(ending);
-            return self.stay_on_host(pid, "it has ended");
+            return self.stay_on_host(pid, ENDED);
         }
         if let Some(mut slot) = thread.slot.try_lock()
             && !thread.place.window.is_busy(thread.slot_index)

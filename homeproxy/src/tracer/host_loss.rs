@@ -127,7 +127,7 @@ impl Tracer {
         (self.is_at(pid, &loss.host) && !loss.killed.contains(&pid)).then_some(())?;
         self.job.precopies.end(pid);
         let deputy = self.job.deputies.deputy(pid)?;
-        if self.has_not_begun(pid) && self.stopped_with(&deputy).is_none() {
+        if self.has_not_begun(pid) && self.covered_group(&deputy).is_err() {
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");
             }

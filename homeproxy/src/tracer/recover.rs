@@ -67,7 +67,7 @@ impl Tracer {
     }
 
     /// Returns the processes that continue together with `deputy`.
-    fn covered_group(&self, deputy: &Arc<Deputy>) -> Result<Vec<Arc<Deputy>>, String> {
+    pub(super) fn covered_group(&self, deputy: &Arc<Deputy>) -> Result<Vec<Arc<Deputy>>, String> {
         let (pid, host) = (deputy.pid, &deputy.host);
         if let Some(why) = deputy.recovery.exposure() {
             return Err(why);

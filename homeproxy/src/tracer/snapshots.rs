@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
-use protocol::messages::control::{GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED};
+use protocol::messages::control::{ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED};
 
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
@@ -15,7 +15,7 @@ use crate::recovery::snapshot::{Snapshot, Stored};
 /// Interval at which guests are checked. An exposed one waits that long for its next snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Ends of an attempt that do not put off the next one.
-const PASSING: [&str; 5] = [SNAPSHOT, STOPPED, NO_BODY, GROUP_CHANGED, GROUP_STOPPED];
+const PASSING: [&str; 7] = [SNAPSHOT, ENDED, EXECUTED, STOPPED, NO_BODY, GROUP_CHANGED, GROUP_STOPPED];
 /// Reason why a process comes home.
 const TOO_SLOW: &str = "its snapshots take over a quarter of its time (--survive)";
 
@@ -32,7 +32,8 @@ impl Tracer {
             .pids()
             .filter_map(|pid| self.job.deputies.deputy(pid));
         for deputy in Vec::from_iter(guests) {
-            if self.stopped_with(&deputy).is_none() {
+            // The processes of a group get their first snapshots one by one.
+            if !self.has_image(deputy.pid) && self.stopped_with(&deputy).is_none() {
                 deputy
                     .recovery
                     .expose("a process that shared its memory has ended");

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use image::process_state::cpu_time::CpuTime;
-use protocol::messages::control::ToHome;
+use protocol::messages::control::{EXECUTED, ToHome};
 use sys::ptrace::Usage;
 use sys::thread::lock;
 
@@ -110,7 +110,7 @@ impl Tracer {
                 // Home's recall may have meant the new program, and home waits for an answer.
                 self.supervisor.home.tell(&ToHome::Remains {
                     pid: process.pid,
-                    reason: "it has executed a program meanwhile".into(),
+                    reason: EXECUTED.into(),
                 });
             }
             self.settle(arrival);

@@ -369,6 +369,11 @@ pub const GROUP_CHANGED: &str = "a process that shared its memory has ended mean
 /// Reason why a process stays at its host: home has only wanted a snapshot.
 pub const SNAPSHOT: &str = "its snapshot is taken";
 
+/// Reasons why a recall has missed its process.
+pub const ENDED: &str = "it has ended";
+/// See [`ENDED`].
+pub const EXECUTED: &str = "it has executed a program meanwhile";
+
 /// Reason why a process stays at its host until it is continued.
 pub const STOPPED: &str = "it is stopped";
 
