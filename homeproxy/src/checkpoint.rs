@@ -1,117 +1,100 @@
-//! Checkpoints: taken of a process wherever it runs, and written to a file.
+//! Checkpoints: a process and its descendants are written to a file, wherever they run.
 //!
-//! A process that runs on a host migrates home for it, and back.
+//! Those on a host migrate home for it, and back. Each kind of open file has a module that saves it and
+//! makes it again.
 
-pub(crate) mod home_state;
+pub(crate) mod descriptors;
+mod home_state;
+pub(crate) mod origin;
 pub(crate) mod periodic;
+mod pipes;
+mod regular_files;
+pub(crate) mod reopen;
+mod sockets;
+pub(crate) mod take;
 mod write;
 
+use std::ffi::OsStr;
 use std::fs::File;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
 
-use anyhow::{Context, ensure};
-use image::checkpoint::file::Checkpoint;
-use image::checkpoint::read::read;
-use image::process_state::mapped_files::Digests;
+use anyhow::Context;
+use sys::pidfd;
 use sys::thread::lock;
 
-use crate::inbox::{Destination, Movers, NotTaken, Order};
+use crate::hosts::Host;
+use crate::inbox::{Destination, Movers, Order};
 use crate::job::Job;
 
-/// Longest time to wait for a process that is in transit.
-const BUSY_MAX: Duration = Duration::from_secs(20);
-/// Interval at which that is tried again.
-const BUSY_LOOK: Duration = Duration::from_millis(5);
-
-/// Takes a checkpoint of process `pid` and writes it to `file`.
+/// Takes a checkpoint of process `pid` and writes it to `path`.
 ///
 /// # Errors
-/// In words. The process resumes, and `file` is unchanged.
-pub(crate) fn save(job: &Job, pid: i32, file: &Path) -> Result<(), String> {
+/// In words. The processes resume, and the file at `path` is unchanged.
+pub(crate) fn save(job: &Job, pid: i32, path: &Path) -> Result<(), String> {
     // One at a time. The end of the job waits for it.
     let _turn = lock(&job.saving);
-    write::may_replace(file)?;
-    let since = Instant::now();
-    let mut came_from = None;
-    let taken = loop {
-        let (done, answer) = mpsc::channel();
-        job.inbox.order(Order::Save { pid, done });
-        match answer.recv() {
-            Ok(Ok(taken)) => break Ok(taken),
-            Ok(Err(NotTaken::Refused(why))) => break Err(why),
-            Err(_) => break Err("it has ended, or executed another program".to_owned()),
-            Ok(Err(_)) if since.elapsed() > BUSY_MAX => break Err("it is on its way".to_owned()),
-            Ok(Err(NotTaken::Busy)) => thread::sleep(BUSY_LOOK),
-            Ok(Err(NotTaken::Away(host))) => match go(job, pid, Destination::Home) {
-                Ok(()) => came_from = Some(host),
-                Err(why) => break Err(format!("it has to come home for that: {why}")),
-            },
+    let unwritten = |error: anyhow::Error| format!("write {}: {error:#}", path.display());
+    let draft = write::Draft::beside(path).map_err(unwritten)?;
+    let file = draft
+        .file
+        .try_clone()
+        .context("keep it open")
+        .map_err(unwritten)?;
+    let (done, answer) = mpsc::channel();
+    job.inbox.order(Order::Save { pid, file, done });
+    let taken = answer.recv().map_err(|_| "it has ended")?;
+    send_back(job, taken.guests);
+    for output in taken.outputs? {
+        // After a power cut a file must not be shorter than the checkpoint says.
+        match output.sync_data() {
+            // EINVAL: its file system keeps nothing.
+            Err(error) if error.raw_os_error() != Some(libc::EINVAL) => {
+                return Err(format!("flush a file that it writes: {error}"));
+            }
+            _ => {}
         }
-    };
-    if let Some(host) = came_from
-        && let Err(why) = go(job, pid, Destination::Host(host))
-    {
-        tracing::info!("process {pid} goes on at home after its checkpoint: {why}");
     }
-    let mut taken = taken?;
-    taken.omit_zeros();
-    write::replace(file, &taken)
+    draft.replace(path).map_err(unwritten)
 }
 
-/// Migrates a process, and waits for the outcome.
-fn go(job: &Job, pid: i32, to: Destination) -> Result<(), String> {
-    let (done, outcome): (Sender<_>, _) = mpsc::channel();
-    job.inbox.order(Order::Move {
-        who: Movers::with(pid),
-        to,
-        done,
-    });
-    match outcome.recv() {
-        Ok((_, result)) => result,
-        Err(_) => Err("it has ended".to_owned()),
+/// Migrates processes to their hosts, and waits for the outcome.
+fn send_back(job: &Job, guests: Vec<(i32, Arc<Host>)>) {
+    let (done, outcomes) = mpsc::channel();
+    for (pid, host) in guests {
+        job.inbox.order(Order::Move {
+            who: Movers::with(pid),
+            to: Destination::Host(host),
+            done: done.clone(),
+        });
+    }
+    drop(done);
+    for (pid, outcome) in outcomes {
+        if let Err(why) = outcome {
+            tracing::info!("process {pid} is not sent back after its checkpoint: {why}");
+        }
     }
 }
 
-/// A checkpoint that process `target` is to become.
-pub(crate) struct Restarted {
-    pub(crate) checkpoint: Checkpoint,
-    /// Files that its image has mapped.
-    pub(crate) mapped: Vec<Arc<File>>,
+/// A path of a checkpoint.
+fn as_path(path: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(path))
 }
 
-impl Restarted {
-    /// Reads the checkpoint and checks that all it needs is there, before anything is started.
-    pub(crate) fn prepare(
-        path: &Path,
-        target: i32,
-        digests: &Digests,
-    ) -> anyhow::Result<Restarted> {
-        let checkpoint = read(path).map_err(anyhow::Error::msg)?;
-        for file in &checkpoint.head.files {
-            home_state::check_there(file, target)
-                .with_context(|| format!("restart from {}", path.display()))?;
-        }
-        let mut mapped = Vec::new();
-        for wanted in &checkpoint.image.files {
-            let changed = || {
-                format!(
-                    "restart from {}: {}, which it has mapped, has changed",
-                    path.display(),
-                    wanted.path
-                )
-            };
-            let is_there = std::fs::metadata(&wanted.path).is_ok_and(|meta| meta.is_file());
-            ensure!(is_there, changed());
-            let file =
-                image::process_state::mapped_files::open(&wanted.path).with_context(changed)?;
-            let (digest, bytes) = digests.of(&file).with_context(changed)?;
-            ensure!((digest, bytes) == (wanted.digest, wanted.bytes), changed());
-            mapped.push(Arc::new(file));
-        }
-        Ok(Restarted { checkpoint, mapped })
-    }
+/// A path in messages.
+fn shown(path: &[u8]) -> String {
+    node::api::job::shown(&String::from_utf8_lossy(path))
+}
+
+/// The path by which `file` is opened again, even if it has no name.
+fn link_to(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Duplicates descriptor `number` of process `pid`.
+fn duplicate(pid: i32, number: i32) -> io::Result<OwnedFd> {
+    pidfd::getfd(pidfd::open(pid)?.as_fd(), number)
 }

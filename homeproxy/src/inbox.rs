@@ -1,12 +1,12 @@
 //! The tracer's inbox: what other threads ask of the one thread that traces.
 
 use std::fmt;
+use std::fs::File;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use image::Image;
-use image::checkpoint::file::Checkpoint;
 use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
 use sys::ready::Bell;
@@ -50,8 +50,12 @@ pub(crate) enum Order {
     },
     /// This call waits for a snapshot of its process.
     Snapshot { tid: i32, request: u64 },
-    /// Take a checkpoint.
-    Save { pid: i32, done: Sender<Taken> },
+    /// Write a checkpoint of a process and its descendants into an empty file.
+    Save {
+        pid: i32,
+        file: File,
+        done: Sender<Taken>,
+    },
     /// List all processes.
     List { done: Sender<Vec<Seen>> },
     /// More signals of the process stay pending at home from now on.
@@ -128,16 +132,11 @@ pub(crate) enum Destination {
 pub(crate) type Done = Sender<(i32, Result<(), String>)>;
 
 /// Outcome of [`Order::Save`].
-pub(crate) type Taken = Result<Box<Checkpoint>, NotTaken>;
-
-/// Reason why the tracer has taken no checkpoint.
-pub(crate) enum NotTaken {
-    /// The process runs on this host.
-    Away(Arc<Host>),
-    /// The process is in transit.
-    Busy,
-    /// The process cannot be saved; in words.
-    Refused(String),
+pub(crate) struct Taken {
+    /// Files that the processes write, to be flushed before the checkpoint counts; or in words why there is none.
+    pub(crate) outputs: Result<Vec<File>, String>,
+    /// Processes that are at home only for the checkpoint, and their hosts.
+    pub(crate) guests: Vec<(i32, Arc<Host>)>,
 }
 
 /// A process as the tracer knows it.

@@ -103,10 +103,8 @@ pub fn run() -> anyhow::Result<()> {
         })
         .and_then(|()| {
             let path = job.setup.restart.as_ref();
-            path.map(|path| {
-                checkpoint::Restarted::prepare(path.as_ref(), job.setup.target, &job.digests)
-            })
-            .transpose()
+            path.map(|path| checkpoint::reopen::Restarted::prepare(path.as_ref(), &job))
+                .transpose()
         })
         .and_then(|restart| tracer::Tracer::attach(&job, restart));
     match started {

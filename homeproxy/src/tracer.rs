@@ -39,9 +39,11 @@ pub(crate) mod process_list;
 mod recall;
 mod recover;
 mod refused_instructions;
+mod restart;
 mod send_back;
 mod signal_delivery;
 mod snapshots;
+mod thread_reaper;
 mod tracee;
 
 use std::collections::HashMap;
@@ -60,8 +62,8 @@ use sys::ptrace::{self, Change, EVENT_STOP, options};
 use sys::stub;
 use sys::thread::lock;
 
-use crate::checkpoint::Restarted;
-use crate::checkpoint::home_state::Streams;
+use crate::checkpoint::origin::Origin;
+use crate::checkpoint::reopen::Restarted;
 use crate::deputy::DeputyThread;
 use crate::job::Job;
 use crate::placement::program_usage::Needs;
@@ -98,8 +100,10 @@ pub(crate) struct Tracer {
     random: Random,
     /// Checkpoint that the command resumes from, until it has executed its program.
     restart: Option<Box<Restarted>>,
-    /// The files that mosexec was started with.
-    streams: Streams,
+    /// The checkpoint that is being taken.
+    saving: Option<checkpoint::Saving>,
+    /// What mosexec was started with.
+    origin: Origin,
     /// Whether a program has been placed on a node.
     has_placed: bool,
     /// Programs that begin at home and then migrate, by pid.
@@ -147,7 +151,8 @@ impl Tracer {
             }),
             random: Random::new(setup.seed),
             restart: restart.map(Box::new),
-            streams: Streams::of(setup.target),
+            saving: None,
+            origin: Origin::of(setup.target),
             has_placed: false,
             beginnings: HashMap::new(),
             attachers: attachers::Attachers::default(),
@@ -207,6 +212,7 @@ impl Tracer {
                 self.handle_order(order);
             }
             self.let_attach();
+            self.continue_saving();
             if self.tracees.is_empty() {
                 for host in self.job.hosts.all_ready() {
                     host.tell(&ToHost::Shutdown);
@@ -261,6 +267,7 @@ impl Tracer {
             self.evacuations_until(),
             self.losses_until(),
             self.snapshots_until,
+            self.saving_until(),
             shuffle,
         ];
         let Some(next) = due.into_iter().flatten().min() else {

@@ -8,11 +8,14 @@
 
 mod args;
 mod guard;
+mod namespaces;
 mod proxy;
 mod slurm;
+mod stand_in;
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::process::exit;
 
 use args::Args;
@@ -32,16 +35,10 @@ fn main() {
         let _ = error.print();
         exit(if error.use_stderr() { FAILED } else { 0 })
     });
-    if let Some(path) = &args.restart {
-        match image::checkpoint::read::read(path) {
-            Ok(checkpoint) => args.command = vec![checkpoint.head.program.into()],
-            Err(why) => {
-                eprintln!("mosexec: {why}");
-                exit(FAILED);
-            }
-        }
-    }
-    let started = proxy::start(&args);
+    let started = match args.restart.clone() {
+        Some(path) => restart(&mut args, &path),
+        None => proxy::start(&args, false),
+    };
     // If descriptors, processes or memory are exhausted, run the command without Homenode; a
     // checkpoint cannot run that way.
     let started = match args.restart {
@@ -65,6 +62,30 @@ fn main() {
     eprintln!("mosexec: {name}: {}", message(&error));
     let missing = error.raw_os_error() == Some(libc::ENOENT);
     exit(if missing { NOT_FOUND } else { CANNOT_EXECUTE });
+}
+
+/// As [`proxy::start`], for the checkpoint at `path`. Where its ids can be kept, this returns in a new process.
+fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
+    let (checkpoint, _) = image::checkpoint::read::read(path).map_err(anyhow::Error::msg)?;
+    args.command = vec![checkpoint.processes[0].program.clone().into()];
+    if proxy::is_traced() {
+        // To be refused. From a pid namespace the tracer would not show.
+        return proxy::start(args, false);
+    }
+    // The daemon serves other jobs, too: it must not be in the namespaces.
+    let _held = proxy::join_slurm(args)?;
+    let entered = namespaces::enter(&checkpoint);
+    if let Err(why) = &entered {
+        let path = path.display();
+        anyhow::ensure!(
+            checkpoint.processes.len() == 1 && checkpoint.zombies.is_empty(),
+            "restart from {path}: its processes need their pids, and so a pid namespace: {why:#}"
+        );
+        eprintln!(
+            "mosexec: restart from {path} with new ids and the clocks of this machine: {why:#}"
+        );
+    }
+    proxy::start(args, entered.is_ok())
 }
 
 /// Keeps an error, unless it is that descriptors, processes or memory are used up.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use node::api::job::Sharers;
 use node::api::job_setup::{Channel, DESCRIPTOR, Setup, UNABLE};
+use node::api::slurm::Held;
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
 use sys::process::{self, Side};
@@ -24,7 +25,8 @@ const DESCRIPTORS: u64 = 64;
 
 /// Starts the proxy and waits until it traces us. From then on we may become
 /// the command. Returns the features of processors that programs are to do without.
-pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
+/// `keeps_ids`: see [`Setup::keeps_ids`].
+pub(crate) fn start(args: &Args, keeps_ids: bool) -> anyhow::Result<Features> {
     let alone = args.restart.is_some() || args.checkpoint.is_some();
     let refuse = || {
         bail!(
@@ -60,7 +62,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
     let _descriptors = Raised::to(0, limits::RLIMIT_NOFILE, DESCRIPTORS)
         .context("raise the limit of open files")?;
     let programs = programs()?;
-    let _held = args.slurm.then(|| slurm::join(&programs)).transpose()?;
+    let _held = join_slurm(args)?;
     let Place {
         node,
         cluster,
@@ -101,6 +103,7 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
         pre_copy: args.pre_copy,
         later_min: args.later_min,
         restart: args.restart.as_deref().map(in_words).transpose()?,
+        keeps_ids,
         checkpoint: args
             .checkpoint_every
             .zip(args.checkpoint.as_deref())
@@ -140,6 +143,16 @@ pub(crate) fn start(args: &Args) -> anyhow::Result<Features> {
             unable => bail!("{}", unable.unwrap_or(why)),
         },
     }
+}
+
+/// Starts the cluster of the Slurm job, or joins it, if the user asks for that.
+pub(crate) fn join_slurm(args: &Args) -> anyhow::Result<Option<Held>> {
+    args.slurm.then(|| slurm::join(&programs()?)).transpose()
+}
+
+/// Whether this process belongs to a job, or has another tracer.
+pub(crate) fn is_traced() -> bool {
+    process::is_guest() || tracer().is_ok_and(|tracer| tracer.is_some())
 }
 
 /// Forks the guard and the guard the proxy, so that neither is a child of the

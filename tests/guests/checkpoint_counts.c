@@ -9,7 +9,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/prctl.h>
+#include <sys/inotify.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/syscall.h>
@@ -47,13 +48,9 @@ int main(void) {
     int twin = dup(numbers), log = open("log", O_CREAT | O_TRUNC | O_WRONLY | O_APPEND | O_CLOEXEC, 0644);
     assert(numbers >= 0 && twin >= 0 && log >= 0);
     umask(027);
-    if (!strcmp(what, "pipe")) { int ends[2]; assert(pipe(ends) == 0); }
-    if (!strcmp(what, "lock")) {
-        struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_len = 1};
-        assert(fcntl(numbers, F_SETLK, &lock) == 0);
-    }
-    if (!strcmp(what, "deleted")) { assert(unlink("log") == 0); }
-    if (!strcmp(what, "child")) { if (fork() == 0) { prctl(PR_SET_PDEATHSIG, SIGKILL); pause(); _exit(0); } }
+    if (!strcmp(what, "socket")) assert(socket(AF_INET, SOCK_STREAM, 0) >= 0);
+    if (!strcmp(what, "inotify")) assert(inotify_init() >= 0);
+    if (!strcmp(what, "proc")) assert(open("/proc/version", O_RDONLY) >= 0);
     sigset_t set;
     sigemptyset(&set);
     sigaddset(&set, SIGUSR1);
@@ -77,11 +74,11 @@ int main(void) {
     fflush(stdout);
     uint64_t begun[THREADS] = {0};
     int line = 0, began_alarms = 0;
-    pid_t self = getpid();
+    pid_t parent = getppid();
     for (; line < LIMIT && access("over", F_OK) != 0; line++) {
-        if (self != getpid()) {
+        if (parent != getppid()) {
             // Restarted: from here on it counts anew that all goes on.
-            self = getpid();
+            parent = getppid();
             began_alarms = alarms;
             for (int at = 0; at < count; at++) begun[at] = turns[at];
             printf("restarted\n");
@@ -107,6 +104,7 @@ int main(void) {
     for (int at = 0; at < count; at++) assert(pthread_join(threads[at], NULL) == 0);
     struct stat meta;
     assert(fstat(numbers, &meta) == 0 && lseek(twin, 0, SEEK_CUR) == meta.st_size);
+    assert(fstat(log, &meta) == 0 && meta.st_size == line);
     // Each line once, in order.
     FILE *file = fopen("numbers", "r");
     assert(file);

@@ -102,7 +102,7 @@ guests! {
 fn every_guest_program_is_listed() {
     let mut listed = LISTED.to_vec();
     listed.sort_unstable();
-    // Guests of `apart.rs`, `scale.rs`, `checkpoints.rs` and `hosts/clocks.rs`, and those below, have tests of their own.
+    // Guests of `apart.rs`, `scale.rs`, `checkpoints/` and `hosts/clocks.rs`, and those below, have tests of their own.
     let mut names = guest_names();
     names.retain(|name| !name.starts_with("scale_") && !name.starts_with("checkpoint_"));
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));

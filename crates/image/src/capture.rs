@@ -28,7 +28,7 @@ use crate::proc_files::proc_file;
 pub use crate::proc_files::status_field;
 use crate::process_state::mapped_files::{self, Digests};
 use crate::process_state::memory_locks::Right;
-use crate::process_state::registers::to_words;
+use crate::process_state::registers::{from_words, to_words};
 use crate::process_state::{extended_registers, register_room, rlimits, vdso};
 use crate::schema::{
     CpuTime, CpuTimers, FileIdentity, Image, Keys, Lock, MemorySettings, MmFields, SignalAction,
@@ -250,5 +250,24 @@ pub fn pages(image: &Image, pid: i32, into: &mut Vec<u8>) -> Result<(), ImageErr
         .contents(into)
         .map_err(ImageError::step("read the memory", pid))?
     {}
+    Ok(())
+}
+
+/// Moves the threads of a process that resumes after its capture out of a restartable sequence, to its abort
+/// handler, as in `image`: the capture has ended that sequence.
+///
+/// # Errors
+/// A thread has ended.
+pub fn leave_sequences(image: &Image) -> std::io::Result<()> {
+    for thread in &image.threads {
+        let (mut regs, rip) = (
+            ptrace::registers(thread.tid)?,
+            from_words(&thread.registers).rip,
+        );
+        if regs.rip != rip {
+            regs.rip = rip;
+            ptrace::set_registers(thread.tid, &regs)?;
+        }
+    }
     Ok(())
 }

@@ -1,6 +1,10 @@
-//! An image as a file, and the process that is restarted from it.
+//! A job as a file, and the processes that are restarted from it.
 
+mod check;
 pub mod file;
 mod first_release;
 pub mod read;
 pub mod restart;
+pub mod schema;
+mod single_process;
+pub mod timers;

@@ -334,7 +334,11 @@ pub fn to_drop(image: &Image) -> Vec<(u64, u64)> {
 }
 
 /// Makes a window at `address`, by calls of a stopped thread.
-fn map_window_by(injector: &mut Injector, pid: i32, address: u64) -> Result<Standing, ImageError> {
+pub(crate) fn map_window_by(
+    injector: &mut Injector,
+    pid: i32,
+    address: u64,
+) -> Result<Standing, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
     let bytes = GEOMETRY.bytes() as u64;
     let at = injector

@@ -6,5 +6,6 @@ pub mod job_setup;
 pub mod lanes;
 pub mod paths;
 pub mod reason;
+pub mod relay;
 pub mod server;
 pub mod slurm;

@@ -206,8 +206,11 @@ fn users() -> Vec<[u32; 3]> {
     map.lines().filter_map(numbers).collect()
 }
 
+/// The user nobody, as whom a user namespace shows all users that it does not have.
+pub const NOBODY: u32 = 65534;
+
 /// Whether this user namespace has the user `id`.
-pub(crate) fn has_user(id: u32) -> bool {
+pub fn has_user(id: u32) -> bool {
     let mut users = users().into_iter();
     users.any(|[first, _, count]| id >= first && id - first < count)
 }

@@ -259,14 +259,15 @@ fn has_ptrace() -> bool {
 
 /// Guests of root are nobody, whom root's namespace must know.
 fn can_become_nobody() -> bool {
-    const NOBODY: u32 = 65534;
     const SETGID_AND_SETUID: u64 = 1 << 6 | 1 << 7;
     let status = crate::proc_text::read("/proc/self/status").unwrap_or_default();
     let mut lines = status.lines();
     let effective = lines.find_map(|line| line.strip_prefix("CapEff:"));
     let effective = effective.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
     let may = effective.is_some_and(|set| set & SETGID_AND_SETUID == SETGID_AND_SETUID);
-    !is_root() || confinement::root_stands_for_user() || (may && confinement::has_user(NOBODY))
+    !is_root()
+        || confinement::root_stands_for_user()
+        || (may && confinement::has_user(confinement::NOBODY))
 }
 
 fn may_mount() -> bool {

@@ -62,6 +62,45 @@ pub fn fork_quietly() -> io::Result<Side> {
     }
 }
 
+/// Forks the first process of new `namespaces`, flags of clone(2). The C library in it does not know its thread id,
+/// so it must start no thread; in its children all is well again.
+///
+/// # Panics
+/// As [`fork`].
+pub fn fork_into(namespaces: i32) -> io::Result<Side> {
+    assert_alone();
+    let flags = namespaces & (NAMESPACES | libc::CLONE_NEWUSER) | libc::SIGCHLD;
+    // SAFETY: with no flags but those of namespaces the child gets a copy of all memory, as by fork;
+    // there is no other thread, so nothing is in an inconsistent state.
+    let ret = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
+    match crate::check(ret)? {
+        0 => Ok(Side::Child),
+        pid => Ok(Side::Parent(pid as i32)),
+    }
+}
+
+/// Gives `signal` its default action.
+pub fn default_action(signal: i32) {
+    // SAFETY: the default action needs no handler.
+    unsafe { libc::signal(signal, libc::SIG_DFL) };
+}
+
+/// Keeps only this capability, also over an exec, capabilities(7).
+///
+/// # Errors
+/// The process does not have it.
+pub fn keep_only_capability(number: u32) -> io::Result<()> {
+    let header: [u32; 2] = [0x2008_0522, 0];
+    // Effective, permitted and inheritable set, for the lower and the upper 32.
+    let data = [0, 1].map(|half| [u32::from(number / 32 == half) << (number % 32); 3]);
+    // SAFETY: header and data have the layout of version 3.
+    crate::check(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) })?;
+    let (raise, number) = (libc::PR_CAP_AMBIENT_RAISE, u64::from(number));
+    // SAFETY: no pointers are passed.
+    let ret = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, number, 0u64, 0u64) };
+    crate::check(i64::from(ret)).map(drop)
+}
+
 /// Waits for the end of child `pid`. Returns the raw wait status.
 pub fn wait_for(pid: i32) -> io::Result<i32> {
     let mut status = 0;
@@ -197,12 +236,12 @@ pub fn have_same_descriptors(one: i32, other: i32) -> io::Result<bool> {
     crate::check(ret).map(|order| order == 0)
 }
 
-/// Whether two descriptors of a process share position and flags, as by dup(2): kcmp(2). An
-/// error where the kernel cannot tell, or it has ended.
-pub fn have_same_open_file(pid: i32, one: i32, other: i32) -> io::Result<bool> {
+/// Whether two descriptors, each a pid and a number, share position and flags, as by dup(2) or fork(2):
+/// kcmp(2). An error where the kernel cannot tell, or a process has ended.
+pub fn have_same_open_file(one: (i32, i32), other: (i32, i32)) -> io::Result<bool> {
     const KCMP_FILE: i32 = 0;
     // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::syscall(libc::SYS_kcmp, pid, pid, KCMP_FILE, one, other) };
+    let ret = unsafe { libc::syscall(libc::SYS_kcmp, one.0, other.0, KCMP_FILE, one.1, other.1) };
     crate::check(ret).map(|order| order == 0)
 }
 

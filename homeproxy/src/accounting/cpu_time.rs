@@ -168,6 +168,31 @@ impl Accounts {
         account.tell(image);
     }
 
+    /// Adds the time used elsewhere to the image of a process at home, for a checkpoint. Returns that of the children
+    /// that it has waited for.
+    pub(crate) fn saved(&self, image: &mut Image) -> CpuTime {
+        let mut of = lock(&self.of);
+        settle(&mut of, image.pid);
+        let Some(account) = of.get(&image.pid) else {
+            return CpuTime::default();
+        };
+        image.spent = image.spent.plus(account.own.elsewhere);
+        for thread in &mut image.threads {
+            let share = account.threads.get(&thread.tid).copied();
+            thread.spent = thread.spent.plus(share.unwrap_or_default().elsewhere);
+        }
+        account.children
+    }
+
+    /// Takes in the image of a process that is restarted from a checkpoint, and the time of its `children`. It stops
+    /// where it asks for CPU time.
+    pub(crate) fn restarted(&self, image: &Image, children: CpuTime) {
+        let mut of = lock(&self.of);
+        let account = of.entry(image.pid).or_default();
+        account.add(image);
+        (account.children, account.is_counted) = (children, true);
+    }
+
     /// A body has ended that had used this.
     pub(crate) fn used(&self, pid: i32, used: CpuTime) {
         if let Some(account) = lock(&self.of).get_mut(&pid) {

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use node::api::job::{LINE_BYTES_MAX, Reply, Request};
-use node::api::server::{Serving, serve_each};
+use node::api::job::{LINE_BYTES_MAX, REQUEST_BYTES_MAX, Reply, Request, TOOL_TIMEOUT, TOOLS};
+use node::api::server::serve_each;
+use sys::confinement::NOBODY;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::api::migrate::migrate;
@@ -17,18 +18,6 @@ use crate::api::process_list;
 use crate::checkpoint;
 use crate::inbox::Movers;
 use crate::job::Job;
-
-/// Longest time that a tool may take to send its request, and to receive each part of the answer.
-const TOOL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest request in bytes.
-const REQUEST_BYTES_MAX: u64 = 64 * 1024;
-/// Limits for tools that ask at the same time.
-const TOOLS: Serving = Serving {
-    name: "tool",
-    stack_bytes: SMALL_STACK_BYTES,
-    at_once: 16,
-    of_one_address: 16,
-};
 
 /// Longest time that a job which has ended waits for answers under way.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +49,11 @@ pub(crate) fn start(job: &Arc<Job>) -> Answers {
         all_given,
     };
     let job = Arc::clone(job);
-    let started = node::api::job::listen(std::process::id() as i32).and_then(|listener| {
+    let listener = match job.setup.keeps_ids {
+        true => node::api::job::listen_in_namespace(),
+        false => node::api::job::listen(std::process::id() as i32),
+    };
+    let started = listener.and_then(|listener| {
         let listen = move || listen(&job, &listener, &open);
         sys::thread::spawn("api", SMALL_STACK_BYTES, listen)
     });
@@ -94,7 +87,9 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
     stream.set_write_timeout(Some(TOOL_TIMEOUT))?;
     let mut line = String::new();
     BufReader::new(Read::take(&stream, REQUEST_BYTES_MAX)).read_line(&mut line)?;
-    let is_stranger = peer.uid() != own && peer.uid() != 0;
+    // Seen from a user namespace all users outside of it are nobody, user_namespaces(7).
+    let is_unknown = job.setup.keeps_ids && peer.pid() == 0 && peer.uid() == NOBODY;
+    let is_stranger = peer.uid() != own && peer.uid() != 0 || is_unknown;
     let answer: Result<Reply, String> = match serde_json::from_str(&line) {
         Ok(Request::List | Request::Describe { .. }) if is_stranger => Err(format!(
             "user {} may not see processes of user {own}",

@@ -1,75 +1,149 @@
-//! State of a process at home besides its image: descriptors, directory, mask, limits. State that
-//! cannot be restored is named in the error, and the process is not saved.
+//! State of a process at home besides its image and its descriptors: relatives, directory, mask, limits.
 
-use std::fs::{self, Metadata};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::str::FromStr;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, ensure};
+use image::Image;
 use image::capture::status_field;
-use image::checkpoint::file::{
-    DESCRIPTOR_MAX, DESCRIPTORS_MAX, DEVICES, Descriptor, Head, OpenFile,
-};
-use image::checkpoint::read::kernel;
+use image::checkpoint::schema::{Extent, Kin, Process, Timers};
+use image::process_state::cpu_time::{CpuTime, TICK_NS};
 use image::schema::MemoryLimit;
 
-/// Number of the controlling terminal's own device, /dev/tty.
-const TTY: u64 = libc::makedev(5, 0);
+use super::origin::Origin;
+use super::{as_path, shown};
 
-/// Which files the standard streams are that mosexec was started with: device and inode.
+/// Fields of proc_pid_stat(5).
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Streams([Option<(u64, u64)>; 3]);
+pub(super) struct Stat {
+    pub(super) is_zombie: bool,
+    pub(super) parent: i32,
+    pub(super) group: i32,
+    pub(super) session: i32,
+    /// Device number of the controlling terminal.
+    pub(super) terminal: Option<u64>,
+    /// Foreground process group of that terminal.
+    foreground: i32,
+    children_spent: CpuTime,
+    exit_signal: u8,
+    /// Wait status of a zombie.
+    pub(super) status: i32,
+}
 
-impl Streams {
-    /// Standard streams of process `pid`.
-    pub(crate) fn of(pid: i32) -> Streams {
-        let of = |number| fs::metadata(format!("/proc/{pid}/fd/{number}")).ok();
-        Streams([0, 1, 2].map(|number| of(number).map(|meta| (meta.dev(), meta.ino()))))
+impl Stat {
+    pub(super) fn of(pid: i32) -> io::Result<Stat> {
+        let text = sys::proc_text::read(format!("/proc/{pid}/stat"))?;
+        Stat::parse(&text).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// Which one a descriptor is of. A file may be opened by its name as well, so there only the
-    /// stream's own number counts.
-    fn find(&self, number: i32, meta: &Metadata) -> Option<u32> {
-        let is_same = |stream: &usize| self.0[*stream] == Some((meta.dev(), meta.ino()));
-        let own = usize::try_from(number).ok().filter(|number| *number <= 2);
-        let any = (0..3).find(|stream| is_same(stream) && !meta.is_file());
-        own.filter(is_same).or(any).map(|stream| stream as u32)
+    fn parse(text: &str) -> Option<Stat> {
+        fn field<T: FromStr>(fields: &[&str], number: usize) -> Option<T> {
+            fields.get(number - 3)?.parse().ok()
+        }
+        let fields: &[&str] = &Vec::from_iter(text.rsplit_once(')')?.1.split_whitespace());
+        let device = field::<i32>(fields, 7)?.cast_unsigned();
+        let (major, minor) = (device >> 8 & 0xfff, device & 0xff | device >> 12 & 0xf_ff00);
+        Some(Stat {
+            is_zombie: field::<char>(fields, 3)? == 'Z',
+            parent: field(fields, 4)?,
+            group: field(fields, 5)?,
+            session: field(fields, 6)?,
+            terminal: (device != 0).then(|| libc::makedev(major, minor)),
+            foreground: field(fields, 8)?,
+            children_spent: CpuTime {
+                user_ns: field::<u64>(fields, 16)? * TICK_NS,
+                system_ns: field::<u64>(fields, 17)? * TICK_NS,
+            },
+            exit_signal: field(fields, 38)?,
+            status: field(fields, 52)?,
+        })
     }
 }
 
-/// State of process `pid` at home, its image and timers apart.
+/// The process group and the session that a restart replaces by those of mosexec.
+#[derive(Clone, Copy)]
+pub(super) struct Outer {
+    groups: [i32; 2],
+    sessions: [i32; 2],
+}
+
+impl Outer {
+    /// Those of mosexec, and those of the `first` process unless it has made them itself. In the foreground of a
+    /// terminal it must stay in the group of mosexec.
+    pub(super) fn of(origin: &Origin, first: i32, stat: &Stat) -> Outer {
+        let has_own_group = stat.group == first && stat.foreground != first;
+        Outer {
+            groups: [
+                origin.group,
+                if has_own_group {
+                    origin.group
+                } else {
+                    stat.group
+                },
+            ],
+            sessions: [
+                origin.session,
+                if stat.session == first {
+                    origin.session
+                } else {
+                    stat.session
+                },
+            ],
+        }
+    }
+
+    /// The relatives of process `pid`; `has_parent`: its parent is saved, too.
+    pub(super) fn kin(&self, pid: i32, stat: &Stat, has_parent: bool) -> Kin {
+        Kin {
+            pid,
+            parent: has_parent.then_some(stat.parent),
+            group: Some(stat.group).filter(|group| !self.groups.contains(group)),
+            session: Some(stat.session).filter(|session| !self.sessions.contains(session)),
+            exit_signal: stat.exit_signal,
+        }
+    }
+}
+
+/// Pids of the children of process `pid`.
+pub(super) fn children(pid: i32) -> io::Result<Vec<i32>> {
+    let mut all = Vec::new();
+    for task in fs::read_dir(format!("/proc/{pid}/task"))? {
+        let listed = sys::proc_text::read(task?.path().join("children"))?;
+        all.extend(
+            listed
+                .split_whitespace()
+                .filter_map(|pid| pid.parse::<i32>().ok()),
+        );
+    }
+    Ok(all)
+}
+
+/// User and group ids of process `pid`, as /proc shows them.
+pub(super) fn credentials(pid: i32) -> io::Result<[String; 2]> {
+    let status = sys::proc_text::read(format!("/proc/{pid}/status"))?;
+    Ok(["Uid:", "Gid:"].map(|name| status_field(&status, name).unwrap_or_default().to_owned()))
+}
+
+/// Describes the stopped process of `image`, as yet without descriptors and pages.
 ///
 /// # Errors
 /// The state that a restart could not restore, in words.
-pub(crate) fn of(pid: i32, streams: &Streams) -> anyhow::Result<Head> {
+pub(super) fn of(image: Image, kin: Kin, stat: &Stat) -> anyhow::Result<Process> {
+    let pid = kin.pid;
     let text = |name: &str| sys::proc_text::read(format!("/proc/{pid}/{name}"));
     let status = text("status")?;
-    refuse_ties(pid)?;
-    let (files, descriptors) = descriptors(pid, streams)?;
-    let directory = fs::read_link(format!("/proc/{pid}/cwd"))?;
-    let program = fs::read_link(format!("/proc/{pid}/exe"))?;
-    let is_same = |path: &std::path::Path, link: &str| {
-        let there = fs::metadata(format!("/proc/{pid}/{link}"));
-        matches!((fs::metadata(path), there), (Ok(a), Ok(b)) if (a.dev(), a.ino()) == (b.dev(), b.ino()))
-    };
-    for (path, link, what) in [
-        (&directory, "cwd", "working directory"),
-        (&program, "exe", "program"),
-    ] {
-        ensure!(
-            is_same(path, link),
-            "its {what} is gone: {}",
-            shown(path.as_os_str().as_bytes())
-        );
-    }
-    let Some(program) = program.to_str().map(str::to_owned) else {
-        bail!("the path of its program is not UTF-8");
-    };
-    let octal = |name| {
-        let field = status_field(&status, name);
-        field.and_then(|octal| u32::from_str_radix(octal, 8).ok())
-    };
-    let personality = u32::from_str_radix(text("personality")?.trim(), 16)?;
+    let root = fs::read_link(format!("/proc/{pid}/root"))?;
+    ensure!(
+        root.as_os_str() == "/",
+        "its root directory is {}",
+        root.display()
+    );
+    let program = String::from_utf8(named(pid, "exe", "program")?);
+    let umask =
+        status_field(&status, "Umask:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
     let limits = (0..sys::limits::KINDS).map(|resource| {
         let limit = sys::limits::get(pid, resource)?;
         let (soft, hard) = (limit.soft, limit.hard);
@@ -79,228 +153,53 @@ pub(crate) fn of(pid: i32, streams: &Streams) -> anyhow::Result<Head> {
             hard,
         })
     });
-    Ok(Head {
-        program,
-        features: sys::processor::features(),
-        kernel: kernel()?,
-        taken_ns: image::interrupted_calls::now_ns(),
-        directory: directory.into_os_string().as_bytes().to_vec(),
-        umask: octal("Umask:").unwrap_or(0o022),
-        personality,
+    let names = image.threads.iter().map(|thread| {
+        let mut name = fs::read(format!("/proc/{pid}/task/{}/comm", thread.tid))?;
+        name.pop_if(|last| *last == b'\n');
+        Ok(name)
+    });
+    let auxiliary = fs::read(format!("/proc/{pid}/auxv"))?;
+    let (pairs, _) = auxiliary.as_chunks::<8>().0.as_chunks::<2>();
+    Ok(Process {
+        kin,
+        program: program
+            .ok()
+            .context("the path of its program is not UTF-8")?,
+        auxiliary: pairs
+            .iter()
+            .map(|pair| pair.map(u64::from_ne_bytes))
+            .collect(),
+        directory: named(pid, "cwd", "working directory")?,
+        umask: umask.unwrap_or(0o022),
+        personality: u32::from_str_radix(text("personality")?.trim(), 16)?,
         no_new_privileges: status_field(&status, "NoNewPrivs:") == Some("1"),
-        limits: limits.collect::<std::io::Result<_>>()?,
-        timers: Default::default(),
-        names: Vec::new(),
-        files,
-        descriptors,
-        image: Vec::new(),
+        limits: limits.collect::<io::Result<_>>()?,
+        timers: Timers::of(pid)?,
+        children_spent: stat.children_spent,
+        names: names.collect::<io::Result<_>>()?,
+        descriptors: Vec::new(),
+        image,
+        pages: Extent::default(),
     })
 }
 
-/// Refuses ties to other processes, or to the kernel.
-fn refuse_ties(pid: i32) -> anyhow::Result<()> {
-    for task in fs::read_dir(format!("/proc/{pid}/task"))? {
-        let children = sys::proc_text::read(task?.path().join("children"))?;
-        if let Some(child) = children.split_whitespace().next() {
-            bail!("it has a child, process {child}");
-        }
-    }
-    let timers = sys::proc_text::read(format!("/proc/{pid}/timers"))?;
-    let timer = timers.lines().find_map(|line| line.strip_prefix("ID: "));
-    if let Some(timer) = timer {
-        bail!("it has a timer of timer_create, number {timer}");
-    }
-    let root = fs::read_link(format!("/proc/{pid}/root"))?;
-    ensure!(
-        root.as_os_str() == "/",
-        "its root directory is {}",
-        root.display()
+/// The path behind a `link` in `/proc/PID`, which must still lead to that file.
+fn named(pid: i32, link: &str, what: &str) -> anyhow::Result<Vec<u8>> {
+    let link = format!("/proc/{pid}/{link}");
+    let (path, meta) = (
+        fs::read_link(&link)?.into_os_string().into_vec(),
+        fs::metadata(&link)?,
     );
-    Ok(())
-}
-
-fn descriptors(pid: i32, streams: &Streams) -> anyhow::Result<(Vec<OpenFile>, Vec<Descriptor>)> {
-    let mut numbers: Vec<i32> = Vec::new();
-    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        numbers.extend(
-            entry?
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse::<i32>().ok()),
-        );
-    }
-    numbers.sort_unstable();
     ensure!(
-        numbers.len() <= DESCRIPTORS_MAX,
-        "it has {} descriptors",
-        numbers.len()
+        leads_to(&path, &meta),
+        "its {what} is gone: {}",
+        shown(&path)
     );
-    let (mut files, mut found): (Vec<OpenFile>, Vec<Descriptor>) = (Vec::new(), Vec::new());
-    for number in numbers {
-        ensure!(
-            number <= DESCRIPTOR_MAX,
-            "its descriptor {number} has too high a number"
-        );
-        let (file, flags) = open_file(pid, number, streams)?;
-        let same = found.iter().find(|other| {
-            files.get(other.file as usize) == Some(&file)
-                && sys::process::have_same_open_file(pid, number, other.number).unwrap_or(false)
-        });
-        let index = match same {
-            Some(other) => other.file,
-            None => {
-                files.push(file);
-                files.len() as u32 - 1
-            }
-        };
-        found.push(Descriptor {
-            number,
-            close_on_exec: flags & libc::O_CLOEXEC as u32 != 0,
-            file: index,
-        });
-    }
-    Ok((files, found))
+    Ok(path)
 }
 
-/// The file behind descriptor `number`, and the descriptor's flags.
-fn open_file(pid: i32, number: i32, streams: &Streams) -> anyhow::Result<(OpenFile, u32)> {
-    let link = format!("/proc/{pid}/fd/{number}");
-    let target = fs::read_link(&link)?;
-    let path = target.as_os_str().as_bytes().to_vec();
-    let name = || format!("descriptor {number} ({})", shown(&path));
-    let meta = fs::metadata(&link)?;
-    let info = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{number}"))?;
-    let field = |name| status_field(&info, name);
-    let flags = field("flags:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
-    let (Some(flags), Some(position)) = (flags, field("pos:").and_then(|pos| pos.parse().ok()))
-    else {
-        bail!("{}: /proc does not tell its flags and position", name());
-    };
-    ensure!(field("lock:").is_none(), "{} holds a lock", name());
-    ensure!(
-        flags & libc::O_ASYNC as u32 == 0,
-        "{} sends signals (O_ASYNC)",
-        name()
-    );
-    let there = fs::metadata(&target);
-    let is_there = there.is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()));
-    // Another standard input would begin where this one has begun.
-    let is_partly_read = meta.is_file()
-        && is_there
-        && position > 0
-        && flags as i32 & libc::O_ACCMODE == libc::O_RDONLY;
-    if let Some(stream) = streams.find(number, &meta).filter(|_| !is_partly_read) {
-        return Ok((OpenFile::Inherited(stream), flags));
-    }
-    let kind = meta.file_type();
-    if kind.is_char_device() {
-        if meta.rdev() == TTY || is_controlling(pid, meta.rdev()) {
-            return Ok((OpenFile::Terminal { flags }, flags));
-        }
-        ensure!(DEVICES.contains(&path.as_slice()), "{} is a device", name());
-        return Ok((OpenFile::Device { path, flags }, flags));
-    }
-    let what = match () {
-        () if kind.is_socket() => Some("a socket"),
-        () if kind.is_fifo() => Some("a pipe"),
-        () if kind.is_block_device() => Some("a block device"),
-        () if !path.starts_with(b"/") => Some("no file"),
-        () if !kind.is_file() && !kind.is_dir() => Some("no file"),
-        () => None,
-    };
-    if let Some(what) = what {
-        bail!("{} is {what}, which cannot be opened again", name());
-    }
-    ensure!(
-        is_there,
-        "{} is deleted, or another file has its name",
-        name()
-    );
-    // The file systems of the kernel give each process its own answers, as /proc/self does.
-    ensure!(
-        !path.starts_with(b"/proc/"),
-        "{} is a file of /proc",
-        name()
-    );
-    let is_directory = kind.is_dir();
-    let file = OpenFile::File {
-        path,
-        flags,
-        position,
-        is_directory,
-    };
-    Ok((file, flags))
-}
-
-/// Whether the device is the controlling terminal of process `pid`.
-fn is_controlling(pid: i32, device: u64) -> bool {
-    terminal(pid).is_some_and(|terminal| terminal == device)
-}
-
-/// Controlling terminal of process `pid`, as proc_pid_stat(5) has it.
-fn terminal(pid: i32) -> Option<u64> {
-    let stat = sys::proc_text::read(format!("/proc/{pid}/stat")).ok()?;
-    let field: u32 = stat
-        .rsplit_once(')')?
-        .1
-        .split_whitespace()
-        .nth(4)?
-        .parse()
-        .ok()?;
-    let (major, minor) = (field >> 8 & 0xfff, field & 0xff | field >> 12 & 0xf_ff00);
-    (field != 0).then(|| libc::makedev(major, minor))
-}
-
-/// Name of an open file in messages.
-fn shown(path: &[u8]) -> String {
-    node::api::job::shown(&String::from_utf8_lossy(path))
-}
-
-/// Whether what was open can be opened for process `target`.
-///
-/// # Errors
-/// What is missing.
-pub(crate) fn check_there(file: &OpenFile, target: i32) -> anyhow::Result<()> {
-    match file {
-        OpenFile::Inherited(stream) => {
-            let link = fs::symlink_metadata(format!("/proc/{target}/fd/{stream}"));
-            ensure!(
-                link.is_ok(),
-                "it needs descriptor {stream}, which mosexec does not have"
-            );
-        }
-        OpenFile::Terminal { .. } => {
-            ensure!(
-                terminal(target).is_some(),
-                "it needs a terminal, which mosexec does not have"
-            );
-        }
-        OpenFile::Device { path, .. } | OpenFile::File { path, .. } => {
-            let name = shown(path);
-            let meta = match fs::metadata(std::ffi::OsStr::from_bytes(path)) {
-                Ok(meta) => meta,
-                Err(error) => bail!("{name}, which was open: {error}"),
-            };
-            let is_same = match file {
-                OpenFile::File { is_directory, .. } if *is_directory => meta.is_dir(),
-                OpenFile::File { .. } => meta.is_file(),
-                _ => meta.file_type().is_char_device(),
-            };
-            ensure!(is_same, "{name}, which was open, is of another kind now");
-            if let OpenFile::File {
-                position,
-                flags,
-                is_directory: false,
-                ..
-            } = file
-            {
-                ensure!(
-                    *flags as i32 & libc::O_APPEND != 0 || meta.len() >= *position,
-                    "{name} has {} bytes, but the process was at byte {position}: bring back the file as it was then",
-                    meta.len()
-                );
-            }
-        }
-    }
-    Ok(())
+/// Whether `path` is a name of the file with this metadata.
+pub(super) fn leads_to(path: &[u8], meta: &fs::Metadata) -> bool {
+    fs::metadata(as_path(path))
+        .is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()))
 }

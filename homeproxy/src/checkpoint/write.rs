@@ -2,69 +2,78 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use image::checkpoint::file::Checkpoint;
+use anyhow::{Context, ensure};
+use nix::fcntl::{AT_FDCWD, AtFlags};
 
-/// Bytes written at once.
-const BUFFER_BYTES: usize = 1 << 20;
+use super::link_to;
 
-/// Whether a checkpoint may take the place of what is at `file`.
-///
-/// # Errors
-/// In words: it is no regular file.
-pub(crate) fn may_replace(file: &Path) -> Result<(), String> {
-    match fs::symlink_metadata(file) {
-        Ok(meta) if !meta.is_file() => Err(format!("{} is no regular file", file.display())),
-        _ => Ok(()),
+/// A checkpoint that is being written. Nothing is left of it when it is dropped.
+pub(super) struct Draft {
+    pub(super) file: File,
+    /// Its name until it replaces the former checkpoint.
+    name: PathBuf,
+    /// Whether it has that name yet. Without one it vanishes even if the home proxy is killed.
+    is_named: bool,
+}
+
+impl Draft {
+    /// Creates an empty file in the directory of `path`, for its owner alone.
+    pub(super) fn beside(path: &Path) -> anyhow::Result<Draft> {
+        let is_other = fs::symlink_metadata(path).is_ok_and(|meta| !meta.is_file());
+        ensure!(!is_other, "it is no regular file");
+        let (directory, last) = path
+            .parent()
+            .zip(path.file_name())
+            .context("it names no file")?;
+        let mut name = OsString::from(".");
+        name.extend([last, format!(".{}", std::process::id()).as_ref()]);
+        let name = directory.join(name);
+        // Of an earlier process with our pid, which was killed.
+        let _ = fs::remove_file(&name);
+        let mut options = File::options();
+        options.write(true).mode(0o600);
+        let (file, is_named) = match options
+            .clone()
+            .custom_flags(libc::O_TMPFILE)
+            .open(directory)
+        {
+            Ok(file) => (file, false),
+            // NFS has no files without names.
+            Err(_) => (options.create_new(true).open(&name)?, true),
+        };
+        Ok(Draft {
+            file,
+            name,
+            is_named,
+        })
+    }
+
+    /// Puts the file in the place of `path`, durably.
+    pub(super) fn replace(mut self, path: &Path) -> anyhow::Result<()> {
+        self.file.sync_all()?;
+        if !self.is_named {
+            let follow = AtFlags::AT_SYMLINK_FOLLOW;
+            nix::unistd::linkat(AT_FDCWD, &link_to(&self.file), AT_FDCWD, &self.name, follow)?;
+            self.is_named = true;
+        }
+        fs::rename(&self.name, path)?;
+        self.is_named = false;
+        match path.parent().map(File::open) {
+            Some(Ok(directory)) => Ok(directory.sync_all()?),
+            // The directory may be searched, but not read.
+            _ => Ok(()),
+        }
     }
 }
 
-/// Writes `checkpoint` beside `file`, then puts it in its place.
-///
-/// # Errors
-/// In words; nothing is left of it.
-pub(crate) fn replace(file: &Path, checkpoint: &Checkpoint) -> Result<(), String> {
-    let in_words = |error: &dyn std::fmt::Display| format!("write {}: {error}", file.display());
-    let new = beside(file).ok_or_else(|| format!("{} names no file", file.display()))?;
-    // Of an earlier process with our pid, which was killed.
-    let _ = fs::remove_file(&new);
-    let written = write(&new, checkpoint).map_err(|error| in_words(&error));
-    let replaced = written.and_then(|()| fs::rename(&new, file).map_err(|error| in_words(&error)));
-    if replaced.is_err() {
-        // The file does not exist if it could not be created.
-        let _ = fs::remove_file(&new);
-        return replaced;
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if self.is_named {
+            // Fails if its directory is gone.
+            let _ = fs::remove_file(&self.name);
+        }
     }
-    let directory = file.parent().map(File::open);
-    match directory {
-        Some(Ok(directory)) => directory.sync_all().map_err(|error| in_words(&error)),
-        // The directory may be searched, but not read.
-        _ => Ok(()),
-    }
-}
-
-fn write(
-    new: &Path,
-    checkpoint: &Checkpoint,
-) -> Result<(), image::checkpoint::file::CheckpointError> {
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(new)?;
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, file);
-    checkpoint.write(&mut out)?;
-    out.flush()?;
-    Ok(out.get_ref().sync_all()?)
-}
-
-/// Temporary file next to the final one.
-fn beside(file: &Path) -> Option<PathBuf> {
-    let mut name = OsString::from(".");
-    name.push(file.file_name()?);
-    name.push(format!(".{}", std::process::id()));
-    Some(file.with_file_name(name))
 }

@@ -76,6 +76,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         pre_copy: false,
         later_min: None,
         restart: None,
+        keeps_ids: false,
         checkpoint: None,
         read_ahead: true,
         path_cache: true,

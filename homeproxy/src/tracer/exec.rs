@@ -15,6 +15,7 @@ use sys::ptrace::{self, options};
 use sys::thread::lock;
 
 use super::beginning::BEGINS;
+use super::checkpoint::BEING_SAVED;
 use super::process::Phase;
 use super::{Result, Tracer, home_options};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
@@ -149,6 +150,7 @@ impl Tracer {
         // The command was placed before it started.
         let is_first = !std::mem::replace(&mut self.has_placed, true);
         match self.job.setup.node {
+            _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
             _ if self.job.setup.best && !is_first => ask_daemon::host(&self.job, pid),
             HOME_NODE => Err(self.job.hosts.refusal().unwrap_or(HOME_REASON).to_owned()),
             node => self.job.hosts.ready(node),

@@ -143,9 +143,7 @@ impl Tracer {
         let capture = |(pid, stopping): &(i32, Stopping)| {
             let threads = self.processes.threads_of(*pid);
             capture::may_leave(*pid, self.job.accounts.counts(*pid))
-                .and_then(|()| {
-                    self.capture(*pid, &threads, stopping, true, Some((group, &mut memory)))
-                })
+                .and_then(|()| self.capture(*pid, &threads, stopping, Some((group, &mut memory))))
                 .map_err(|error| (*pid, error))
         };
         departing.iter().map(capture).collect()

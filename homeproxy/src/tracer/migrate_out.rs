@@ -12,12 +12,11 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use image::capture::maps::{self, Line};
-use image::capture::{self, Behind, StoppedThread, Surroundings, Unidentified};
+use image::capture::{self, Behind, Surroundings, Unidentified};
 use image::deputy::{self, Standing, Stood};
 use image::interrupted_calls::wait_start::{self};
 use image::interrupted_calls::{self, Unfinished};
@@ -27,6 +26,7 @@ use protocol::messages::control::ToHost;
 use sys::ptrace::{self, options};
 use sys::{pidfd, process};
 
+use super::checkpoint::BEING_SAVED;
 use super::detach::BEGINS_TO_TRACE;
 use super::phases::{Goal, Stopping};
 use super::process::{Phase, Process};
@@ -38,7 +38,6 @@ use crate::files::shared_files::paged::GATHERING;
 use crate::files::shared_files::{Mapper, Wanted};
 use crate::forwarding::high_descriptors::are_shared;
 use crate::hosts::Host;
-use crate::inbox::{NotTaken, Taken};
 use crate::migration::retained_memory::Kept;
 use crate::pending_signals::set::{self, Waiting};
 use crate::procfs::open_files::OpenFiles;
@@ -66,7 +65,7 @@ impl Tracer {
     ) -> std::result::Result<(), String> {
         let is_leaving = match self.processes.get(pid).map(Process::phase) {
             Some(Phase::Stopping(stopping)) => match stopping.goal {
-                Goal::Save(_) => return Err("a checkpoint of it is taken".into()),
+                Goal::Save => return Err(BEING_SAVED.into()),
                 Goal::Leave(..) | Goal::Precopy(_) => true,
                 Goal::Relax => false,
             },
@@ -107,6 +106,9 @@ impl Tracer {
         if self.is_detaching(pid) {
             return Err(BEGINS_TO_TRACE.into());
         }
+        if self.saving.is_some() {
+            return Err(BEING_SAVED.into());
+        }
         let bound = self.processes.get(pid).and_then(|p| p.bound.as_ref());
         if let Some(bound) = bound.filter(|bound| bound.holds()) {
             return Err(bound.reason.clone());
@@ -135,7 +137,7 @@ impl Tracer {
             Goal::Precopy(_) => "its memory is to be copied to a host",
             Goal::Leave(..) => "it is to migrate",
             Goal::Relax => "its tracing options change",
-            Goal::Save(_) => "a checkpoint is to be taken",
+            Goal::Save => "a checkpoint is to be taken",
         };
         let threads = self.processes.threads_of(pid);
         let wait = |tid: &i32| Some((*tid, wait_start::of_blocked(*tid)?));
@@ -169,7 +171,8 @@ impl Tracer {
             return Ok(false);
         };
         let mask = interrupted_calls::with_mask(tid, unfinished)?.and_then(|wait| wait.mask);
-        if set::has_due_signal(tid, mask) {
+        // A checkpoint keeps the signal pending.
+        if !matches!(stopping.goal, Goal::Save) && set::has_due_signal(tid, mask) {
             // Deliver the signal before the process migrates: the call that it interrupts must
             // return on this node.
             stopping.waits.remove(&tid);
@@ -198,7 +201,7 @@ impl Tracer {
     /// Does what the threads of a process were stopped for, if all of them are.
     pub(super) fn act_if_stopped(&mut self, pid: i32) {
         let _settling = Arc::clone(&self.job.mapped.shared.settling);
-        if !self.is_stopped(pid) || self.waits_for_group(pid) {
+        if !self.is_stopped(pid) || self.is_held_for_checkpoint(pid) || self.waits_for_group(pid) {
             return;
         }
         let Some(stopping) = self
@@ -218,12 +221,11 @@ impl Tracer {
                 }
             },
             Goal::Leave(to, _) => self.leave_home(pid, &threads, &stopping, to),
-            Goal::Relax => {
+            Goal::Relax | Goal::Save => {
                 self.processes
                     .settle(pid, "its tracing options can now be changed");
                 return self.resume_threads(&threads, &stopping.unfinished);
             }
-            Goal::Save(done) => return self.save_stopped(pid, &threads, &stopping, done),
         };
         if let Err(error) = left {
             self.stay_at_home(pid, &threads, &stopping, error);
@@ -261,29 +263,6 @@ impl Tracer {
         }
     }
 
-    /// Takes a checkpoint and resumes the process.
-    fn save_stopped(
-        &mut self,
-        pid: i32,
-        threads: &[i32],
-        stopping: &Stopping,
-        done: &Sender<Taken>,
-    ) {
-        let taken = self.take(pid, threads, stopping);
-        self.processes.settle(pid, "the checkpoint is over");
-        self.resume_threads(threads, &stopping.unfinished);
-        let answer = match taken {
-            Ok(checkpoint) => Ok(Box::new(checkpoint)),
-            Err(ImageError::Ended { pid, change }) => {
-                self.handle(pid, change);
-                Err(NotTaken::Refused("it has ended".to_owned()))
-            }
-            Err(error) => Err(NotTaken::Refused(error.reason())),
-        };
-        // Fails if the caller is gone.
-        let _ = done.send(answer);
-    }
-
     fn resume_threads(&mut self, threads: &[i32], unfinished: &HashMap<i32, Unfinished>) {
         for tid in threads {
             // ESRCH: killed meanwhile.
@@ -296,7 +275,8 @@ impl Tracer {
     pub(super) fn cancel_late_stops(&mut self) {
         let now = Instant::now();
         let is_late = |phase: &Phase| {
-            let stopping = phase.stopping();
+            // A checkpoint has a timeout of its own, for all processes.
+            let stopping = phase.stopping().filter(|of| !matches!(of.goal, Goal::Save));
             stopping.is_some_and(|stopping| stopping.since + STILL_TIMEOUT <= now)
         };
         for pid in self.processes.busy_in(is_late) {
@@ -334,9 +314,7 @@ impl Tracer {
                 tracing::info!("process {pid} stays at home: {reason}");
                 self.moved(pid, &Err(reason.to_owned()));
             }
-            // Fails if the caller is gone.
-            Goal::Save(done) => drop(done.send(Err(NotTaken::Refused(reason.to_owned())))),
-            Goal::Relax => {}
+            Goal::Relax | Goal::Save => {}
         }
         self.resume_threads(&held, &stopping.unfinished);
         for other in stopping.with {
@@ -367,7 +345,7 @@ impl Tracer {
         to.check()
             .map_err(|reason| ImageError::Stays { pid, reason })?;
         capture::may_leave(pid, self.job.accounts.counts(pid))?;
-        let mut image = self.capture(pid, threads, stopping, true, None)?;
+        let mut image = self.capture(pid, threads, stopping, None)?;
         let precopy = stopping.precopy();
         image.departure = match precopy {
             Some(copy) => copy.departure,
@@ -469,26 +447,16 @@ impl Tracer {
         to.tell(&ToHost::Place { pid });
     }
 
-    /// Captures a process, all `threads` of which are stopped. `stays_mapped`: it migrates, so that
-    /// home has to watch the files that it has mapped. `group`: the processes that share its memory
-    /// and migrate with it.
+    /// Captures a process, all `threads` of which are stopped, for a migration. `group`: the processes
+    /// that share its memory and migrate with it.
     pub(super) fn capture(
         &mut self,
         pid: i32,
         threads: &[i32],
         stopping: &Stopping,
-        stays_mapped: bool,
         group: Option<(&[i32], &mut Group)>,
     ) -> std::result::Result<Image, ImageError> {
-        let mut stopped: Vec<StoppedThread> = threads
-            .iter()
-            .map(|tid| StoppedThread {
-                tid: *tid,
-                at_home: *tid,
-                unfinished: stopping.unfinished.get(tid).copied(),
-            })
-            .collect();
-        stopped.sort_by_key(|thread| (thread.tid != pid, thread.tid));
+        let stopped = stopping.threads(pid, threads);
         let others = self.processes.pids().filter(|own| *own != pid);
         // Those that are not adopted yet cannot come along.
         let others: Vec<i32> = others.chain(self.early.keys().copied()).collect();
@@ -498,7 +466,7 @@ impl Tracer {
                 reason: format!("it has the memory of process {other}"),
             });
         }
-        if stays_mapped && !others.is_empty() && mapping_source::shares_with_strangers(pid) {
+        if !others.is_empty() && mapping_source::shares_with_strangers(pid) {
             self.watch_attachers();
         }
         let (pids, memory) = group.unzip();
@@ -509,11 +477,9 @@ impl Tracer {
             identify: &mut |line| {
                 let found = capture::at_home(line, &self.job.digests);
                 let found = found.and_then(|(identity, file)| {
-                    if stays_mapped {
-                        self.job
-                            .mapped
-                            .hold_open(pid, file, self.job.lease_breaks.watcher())?;
-                    }
+                    self.job
+                        .mapped
+                        .hold_open(pid, file, self.job.lease_breaks.watcher())?;
                     Ok(identity)
                 });
                 found.map_err(|why| match is_program(pid, line) {

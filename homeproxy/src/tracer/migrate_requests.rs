@@ -135,6 +135,7 @@ impl Tracer {
     pub(super) fn is_moving(&self) -> bool {
         let threads = || self.tracees.values().filter_map(|t| t.thread.as_ref());
         self.processes.busy().next().is_some()
+            || self.saving.is_some()
             || threads().any(|thread| thread.deputy.kept.is_needed())
             || threads().any(|thread| thread.deputy.is_on_its_way())
     }

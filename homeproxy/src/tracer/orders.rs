@@ -29,8 +29,8 @@ impl Tracer {
                 Ok(())
             }
             Order::Snapshot { tid, request } => self.snapshot_for(tid, request),
-            Order::Save { pid, done } => {
-                self.save(pid, done);
+            Order::Save { pid, file, done } => {
+                self.save(pid, file, done);
                 Ok(())
             }
             Order::List { done } => {

@@ -3,16 +3,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::Instant;
 
+use image::capture::StoppedThread;
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::wait_start::Seen;
 use image::process_state::resend_signals::STOPS;
 use sys::ptrace::Change;
 
 use crate::hosts::Host;
-use crate::inbox::{Returned, Taken};
+use crate::inbox::Returned;
 use crate::migration::postcopy_in::{Arrival, Offer};
 use crate::migration::precopy_in::Approach;
 use crate::migration::precopy_out::Precopy;
@@ -37,6 +37,18 @@ pub(super) struct Stopping {
 }
 
 impl Stopping {
+    /// The stopped `threads` of process `pid`, for a capture: the leader first.
+    pub(super) fn threads(&self, pid: i32, threads: &[i32]) -> Vec<StoppedThread> {
+        let stopped = |tid: &i32| StoppedThread {
+            tid: *tid,
+            at_home: *tid,
+            unfinished: self.unfinished.get(tid).copied(),
+        };
+        let mut stopped: Vec<StoppedThread> = threads.iter().map(stopped).collect();
+        stopped.sort_by_key(|thread| (thread.tid != pid, thread.tid));
+        stopped
+    }
+
     /// Memory of the process that has been copied to its next host.
     pub(super) fn precopy(&self) -> Option<&Arc<Precopy>> {
         match &self.goal {
@@ -54,8 +66,8 @@ pub(super) enum Goal {
     Leave(Arc<Host>, Option<Arc<Precopy>>),
     /// To be traced with the options of a process at home again.
     Relax,
-    /// To take a checkpoint.
-    Save(Sender<Taken>),
+    /// To take a checkpoint, when all other processes of that are stopped, too.
+    Save,
 }
 
 /// A process at home that lacks some of its memory.

@@ -7,7 +7,8 @@ use cluster::load::NodeId;
 use cluster::load_gossip::Board;
 use cluster::membership::{Membership, Peer, Timing};
 use cluster::wire::{self, Datagram};
-use image::checkpoint::file::{Checkpoint, MAGIC, PREFIX_BYTES};
+use image::checkpoint::file::{MAGIC, PREFIX_BYTES};
+use image::checkpoint::schema::Checkpoint;
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use node::api::{daemon, job};
 use protocol::messages::supervisor_setup::RuntimeSetup;
@@ -143,6 +144,16 @@ fn checkpoint(bytes: &[u8]) {
         let pages = ((file.len() - PREFIX_BYTES) as u64).wrapping_sub(u64::from_le_bytes(*head));
         file[24..PREFIX_BYTES].copy_from_slice(&pages.to_le_bytes());
     }
-    file.extend(blake3::hash(&file).as_bytes());
+    // Version 1 has the prefix at the front of the digest, later ones at its end.
+    let front = if file.get(8) == Some(&1) {
+        0
+    } else {
+        PREFIX_BYTES.min(file.len())
+    };
+    let digest = blake3::Hasher::new()
+        .update(&file[front..])
+        .update(&file[..front])
+        .finalize();
+    file.extend(digest.as_bytes());
     drop(Checkpoint::read(&mut file.as_slice(), file.len() as u64));
 }

@@ -26,10 +26,6 @@ const END: char = '\u{1e}';
 /// nodes hear of each other, and jobs start, in their own time.
 const REPEATABLE: &[&str] = &["mosctl nodes", "mosctl events", "mosps", "migrate"];
 
-/// Becomes a shell without the descriptors that the tests' caller has left open: a checkpoint refuses those of pipes.
-const SHELL: &str = "for file in /proc/$$/fd/*; do \
-    [ ${file##*/} -le 2 ] || eval \"exec ${file##*/}>&-\"; done; exec /bin/bash --noprofile --norc";
-
 /// Runs the commands of one page, in one directory.
 pub(crate) struct Session {
     shells: BTreeMap<Option<String>, Shell>,
@@ -129,7 +125,7 @@ impl Shell {
         let programs = mosexec();
         let programs = programs.parent().expect("a directory").display();
         let mut bash = Command::new("/bin/bash");
-        bash.args(["--noprofile", "--norc", "-c", SHELL])
+        bash.args(["--noprofile", "--norc"])
             .env_clear()
             .env("PATH", format!("{programs}:{PATH}"))
             .env("HOME", directory)

@@ -12,10 +12,30 @@ use crate::schema::{
 };
 
 /// Version of these images.
-pub(super) const FIRST_VERSION: u32 = 10;
+const FIRST_VERSION: u32 = 10;
+
+/// An image within a checkpoint, for serde: [`Image::encode`] of this release or an earlier one.
+pub(super) mod any_version {
+    use serde::{Deserializer, Serializer, de, ser};
+
+    use super::{FIRST_VERSION, FirstImage, Image};
+
+    pub(crate) fn serialize<S: Serializer>(image: &Image, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(&image.encode().map_err(ser::Error::custom)?)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Image, D::Error> {
+        let encoded: Vec<u8> = serde_bytes::deserialize(from)?;
+        let image = Image::version_of(&encoded).and_then(|version| match version {
+            FIRST_VERSION => Image::decode_as::<FirstImage>(&encoded),
+            _ => Image::decode(&encoded),
+        });
+        image.map_err(de::Error::custom)
+    }
+}
 
 #[derive(Deserialize)]
-pub(super) struct FirstImage {
+struct FirstImage {
     _version: u32,
     pid: i32,
     comm: Vec<u8>,

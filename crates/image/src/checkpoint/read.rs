@@ -5,17 +5,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use crate::checkpoint::file::Checkpoint;
+use crate::checkpoint::schema::Checkpoint;
 
-/// Reads and checks the checkpoint at `path`, which must be the user's own.
+/// Reads and checks the checkpoint at `path`, which must be the user's own. Returns its file, too.
 ///
 /// # Errors
 /// In words, why it is not restarted.
-pub fn read(path: &Path) -> Result<Checkpoint, String> {
+pub fn read(path: &Path) -> Result<(Checkpoint, File), String> {
     checked(path).map_err(|why| format!("restart from {}: {why}", path.display()))
 }
 
-fn checked(path: &Path) -> Result<Checkpoint, String> {
+fn checked(path: &Path) -> Result<(Checkpoint, File), String> {
     let in_words = |error: io::Error| error.to_string();
     let mut file = File::options()
         .read(true)
@@ -37,21 +37,23 @@ fn checked(path: &Path) -> Result<Checkpoint, String> {
     }
     let checkpoint = Checkpoint::read(&mut file, meta.len()).map_err(|error| error.to_string())?;
     let kernel = kernel().map_err(in_words)?;
-    if checkpoint.head.kernel != kernel {
+    if checkpoint.vdso.is_empty() && checkpoint.kernel != kernel {
         // A terminal would obey control characters.
-        let taken_under = checkpoint.head.kernel.replace(char::is_control, "?");
+        let taken_under = checkpoint.kernel.replace(char::is_control, "?");
         return Err(format!(
-            "it was taken under another kernel ({taken_under}), whose code it calls; this is {kernel}"
+            "an earlier release has taken it under another kernel ({taken_under}), and has not saved the code \
+             of that kernel which it calls; this is {kernel}: restart it under that kernel, and take a new checkpoint"
         ));
     }
-    let missing = checkpoint.missing_features(&sys::processor::features());
+    let (here, mut missing) = (sys::processor::features(), checkpoint.features.clone());
+    missing.retain(|name| !here.contains(name));
     if !missing.is_empty() {
-        let missing = missing.join(", ");
+        let missing = missing.join(", ").replace(char::is_control, "?");
         return Err(format!(
             "this processor lacks features that the process may use: {missing}"
         ));
     }
-    Ok(checkpoint)
+    Ok((checkpoint, file))
 }
 
 /// Release and version of the kernel.

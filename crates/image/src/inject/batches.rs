@@ -112,7 +112,7 @@ impl<'a> Maker<'a> {
         Ok(self.slot.result(0))
     }
 
-    fn await_batch(&mut self, doing: &'static str) -> Result<(), ImageError> {
+    pub(crate) fn await_batch(&mut self, doing: &'static str) -> Result<(), ImageError> {
         self.await_that(doing, |slot| slot.wait(Some(LOOK_INTERVAL)))
     }
 

@@ -94,7 +94,7 @@ impl Sub for Clocks {
 ///
 /// # Errors
 /// ERANGE: a clock would show a negative time.
-pub(crate) fn set_ahead(pid: i32, ahead: Clocks) -> io::Result<()> {
+pub fn set_ahead(pid: i32, ahead: Clocks) -> io::Result<()> {
     let Clocks {
         monotonic_ns,
         boottime_ns,

@@ -77,6 +77,42 @@ impl Vdso {
             data_bytes: data.map_or(0, |data| code.start.saturating_sub(data.start)),
         })
     }
+
+    /// Gives this vDSO for good to an image that was captured with the vDSO `former`, at `place`, which is free.
+    /// The former one and its data become ordinary memory. Returns the address of that code, and what to write
+    /// there; `None`: the image has no vDSO.
+    pub(crate) fn replace(
+        &self,
+        former: &[u8],
+        image: &mut Image,
+        place: u64,
+    ) -> Option<(u64, Vec<u8>)> {
+        let old = image
+            .mappings
+            .iter()
+            .find(|m| m.backing == Backing::Vdso)?
+            .clone();
+        let is_special = |m: &&mut Mapping| matches!(m.backing, Backing::Vdso | Backing::Vvar);
+        for m in image.mappings.iter_mut().filter(is_special) {
+            m.backing = Backing::Anonymous;
+        }
+        let start = place + self.data_bytes;
+        let parts = [
+            (place, start, Backing::Vvar),
+            (start, start + self.code.len() as u64, Backing::Vdso),
+        ];
+        let own = parts.map(|(start, end, backing)| Mapping {
+            start,
+            end,
+            backing,
+            ..old.clone()
+        });
+        let index = image.mappings.partition_point(|m| m.start < place);
+        image.mappings.splice(index..index, own);
+        let mut code = redirected(former, &self.code, start);
+        code.truncate((old.end - old.start) as usize);
+        Some((old.start, code))
+    }
 }
 
 /// Home's vDSO, on a host with another one.
@@ -226,7 +262,8 @@ fn redirected(home: &[u8], own: &[u8], address: u64) -> Vec<u8> {
         if let Some(same) = same
             && function.name != NOT_REDIRECTED
             && function.bytes >= JUMP_BYTES
-            && let Some(place) = code.get_mut(function.offset..function.offset + JUMP_BYTES)
+            && let Some(place) =
+                code.get_mut(function.offset..function.offset.saturating_add(JUMP_BYTES))
         {
             place[..2].copy_from_slice(&[0x49, 0xbb]);
             place[2..10].copy_from_slice(&(address + same.offset as u64).to_le_bytes());
@@ -260,11 +297,11 @@ fn functions(elf: &[u8]) -> Vec<Function> {
         )
     };
     let found = || {
-        let headers = number(32, 8)? as usize;
+        let headers = (number(32, 8)? as usize).min(elf.len());
         let count = number(56, 2)? as usize;
         let mut headers = (0..count).map(|index| headers + index * 56);
         let dynamic = headers.find(|at| number(*at, 4) == Some(PT_DYNAMIC))?;
-        let dynamic = number(dynamic + 8, 8)? as usize;
+        let dynamic = (number(dynamic + 8, 8)? as usize).min(elf.len());
         let tag = |wanted| {
             let mut entries = (0..64).map(|index| dynamic + index * 16);
             let entry = entries.find(|at| number(*at, 8) == Some(wanted))?;
@@ -338,8 +375,7 @@ pub fn place(image: &Image) -> Range<u64> {
 
 /// Where process `pid`, which runs at home, has its vDSO, as [`place`] tells of an image.
 pub fn place_at_home(pid: i32) -> Range<u64> {
-    const AT_SYSINFO_EHDR: u64 = 33;
-    let start = auxiliary_value(pid, AT_SYSINFO_EHDR);
+    let start = auxiliary_value(pid, libc::AT_SYSINFO_EHDR);
     start.map_or(0..0, |start| start..start.saturating_add(BYTES_MAX))
 }
 

@@ -414,7 +414,7 @@ fn note_end<T>(end: &mut Result<(), ImageError>, step: Result<T, ImageError>) ->
 
 /// Creates a pair of sockets in the deputy. Returns a duplicate of the first, and the numbers of
 /// both.
-pub(super) fn socket_pair(maker: &mut Maker<'_>) -> Result<(OwnedFd, [u64; 2]), ImageError> {
+pub(crate) fn socket_pair(maker: &mut Maker<'_>) -> Result<(OwnedFd, [u64; 2]), ImageError> {
     let pid = maker.tid;
     let step = |doing| ImageError::step(doing, pid);
     let kind = (libc::SOCK_STREAM | libc::SOCK_CLOEXEC) as u64;

@@ -17,7 +17,7 @@ use sys::{memfd, process, stub};
 
 use crate::ImageError;
 use crate::deputy::point_at_slot;
-use crate::inject::batches::BATCH_TIMEOUT;
+use crate::inject::batches::{BATCH_TIMEOUT, Maker};
 use crate::process_state::clocks::{self, Clocks};
 use crate::process_state::rlimits;
 
@@ -211,9 +211,7 @@ pub(crate) fn give_birth(
             None => {}
         }
     }
-    if !slot.wait(Some(BATCH_TIMEOUT)) {
-        return Err(step("clone")(io::ErrorKind::TimedOut.into()));
-    }
+    Maker::new(parent, place, slot).await_batch("clone")?;
     if slot.result(0) < 0 {
         let errno = -slot.result(0) as i32;
         return Err(step("clone")(io::Error::from_raw_os_error(errno)));

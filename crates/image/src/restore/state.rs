@@ -164,7 +164,7 @@ impl Maker<'_> {
         };
         self.fill(image, pages, userfault.as_ref())?;
         self.protect(image);
-        self.set_memory_layout(image);
+        self.set_memory_layout(image, &[], None);
         Ok(userfault)
     }
 
@@ -368,8 +368,14 @@ impl Maker<'_> {
         }
     }
 
-    /// prctl(2) PR_SET_MM_MAP: where heap, stack, arguments are.
-    fn set_memory_layout(&mut self, image: &Image) {
+    /// prctl(2) PR_SET_MM_MAP: where heap, stack, arguments are. Also sets the `auxiliary` vector,
+    /// unless that is empty, and the descriptor of the `program`, which needs CAP_CHECKPOINT_RESTORE.
+    pub(crate) fn set_memory_layout(
+        &mut self,
+        image: &Image,
+        auxiliary: &[u64],
+        program: Option<u32>,
+    ) {
         let mm = image.mm;
         let words = [
             mm.start_code,
@@ -383,8 +389,8 @@ impl Maker<'_> {
             mm.arg_end,
             mm.env_start,
             mm.env_end,
-            0,
-            u64::from(u32::MAX) << 32,
+            self.lend_words(auxiliary),
+            u64::from(program.unwrap_or(u32::MAX)) << 32 | size_of_val(auxiliary) as u64,
         ];
         let at = self.lend_words(&words);
         let args = [PR_SET_MM, PR_SET_MM_MAP, at, words.len() as u64 * 8, 0];

@@ -3,11 +3,12 @@
 //! The socket has an abstract name with the home proxy's pid, so that it leaves nothing behind; the
 //! tracer of any process of the job leads to it, and the kernel's list of sockets to all jobs there
 //! are. Each side asks the kernel for the other's user: whoever may kill the job's processes may
-//! see and move them.
+//! see and move them. A job with a pid namespace of its own is reached by a [relay].
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +18,10 @@ use cluster::link::Traffic;
 use nix::sys::socket::{UnixAddr, UnixCredentials, getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
+use sys::thread::SMALL_STACK_BYTES;
+
+use super::relay;
+use super::server::Serving;
 
 /// Longest request or answer in bytes.
 pub const LINE_BYTES_MAX: u64 = 24 << 20;
@@ -32,6 +37,18 @@ pub const HOME_NODE: u32 = 1;
 /// Most jobs that are found on one machine.
 pub const JOBS_MAX: usize = 4096;
 
+/// Longest time that a tool may take to send its request, and to receive each part of the answer.
+pub const TOOL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest request in bytes.
+pub const REQUEST_BYTES_MAX: u64 = 64 * 1024;
+/// Limits for tools that ask at the same time.
+pub const TOOLS: Serving = Serving {
+    name: "tool",
+    stack_bytes: SMALL_STACK_BYTES,
+    at_once: 16,
+    of_one_address: 16,
+};
+
 /// Longest duration of a move; after that callers give up waiting.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest wait for a job to say whether a process belongs to it.
@@ -41,6 +58,9 @@ const AT_ONCE: usize = 16;
 
 /// Beginning of a job's abstract socket name; its home proxy's pid follows.
 const NAME: &str = "homenode-job-";
+
+/// Beginning of that name for a job with a pid namespace of its own; the inode of that follows.
+const NAME_IN_NAMESPACE: &str = "homenode-restarted-";
 
 /// Requests to a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -285,13 +305,29 @@ pub fn listen(proxy: i32) -> std::io::Result<UnixListener> {
     UnixListener::bind_addr(&address)
 }
 
+/// Opens the socket of the job that has this process's pid namespace for itself. Its pids are not unique on the machine.
+///
+/// # Errors
+/// The address is taken.
+pub fn listen_in_namespace() -> std::io::Result<UnixListener> {
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name_in_namespace("self")?)?)
+}
+
+fn name_in_namespace(process: &str) -> std::io::Result<String> {
+    let namespace = fs::metadata(format!("/proc/{process}/ns/pid"))?;
+    Ok(format!("{NAME_IN_NAMESPACE}{}", namespace.ino()))
+}
+
 /// Home proxies of all jobs on this machine, whosever they are; no more than [`JOBS_MAX`].
 ///
 /// # Errors
 /// The kernel's list of sockets cannot be read.
 pub fn all() -> anyhow::Result<Vec<i32>> {
     let sockets = fs::read("/proc/net/unix").context("look for jobs in /proc/net/unix")?;
-    Ok(proxies(&String::from_utf8_lossy(&sockets)))
+    let mut all = proxies(&String::from_utf8_lossy(&sockets));
+    let own = Client::of_namespace("self").map(|job| job.peer.pid());
+    all.extend(own.ok().filter(|proxy| !all.contains(proxy)));
+    Ok(all)
 }
 
 /// Pids of home proxies that listen, from a list of sockets as in unix(7).
@@ -350,8 +386,12 @@ impl Client {
                 .find_map(|(proxy, has)| has.ok()?.then_some(proxy))
         };
         let tracer = tracer.filter(|tracer| *tracer != 0).or_else(listing);
-        let tracer: i32 = tracer.with_context(none)?;
-        let found = Client::of_job(tracer).with_context(none)?;
+        let Some(tracer) = tracer else {
+            return relay::of_mosexec(pid).with_context(none);
+        };
+        let found =
+            Client::of_job(tracer).or_else(|error| relay::above(tracer).map(Some).ok_or(error));
+        let found = found.with_context(none)?;
         found.with_context(|| {
             format!(
                 "another process answers in the name of {tracer}, the home proxy of process {pid}"
@@ -364,17 +404,38 @@ impl Client {
     /// # Errors
     /// The job has ended.
     pub fn of_job(proxy: i32) -> anyhow::Result<Option<Client>> {
-        let address = UnixAddr::new_abstract(format!("{NAME}{proxy}").as_bytes())?;
-        let stream = crate::api::daemon::connect_to(&address)
-            .with_context(|| format!("ask the job of home proxy {proxy}"))?;
+        let is_it = |client: &Client| client.peer.pid() == proxy;
+        let named = Client::at(&format!("{NAME}{proxy}"));
+        if !named.as_ref().is_ok_and(is_it)
+            && let Some(own) = Client::of_namespace("self").ok().filter(is_it)
+        {
+            return Ok(Some(own));
+        }
+        let client = named.with_context(|| format!("ask the job of home proxy {proxy}"))?;
+        Ok(Some(client).filter(is_it))
+    }
+
+    /// Connects to the job that has the pid namespace of `process`, a name in /proc, for itself.
+    pub(super) fn of_namespace(process: &str) -> anyhow::Result<Client> {
+        let name = name_in_namespace(process)?;
+        let client = Client::at(&name)?;
+        let peer_name = name_in_namespace(&client.peer.pid().to_string());
+        ensure!(
+            peer_name.is_ok_and(|of_peer| of_peer == name),
+            "another process answers in the name of the job"
+        );
+        Ok(client)
+    }
+
+    fn at(name: &str) -> anyhow::Result<Client> {
+        let stream = crate::api::daemon::connect_to(&UnixAddr::new_abstract(name.as_bytes())?)?;
         let peer = getsockopt(&stream, PeerCredentials).context("see who answers")?;
         let until = None;
-        let client = Client {
+        Ok(Client {
             stream,
             peer,
             until,
-        };
-        Ok((client.peer.pid() == proxy).then_some(client))
+        })
     }
 
     /// As [`of_job`](Self::of_job); `None` also if this user may not see the job.
@@ -398,7 +459,7 @@ impl Client {
         Client { until, ..self }
     }
 
-    fn ask(mut self, request: &Request) -> anyhow::Result<Reply> {
+    pub(super) fn ask(mut self, request: &Request) -> anyhow::Result<Reply> {
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         self.stream.write_all(&line).context("ask the job")?;

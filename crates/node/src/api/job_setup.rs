@@ -82,6 +82,9 @@ pub struct Setup {
     pub later_min: Option<u64>,
     /// Checkpoint that the command goes on from.
     pub restart: Option<String>,
+    /// Whether the job has namespaces in which the ids and clocks of that checkpoint continue.
+    #[serde(default)]
+    pub keeps_ids: bool,
     /// Every how many seconds a checkpoint is taken of the command, and where it is written.
     pub checkpoint: Option<(u64, String)>,
     /// The command and its arguments, for the statistics; no more of them than

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use nix::sys::socket::{UnixAddr, getsockopt, sockopt::PeerCredentials};
+use sys::confinement;
 
 /// Beginning of the abstract name; the id follows, in hexadecimal.
 const NAME: &str = "homenode-lanes-";
@@ -47,7 +48,13 @@ impl Taker {
 
 fn take(daemon: &UnixStream) -> io::Result<TcpStream> {
     let sender = getsockopt(daemon, PeerCredentials)?.uid();
-    if sender != 0 && sender != nix::unistd::geteuid().as_raw() {
+    // A restarted job may have a user namespace without root.
+    let root = if confinement::has_user(0) {
+        0
+    } else {
+        confinement::NOBODY
+    };
+    if sender != root && sender != nix::unistd::geteuid().as_raw() {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     daemon.set_read_timeout(Some(HAND_OVER_TIMEOUT))?;

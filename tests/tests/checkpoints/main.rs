@@ -1,5 +1,7 @@
 //! Checkpoints: a process goes on after one, and a new one goes on from it.
 
+mod jobs;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -39,12 +41,8 @@ fn restart(options: &[&str], file: &Path) -> Child {
         .expect("mosexec")
 }
 
-/// Closes what the tests were started with, which cannot be saved.
-const CLOSE: &str = "for n in {3..300}; do eval \"exec $n>&-\"; done 2>/dev/null; exec";
-
 fn counts(what: &str) -> Case {
-    let case = guest("checkpoint_counts").env("WHAT", what).time_limit(60);
-    case.around(&format!("{CLOSE} \"$@\""))
+    guest("checkpoint_counts").env("WHAT", what).time_limit(60)
 }
 
 fn lines(work: &Path) -> usize {
@@ -52,7 +50,11 @@ fn lines(work: &Path) -> usize {
 }
 
 fn await_lines(work: &Path, more: usize) {
-    let (wanted, since) = (lines(work) + more, Instant::now());
+    await_line(work, lines(work) + more);
+}
+
+fn await_line(work: &Path, wanted: usize) {
+    let since = Instant::now();
     while lines(work) < wanted {
         assert!(since.elapsed() < PATIENCE, "it does not count");
         thread::sleep(Duration::from_millis(5));
@@ -96,7 +98,7 @@ fn goes_on(what: &str, way: Way, options: &[&str]) {
     }
     let before = lines(&work);
     let again = restart(options, &file);
-    await_lines(&work, 50);
+    await_line(&work, before + 50);
     fs::write(work.join("over"), "").expect("a file in the working directory");
     let Output {
         status,
@@ -110,7 +112,6 @@ fn goes_on(what: &str, way: Way, options: &[&str]) {
         text(&stderr)
     );
     assert_eq!((status.code(), text(&stderr)), (Some(0), String::new()));
-    assert!(lines(&work) > before);
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 137);
@@ -166,10 +167,9 @@ fn is_refused(what: &str, why: &str) {
 
 #[test]
 fn state_that_cannot_be_restored_is_named() {
-    is_refused("pipe", "is a pipe, which cannot be opened again");
-    is_refused("lock", "numbers) holds a lock");
-    is_refused("deleted", "is deleted, or another file has its name");
-    is_refused("child", "it has a child, process ");
+    is_refused("socket", "is a socket, which cannot be opened again");
+    is_refused("inotify", "inotify) is no file");
+    is_refused("proc", "(/proc/version) is a file of /proc");
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_file_that_is_not_right_starts_nothing() {
 #[test]
 fn again_and_again() {
     let script = format!(
-        "{CLOSE} '{}' --checkpoint-every 1 --checkpoint saved -- \"$@\"",
+        "exec '{}' --checkpoint-every 1 --checkpoint saved -- \"$@\"",
         mosexec().display()
     );
     let running = Running::start(&counts("threads").around(&script), Way::Native);
@@ -243,8 +243,7 @@ fn again_and_again() {
 #[test]
 fn input_continues_where_it_was_and_a_shortened_file_is_refused() {
     let copies = "read -r line; exec 3> copy; echo $line >&3; echo ready; until [ -e over ]; do :; done; read -r line; echo $line";
-    let case =
-        Case::new(["sh", "-c", copies]).around(&format!("seq 2 > input; {CLOSE} \"$@\" < input"));
+    let case = Case::new(["sh", "-c", copies]).around("seq 2 > input; exec \"$@\" < input");
     let running = Running::start(&case, Way::AtHome);
     running.await_output("ready");
     let (work, file) = (running.work(), running.work().join("saved"));

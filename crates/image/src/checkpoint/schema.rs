@@ -1,0 +1,347 @@
+//! What a checkpoint says about a job. Plain data; `check.rs` has its invariants.
+//!
+//! Checkpoints are kept: a change to these structures, or to [`Image`], needs a new version and a
+//! conversion from the former one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::checkpoint::first_release::any_version;
+use crate::schema::{CpuTime, FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY};
+
+/// Highest descriptor number.
+pub const DESCRIPTOR_MAX: i32 = 1 << 20;
+/// Highest id of a timer of timer_create(2): a restart makes all before it, too.
+pub const TIMER_ID_MAX: i32 = 1 << 20;
+/// Devices without state: opening them again makes no difference.
+pub const DEVICES: [&[u8]; 5] = [
+    b"/dev/null",
+    b"/dev/zero",
+    b"/dev/full",
+    b"/dev/random",
+    b"/dev/urandom",
+];
+
+/// A saved job, without the contents of its memory and files.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// Features of the processor on which the job ran, by the names of `/proc/cpuinfo`.
+    pub features: Vec<String>,
+    /// Release and version of the kernel.
+    pub kernel: String,
+    /// The vDSO of that kernel, which the processes call by address. Empty: it was not saved.
+    #[serde(with = "serde_bytes")]
+    pub vdso: Vec<u8>,
+    /// CLOCK_MONOTONIC when all processes were stopped.
+    pub monotonic_ns: i64,
+    /// CLOCK_BOOTTIME at that moment.
+    pub boottime_ns: i64,
+    /// Processes, parents before their children. The first becomes the command.
+    pub processes: Vec<Process>,
+    /// Children that have ended and have not been waited for.
+    pub zombies: Vec<Zombie>,
+    /// Open file descriptions, each once, however many descriptors refer to it.
+    pub open: Vec<OpenFile>,
+    /// Regular files that are open, or mapped shared and writable.
+    pub files: Vec<RegularFile>,
+    /// Pipes and FIFOs.
+    pub pipes: Vec<Pipe>,
+    /// Sockets of socketpair(2).
+    pub sockets: Vec<SocketPair>,
+}
+
+impl Checkpoint {
+    /// Ids of all threads and zombies.
+    pub fn ids(&self) -> impl Iterator<Item = i32> {
+        let threads = self.processes.iter().flat_map(|of| &of.image.threads);
+        let zombies = self.zombies.iter().map(|zombie| zombie.kin.pid);
+        threads.map(|thread| thread.tid).chain(zombies)
+    }
+}
+
+/// Bytes of the checkpoint's file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extent {
+    /// Offset from the start of the file.
+    pub offset: u64,
+    /// Length.
+    pub bytes: u64,
+}
+
+impl Extent {
+    /// These bytes of `file`; none if it is too short.
+    pub fn of(self, file: &[u8]) -> &[u8] {
+        let rest = file.get(self.offset as usize..).unwrap_or_default();
+        rest.get(..self.bytes as usize).unwrap_or_default()
+    }
+}
+
+/// The place of a process among the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kin {
+    /// Pid.
+    pub pid: i32,
+    /// Pid of the parent; `None`: that is not in the checkpoint.
+    pub parent: Option<i32>,
+    /// Process group; `None`: that of mosexec.
+    pub group: Option<i32>,
+    /// Session; `None`: that of mosexec.
+    pub session: Option<i32>,
+    /// Signal that the parent receives at its end.
+    pub exit_signal: u8,
+}
+
+/// A child that has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Zombie {
+    /// Its relatives.
+    pub kin: Kin,
+    /// Wait status.
+    pub status: i32,
+}
+
+/// A saved process.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Process {
+    /// Its relatives.
+    pub kin: Kin,
+    /// Path of the program.
+    pub program: String,
+    /// Auxiliary vector, getauxval(3). Empty: it was not saved.
+    pub auxiliary: Vec<[u64; 2]>,
+    /// Working directory.
+    pub directory: Vec<u8>,
+    /// File mode creation mask.
+    pub umask: u32,
+    /// Value of personality(2).
+    pub personality: u32,
+    /// The process cannot gain privileges any more, prctl(2) PR_SET_NO_NEW_PRIVS.
+    pub no_new_privileges: bool,
+    /// All resource limits.
+    pub limits: Vec<MemoryLimit>,
+    /// Timers.
+    pub timers: Timers,
+    /// CPU time of the children that it has waited for.
+    pub children_spent: CpuTime,
+    /// Names of the threads, in the image's order.
+    pub names: Vec<Vec<u8>>,
+    /// Descriptors, by number.
+    pub descriptors: Vec<Descriptor>,
+    /// The image. Numbers of its shared memory from [`FIRST_AT_HOME`] on are [files](shared_file).
+    #[serde(with = "any_version")]
+    pub image: Image,
+    /// Contents of the image's pages.
+    pub pages: Extent,
+}
+
+/// Index in [`Checkpoint::files`] of the shared memory with this number, if that is a file.
+pub fn shared_file(number: u64) -> Option<usize> {
+    (number >= FIRST_AT_HOME).then_some((number & !(FIRST_AT_HOME | READ_ONLY)) as usize)
+}
+
+/// Timers of a process.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timers {
+    /// ITIMER_REAL, ITIMER_VIRTUAL and ITIMER_PROF, each a `struct itimerval`.
+    pub interval: [[u64; 4]; 3],
+    /// Timers of timer_create(2), by id.
+    pub posix: Vec<PosixTimer>,
+}
+
+/// A timer of timer_create(2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PosixTimer {
+    /// Id.
+    pub id: i32,
+    /// `CLOCK_*`.
+    pub clock: i32,
+    /// `sigev_value`.
+    pub value: u64,
+    /// `sigev_signo`.
+    pub signal: i32,
+    /// `sigev_notify`.
+    pub notify: i32,
+    /// Receiving thread, with SIGEV_THREAD_ID.
+    pub tid: i32,
+    /// `struct itimerspec`.
+    pub setting: [u64; 4],
+}
+
+/// A descriptor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Descriptor {
+    /// Number of the descriptor.
+    pub number: i32,
+    /// Closed by an execve.
+    pub close_on_exec: bool,
+    /// Index in [`Checkpoint::open`].
+    pub open: u32,
+    /// Locks that the process holds by it.
+    pub locks: Vec<FileLock>,
+    /// The interest list of an epoll instance, with the first descriptor that refers to that.
+    pub watches: Vec<Watch>,
+}
+
+/// A lock on a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileLock {
+    /// The call that has taken it.
+    pub kind: LockKind,
+    /// A write lock.
+    pub is_exclusive: bool,
+    /// First byte.
+    pub start: i64,
+    /// Length; 0: up to any end of the file.
+    pub bytes: i64,
+}
+
+/// Kinds of locks, fcntl_locking(2).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockKind {
+    /// flock(2).
+    Whole,
+    /// F_SETLK.
+    OfProcess,
+    /// F_OFD_SETLK.
+    OfOpenFile,
+}
+
+/// An entry in the interest list of an epoll instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watch {
+    /// Number of the watched descriptor.
+    pub number: i32,
+    /// `EPOLL*`.
+    pub events: u32,
+    /// The program's own data.
+    pub data: u64,
+}
+
+/// An open file description.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenFile {
+    /// What is open.
+    pub target: Target,
+    /// `O_*`.
+    pub flags: u32,
+    /// File offset.
+    pub position: u64,
+}
+
+/// The object behind an open file description.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    /// A descriptor that mosexec was started with.
+    Inherited {
+        /// Its number in mosexec.
+        number: i32,
+        /// Index in [`Checkpoint::files`], if it is output to a file with a name.
+        file: Option<u32>,
+    },
+    /// The controlling terminal.
+    Terminal,
+    /// Index in [`Checkpoint::files`].
+    File(u32),
+    /// Path of a directory.
+    Directory(Vec<u8>),
+    /// Path of one of [`DEVICES`].
+    Device(Vec<u8>),
+    /// Index in [`Checkpoint::pipes`].
+    Pipe(u32),
+    /// One socket of a pair.
+    Socket {
+        /// Index in [`Checkpoint::sockets`].
+        pair: u32,
+        /// The second of the two.
+        is_second: bool,
+    },
+    /// An eventfd(2).
+    Counter {
+        /// Value.
+        count: u64,
+        /// EFD_SEMAPHORE.
+        is_semaphore: bool,
+    },
+    /// An epoll(7) instance.
+    Epoll,
+}
+
+/// A regular file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegularFile {
+    /// Path; of a deleted file the last one.
+    pub path: Vec<u8>,
+    /// Length.
+    pub bytes: u64,
+    /// Permissions.
+    pub mode: u32,
+    /// What the job does with it.
+    pub role: Role,
+    /// Tells whether the file at that path is still the same.
+    pub fingerprint: Fingerprint,
+    /// Its content, without holes: offsets in the file, and data. With it a missing file is made again.
+    pub copy: Option<Vec<(u64, Extent)>>,
+}
+
+/// Use of a regular file, which decides what a restart does with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// Only read: it must be unchanged.
+    Input,
+    /// Written: it is cut back to its length.
+    Output,
+    /// Written as a standard stream only: it is cut back if it is that stream again.
+    Stream,
+    /// Memory of the job, by a shared mapping: its content is written back.
+    Mapped,
+    /// Without a name: it is made again.
+    Deleted,
+    /// Not recorded, as by earlier releases: it must have at least its length.
+    Unknown,
+}
+
+/// Evidence of a file's content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fingerprint {
+    /// None.
+    None,
+    /// BLAKE3 of a part that ends at [`RegularFile::bytes`].
+    Digest {
+        /// First byte of that part.
+        from: u64,
+        /// The hash.
+        digest: [u8; 32],
+    },
+    /// Time of the last modification, in seconds and nanoseconds.
+    Modified(i64, i64),
+}
+
+/// A pipe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pipe {
+    /// Path of a FIFO.
+    pub path: Option<Vec<u8>>,
+    /// Capacity in bytes, F_GETPIPE_SZ.
+    pub capacity: i32,
+    /// Unread data.
+    pub content: Extent,
+}
+
+/// Two Unix sockets without names that are connected to each other. One that no descriptor refers to is closed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SocketPair {
+    /// `SOCK_*`.
+    pub kind: i32,
+    /// The sockets.
+    pub ends: [Socket; 2],
+}
+
+/// One socket of a pair.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Socket {
+    /// Data that it has received, and that has not been read.
+    pub unread: Extent,
+    /// SO_SNDBUF, as getsockopt(2) returns it; 0: the default.
+    pub send_bytes: u32,
+    /// It cannot send any more, shutdown(2).
+    pub is_shut: bool,
+}

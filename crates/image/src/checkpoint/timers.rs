@@ -1,0 +1,140 @@
+//! Timers of a process. They stay at home when it migrates, so only checkpoints hold them.
+
+use std::io;
+
+use crate::ImageError;
+use crate::capture::maps;
+use crate::checkpoint::schema::{PosixTimer, Timers};
+use crate::inject::batches::Maker;
+use crate::inject::{Injector, Loan};
+use crate::proc_files::{proc_file, status_field};
+
+impl Timers {
+    /// Reads the timers of stopped process `pid`.
+    ///
+    /// # Errors
+    /// The process has ended, or has no room for injected calls.
+    pub fn of(pid: i32) -> Result<Timers, ImageError> {
+        let step = |doing| ImageError::step(doing, pid);
+        let listed = proc_file(pid, "timers").map_err(step("list the timers"))?;
+        let posix = parse(&String::from_utf8_lossy(&listed))
+            .ok_or_else(|| step("list the timers")(io::ErrorKind::InvalidData.into()))?;
+        let mut timers = Timers {
+            posix,
+            ..Timers::default()
+        };
+        let lines = maps::read(pid).map_err(step("read the mappings"))?;
+        let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?)
+            .map_err(step("take over the leading thread"))?;
+        let asked = timers.ask(&mut injector);
+        let asked = asked.map_err(injector.step("read the timers"));
+        if let Err(ended @ ImageError::Ended { .. }) = asked {
+            return Err(ended);
+        }
+        injector.end_keeping_signals(pid)?;
+        asked.map(|()| timers)
+    }
+
+    fn ask(&mut self, leader: &mut Injector) -> io::Result<()> {
+        for (which, timer) in (0..).zip(&mut self.interval) {
+            *timer = leader.words(libc::SYS_getitimer, &[which], 1)?;
+            // A timer whose signal is pending is stopped until the signal is taken, and continues with its
+            // interval then.
+            if timer[2..] == [0, 0] {
+                timer.copy_within(0..2, 2);
+            }
+        }
+        for timer in &mut self.posix {
+            timer.setting = leader.words(libc::SYS_timer_gettime, &[timer.id as u64], 1)?;
+        }
+        Ok(())
+    }
+
+    /// Sets the timers in a process that has never had any. `tid_of` translates a saved thread id.
+    pub(super) fn set(
+        &self,
+        leader: &mut Maker<'_>,
+        tid_of: impl Fn(i32) -> i32,
+    ) -> Result<(), ImageError> {
+        let mut next_id = 0;
+        for timer in &self.posix {
+            let kind = u64::from(timer.notify as u32) << 32 | u64::from(timer.signal as u32);
+            // struct sigevent.
+            let event = [timer.value, kind, tid_of(timer.tid) as u64, 0, 0, 0, 0, 0];
+            let args = [
+                timer.clock as u64,
+                leader.lend_words(&event),
+                leader.data_address(),
+            ];
+            // The kernel numbers the timers of a process in sequence.
+            for unused in next_id..timer.id {
+                leader.add(libc::SYS_timer_create, &args, "make a timer");
+                leader.add(
+                    libc::SYS_timer_delete,
+                    &[unused as u64],
+                    "skip the id of a timer",
+                );
+            }
+            leader.add(libc::SYS_timer_create, &args, "make a timer");
+            let args = [timer.id as u64, 0, leader.lend_words(&timer.setting), 0];
+            leader.add(libc::SYS_timer_settime, &args, "set a timer");
+            leader.run()?;
+            next_id = timer.id + 1;
+        }
+        for (which, timer) in (0..).zip(&self.interval) {
+            let args = [which, leader.lend_words(timer), 0];
+            leader.add(libc::SYS_setitimer, &args, "set a timer");
+        }
+        leader.run()
+    }
+}
+
+/// Parses proc_pid_timers(5). The timers are sorted by id, and lack their settings.
+fn parse(listed: &str) -> Option<Vec<PosixTimer>> {
+    let timer = |entry: &str| {
+        let (signal, value) = status_field(entry, "signal:")?.split_once('/')?;
+        let (how, whom) = status_field(entry, "notify:")?.split_once('/')?;
+        let tid = whom.strip_prefix("tid.");
+        Some(PosixTimer {
+            id: entry.lines().next()?.parse().ok()?,
+            clock: status_field(entry, "ClockID:")?.parse().ok()?,
+            value: u64::from_str_radix(value, 16).ok()?,
+            signal: signal.parse().ok()?,
+            notify: match (how, tid) {
+                ("none", _) => libc::SIGEV_NONE,
+                (_, Some(_)) => libc::SIGEV_THREAD_ID,
+                (_, None) => libc::SIGEV_SIGNAL,
+            },
+            tid: tid.map_or(Some(0), |tid| tid.parse().ok())?,
+            setting: [0; 4],
+        })
+    };
+    // "ClockID: " ends like the first line of an entry.
+    let listed = format!("\n{listed}");
+    let mut timers: Vec<_> = listed
+        .split("\nID: ")
+        .skip(1)
+        .map(timer)
+        .collect::<Option<_>>()?;
+    timers.sort_unstable_by_key(|timer| timer.id);
+    Some(timers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_are_read_as_the_kernel_lists_them() {
+        let listed = "ID: 4\nsignal: 32/00007f0000000010\nnotify: signal/tid.12\nClockID: 1\n\
+                      ID: 0\nsignal: 14/0000000000000000\nnotify: signal/pid.11\nClockID: 0\n";
+        let timers = parse(listed).expect("two timers");
+        let seen =
+            |timer: &PosixTimer| (timer.id, timer.clock, timer.signal, timer.notify, timer.tid);
+        assert_eq!(seen(&timers[0]), (0, 0, 14, libc::SIGEV_SIGNAL, 0));
+        assert_eq!(seen(&timers[1]), (4, 1, 32, libc::SIGEV_THREAD_ID, 12));
+        assert_eq!(timers[1].value, 0x7f00_0000_0010);
+        assert_eq!(parse(""), Some(Vec::new()));
+        assert_eq!(parse("ID: 1\n"), None);
+    }
+}

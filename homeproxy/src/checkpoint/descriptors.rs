@@ -1,0 +1,345 @@
+//! The descriptors of the processes in a checkpoint, and the open files behind them: proc_pid_fdinfo(5).
+
+use std::collections::HashMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+use anyhow::{Context, bail, ensure};
+use image::capture::status_field;
+use image::checkpoint::schema::{DEVICES, Descriptor, FileLock, LockKind, OpenFile, Target, Watch};
+
+use super::home_state::{Stat, leads_to};
+use super::origin::Origin;
+use super::pipes::Pipes;
+use super::regular_files::{RegularFiles, Use};
+use super::shown;
+use super::sockets::{self, Sockets};
+
+/// Number of the controlling terminal's own device, /dev/tty.
+const TTY: u64 = libc::makedev(5, 0);
+const EVENTFD: &[u8] = b"anon_inode:[eventfd]";
+const EPOLL: &[u8] = b"anon_inode:[eventpoll]";
+
+/// A descriptor, as /proc shows it.
+pub(super) struct Found {
+    pub(super) pid: i32,
+    pub(super) number: i32,
+    /// Target of its link.
+    pub(super) path: Vec<u8>,
+    pub(super) meta: Metadata,
+    pub(super) flags: u32,
+    position: u64,
+    /// Text of its fdinfo.
+    pub(super) info: String,
+}
+
+/// Kinds of open files that can be saved.
+enum Kind {
+    Inherited(i32),
+    Terminal,
+    Device,
+    Directory,
+    File,
+    Pipe,
+    Socket,
+    Counter,
+    Epoll,
+}
+
+impl Found {
+    pub(super) fn read(pid: i32, number: i32) -> io::Result<Found> {
+        let link = format!("/proc/{pid}/fd/{number}");
+        let info = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{number}"))?;
+        let flags =
+            status_field(&info, "flags:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
+        let position = status_field(&info, "pos:").and_then(|position| position.parse().ok());
+        let (flags, position) = flags.zip(position).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(Found {
+            pid,
+            number,
+            path: fs::read_link(&link)?.into_os_string().into_vec(),
+            meta: fs::metadata(&link)?,
+            flags,
+            position,
+            info,
+        })
+    }
+
+    pub(super) fn link(&self) -> String {
+        format!("/proc/{}/fd/{}", self.pid, self.number)
+    }
+
+    /// Its name in messages.
+    pub(super) fn name(&self) -> String {
+        format!("descriptor {} ({})", self.number, shown(&self.path))
+    }
+
+    pub(super) fn inode(&self) -> (u64, u64) {
+        (self.meta.dev(), self.meta.ino())
+    }
+
+    /// Whether it is an object of the kernel without an inode of its own.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.path.starts_with(b"anon_inode:")
+    }
+
+    fn has(&self, flag: i32) -> bool {
+        self.flags & flag as u32 != 0
+    }
+
+    pub(super) fn closes_on_exec(&self) -> bool {
+        self.has(libc::O_CLOEXEC)
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        !self.has(libc::O_WRONLY)
+    }
+
+    pub(super) fn is_written(&self) -> bool {
+        self.has(libc::O_ACCMODE)
+    }
+
+    /// # Errors
+    /// Why it cannot be saved.
+    fn kind(&self, origin: &Origin) -> anyhow::Result<Kind> {
+        if let Some(number) = origin.number_of(self) {
+            return Ok(Kind::Inherited(number));
+        }
+        let (kind, device) = (self.meta.file_type(), self.meta.rdev());
+        let is_terminal =
+            || device == TTY || Stat::of(self.pid).is_ok_and(|stat| stat.terminal == Some(device));
+        let what = match &self.path[..] {
+            _ if self.has(libc::O_ASYNC) => "sends signals (O_ASYNC)",
+            EVENTFD => return Ok(Kind::Counter),
+            EPOLL => return Ok(Kind::Epoll),
+            _ if kind.is_fifo() && self.has(libc::O_DIRECT) => "is a pipe of packets (O_DIRECT)",
+            _ if kind.is_fifo() => return Ok(Kind::Pipe),
+            _ if kind.is_socket() && sockets::is_of_pair(self) => return Ok(Kind::Socket),
+            _ if kind.is_socket() => "is a socket, which cannot be opened again",
+            _ if kind.is_char_device() && is_terminal() => return Ok(Kind::Terminal),
+            path if DEVICES.contains(&path) => return Ok(Kind::Device),
+            _ if kind.is_char_device() || kind.is_block_device() => "is a device",
+            // The file systems of the kernel give each process its own answers, as /proc/self does.
+            path if path.starts_with(b"/proc/") => "is a file of /proc",
+            [b'/', ..] if kind.is_file() => return Ok(Kind::File),
+            path if kind.is_dir() && leads_to(path, &self.meta) => return Ok(Kind::Directory),
+            _ if kind.is_dir() => "is a deleted directory",
+            _ => "is no file, and cannot be opened again",
+        };
+        bail!("{} {what}", self.name())
+    }
+
+    /// Whether both refer to the same open file description. Where the kernel does not tell, they do if
+    /// nothing shows a difference.
+    fn is_same(&self, other: &Found) -> bool {
+        let state = |found: &Found| {
+            let id = status_field(&found.info, "eventfd-id:").map(str::to_owned);
+            (found.flags | libc::O_CLOEXEC as u32, found.position, id)
+        };
+        sys::process::have_same_open_file((self.pid, self.number), (other.pid, other.number))
+            .unwrap_or_else(|_| self.path == other.path && state(self) == state(other))
+    }
+
+    fn lines(&self, name: &'static str) -> impl Iterator<Item = Vec<&str>> {
+        let lines = self
+            .info
+            .lines()
+            .filter_map(move |line| line.strip_prefix(name));
+        lines.map(|line| line.split_whitespace().collect())
+    }
+
+    fn locks(&self) -> anyhow::Result<Vec<FileLock>> {
+        let locks: Option<_> = self
+            .lines("lock:")
+            .map(|words| parse_lock(&words))
+            .collect();
+        locks.with_context(|| format!("{} holds a lease", self.name()))
+    }
+
+    /// The interest list of an epoll instance.
+    fn watches(&self) -> anyhow::Result<Vec<Watch>> {
+        let watch = |words: Vec<&str>| {
+            let [number, _, events, _, data, _, inode, ..] = words[..] else {
+                return None;
+            };
+            let watched = fs::metadata(format!("/proc/{}/fd/{number}", self.pid)).ok()?;
+            (inode == format!("ino:{:x}", watched.ino())).then_some(Watch {
+                number: number.parse().ok()?,
+                events: u32::from_str_radix(events, 16).ok()?,
+                data: u64::from_str_radix(data, 16).ok()?,
+            })
+        };
+        let watches: Option<_> = self.lines("tfd:").map(watch).collect();
+        watches.with_context(|| format!("{} watches a descriptor that is closed", self.name()))
+    }
+}
+
+/// Parses a line as in proc_locks(5); `None`: it is of a lease.
+fn parse_lock(words: &[&str]) -> Option<FileLock> {
+    let [_, kind, _, access, _, _, start, last] = *words else {
+        return None;
+    };
+    let start: i64 = start.parse().ok()?;
+    Some(FileLock {
+        kind: match kind {
+            "FLOCK" => LockKind::Whole,
+            "POSIX" => LockKind::OfProcess,
+            "OFDLCK" => LockKind::OfOpenFile,
+            _ => return None,
+        },
+        is_exclusive: access == "WRITE",
+        start,
+        // Otherwise "EOF".
+        bytes: last.parse().map_or(0, |last: i64| last - start + 1),
+    })
+}
+
+/// Numbers of the descriptors of process `pid`, in order.
+pub(super) fn numbers(pid: i32) -> io::Result<Vec<i32>> {
+    let mut numbers: Vec<i32> = Vec::new();
+    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
+        numbers.extend(
+            entry?
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<i32>().ok()),
+        );
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Checks the kinds of files that running process `pid` has open, wherever it runs.
+///
+/// # Errors
+/// The first that cannot be saved.
+pub(crate) fn check_kinds(pid: i32, origin: &Origin) -> anyhow::Result<()> {
+    // Any descriptor may be closed meanwhile.
+    let read = |number| Found::read(pid, number).ok();
+    for found in numbers(pid)
+        .unwrap_or_default()
+        .into_iter()
+        .filter_map(read)
+    {
+        if let Err(why) = found.kind(origin)
+            && read(found.number).is_some_and(|again| again.path == found.path)
+        {
+            return Err(why);
+        }
+    }
+    Ok(())
+}
+
+/// The open files of all processes of a checkpoint.
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    pub(super) open: Vec<OpenFile>,
+    /// The first descriptor of each of those with its index, by inode.
+    firsts: HashMap<(u64, u64), Vec<(Found, u32)>>,
+    pub(super) files: RegularFiles,
+    pub(super) pipes: Pipes,
+    pub(super) sockets: Sockets,
+}
+
+impl OpenFiles {
+    /// Adds those of stopped process `pid`, and returns its descriptors.
+    ///
+    /// # Errors
+    /// The first that cannot be saved.
+    pub(super) fn add(&mut self, pid: i32, origin: &Origin) -> anyhow::Result<Vec<Descriptor>> {
+        let add = |number| self.add_one(Found::read(pid, number)?, origin);
+        numbers(pid)?.into_iter().map(add).collect()
+    }
+
+    fn add_one(&mut self, found: Found, origin: &Origin) -> anyhow::Result<Descriptor> {
+        let kind = found.kind(origin)?;
+        let mut descriptor = Descriptor {
+            number: found.number,
+            close_on_exec: found.closes_on_exec(),
+            open: self.open.len() as u32,
+            locks: found.locks()?,
+            watches: Vec::new(),
+        };
+        let is_same =
+            |(first, index): &&(Found, u32)| match (&kind, &self.open[*index as usize].target) {
+                // Two streams that were one open file may be two after a restart.
+                (Kind::Inherited(own), Target::Inherited { number, .. }) => own == number,
+                _ => first.is_same(&found),
+            };
+        let mut firsts = self.firsts.get(&found.inode()).into_iter().flatten();
+        if let Some((_, index)) = firsts.find(is_same) {
+            descriptor.open = *index;
+            return Ok(descriptor);
+        }
+        if let Kind::Epoll = kind {
+            descriptor.watches = found.watches()?;
+        }
+        let target = self.target(&found, kind).with_context(|| found.name())?;
+        self.open.push(OpenFile {
+            target,
+            flags: found.flags & !(libc::O_CLOEXEC as u32),
+            position: found.position,
+        });
+        let firsts = self.firsts.entry(found.inode()).or_default();
+        firsts.push((found, descriptor.open));
+        Ok(descriptor)
+    }
+
+    fn target(&mut self, found: &Found, kind: Kind) -> anyhow::Result<Target> {
+        Ok(match kind {
+            Kind::Inherited(number) => {
+                let is_named = found.meta.is_file() && leads_to(&found.path, &found.meta);
+                let file = is_named.then(|| self.files.add(found.link().as_ref(), Use::Stream));
+                let file = file.transpose()?;
+                Target::Inherited { number, file }
+            }
+            Kind::Terminal => Target::Terminal,
+            Kind::Device => Target::Device(found.path.clone()),
+            Kind::Directory => Target::Directory(found.path.clone()),
+            Kind::File => {
+                let used = match (found.is_read(), found.is_written()) {
+                    (true, true) => Use::Update,
+                    (true, false) => Use::Read,
+                    _ if found.has(libc::O_APPEND) => Use::Append,
+                    _ => Use::Write,
+                };
+                Target::File(self.files.add(found.link().as_ref(), used)?)
+            }
+            Kind::Pipe => Target::Pipe(self.pipes.add(found)?),
+            Kind::Socket => self.sockets.add(found)?,
+            Kind::Counter => {
+                let field = |name| status_field(&found.info, name);
+                let (count, semaphore) = (field("eventfd-count:"), field("eventfd-semaphore:"));
+                ensure!(
+                    semaphore.is_some(),
+                    "Linux tells only since 6.5 whether it is a semaphore"
+                );
+                Target::Counter {
+                    count: u64::from_str_radix(count.unwrap_or_default(), 16)?,
+                    is_semaphore: semaphore == Some("1"),
+                }
+            }
+            Kind::Epoll => Target::Epoll,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locks_are_read_as_the_kernel_lists_them() {
+        let lock = |line: &str| {
+            let lock = parse_lock(&Vec::from_iter(line.split_whitespace()))?;
+            Some((lock.kind, lock.is_exclusive, lock.start, lock.bytes))
+        };
+        let record = lock("1: POSIX  ADVISORY  READ 359 00:13:11691 5 14");
+        assert_eq!(record, Some((LockKind::OfProcess, false, 5, 10)));
+        let whole = lock("2: FLOCK  ADVISORY  WRITE 359 00:13:11691 0 EOF");
+        assert_eq!(whole, Some((LockKind::Whole, true, 0, 0)));
+        assert_eq!(lock("1: LEASE  ACTIVE    READ 359 00:13:11691 0 EOF"), None);
+    }
+}

@@ -1,0 +1,144 @@
+//! Pipes and FIFOs between the processes of a checkpoint, with their unread data.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use image::checkpoint::file::Writer;
+use image::checkpoint::schema::Pipe;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::Mode;
+
+use super::descriptors::Found;
+use super::home_state::leads_to;
+use super::{as_path, duplicate, link_to, shown};
+
+/// The pipes of the processes of a checkpoint.
+#[derive(Default)]
+pub(super) struct Pipes {
+    all: Vec<Held>,
+    by_inode: HashMap<(u64, u64), u32>,
+}
+
+/// A pipe, and the ends that the processes hold.
+struct Held {
+    /// Duplicate of the first descriptor.
+    end: File,
+    /// That descriptor, for messages.
+    name: String,
+    path: Option<Vec<u8>>,
+    is_read: bool,
+    is_written: bool,
+}
+
+impl Pipes {
+    /// Adds an end of a pipe. Returns the index of the pipe.
+    pub(super) fn add(&mut self, found: &Found) -> io::Result<u32> {
+        let next = self.all.len() as u32;
+        let index = *self.by_inode.entry(found.inode()).or_insert(next);
+        if index == next {
+            let is_named = found.path.starts_with(b"/") && leads_to(&found.path, &found.meta);
+            self.all.push(Held {
+                end: duplicate(found.pid, found.number)?.into(),
+                name: format!("{} of process {}", found.name(), found.pid),
+                path: is_named.then(|| found.path.clone()),
+                is_read: false,
+                is_written: false,
+            });
+        }
+        let held = &mut self.all[index as usize];
+        held.is_read |= found.is_read();
+        held.is_written |= found.is_written();
+        Ok(index)
+    }
+
+    /// Describes the pipes, and appends their contents, which stay in them.
+    ///
+    /// # Errors
+    /// Also if another process has the other end of one.
+    pub(super) fn save(self, writer: &mut Writer<&File>) -> anyhow::Result<Vec<Pipe>> {
+        let save = |held: Held| {
+            ensure!(
+                held.is_read && held.is_written || is_widowed(&held.end)?,
+                "{} is a pipe to a process that is not saved",
+                held.name
+            );
+            let capacity = fcntl(&held.end, FcntlArg::F_GETPIPE_SZ)?;
+            let content = match held.is_read {
+                true => peek(&held.end, capacity).with_context(|| format!("read {}", held.name))?,
+                false => Vec::new(),
+            };
+            Ok(Pipe {
+                path: held.path,
+                capacity,
+                content: writer.append(&content)?,
+            })
+        };
+        self.all.into_iter().map(save).collect()
+    }
+}
+
+/// Whether nobody has the other end of a pipe.
+fn is_widowed(end: &File) -> io::Result<bool> {
+    // POLLHUP and POLLERR are always reported.
+    Ok(poll(
+        &mut [PollFd::new(end.as_fd(), PollFlags::empty())],
+        PollTimeout::ZERO,
+    )? == 1)
+}
+
+/// Returns the content of a pipe without consuming it, tee(2).
+fn peek(end: &File, capacity: i32) -> io::Result<Vec<u8>> {
+    let source = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(link_to(end))?;
+    let (mut copy, into) = io::pipe()?;
+    fcntl(&into, FcntlArg::F_SETPIPE_SZ(capacity))?;
+    match sys::tee::copy(source.as_fd(), into.as_fd(), capacity as usize) {
+        Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+        _ => drop(into),
+    }
+    let mut content = Vec::new();
+    copy.read_to_end(&mut content).map(|_| content)
+}
+
+/// Makes a pipe with its content; `checkpoint` is the content of that file. Returns a descriptor for both ends, by
+/// which they can be opened.
+pub(super) fn make(saved: &Pipe, checkpoint: &[u8]) -> anyhow::Result<File> {
+    let open = |path: &Path| {
+        File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(path)
+    };
+    let mut both = match &saved.path {
+        None => {
+            let (end, _) = io::pipe()?;
+            open(&link_to(&OwnedFd::from(end).into()))?
+        }
+        Some(name) => {
+            let path = as_path(name);
+            let is_there = fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_fifo());
+            if !is_there {
+                nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)
+                    .with_context(|| shown(name))?;
+            }
+            open(path).with_context(|| shown(name))?
+        }
+    };
+    fcntl(&both, FcntlArg::F_SETPIPE_SZ(saved.capacity)).with_context(|| {
+        format!(
+            "give it room for {} bytes (see fs.pipe-max-size)",
+            saved.capacity
+        )
+    })?;
+    both.write_all(saved.content.of(checkpoint))?;
+    Ok(both)
+}

@@ -1,0 +1,304 @@
+//! Opens all that the processes of a checkpoint need, before the first of them is made.
+//!
+//! No file is changed until all have been checked.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::ops::Deref;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use image::checkpoint::read::read;
+use image::checkpoint::schema::{
+    Checkpoint, FileLock, LockKind, OpenFile, Role, Target, shared_file,
+};
+use image::process_state::mapped_files::{self, Digests, FileIdentity};
+use image::process_state::shared_memory;
+use image::schema::READ_ONLY;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::epoll::{Epoll, EpollCreateFlags};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use super::descriptors::Found;
+use super::home_state::Stat;
+use super::{as_path, duplicate, link_to, pipes, regular_files, shown, sockets};
+use crate::job::Job;
+
+/// Flags that are set when a file is opened again; the others act only at the first opening.
+const KEPT_FLAGS: i32 = libc::O_APPEND
+    | libc::O_NONBLOCK
+    | libc::O_DIRECT
+    | libc::O_SYNC
+    | libc::O_NOATIME
+    | libc::O_DIRECTORY
+    | libc::O_PATH;
+
+/// A checkpoint that the command is to become. See [`image::checkpoint::restart::Resources`].
+pub(crate) struct Restarted {
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) file: Box<dyn Deref<Target = [u8]>>,
+    pub(crate) open: Vec<Option<Arc<File>>>,
+    pub(crate) mapped: Vec<Vec<Arc<File>>>,
+}
+
+/// The objects behind the open files of a checkpoint, by their indices there.
+struct Objects {
+    files: Vec<Option<File>>,
+    pipes: Vec<File>,
+    sockets: Vec<[File; 2]>,
+}
+
+impl Restarted {
+    /// Reads the checkpoint at `path`, and puts its files back.
+    ///
+    /// # Errors
+    /// What is missing or has changed, by name.
+    pub(crate) fn prepare(path: &Path, job: &Job) -> anyhow::Result<Restarted> {
+        let (checkpoint, file) = read(path).map_err(anyhow::Error::msg)?;
+        Restarted::open(checkpoint, &file, job)
+            .with_context(|| format!("restart from {}", path.display()))
+    }
+
+    fn open(checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
+        let mosexec = job.setup.target;
+        check(&checkpoint, mosexec)?;
+        let mut mapped = open_mapped(&checkpoint, &job.digests)?;
+        let file = sys::file_view::of(file).context("map it")?;
+        let objects = Objects::make(&checkpoint, &file)?;
+        let open = checkpoint
+            .open
+            .iter()
+            .map(|open| Ok(objects.open(&checkpoint, open, mosexec)?.map(Arc::new)));
+        let open = open.collect::<anyhow::Result<_>>()?;
+        let images = || checkpoint.processes.iter().map(|process| &process.image);
+        let shared = shared_memory::make(images(), |number| {
+            let access = if number & READ_ONLY == 0 {
+                libc::O_RDWR
+            } else {
+                libc::O_RDONLY
+            };
+            let file = objects.files[shared_file(number)?].as_ref()?;
+            open_with(&link_to(file), access).ok().map(Arc::new)
+        });
+        let shared = shared.context("make its shared memory")?;
+        for (files, image) in mapped.iter_mut().zip(images()) {
+            files.extend(shared.of(image));
+        }
+        Ok(Restarted {
+            checkpoint,
+            file: Box::new(file),
+            open,
+            mapped,
+        })
+    }
+}
+
+/// Whether process `mosexec` has been started with descriptor `number`.
+fn has_inherited(mosexec: i32, number: i32) -> bool {
+    Found::read(mosexec, number).is_ok_and(|found| !found.closes_on_exec())
+}
+
+/// Checks that all that was open is there for process `mosexec`.
+fn check(checkpoint: &Checkpoint, mosexec: i32) -> anyhow::Result<()> {
+    let is_directory = |path: &[u8], what: &str| {
+        let meta =
+            fs::metadata(as_path(path)).with_context(|| format!("{}, {what}", shown(path)))?;
+        ensure!(
+            meta.is_dir(),
+            "{}, {what}, is of another kind now",
+            shown(path)
+        );
+        Ok(())
+    };
+    checkpoint.files.iter().try_for_each(regular_files::check)?;
+    for open in &checkpoint.open {
+        match &open.target {
+            Target::Inherited {
+                number: number @ 0..=2,
+                ..
+            } => ensure!(
+                has_inherited(mosexec, *number),
+                "it needs descriptor {number}, which mosexec does not have"
+            ),
+            Target::Terminal => ensure!(
+                Stat::of(mosexec)?.terminal.is_some(),
+                "it needs a terminal, which mosexec does not have"
+            ),
+            Target::Directory(path) => is_directory(path, "which was open")?,
+            _ => {}
+        }
+    }
+    for process in &checkpoint.processes {
+        is_directory(&process.directory, "its working directory")?;
+        for descriptor in &process.descriptors {
+            let Target::File(index) = checkpoint.open[descriptor.open as usize].target else {
+                continue;
+            };
+            let file = &checkpoint.files[index as usize];
+            let is_taken = |lock| file.role != Role::Deleted && is_taken(as_path(&file.path), lock);
+            ensure!(
+                !descriptor.locks.iter().any(is_taken),
+                "{} is locked by another process: end the saved job first, if it still runs",
+                shown(&file.path)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether a process holds a lock on the file at `path` that conflicts with `lock`.
+fn is_taken(path: &Path, lock: &FileLock) -> bool {
+    let Ok(file) = mapped_files::open(path) else {
+        return false;
+    };
+    if lock.kind == LockKind::Whole {
+        let tried = if lock.is_exclusive {
+            file.try_lock()
+        } else {
+            file.try_lock_shared()
+        };
+        return matches!(tried, Err(fs::TryLockError::WouldBlock));
+    }
+    let mut range = libc::flock {
+        l_type: if lock.is_exclusive {
+            libc::F_WRLCK
+        } else {
+            libc::F_RDLCK
+        } as i16,
+        l_whence: libc::SEEK_SET as i16,
+        l_start: lock.start,
+        l_len: lock.bytes,
+        l_pid: 0,
+    };
+    fcntl(&file, FcntlArg::F_OFD_GETLK(&mut range)).is_ok() && range.l_type != libc::F_UNLCK as i16
+}
+
+/// Opens the files of each image, which must be unchanged.
+fn open_mapped(checkpoint: &Checkpoint, digests: &Digests) -> anyhow::Result<Vec<Vec<Arc<File>>>> {
+    let mut opened: HashMap<FileIdentity, Arc<File>> = HashMap::new();
+    let mut open = |wanted: &FileIdentity| {
+        if let Some(file) = opened.get(wanted) {
+            return Ok(Arc::clone(file));
+        }
+        let changed = || {
+            format!(
+                "{}, which it has mapped, has changed",
+                shown(wanted.path.as_bytes())
+            )
+        };
+        ensure!(
+            fs::metadata(&wanted.path).is_ok_and(|meta| meta.is_file()),
+            changed()
+        );
+        let file = Arc::new(mapped_files::open(&wanted.path).with_context(changed)?);
+        ensure!(
+            digests.of(&file).with_context(changed)? == (wanted.digest, wanted.bytes),
+            changed()
+        );
+        opened.insert(wanted.clone(), Arc::clone(&file));
+        Ok(file)
+    };
+    let images = checkpoint.processes.iter().map(|process| &process.image);
+    images
+        .map(|image| image.files.iter().map(&mut open).collect())
+        .collect()
+}
+
+impl Objects {
+    /// `file` is the content of the checkpoint's file.
+    fn make(checkpoint: &Checkpoint, file: &[u8]) -> anyhow::Result<Objects> {
+        let pipes = checkpoint.pipes.iter().map(|pipe| pipes::make(pipe, file));
+        let sockets = checkpoint
+            .sockets
+            .iter()
+            .map(|pair| sockets::make(pair, file));
+        let files = checkpoint.files.iter().map(|saved| {
+            regular_files::put_back(saved, file)
+                .with_context(|| format!("put back {}", shown(&saved.path)))
+        });
+        Ok(Objects {
+            pipes: pipes
+                .collect::<anyhow::Result<_>>()
+                .context("make a pipe")?,
+            sockets: sockets
+                .collect::<io::Result<_>>()
+                .context("make a socket")?,
+            files: files.collect::<anyhow::Result<_>>()?,
+        })
+    }
+
+    /// Makes an open file description. `None`: process `mosexec` has it, or has to open it.
+    fn open(
+        &self,
+        checkpoint: &Checkpoint,
+        open: &OpenFile,
+        mosexec: i32,
+    ) -> anyhow::Result<Option<File>> {
+        let flags = open.flags.cast_signed();
+        let by_name = |path: &Path, name: &[u8]| {
+            let opened = open_with(path, flags).and_then(|mut file| match open.position {
+                0 => Ok(file),
+                position => file.seek(SeekFrom::Start(position)).map(|_| file),
+            });
+            opened.with_context(|| format!("{}, which was open", shown(name)))
+        };
+        let with_flags = |descriptor: OwnedFd| {
+            let blocking = OFlag::from_bits_retain(flags & libc::O_NONBLOCK);
+            fcntl(&descriptor, FcntlArg::F_SETFL(blocking)).map(|_| File::from(descriptor))
+        };
+        Ok(Some(match &open.target {
+            Target::Terminal => return Ok(None),
+            Target::Inherited { number, file } if has_inherited(mosexec, *number) => {
+                if let Some(saved) = file.map(|index| &checkpoint.files[index as usize]) {
+                    regular_files::continue_stream(
+                        saved,
+                        duplicate(mosexec, *number)?.into(),
+                        open.position,
+                    )
+                    .with_context(|| format!("cut back {}", shown(&saved.path)))?;
+                }
+                return Ok(None);
+            }
+            // Reading and writing fail with EBADF: the program must not mistake that for the end of its input.
+            Target::Inherited { .. } => open_with("/dev/null".as_ref(), libc::O_PATH)?,
+            Target::Directory(path) | Target::Device(path) => by_name(as_path(path), path)?,
+            Target::File(index) => {
+                let file = self.files[*index as usize]
+                    .as_ref()
+                    .context("a stream is open by name")?;
+                by_name(&link_to(file), &checkpoint.files[*index as usize].path)?
+            }
+            Target::Pipe(index) => by_name(&link_to(&self.pipes[*index as usize]), b"a pipe")?,
+            Target::Socket { pair, is_second } => with_flags(
+                self.sockets[*pair as usize][usize::from(*is_second)]
+                    .try_clone()?
+                    .into(),
+            )?,
+            Target::Counter {
+                count,
+                is_semaphore,
+            } => {
+                let mut kind = EfdFlags::EFD_CLOEXEC;
+                kind.set(EfdFlags::EFD_SEMAPHORE, *is_semaphore);
+                let mut counter = with_flags(EventFd::from_flags(kind)?.into())?;
+                counter.write_all(&count.to_ne_bytes())?;
+                counter
+            }
+            Target::Epoll => with_flags(Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?.0)?,
+        }))
+    }
+}
+
+/// Opens an existing file with the access mode and the lasting ones of `flags`.
+fn open_with(path: &Path, flags: i32) -> io::Result<File> {
+    let access = flags & libc::O_ACCMODE;
+    File::options()
+        .read(access != libc::O_WRONLY)
+        .write(access != libc::O_RDONLY)
+        .custom_flags(flags & KEPT_FLAGS | libc::O_NOCTTY)
+        .open(path)
+}

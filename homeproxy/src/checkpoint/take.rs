@@ -1,0 +1,225 @@
+//! Writes processes, all of which are stopped at home, into the file of a checkpoint.
+//!
+//! Their memory goes there piece by piece: the home proxy holds no copy of it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+
+use anyhow::{Context, ensure};
+use image::Image;
+use image::capture::maps::{self, Line};
+use image::capture::{self, Behind, StoppedThread, Surroundings, Unidentified};
+use image::checkpoint::file::Writer;
+use image::checkpoint::read::kernel;
+use image::checkpoint::schema::{Checkpoint, Process, Zombie};
+use image::process_state::clocks::Clocks;
+use image::process_state::memory_policy::{self, Place};
+use image::process_state::protection_keys::Keys;
+use image::process_state::shared_memory::{self, Group};
+use image::process_state::vdso::Vdso;
+use image::schema::FIRST_AT_HOME;
+
+use super::descriptors::OpenFiles;
+use super::home_state::{self, Outer, Stat};
+use super::link_to;
+use super::origin::Origin;
+use super::regular_files::Use;
+use crate::files::mapping_source::{self, Source};
+use crate::job::Job;
+
+/// The processes of a checkpoint.
+pub(crate) struct Members {
+    /// The process that was asked for.
+    pub(crate) first: i32,
+    /// The threads of each, its leader first.
+    pub(crate) threads: BTreeMap<i32, Vec<StoppedThread>>,
+    /// Further processes of the job.
+    pub(crate) others: Vec<i32>,
+}
+
+/// What is collected from all processes.
+struct Taking<'a> {
+    job: &'a Job,
+    origin: &'a Origin,
+    members: &'a Members,
+    outer: Outer,
+    open: OpenFiles,
+    zombies: Vec<Zombie>,
+    /// Shared memory that is in an image already.
+    shared: Group,
+    /// Devices of that memory, by its inodes, which images use as its numbers.
+    devices: HashMap<u64, (u32, u32)>,
+}
+
+/// Writes a checkpoint of `members` into the empty `file`. Returns the files that they write.
+///
+/// # Errors
+/// Why there is none. An [`image::ImageError`] in it may be the end of a thread, which is not reported again.
+pub(crate) fn take(
+    job: &Job,
+    origin: &Origin,
+    members: &Members,
+    file: &File,
+) -> anyhow::Result<Vec<File>> {
+    let clocks = Clocks::now();
+    let order = in_order(members)?;
+    let mut taking = Taking {
+        job,
+        origin,
+        members,
+        outer: Outer::of(origin, members.first, &order[0].1),
+        open: OpenFiles::default(),
+        zombies: Vec::new(),
+        shared: Group::default(),
+        devices: HashMap::new(),
+    };
+    let mut processes = Vec::new();
+    for (pid, stat) in &order {
+        let process = taking.process(*pid, stat);
+        processes.push(match *pid == members.first {
+            true => process?,
+            false => process.with_context(|| format!("process {pid}"))?,
+        });
+    }
+    let Taking { open, zombies, .. } = taking;
+    let (mut writer, mut outputs) = (Writer::new(file)?, Vec::new());
+    let pipes = open.pipes.save(&mut writer)?;
+    let sockets = open.sockets.save(&mut writer)?;
+    let files = open.files.save(&mut writer, &mut outputs)?;
+    for process in &mut processes {
+        process.pages = writer
+            .append_pages(&mut process.image)
+            .context("write its memory")?;
+    }
+    writer.finish(&Checkpoint {
+        features: sys::processor::features(),
+        kernel: kernel()?,
+        vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
+        monotonic_ns: clocks.monotonic_ns,
+        boottime_ns: clocks.boottime_ns,
+        processes,
+        zombies,
+        open: open.open,
+        files,
+        pipes,
+        sockets,
+    })?;
+    Ok(outputs)
+}
+
+/// Returns the members with the first at the front, and parents before their children.
+fn in_order(members: &Members) -> anyhow::Result<Vec<(i32, Stat)>> {
+    let stat = |pid: &i32| Ok((*pid, Stat::of(*pid)?));
+    let mut rest: Vec<(i32, Stat)> = members
+        .threads
+        .keys()
+        .map(stat)
+        .collect::<anyhow::Result<_>>()?;
+    let mut order: Vec<_> = rest
+        .extract_if(.., |(pid, _)| *pid == members.first)
+        .collect();
+    order.extend(rest.extract_if(.., |(_, stat)| !members.threads.contains_key(&stat.parent)));
+    let mut next = 0;
+    while let Some((parent, _)) = order.get(next).copied() {
+        order.extend(rest.extract_if(.., |(_, stat)| stat.parent == parent));
+        next += 1;
+    }
+    Ok(order)
+}
+
+impl Taking<'_> {
+    fn process(&mut self, pid: i32, stat: &Stat) -> anyhow::Result<Process> {
+        let Members { first, threads, .. } = self.members;
+        let has_parent = pid != *first && threads.contains_key(&stat.parent);
+        ensure!(
+            home_state::credentials(pid)? == home_state::credentials(*first)?,
+            "it runs as another user or group than process {first}"
+        );
+        ensure!(
+            !has_parent || !sys::process::have_same_descriptors(pid, stat.parent).unwrap_or(false),
+            "it shares its table of descriptors with its parent"
+        );
+        self.add_zombies(pid)?;
+        let descriptors = self.open.add(pid, self.origin)?;
+        let mut image = self.capture(pid).map_err(|error| match error {
+            image::ImageError::Stays { reason, .. } => anyhow::Error::msg(reason),
+            other => other.into(),
+        })?;
+        let elsewhere = self.job.accounts.saved(&mut image);
+        let process = home_state::of(image, self.outer.kin(pid, stat, has_parent), stat)?;
+        Ok(Process {
+            descriptors,
+            children_spent: process.children_spent.plus(elsewhere),
+            ..process
+        })
+    }
+
+    fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {
+        for child in home_state::children(parent)? {
+            if self.members.threads.contains_key(&child) {
+                continue;
+            }
+            let stat = Stat::of(child)?;
+            ensure!(
+                stat.is_zombie,
+                "its child {child} has left the job, as a debugger does"
+            );
+            self.zombies.push(Zombie {
+                kin: self.outer.kin(child, &stat, true),
+                status: stat.status,
+            });
+        }
+        Ok(())
+    }
+
+    fn capture(&mut self, pid: i32) -> Result<Image, image::ImageError> {
+        let Taking { job, members, .. } = *self;
+        capture::may_leave(pid, job.accounts.counts(pid))?;
+        let pids: Vec<i32> = members.threads.keys().copied().collect();
+        let mut behind = |line: &Line| {
+            let source = match shared_memory::is_anonymous(line) {
+                true => Source::Memory,
+                false => mapping_source::find(pid, &pids, line)?,
+            };
+            match source {
+                Source::Memory
+                    if *self.devices.entry(line.inode).or_insert(line.device) == line.device =>
+                {
+                    Ok(Behind::Memory)
+                }
+                Source::Memory => Err("other shared memory has the same inode number".to_owned()),
+                Source::Segment(_) => Err("it is a System V segment".to_owned()),
+                Source::File(file) => match self.open.files.add(&link_to(&file), Use::Map) {
+                    Ok(index) => Ok(Behind::Home(FIRST_AT_HOME | u64::from(index))),
+                    Err(error) => Err(error.to_string()),
+                },
+            }
+        };
+        let mut surroundings = Surroundings {
+            // The pages of a file that is deleted or replaced are saved.
+            identify: &mut |line| match capture::at_home(line, &job.digests) {
+                Ok((identity, _)) => Ok(identity),
+                Err(_) => Err(Unidentified::Shipped),
+            },
+            behind: &mut |line| behind(line).unwrap_or_else(Behind::Stays),
+            sharer: &|line| {
+                members
+                    .others
+                    .iter()
+                    .copied()
+                    .find(|other| maps::shares(*other, line))
+            },
+            group: Some(&mut self.shared),
+            watched: &[],
+        };
+        let mut image = capture::running(&members.threads[&pid], &mut surroundings)?;
+        capture::leave_sequences(&image)
+            .map_err(image::ImageError::step("let go of a thread", pid))?;
+        // The file has a digest.
+        image.sums.clear();
+        image.group = vec![pid];
+        memory_policy::capture(pid, &mut image, Place::Home)?;
+        image.keys = Keys::of(pid)?;
+        Ok(image)
+    }
+}

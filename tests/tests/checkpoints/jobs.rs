@@ -1,0 +1,379 @@
+//! Checkpoints of whole jobs, as a user takes and restarts them in a shell.
+
+use std::fs::{self, File};
+
+use homenode_tests::cluster::Cluster;
+use homenode_tests::{Case, Running, Way, guest_program, mosexec};
+use image::checkpoint::file::{PREFIX_BYTES, Writer};
+use image::checkpoint::schema::Checkpoint;
+
+/// Functions for all scripts. The timeout of the case ends a wait.
+const PRELUDE: &str = r#"
+set -eEu
+trap 'echo "line $LINENO has failed: $BASH_COMMAND" >&2; tail -n 20 out >&2' ERR
+PATH=$PROGRAMS:$PATH
+await() { until eval "$1"; do sleep 0.02; done; }
+# Starts a job in a process group of its own.
+start() { setsid "$@" >> out & job=$!; }
+# Ends all processes of that group at once, and waits for their home proxy, which may still write for them.
+crash() {
+    local proxy=$(sed -n 's/^TracerPid:.//p' /proc/$job/status)
+    kill -KILL -- -$job
+    wait $job || true
+    await '! kill -0 -- -$job 2> /dev/null && [ ! -e /proc/$proxy ]'
+}
+# Checks that a command ends with a status and a message.
+fails() { local status=0; "${@:3}" 2> said || status=$?; [ $status = $1 ] && grep -q "$2" said || { cat said >&2; false; }; }
+# Saves the guest $TREE with these options of mosexec, and lets it end.
+save_tree() {
+    start ${before:-} mosexec "$@" -- "$TREE"
+    await 'grep -qs ready out'
+    migrate $job checkpoint saved
+    touch over
+    wait $job
+    cp out original
+    grep -q OK original
+}
+"#;
+
+fn case(script: &str) -> Case {
+    let programs = mosexec().with_file_name("");
+    Case::script("bash", &format!("{PRELUDE}{script}"))
+        .env("PROGRAMS", &programs.to_string_lossy())
+        .env("TREE", &guest_program("checkpoint_tree").to_string_lossy())
+        .time_limit(120)
+}
+
+fn ends_well(running: Running) {
+    let outcome = running.finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert_eq!(outcome.problems, Vec::<String>::new(), "{said}");
+    assert_eq!(outcome.status.as_shell(), 0, "{said}");
+}
+
+fn passes(script: &str) {
+    ends_well(Running::start(&case(script), Way::Native));
+}
+
+#[test]
+fn a_tree_continues_after_a_reboot() {
+    passes(
+        r#"
+        before="unshare --time --monotonic 900000 --boottime 1000000"
+        [ $UID = 0 ] || before="$before --map-current-user"
+        save_tree
+        rm fifo named
+        mosexec --restart saved >> out
+        cmp out original
+        # Once more, and to another output.
+        [ "$(mosexec --restart saved)" = "OK checkpoint_tree" ]"#,
+    );
+}
+
+#[test]
+fn a_tree_of_guests_continues_as_guests() {
+    passes(
+        "save_tree --embedded 2 --on 2
+        rm over
+        start mosexec --embedded 3 --on 3 --restart saved
+        await 'mosps --why $job 2> /dev/null | grep -q \"on node 3;\"'
+        migrate $job checkpoint second
+        touch over
+        wait $job
+        cmp out original
+        mosexec --restart second >> out
+        cmp out original",
+    );
+}
+
+#[test]
+fn an_ordinary_user_keeps_ids_and_gains_no_capability() {
+    let script = r#"
+        save_tree
+        mosexec --embedded 2 --on 2 --restart saved >> out
+        cmp out original
+        rm over
+        start mosexec -- sh -c 'echo $$ > pid; until [ -e over ]; do sleep 0.02; done; echo $$; id -u; grep -h -e CapPrm -e CapAmb /proc/$$/status /proc/self/status | cut -f2 | uniq'
+        await '[ -s pid ]'
+        migrate $job checkpoint saved
+        crash
+        : > out
+        start mosexec --embedded 2 --restart saved
+        await 'migrate $job 2 2> /dev/null'
+        touch over
+        wait $job
+        [ "$(echo $(cat out))" = "$(cat pid) $UID 0000000000000000" ]"#;
+    let around = r#"
+        [ $UID = 0 ] || exec "$@"
+        dir=$(mktemp -d -p /tmp) && trap 'rm -r "$dir"' EXIT
+        cp "$PROGRAMS"/{mosexec,migrate,homenode-homeproxy,homenode-runtime} "$TREE" "$dir"
+        printf %s "$SCRIPT" > "$dir/script"
+        chown -R 54321 "$dir" && cd "$dir"
+        export HOME=$dir TMPDIR=/tmp PROGRAMS=$dir TREE=$dir/${TREE##*/} HOMENODE_CACHE=$dir/cache
+        setpriv --reuid 54321 --regid 54321 --clear-groups bash script"#;
+    let case = case(script).env("SCRIPT", &format!("{PRELUDE}{script}"));
+    ends_well(Running::start(&case.around(around), Way::Native));
+}
+
+/// The file is rewritten to have a vDSO that differs from that of this kernel.
+#[test]
+fn a_tree_continues_under_another_kernel_and_moves() {
+    let script = r#"
+        save_tree
+        rm over
+        echo saved
+        await '[ -e other ]'
+        start mosexec --embedded 2 --restart other
+        await 'migrate $job 2 2> /dev/null'
+        migrate $job home
+        command=$(cut -d ' ' -f 1 /proc/$(cut -d ' ' -f 1 /proc/$job/task/$job/children)/task/*/children)
+        grep -q '^8000.*vdso' /proc/$command/maps
+        migrate $job checkpoint second
+        touch over
+        wait $job
+        cmp out original
+        mosexec --restart second >> out
+        cmp out original"#;
+    let running = Running::start(&case(script), Way::Native);
+    running.await_output("saved");
+    let path = |name| running.work().join(name);
+    let bytes = fs::read(path("saved")).expect("a checkpoint");
+    let mut saved = Checkpoint::read(&mut &bytes[..], bytes.len() as u64).expect("a checkpoint");
+    saved.kernel = "another".into();
+    *saved.vdso.last_mut().expect("a vDSO") ^= 1;
+    // It keeps its permissions.
+    let file = File::create(path("saved")).expect("an own file");
+    let mut writer = Writer::new(&file).expect("room");
+    writer.append(&bytes[PREFIX_BYTES..]).expect("room");
+    writer.finish(&saved).expect("room");
+    fs::rename(path("saved"), path("other")).expect("an own file");
+    ends_well(running);
+}
+
+/// Each job is saved at whatever moment, killed and restarted three times. It begins with an inherited pipe.
+fn survives_crashes(options: &str, prepare: &str, command: &str) {
+    passes(&format!(
+        r#"
+        {prepare}
+        lines() {{ wc -l < out; }}
+        : > out
+        start mosexec {options} -- {command} 7< <(true)
+        for round in 1 2 3; do
+            seen=$(lines)
+            await '[ $(lines) -ge $((seen + 5)) ]'
+            migrate $job checkpoint saved
+            crash
+            start mosexec {options} --restart saved
+        done
+        touch over
+        wait $job
+        seq $(($(lines) - 1)) | cat - <(echo end) | cmp - out"#
+    ));
+}
+
+const SCRIPT: &str = r#"cat > script <<'END'
+n=0
+until [ -e over ]; do n=$(expr $n + 1); echo $n; done | cat | while read -r n; do
+    cat <<INNER | tr -d x
+x$n
+INNER
+done
+echo end
+END"#;
+
+#[test]
+fn a_shell_script_writes_each_line_once() {
+    survives_crashes("", SCRIPT, "sh script");
+}
+
+#[test]
+fn a_shell_script_of_guests_writes_each_line_once() {
+    survives_crashes("--embedded 2 --on 2", SCRIPT, "sh script");
+}
+
+#[test]
+fn a_pool_of_python_writes_each_line_once() {
+    let prepare = "cat > pool.py <<'END'
+import multiprocessing, os, time
+total = multiprocessing.Value('q', 0)
+def work(n):
+    time.sleep(0.01)
+    with total.get_lock():
+        total.value += 1
+    return n
+with multiprocessing.get_context('fork').Pool(3) as pool:
+    done = 0
+    while not os.path.exists('over'):
+        for done in pool.imap(work, range(done + 1, done + 7)):
+            print(done, flush=True)
+print('end' if total.value == done else 'wrong')
+END";
+    survives_crashes("--embedded 2 --on 2", prepare, "python3 pool.py");
+}
+
+#[test]
+fn make_writes_each_line_once() {
+    let prepare = r#"cat > Makefile <<'END'
+N = 1
+all: one two
+	@if [ -e over ]; then echo end; else exec $(MAKE) N=$$(($(N) + 1)); fi
+one:
+	@sleep 0.05
+two:
+	@echo $(N)
+END"#;
+    survives_crashes("", prepare, "make -s -j3");
+}
+
+#[test]
+fn mosexec_stands_in_for_the_restarted_command() {
+    passes(
+        r#"
+        cat > signals.py <<'END'
+import os, signal
+handled = {signal.SIGRTMIN, signal.SIGRTMIN + 1, signal.SIGUSR1}
+signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+print('ready', flush=True)
+while (got := signal.sigwait(handled)) != signal.SIGUSR1:
+    print(got - signal.SIGRTMIN, flush=True)
+os._exit(42)
+END
+        start mosexec -- python3 signals.py
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        crash
+        restart() { : > out; start mosexec --restart saved; await 'migrate $job checkpoint second 2> /dev/null'; }
+        ends() { local status=0; wait $job || status=$?; [ $status = $1 ]; }
+        # Real-time signals queue: one for the whole group would show if it came twice.
+        restart
+        kill -RTMIN -- -$job
+        await 'grep -q 0 out'
+        kill -RTMIN+1 $job
+        await 'grep -q 1 out'
+        [ "$(echo $(cat out))" = "0 1" ]
+        kill -USR1 $job
+        ends 42
+        restart
+        kill -TERM $job
+        ends 143
+        # Nothing may be left behind.
+        restart
+        kill -KILL $job
+        ends 137"#,
+    );
+}
+
+#[test]
+fn files_that_have_changed_are_refused_before_any_is_cut_back() {
+    passes(
+        r#"
+        echo one > input; echo two > updated; echo three > $TMPDIR/scratch
+        start mosexec -- sh -c 'exec 3< input 4<> updated 5>> log 6< $TMPDIR/scratch; echo first >&5; echo ready
+            until [ -e over ]; do sleep 0.02; done; cat <&6 >&5; rm $TMPDIR/scratch'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        touch over
+        wait $job
+        cp log whole
+        for name in input updated log; do
+            cp $name kept
+            printf X 1<> $name
+            fails 125 "$name has changed" mosexec --restart saved
+            cp kept $name
+            cmp log whole
+        done
+        mosexec --restart saved
+        cmp log whole"#,
+    );
+}
+
+#[test]
+fn the_former_checkpoint_is_kept_if_another_fails() {
+    passes(
+        r#"
+        mkfifo fifo
+        start mosexec -- sh -c 'echo ready; until [ -e next ]; do sleep 0.02; done; exec 3< fifo; echo open; read -r line <&3'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        cp saved former
+        touch next
+        exec 8> fifo
+        await 'grep -q open out'
+        fails 1 'fifo) of process [0-9]* is a pipe to a process that is not saved' migrate $job checkpoint saved
+        cmp saved former
+        [ "$(ls -A | grep saved)" = saved ]
+        echo >&8
+        wait $job"#,
+    );
+}
+
+#[test]
+fn without_namespaces_only_a_single_process_restarts() {
+    passes(
+        r#"
+        forbidden() { unshare -Ur sh -c 'echo 0 > /proc/sys/user/max_pid_namespaces; exec "$@"' sh "$@"; }
+        save_tree
+        fails 125 'its processes need their pids' forbidden mosexec --restart saved
+        rm over out
+        start mosexec -- python3 -c 'import os, threading, time
+def wait():
+    while not os.path.exists("over"): time.sleep(0.02)
+threads = [threading.Thread(target=wait) for _ in range(20)]
+[thread.start() for thread in threads]
+print("ready", flush=True)
+[thread.join() for thread in threads]
+print("end")'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        crash
+        touch over
+        fails 0 'with new ids' forbidden mosexec --restart saved >> out
+        [ "$(echo $(cat out))" = "ready end" ]"#,
+    );
+}
+
+#[test]
+fn nothing_is_left_of_a_job_that_is_killed_while_it_is_saved_or_restarted() {
+    passes(
+        r#"
+        start mosexec -- python3 -c 'import threading
+for _ in range(300): threading.Thread(target=threading.Event().wait).start()
+print("ready", flush=True)'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        migrate $job checkpoint second & asked=$!
+        # While it makes calls for the capture all signals are blocked.
+        until grep -q 'SigBlk:.ffff' /proc/$job/status || ! kill -0 $asked; do :; done
+        crash
+        wait $asked || true
+        [ -z "$(ls -A | grep '^[.]')" ]
+        start mosexec --restart saved
+        first_child() { cut -d ' ' -f 1 /proc/$1/task/$1/children; }
+        threads() { ls /proc/$(first_child $(first_child $job))/task | wc -l; }
+        until [ $(threads 2> /dev/null) -gt 1 ]; do :; done
+        kill -KILL $job
+        wait $job || true"#,
+    );
+}
+
+#[test]
+fn a_restarted_job_belongs_to_the_cluster() {
+    let cluster = Cluster::of(2, "");
+    let (home, host) = (cluster.node(1), &cluster.node(2).name);
+    let script = format!(
+        r#"
+        await() {{ for try in $(seq 3000); do eval "$1" && return; sleep 0.02; done; echo "not: $1" >&2; exit 1; }}
+        mosexec --lock --on {host} -- sh -c 'echo $$ > pid; until [ -e over ]; do sleep 0.1; done; [ $$ = $(cat pid) ]' &
+        await '[ -s pid ]'
+        migrate $! checkpoint saved
+        touch over
+        wait $!
+        rm over
+        mosexec --lock --on {host} --restart saved &
+        await 'mosps --why $! | grep -q "on node {host};"'
+        await 'migrate $! home'
+        touch over
+        wait $!"#
+    );
+    drop(home.script(&script).ok());
+}
