@@ -36,7 +36,7 @@ pub(crate) struct Args {
     to: String,
 }
 
-/// Writes a checkpoint of process PID, which was started by mosexec, to FILE, from which
+/// Writes a checkpoint of process PID, which was started by mosexec, and of its descendants to FILE, from which
 /// mosexec --restart continues it. The process keeps running.
 #[derive(Debug, Parser)]
 #[command(name = "migrate", version, long_about = None)]

@@ -459,6 +459,10 @@ impl Tracer {
         }
         self.change_mask(tid)?;
         self.relax(tid)?;
+        if self.shortenings.is_running(tid) && self.has_signal_first(tid) {
+            // Begun anew, a wait with a mask of its own would block the signal again, and be interrupted again.
+            return self.shortenings.go_on(tid);
+        }
         let unfinished = self.shortenings.end(tid)?;
         let unfinished = self.rest_after_passing_stop(tid, unfinished)?;
         if self.keep_stopped(tid, unfinished)? {

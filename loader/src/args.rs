@@ -81,7 +81,7 @@ pub(crate) struct Args {
     /// Keep snapshots at home, so that the job outlives a host
     #[arg(long, conflicts_with = "apart", help_heading = SAFETY)]
     pub(crate) survive: bool,
-    /// Write a checkpoint of the command to FILE from time to time
+    /// Write a checkpoint of the whole job to FILE from time to time
     #[arg(long, value_name = "FILE", requires = "checkpoint_every")]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint: Option<PathBuf>,
@@ -89,7 +89,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SECONDS", requires = "checkpoint", value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint_every: Option<u64>,
-    /// Continue from the checkpoint FILE, of your own, in a new process: it runs what is in the
+    /// Continue from the checkpoint FILE, of your own: it runs what is in the
     /// file
     #[arg(long, value_name = "FILE", conflicts_with = "command")]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]

@@ -24,7 +24,10 @@ pub(super) struct PageStore {
 pub(super) fn directory() -> PathBuf {
     let chosen = std::env::var_os("TMPDIR").filter(|path| !path.is_empty());
     let on_disk = Some(PathBuf::from("/var/tmp")).filter(|path| path.is_dir());
-    chosen.map(PathBuf::from).or(on_disk).unwrap_or_else(|| "/tmp".into())
+    chosen
+        .map(PathBuf::from)
+        .or(on_disk)
+        .unwrap_or_else(|| "/tmp".into())
 }
 
 /// Splits the `bytes` from `address` on at the borders of chunks: the chunk, the offset in it, and the part of the bytes.

@@ -157,6 +157,14 @@ impl Tracer {
         }
     }
 
+    /// Whether thread `tid` is to stop for a migration, but has to receive a signal first that it does not block now.
+    pub(super) fn has_signal_first(&self, tid: i32) -> bool {
+        let pid = self.tracees.get(&tid).map_or(tid, |tracee| tracee.pid);
+        self.processes.stopping(pid).is_some()
+            && !self.is_held_for_checkpoint(pid)
+            && set::has_due_signal(tid, None)
+    }
+
     /// Handles a stop by interruption. `unfinished`: the rest of the thread's call, if that is
     /// known. Returns whether the thread stays stopped, as all of its process are to.
     pub(super) fn keep_stopped(

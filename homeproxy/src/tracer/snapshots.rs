@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
-use protocol::messages::control::{ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED};
+use protocol::messages::control::{
+    ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED,
+};
 
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
@@ -15,7 +17,15 @@ use crate::recovery::snapshot::{Snapshot, Stored};
 /// Interval at which guests are checked. An exposed one waits that long for its next snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Ends of an attempt that do not put off the next one.
-const PASSING: [&str; 7] = [SNAPSHOT, ENDED, EXECUTED, STOPPED, NO_BODY, GROUP_CHANGED, GROUP_STOPPED];
+const PASSING: [&str; 7] = [
+    SNAPSHOT,
+    ENDED,
+    EXECUTED,
+    STOPPED,
+    NO_BODY,
+    GROUP_CHANGED,
+    GROUP_STOPPED,
+];
 /// Reason why a process comes home.
 const TOO_SLOW: &str = "its snapshots take over a quarter of its time (--survive)";
 
