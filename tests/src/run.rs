@@ -266,6 +266,21 @@ impl Running {
         self.processes(program)
     }
 
+    /// Waits until a process with this name is in the system call with this number.
+    ///
+    /// # Panics
+    /// If that does not happen within the time limit; with what there is.
+    pub fn await_call(&self, name: &str, number: i64) {
+        let is_in_it = |process: &Process| {
+            let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", process.pid));
+            read("comm").is_ok_and(|comm| comm.trim_end() == name)
+                && read("syscall").is_ok_and(|call| call.starts_with(&format!("{number} ")))
+        };
+        self.await_that(&format!("call {number} of {name}"), || {
+            processes::descendants().iter().any(is_in_it)
+        });
+    }
+
     fn await_that(&self, what: &str, happened: impl Fn() -> bool) {
         while !happened() {
             assert!(

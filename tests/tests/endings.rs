@@ -20,8 +20,8 @@ fn strike(process: &Process) {
 fn ended_by(hit: impl Fn(&Running)) -> Outcome {
     let running = Running::start(&Case::script("sh", WAITING).time_limit(20), Way::Elsewhere);
     running.await_output("ready");
-    // Let `wait` begin.
-    std::thread::sleep(Duration::from_millis(100));
+    // A program that is still on its way to a lost node runs at home.
+    running.await_call("sleep", nix::libc::SYS_clock_nanosleep);
     hit(&running);
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());

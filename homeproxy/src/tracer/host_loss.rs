@@ -1,7 +1,6 @@
 //! The loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if they were in
 //! transit to it. The others end as if killed, and one of them tells its user why.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,8 +28,8 @@ pub(super) struct Loss {
     what: String,
     /// Files that may lack what guests have written last.
     incomplete: Vec<String>,
-    /// Guests that have been killed.
-    killed: HashSet<i32>,
+    /// Guests that end with the host.
+    killed: Vec<i32>,
     is_told: bool,
     next: Instant,
     deadline: Instant,
@@ -89,7 +88,7 @@ impl Tracer {
             only,
             what,
             incomplete,
-            killed: HashSet::new(),
+            killed: Vec::new(),
             is_told: false,
             next: now,
             deadline: now + QUIESCE_TIMEOUT,
@@ -112,10 +111,17 @@ impl Tracer {
                 .unwrap_or_else(|| self.processes.pids().collect());
             // Begin with the command: it is the most likely to reach its user.
             pids.sort_unstable_by_key(|pid| (*pid != self.command, *pid));
-            let waits = pids
+            let killed_before = loss.killed.len();
+            let wait = pids
                 .into_iter()
-                .filter_map(|pid| self.continue_guest(pid, &mut loss));
-            if let Some(interval) = waits.min() {
+                .filter_map(|pid| self.continue_guest(pid, &mut loss))
+                .min();
+            // Only now: the fate of a child depends on where its parent is.
+            for pid in &loss.killed[killed_before..] {
+                // ESRCH: it has ended by itself.
+                let _ = ptrace::kill(*pid, libc::SIGKILL);
+            }
+            if let Some(interval) = wait {
                 loss.next = now + interval;
                 self.losses.push(loss);
             }
@@ -149,7 +155,7 @@ impl Tracer {
 
     fn end_with_host(&mut self, pid: i32, loss: &mut Loss, why: &str) {
         tracing::debug!("process {pid} cannot be recovered: {why}");
-        loss.killed.insert(pid);
+        loss.killed.push(pid);
         if let Some(deputy) = self.job.deputies.deputy(pid) {
             // Those that share its memory end too.
             drop(deputy.recovery.take());
@@ -170,7 +176,5 @@ impl Tracer {
         loss.is_told =
             loss.is_told || user_message::write(pid, &format!("{}: {ended}{missing}", loss.what));
         self.job.mapped.release_of(pid);
-        // ESRCH: it has ended by itself.
-        let _ = ptrace::kill(pid, libc::SIGKILL);
     }
 }
