@@ -89,6 +89,7 @@ run! {
     checkpoints: "docs/checkpoints.md"
     cluster: "docs/cluster.md"
     guide: "docs/guide.md"
+    surviving: "docs/surviving.md"
     usage: "docs/usage.md"
 }
 
