@@ -42,6 +42,19 @@ pub(crate) fn is_due(thread: &Thread, temporary: Option<TemporaryMask>) -> bool 
     sets.pending & !blocked != 0
 }
 
+/// Like [`is_due`], but only for signals that the runtime has sent: a stranger's will be discarded, perhaps in another thread.
+pub(crate) fn is_sent_and_due(thread: &Thread) -> bool {
+    let process = &thread.process;
+    let is_sent = |signal: i32| {
+        let incoming = lock(&process.incoming);
+        process.holds(signal) || incoming.iter().any(|sent| sent.signal == signal)
+    };
+    sets(thread.outer).is_none_or(|sets| {
+        let due = sets.pending & !sets.blocked;
+        (1..=64).any(|signal| due & bit(signal) != 0 && is_sent(signal))
+    })
+}
+
 /// Whether a signal may be due that home does not know of, now that a call of this thread is under
 /// way. A signal that was due before the call has been delivered before it, since the thread's mask
 /// changes only between calls. So only signals that have arrived since the last check count, unless

@@ -173,7 +173,12 @@ impl Worker {
                 // Its caller would take the code for an answer, also in a process that leaves.
                 continue;
             }
-            if (answer.result == EINTR || restarts) && !signals::is_due(thread, temporary) {
+            let is_due = || match temporary {
+                None => signals::is_sent_and_due(thread),
+                // Such a call stops its thread in any case.
+                Some(_) => signals::is_due(thread, temporary),
+            };
+            if (answer.result == EINTR || restarts) && !is_due() {
                 self.has_waited |= answer.result == EINTR;
                 if thread.process.is_leaving() {
                     // The kernel's own code says whether a signal ends the call where it is
