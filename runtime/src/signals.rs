@@ -45,14 +45,16 @@ pub(crate) fn is_due(thread: &Thread, temporary: Option<TemporaryMask>) -> bool 
 /// Like [`is_due`], but only for signals that the runtime has sent: a stranger's will be discarded, perhaps in another thread.
 pub(crate) fn is_sent_and_due(thread: &Thread) -> bool {
     let process = &thread.process;
-    let is_sent = |signal: i32| {
-        let incoming = lock(&process.incoming);
-        process.holds(signal) || incoming.iter().any(|sent| sent.signal == signal)
-    };
     sets(thread.outer).is_none_or(|sets| {
         let due = sets.pending & !sets.blocked;
-        (1..=64).any(|signal| due & bit(signal) != 0 && is_sent(signal))
+        (1..=64).any(|signal| due & bit(signal) != 0 && is_sent(process, signal))
     })
+}
+
+/// Whether the runtime has sent `signal`, and the body has not taken it yet.
+fn is_sent(process: &Process, signal: i32) -> bool {
+    let incoming = lock(&process.incoming);
+    process.holds(signal) || incoming.iter().any(|sent| sent.signal == signal)
 }
 
 /// Whether a signal may be due that home does not know of, now that a call of this thread is under
@@ -262,6 +264,8 @@ const FIRST_QUEUED: i32 = 32;
 fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32) -> bool {
     let (outer, set) = match receiver {
         Some(thread) => (thread.outer, "SigPnd:"),
+        // A stranger's signal does not count: the one that is sent now takes its place.
+        None if !is_sent(process, signal) => return false,
         None => (process.outer, "ShdPnd:"),
     };
     let status = sys::proc_text::read(format!("/proc/{outer}/status")).unwrap_or_default();
