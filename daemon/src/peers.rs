@@ -53,7 +53,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
             let key = PublicKey::from_bytes(key);
             let member = lock(&daemon.members).by_key(&key).cloned();
             let member = member.context("its key is no member's")?;
-            let lane = Lane::accept(stream, &daemon.secret_with(&key)?)?;
+            let lane = wire::accept(stream, &daemon.secret_with(&key)?)?;
             answer(daemon, lane, &member, from)
         }
         Id::Lane(id) => {
@@ -70,7 +70,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
                     (Warrant::Invitation(&id), secret)
                 }
             };
-            let (mut sender, mut receiver) = Lane::accept(stream, &secret)?.split()?;
+            let (mut sender, mut receiver) = wire::accept(stream, &secret)?.split()?;
             let join: Join = wire::recv(&mut receiver)?;
             let joined = admit(daemon, &warrant, &join, from, to).unwrap_or_else(|error| {
                 tracing::warn!("node {:?} may not join: {error:#}", join.name);

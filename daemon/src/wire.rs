@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use protocol::messages::hello::{HELLO_BYTES, Id};
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use protocol::{HANDSHAKE_TIMEOUT, Kind, Lane, LaneError, Secret};
+use protocol::{HANDSHAKE_TIMEOUT, Handshake, Kind, Lane, LaneError, Secret};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -196,8 +196,17 @@ impl Unreachable {
 
 /// Connects to a node daemon and proves `secret`.
 pub(crate) fn connect(address: SocketAddr, id: Id, secret: &Secret) -> Result<Lane, Unreachable> {
-    let lane = Lane::connect_saying(&id.encode(), address, HANDSHAKE_TIMEOUT, secret);
+    let by = |handshake| Lane::connect_by(handshake, &id.encode(), address, HANDSHAKE_TIMEOUT, secret);
+    let lane = by(Handshake::Noise).or_else(|error| match error {
+        LaneError::Version { theirs, .. } if theirs == Handshake::Former as u16 => by(Handshake::Former),
+        other => Err(other),
+    });
     lane.map_err(|error| Unreachable::of(address, error))
+}
+
+/// Lets a node daemon of this or an earlier release prove `secret`.
+pub(crate) fn accept(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
+    Lane::accept_by(&[Handshake::Noise, Handshake::Former], stream, secret)
 }
 
 /// Reads the hello of a connecting node.

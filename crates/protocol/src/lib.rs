@@ -11,11 +11,9 @@
 //!  16 bytes   authentication tag (counted in the length)
 //! ```
 //!
-//! Keys are made for each connection from the job's [`Secret`] and from random bytes of both ends,
-//! one key per direction. The nonce is the number of the record in its direction and is never sent:
-//! a record that is altered, repeated, left out or moved does not open, and the connection is
-//! dropped. Whoever learns the secret later can read recorded traffic: the secret lives as long as
-//! its job, in memory only.
+//! A Noise handshake makes the keys of each connection from the job's [`Secret`] and ephemeral keys of both ends, one
+//! key per direction. The nonce is the number of the record in its direction and is never sent: a record that is
+//! altered, repeated, left out or moved does not open, and the connection is dropped.
 //!
 //! | folder or file | concept |
 //! |---|---|
@@ -43,7 +41,7 @@ pub use transport::connection::Again;
 pub use transport::frame::{
     Frame, FrameHeader, Kind, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, VERSION,
 };
-pub use transport::handshake::HANDSHAKE_TIMEOUT;
+pub use transport::handshake::{HANDSHAKE_TIMEOUT, Handshake};
 pub use transport::keepalive::SILENCE_MAX;
 pub use transport::lane::{Closer, Lane};
 pub use transport::receiver::Receiver;

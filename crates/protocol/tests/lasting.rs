@@ -272,7 +272,7 @@ fn much_under_way_in_both_directions_goes_on() {
 }
 
 /// Bytes of a handshake, both ways, and of an empty frame.
-const HANDSHAKE: u64 = 2 * (40 + EMPTY);
+const HANDSHAKE: u64 = 2 * (56 + EMPTY);
 const EMPTY: u64 = 44;
 
 #[test]
@@ -280,7 +280,7 @@ fn a_connection_that_is_lost_in_its_handshake_ends_no_lane() {
     let secret = Secret::random().expect("a secret");
     let (server, accepted) = serve(&secret);
     // The second one is lost when the client has sent its proof.
-    let lives = [HANDSHAKE + EMPTY, 100];
+    let lives = [HANDSHAKE + EMPTY, 2 * 56 + 20];
     let (way, resets) = unreliable_way_to(server, lives.into_iter());
     let (mut sender, mut receiver) = connect(way, &secret).split().expect("both halves");
     sender.send(Kind::Bind, 0).expect("a first frame");

@@ -7,7 +7,7 @@ use std::thread;
 
 use protocol::{Kind, Lane, LaneError, Secret};
 
-const HELLO_BYTES: usize = 40;
+const HELLO_BYTES: usize = 56;
 
 type Record = Vec<u8>;
 

@@ -73,10 +73,8 @@ fn admit(
     lanes_max: usize,
 ) -> Option<((Sender, Receiver), Open)> {
     // On the way from another machine a connection can be lost though the host is not.
-    let peer = stream.peer_addr();
-    let is_near = peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
     let accepted = Lane::accept(stream, &host.secret);
-    let accepted = accepted.and_then(|lane| if is_near { Ok(lane) } else { lane.last() });
+    let accepted = accepted.and_then(|lane| if lane.is_loopback() { Ok(lane) } else { lane.last() });
     let accepted = accepted.and_then(|lane| Ok((lane.shutdown_handle()?, lane.split()?)));
     let (closer, lane) = match accepted {
         Ok(halves) => halves,

@@ -36,7 +36,7 @@ use crate::transport::receiver::Receiver;
 use crate::transport::sender::Sender;
 use crate::transport::traffic::Traffic;
 
-/// Names a lasting connection: the random bytes of its client's hello.
+/// Names a lasting connection: the hash of its handshake.
 pub(crate) type Id = [u8; 32];
 
 /// Time between two attempts to connect again.

@@ -12,8 +12,7 @@ compile_error!("headers are laid out as they are in memory, which must be little
 /// First four bytes of each hello and header: `HNLA`.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"HNLA");
 
-/// Version of everything in this crate that travels. Raised with each incompatible change of a
-/// record, a header, a kind's payload or a control message.
+/// Version of records, headers and datagrams. Node daemons of different releases need the same.
 pub const VERSION: u16 = 5;
 
 /// Largest payload of one frame in bytes: 2 MiB of data and 256 KiB for what describes it.

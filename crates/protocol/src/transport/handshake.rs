@@ -1,27 +1,30 @@
 //! Beginning of a connection: versions are compared, and both sides prove that they know the
-//! secret.
+//! secret, by the Noise pattern NNpsk0.
 //!
 //! ```text
 //!   client                                server
-//!   hello, 32 random bytes      ───────▶
-//!                               ◀───────  hello, 32 random bytes
-//!   proof: first sealed record  ───────▶  opens it, or drops the connection
-//!                               ◀───────  proof: first sealed record
+//!   greeting, ephemeral key     ───────▶  drops the connection unless that proves the secret
+//!                               ◀───────  greeting, ephemeral key
+//!   first sealed record         ───────▶  shows that the client is no replay
+//!                               ◀───────  first sealed record
 //! ```
 //!
 //! A stranger learns from a server that it is one, and its version; nothing more.
+
+mod former;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use snow::resolvers::{DefaultResolver, FallbackResolver, RingResolver};
+use snow::{Builder, HandshakeState};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use crate::error::LaneError;
-use crate::transport::connection::Connection;
-use crate::transport::frame::{MAGIC, VERSION};
-use crate::transport::key_bytes::random_bytes;
+use crate::transport::connection::{Connection, Id};
+use crate::transport::frame::MAGIC;
 use crate::transport::receiver::Receiver;
 use crate::transport::seal::Keys;
 use crate::transport::secret::Secret;
@@ -31,6 +34,10 @@ use crate::transport::sender::Sender;
 /// the time a client waits to be connected.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
+const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
+const PROLOGUE: &[u8] = b"homenode lane 6";
+/// Length of each message of that pattern: a public key and a tag.
+const MESSAGE_BYTES: usize = 48;
 /// Kind of the proof; see [`Kind`](crate::Kind).
 const KIND_PROOF: u16 = 0;
 
@@ -46,68 +53,123 @@ struct Greeting {
 
 const _: () = assert!(size_of::<Greeting>() == 8);
 
-const GREETING: Greeting = Greeting {
-    magic: MAGIC,
-    version: VERSION,
-    reserved: 0,
-};
-
 /// The connection and its two directions.
 pub(crate) type Established = (Arc<Connection>, Sender, Receiver);
+
+/// Versions of the handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Handshake {
+    /// That of this release.
+    Noise = 6,
+    /// That of earlier releases, for their node daemons during an upgrade. It has no forward secrecy.
+    Former = 5,
+}
+
+impl Handshake {
+    fn greeting(self) -> Greeting {
+        Greeting {
+            magic: MAGIC,
+            version: self as u16,
+            reserved: 0,
+        }
+    }
+}
 
 /// The client's side. On failure the connection is closed.
 pub(crate) fn connect(
     stream: TcpStream,
-    secret: &Secret,
+    (secret, handshake): (&Secret, Handshake),
     deadline: Instant,
 ) -> Result<Established, LaneError> {
+    let rejected = |error| match error {
+        LaneError::Closed => LaneError::Refused("the other side rejected our proof of the secret"),
+        other => other,
+    };
     let mut link = Link::new(stream, deadline)?;
-    let ours = random()?;
-    link.write(GREETING.as_bytes(), &ours)?;
-    link.read_greeting()?;
-    let theirs = link.read_array()?;
-    let keys = Keys::derive(secret, &ours, &theirs)?;
-    let connection = Connection::new(link.stream, ours);
+    let (id, keys) = match handshake {
+        Handshake::Former => former::initiate(&mut link, secret)?,
+        Handshake::Noise => {
+            let mut noise = noise(secret, Builder::build_initiator)?;
+            link.write(handshake, &write_message(&mut noise)?)?;
+            link.read_greeting(&[handshake])?;
+            read_message(&mut noise, &link.read_array().map_err(rejected)?)?;
+            split(noise)?
+        }
+    };
+    let connection = Connection::new(link.stream, id);
     let mut sender = Sender::new(Arc::clone(&connection), keys.client_to_server);
     let mut receiver = Receiver::new(&connection, keys.server_to_client);
     sender.send_number(KIND_PROOF, 0)?;
-    match recv_proof(&mut receiver, deadline) {
-        Err(LaneError::Closed) => {
-            return Err(LaneError::Refused(
-                "the other side rejected our proof of the secret",
-            ));
-        }
-        other => other?,
-    }
+    recv_proof(&mut receiver, deadline).map_err(rejected)?;
     finish(&connection)?;
     Ok((connection, sender, receiver))
 }
 
-/// The server's side. On failure the connection is closed.
+/// The server's side, for a client with one of the `accepted` handshakes. On failure the connection is closed.
 pub(crate) fn accept(
     stream: TcpStream,
-    secret: &Secret,
+    (secret, accepted): (&Secret, &[Handshake]),
     deadline: Instant,
 ) -> Result<Established, LaneError> {
     let mut link = Link::new(stream, deadline)?;
-    match link.read_greeting() {
+    let (id, keys) = match link.read_greeting(accepted) {
+        Ok(Handshake::Former) => former::respond(&mut link, secret)?,
+        Ok(Handshake::Noise) => {
+            let mut noise = noise(secret, Builder::build_responder)?;
+            read_message(&mut noise, &link.read_array()?).inspect_err(|_| link.tell_version())?;
+            link.write(Handshake::Noise, &write_message(&mut noise)?)?;
+            split(noise)?
+        }
         Err(error @ LaneError::Version { .. }) => {
             link.tell_version();
             return Err(error);
         }
-        other => other?,
-    }
-    let theirs = link.read_array()?;
-    let ours = random()?;
-    link.write(GREETING.as_bytes(), &ours)?;
-    let keys = Keys::derive(secret, &theirs, &ours)?;
-    let connection = Connection::new(link.stream, theirs);
+        Err(error) => return Err(error),
+    };
+    let connection = Connection::new(link.stream, id);
     let mut sender = Sender::new(Arc::clone(&connection), keys.server_to_client);
     let mut receiver = Receiver::new(&connection, keys.client_to_server);
     recv_proof(&mut receiver, deadline)?;
     sender.send_number(KIND_PROOF, 0)?;
     finish(&connection)?;
     Ok((connection, sender, receiver))
+}
+
+fn noise<'a>(
+    secret: &'a Secret,
+    build: fn(Builder<'a>) -> Result<HandshakeState, snow::Error>,
+) -> Result<HandshakeState, LaneError> {
+    let resolver = FallbackResolver::new(Box::new(RingResolver), Box::new(DefaultResolver));
+    let built = PATTERN.parse().and_then(|pattern| {
+        let builder = Builder::with_resolver(pattern, Box::new(resolver));
+        build(builder.prologue(PROLOGUE)?.psk(0, &secret.0)?)
+    });
+    built.map_err(|_| LaneError::Misuse("the handshake cannot be prepared"))
+}
+
+fn write_message(noise: &mut HandshakeState) -> Result<[u8; MESSAGE_BYTES], LaneError> {
+    let mut message = [0; MESSAGE_BYTES];
+    match noise.write_message(&[], &mut message) {
+        Ok(MESSAGE_BYTES) => Ok(message),
+        _ => Err(LaneError::Misuse("no key for the handshake")),
+    }
+}
+
+fn read_message(
+    noise: &mut HandshakeState,
+    message: &[u8; MESSAGE_BYTES],
+) -> Result<(), LaneError> {
+    let read = noise.read_message(message, &mut [0; MESSAGE_BYTES]);
+    read.map(drop)
+        .map_err(|_| LaneError::Refused("the other side has another secret"))
+}
+
+/// Returns the id and the keys of a connection whose handshake is complete.
+fn split(mut noise: HandshakeState) -> Result<(Id, Keys), LaneError> {
+    let hash = noise.get_handshake_hash().first_chunk().copied();
+    let id = hash.ok_or(LaneError::Misuse("a hash that is too short"))?;
+    let (client_to_server, server_to_client) = noise.dangerously_get_raw_split();
+    Ok((id, Keys::new(&client_to_server, &server_to_client)?))
 }
 
 fn recv_proof(receiver: &mut Receiver, deadline: Instant) -> Result<(), LaneError> {
@@ -123,13 +185,6 @@ fn recv_proof(receiver: &mut Receiver, deadline: Instant) -> Result<(), LaneErro
 fn finish(connection: &Connection) -> Result<(), LaneError> {
     connection.open().map_err(|source| LaneError::Io {
         doing: "removing the handshake's time limit",
-        source,
-    })
-}
-
-fn random() -> Result<[u8; 32], LaneError> {
-    random_bytes().map_err(|source| LaneError::Io {
-        doing: "making random bytes",
         source,
     })
 }
@@ -153,16 +208,14 @@ impl Link {
         Ok(Link { stream, deadline })
     }
 
-    fn write(&mut self, greeting: &[u8], random: &[u8; 32]) -> Result<(), LaneError> {
-        let mut hello = [0; size_of::<Greeting>() + 32];
-        hello[..greeting.len()].copy_from_slice(greeting);
-        hello[greeting.len()..].copy_from_slice(random);
+    fn write(&mut self, handshake: Handshake, message: &[u8]) -> Result<(), LaneError> {
+        let hello = [handshake.greeting().as_bytes(), message].concat();
         let written = self.stream.write_all(&hello);
         written.map_err(|e| LaneError::of_stream("sending the hello", e))
     }
 
     /// Checks the version before anything that a version may change is read.
-    fn read_greeting(&mut self) -> Result<(), LaneError> {
+    fn read_greeting(&mut self, accepted: &[Handshake]) -> Result<Handshake, LaneError> {
         let bytes: [u8; size_of::<Greeting>()] = self.read_array()?;
         let Ok(greeting) = Greeting::read_from_bytes(&bytes) else {
             return Err(LaneError::Refused("short hello"));
@@ -170,16 +223,15 @@ impl Link {
         if greeting.magic != MAGIC {
             return Err(LaneError::Stranger);
         }
-        if greeting.version != VERSION {
-            return Err(LaneError::Version {
-                ours: VERSION,
-                theirs: greeting.version,
-            });
-        }
+        let is_theirs = |handshake: &&Handshake| **handshake as u16 == greeting.version;
+        let handshake = accepted.iter().find(is_theirs).ok_or(LaneError::Version {
+            ours: Handshake::Noise as u16,
+            theirs: greeting.version,
+        })?;
         if greeting.reserved != 0 {
             return Err(LaneError::Refused("hello with reserved bits set"));
         }
-        Ok(())
+        Ok(*handshake)
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], LaneError> {
@@ -215,11 +267,13 @@ impl Link {
         }
     }
 
-    /// Sends this side's version to a client of another one. Then discards the client's data
+    /// Sends this side's version to a client that is refused. Then discards the client's data
     /// (bounded): closing with unread bytes would reset the connection and lose the answer.
     fn tell_version(&mut self) {
         const DISCARDED_READS_MAX: u32 = 16;
-        let told = self.stream.write_all(GREETING.as_bytes());
+        let told = self
+            .stream
+            .write_all(Handshake::Noise.greeting().as_bytes());
         if told
             .and_then(|()| self.stream.shutdown(Shutdown::Write))
             .is_err()
@@ -242,6 +296,23 @@ mod tests {
 
     use super::*;
 
+    const SECRET: Secret = Secret([1; 32]);
+    const VERSION: u16 = Handshake::Noise as u16;
+    const GREETING: Greeting = Greeting {
+        magic: MAGIC,
+        version: VERSION,
+        reserved: 0,
+    };
+
+    /// Sends the first message of a client, as somebody could who has recorded it.
+    fn replay(client: &mut TcpStream) {
+        let mut noise = noise(&SECRET, Builder::build_initiator).unwrap();
+        client.write_all(GREETING.as_bytes()).unwrap();
+        client
+            .write_all(&write_message(&mut noise).unwrap())
+            .unwrap();
+    }
+
     fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -257,7 +328,7 @@ mod tests {
         });
         let began = Instant::now();
         let deadline = began + Duration::from_millis(200);
-        let error = accept(server, &Secret([1; 32]), deadline)
+        let error = accept(server, (&SECRET, &[Handshake::Noise]), deadline)
             .map(|_| ())
             .unwrap_err();
         assert!(
@@ -288,21 +359,37 @@ mod tests {
     #[test]
     fn stranger_without_proof_times_out_and_gets_only_the_hello() {
         let error = stranger(|client| {
-            client.write_all(GREETING.as_bytes()).unwrap();
-            client.write_all(&[0; 32]).unwrap();
+            replay(client);
             let mut answer = Vec::new();
             client.read_to_end(&mut answer).unwrap();
-            assert_eq!(answer.len(), 40);
+            assert_eq!(answer.len(), 8 + MESSAGE_BYTES);
             assert_eq!(&answer[..8], GREETING.as_bytes());
         });
         assert!(matches!(error, LaneError::TimedOut), "{error:?}");
     }
 
     #[test]
+    fn the_former_handshake_is_served_only_where_it_is_accepted() {
+        for (accepted, is_served) in [
+            (&[Handshake::Noise, Handshake::Former][..], true),
+            (&[Handshake::Noise], false),
+        ] {
+            let ((client, server), deadline) = (pair(), Instant::now() + HANDSHAKE_TIMEOUT);
+            let serving =
+                thread::spawn(move || accept(server, (&SECRET, accepted), deadline).is_ok());
+            assert_eq!(
+                connect(client, (&SECRET, Handshake::Former), deadline).is_ok(),
+                is_served
+            );
+            assert_eq!(serving.join().unwrap(), is_served);
+        }
+    }
+
+    #[test]
     fn client_of_a_silent_server_times_out() {
         let (client, _server) = pair();
         let deadline = Instant::now() + Duration::from_millis(100);
-        let error = connect(client, &Secret([1; 32]), deadline)
+        let error = connect(client, (&SECRET, Handshake::Noise), deadline)
             .map(|_| ())
             .unwrap_err();
         assert!(matches!(error, LaneError::TimedOut), "{error:?}");
@@ -343,7 +430,7 @@ mod tests {
         let (client, mut server) = pair();
         server.write_all(newer.as_bytes()).unwrap();
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let error = connect(client, &Secret([1; 32]), deadline)
+        let error = connect(client, (&SECRET, Handshake::Noise), deadline)
             .map(|_| ())
             .unwrap_err();
         assert!(
@@ -355,8 +442,7 @@ mod tests {
     #[test]
     fn record_before_the_proof_may_not_be_large() {
         let error = stranger(|client| {
-            client.write_all(GREETING.as_bytes()).unwrap();
-            client.write_all(&[0; 32]).unwrap();
+            replay(client);
             client.write_all(&41_u32.to_le_bytes()).unwrap();
         });
         assert!(

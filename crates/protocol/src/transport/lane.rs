@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::error::LaneError;
 use crate::transport::connection::{Again, Connection, End};
 use crate::transport::frame::{Frame, Kind};
-use crate::transport::handshake::{self, Established, HANDSHAKE_TIMEOUT};
+use crate::transport::handshake::{self, Established, HANDSHAKE_TIMEOUT, Handshake};
 use crate::transport::receiver::Receiver;
 use crate::transport::secret::Secret;
 use crate::transport::sender::Sender;
@@ -47,6 +47,20 @@ impl Lane {
         within: Duration,
         secret: &Secret,
     ) -> Result<Lane, LaneError> {
+        Lane::connect_by(Handshake::Noise, hello, addr, within, secret)
+    }
+
+    /// As [`connect_saying`](Self::connect_saying), with this `handshake`.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub fn connect_by(
+        handshake: Handshake,
+        hello: &[u8],
+        addr: SocketAddr,
+        within: Duration,
+        secret: &Secret,
+    ) -> Result<Lane, LaneError> {
         let connected = TcpStream::connect_timeout(&addr, within);
         let mut stream = connected.map_err(|source| LaneError::Io {
             doing: "connecting",
@@ -54,7 +68,8 @@ impl Lane {
         })?;
         let sent = stream.write_all(hello);
         sent.map_err(|error| LaneError::of_stream("sending the hello", error))?;
-        Lane::over(stream, secret)
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        handshake::connect(stream, (secret, handshake), deadline).map(Lane::of)
     }
 
     /// The client's side, on a stream that is connected already: proves that it knows the secret.
@@ -63,7 +78,8 @@ impl Lane {
     /// # Errors
     /// As [`connect`](Self::connect).
     pub fn over(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
-        handshake::connect(stream, secret, Instant::now() + HANDSHAKE_TIMEOUT).map(Lane::of)
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        handshake::connect(stream, (secret, Handshake::Noise), deadline).map(Lane::of)
     }
 
     /// The server's side, on an accepted stream: lets the client prove that it knows the secret.
@@ -73,7 +89,20 @@ impl Lane {
     /// As [`connect`](Self::connect). The connection is closed; nothing was allocated on the
     /// client's word.
     pub fn accept(stream: TcpStream, secret: &Secret) -> Result<Lane, LaneError> {
-        handshake::accept(stream, secret, Instant::now() + HANDSHAKE_TIMEOUT).map(Lane::of)
+        Lane::accept_by(&[Handshake::Noise], stream, secret)
+    }
+
+    /// As [`accept`](Self::accept), with any of these `handshakes`.
+    ///
+    /// # Errors
+    /// As [`accept`](Self::accept).
+    pub fn accept_by(
+        handshakes: &[Handshake],
+        stream: TcpStream,
+        secret: &Secret,
+    ) -> Result<Lane, LaneError> {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        handshake::accept(stream, (secret, handshakes), deadline).map(Lane::of)
     }
 
     /// Lets a client's lane last: when its TCP connection is lost it goes
@@ -108,6 +137,12 @@ impl Lane {
             sender,
             receiver,
         }
+    }
+
+    /// Whether its connection ends on this machine.
+    pub fn is_loopback(&self) -> bool {
+        let peer = self.connection.stream().0.peer_addr();
+        peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 
     /// The buffer for the next payload: see [`Sender::begin`].

@@ -358,14 +358,13 @@ mod tests {
 
     use super::*;
     use crate::transport::seal::Keys;
-    use crate::transport::secret::Secret;
 
     /// Error of a receiver for these bytes; checks that it allocated nothing for them.
     fn refusal(bytes: &[u8]) -> LaneError {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let stream = listener.accept().unwrap().0;
-        let keys = Keys::derive(&Secret([1; 32]), &[2; 32], &[3; 32]).unwrap();
+        let keys = Keys::new(&[2; 32], &[3; 32]).unwrap();
         let mut receiver = Receiver::new(&Connection::new(stream, [0; 32]), keys.client_to_server);
         peer.write_all(bytes).unwrap();
         let error = receiver.recv().unwrap_err();

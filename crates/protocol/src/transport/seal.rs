@@ -1,11 +1,9 @@
 //! Keys of one connection and the counters that make each nonce unique.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
 
 use crate::error::LaneError;
-use crate::transport::frame::{LENGTH_BYTES, TAG_BYTES, VERSION};
-use crate::transport::secret::Secret;
+use crate::transport::frame::{LENGTH_BYTES, TAG_BYTES};
 
 /// The key of one direction of one connection, with the number of its next record.
 ///
@@ -23,30 +21,21 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Derives the keys of a connection. Both ends contribute 32 random bytes, so neither can be
-    /// made to use a key twice by replaying the other.
-    pub(crate) fn derive(
-        secret: &Secret,
-        client_random: &[u8; 32],
-        server_random: &[u8; 32],
+    /// Takes the keys that a handshake has made for this connection alone.
+    pub(crate) fn new(
+        client_to_server: &[u8; 32],
+        server_to_client: &[u8; 32],
     ) -> Result<Keys, LaneError> {
-        let mut salt = [0; 64];
-        salt[..32].copy_from_slice(client_random);
-        salt[32..].copy_from_slice(server_random);
-        let extracted = Salt::new(HKDF_SHA256, &salt).extract(&secret.0);
-        let direction = |label: &'static [u8]| {
-            let info = [b"homenode lane".as_slice(), &VERSION.to_le_bytes(), label];
-            match extracted.expand(&info, &AES_256_GCM) {
-                Ok(key) => Ok(DirectionKey {
-                    key: LessSafeKey::new(UnboundKey::from(key)),
-                    records: 0,
-                }),
-                Err(_) => Err(LaneError::Refused("key derivation failed")),
-            }
+        let direction = |key: &[u8; 32]| match UnboundKey::new(&AES_256_GCM, key) {
+            Ok(key) => Ok(DirectionKey {
+                key: LessSafeKey::new(key),
+                records: 0,
+            }),
+            Err(_) => Err(LaneError::Misuse("a key of another length")),
         };
         Ok(Keys {
-            client_to_server: direction(b"client to server")?,
-            server_to_client: direction(b"server to client")?,
+            client_to_server: direction(client_to_server)?,
+            server_to_client: direction(server_to_client)?,
         })
     }
 }
@@ -108,9 +97,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_derive_the_same_keys_and_directions_differ() {
-        let secret = Secret([1; 32]);
-        let derive = || Keys::derive(&secret, &[2; 32], &[3; 32]).unwrap();
+    fn a_record_opens_in_its_direction_only() {
+        let derive = || Keys::new(&[2; 32], &[3; 32]).unwrap();
         let (mut here, mut there) = (derive(), derive());
         let mut record = b"plain".to_vec();
         let tag = here.client_to_server.seal([0; 4], &mut record).unwrap();
@@ -124,29 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn every_input_of_the_derivation_counts() {
-        let seal = |secret: u8, client: u8, server: u8| {
-            let keys = Keys::derive(&Secret([secret; 32]), &[client; 32], &[server; 32]);
-            keys.unwrap()
-                .client_to_server
-                .seal([0; 4], &mut [0; 8])
-                .unwrap()
-        };
-        let tags = [
-            seal(1, 2, 3),
-            seal(9, 2, 3),
-            seal(1, 9, 3),
-            seal(1, 2, 9),
-            seal(1, 3, 2),
-        ];
-        for (i, tag) in tags.iter().enumerate() {
-            assert!(!tags[..i].contains(tag));
-        }
-    }
-
-    #[test]
     fn a_used_up_counter_refuses() {
-        let mut keys = Keys::derive(&Secret([1; 32]), &[2; 32], &[3; 32]).unwrap();
+        let mut keys = Keys::new(&[2; 32], &[3; 32]).unwrap();
         keys.client_to_server.records = u64::MAX;
         let sealed = keys.client_to_server.seal([0; 4], &mut [0; 8]);
         assert!(matches!(sealed, Err(LaneError::Refused(_))));
