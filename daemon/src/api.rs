@@ -27,7 +27,7 @@ use crate::placement;
 use crate::program_profiles;
 use crate::slurm;
 use crate::wire::{self, Answer};
-use crate::{Daemon, STACK_BYTES, config, examine, expel, peers};
+use crate::{Daemon, STACK_BYTES, config, examine, expel, peers, revocation};
 
 /// Longest time that a tool may take to say what it wants.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -262,20 +262,14 @@ fn pass_log_on(mut receiver: protocol::Receiver, stream: &mut UnixStream) -> any
 
 /// Answers `user`, by number.
 fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<Reply> {
+    let sees_all = user == 0 || user == nix::unistd::geteuid().as_raw();
+    let may_see = |owner: u32| sees_all || owner == user;
     match request {
         Request::Status => Ok(Reply::Status(Box::new(status(daemon)?))),
         Request::Cache { clear } => Ok(Reply::Cache(crate::cache::show(daemon, clear))),
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
-        Request::Invite { seconds } => {
-            let valid = Duration::from_secs(seconds);
-            ensure!(
-                !valid.is_zero() && valid <= INVITATION_MAX,
-                "an invitation is good for 1 second to {} days",
-                INVITATION_MAX.as_secs() / (24 * 3600)
-            );
-            let token = lock(&daemon.invitations).invite(valid, Instant::now())?;
-            Ok(Reply::Invitation(token.to_string()))
-        }
+        Request::Invite { seconds } => invite(daemon, seconds, false),
+        Request::InviteHost { seconds } => invite(daemon, seconds, true),
         Request::Place {
             executable,
             arguments,
@@ -291,7 +285,9 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 &context,
             ))
         }
-        Request::Why { pid } => Ok(Reply::Why(balancer::explain(daemon, pid))),
+        Request::Why { pid } => Ok(Reply::Why(
+            balancer::explain(daemon, pid).filter(|_| balancer::owner(pid).is_some_and(may_see)),
+        )),
         Request::Ran { runs } => {
             program_profiles::learn(daemon, &runs);
             Ok(Reply::Done)
@@ -303,9 +299,10 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             let (node, lost) = (node.context("there is no such node")?, lost_ms as f64 / 1e3);
             daemon.counters.recoveries.add(1);
             daemon.counters.lost_ms.add(lost_ms);
-            daemon.event(&format!(
-                "process {pid} has outlived node {node}, and repeats {lost:.1} s of work"
-            ));
+            daemon.event_of(
+                Some(user),
+                &format!("process {pid} has outlived node {node}, and repeats {lost:.1} s of work"),
+            );
             Ok(Reply::Done)
         }
         Request::Drain { closed } => {
@@ -322,31 +319,32 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             let left = expel::all(daemon, Duration::from_secs(seconds)).err();
             Ok(left.map_or(Reply::Done, Reply::Guests))
         }
-        Request::Events => Ok(Reply::Events(
-            lock(&daemon.events).iter().cloned().collect(),
-        )),
+        Request::Events => {
+            let events = lock(&daemon.events);
+            let shown = events.iter().filter(|event| event.user.is_none_or(may_see));
+            Ok(Reply::Events(shown.cloned().collect()))
+        }
         Request::Web => {
             let page = daemon.web.as_ref().context(
                 "this node has no web page: set web = \"127.0.0.1:9747\" in its configuration, and start mosd again",
             )?;
             Ok(Reply::Web(page.url(daemon.config.own_address())))
         }
-        Request::Guests => Ok(Reply::Guests(guests::list(daemon))),
-        Request::Revoke { node } => {
-            let key = lock(&daemon.members)
-                .by_name(&node)
-                .map(|member| member.key);
-            let key = key.with_context(|| format!("there is no node {node}"))?;
-            ensure!(
-                key != daemon.me,
-                "a node does not revoke itself; mosctl leave"
-            );
-            daemon.change_member(&key, |member| member.membership = Membership::Revoked)?;
-            daemon.event(&format!(
-                "node {node} was revoked: its key is refused from now on"
-            ));
+        Request::Guests => {
+            let mut guests = guests::list(daemon);
+            // They belong to users of other nodes.
+            for guest in guests.iter_mut().filter(|_| !sees_all) {
+                guest.command = "[guest]".to_owned();
+            }
+            Ok(Reply::Guests(guests))
+        }
+        Request::Revoke {
+            node,
+            with_admitted,
+        } => {
+            let revoked = revocation::revoke(daemon, &node, with_admitted)?;
             tell_others(daemon);
-            Ok(Reply::Done)
+            Ok(Reply::Revoked(revoked))
         }
         Request::Leave if let Some(original) = peers::original(daemon) => {
             // Its membership is that of the node there.
@@ -370,6 +368,24 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
         Request::Stop => Ok(Reply::Done),
         Request::Start { .. } | Request::Hold => bail!("this is answered elsewhere"),
     }
+}
+
+fn invite(daemon: &Daemon, seconds: u64, host_only: bool) -> anyhow::Result<Reply> {
+    daemon.check_is_full_member()?;
+    let valid = Duration::from_secs(seconds);
+    ensure!(
+        !valid.is_zero() && valid <= INVITATION_MAX,
+        "an invitation is good for 1 second to {} days",
+        INVITATION_MAX.as_secs() / (24 * 3600)
+    );
+    if host_only && let Some(older) = status(daemon)?.nodes.iter().find(|node| !node.signs) {
+        bail!(
+            "node {} is of an earlier release, and would take a host-only node for a full member: upgrade or revoke it first",
+            older.name
+        );
+    }
+    let token = lock(&daemon.invitations).invite(valid, host_only, Instant::now())?;
+    Ok(Reply::Invitation(token.to_string()))
 }
 
 /// Notifies as many nodes as possible within [`LEAVE_TIME`]; they spread the news.
@@ -409,7 +425,14 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
             let age = known.map(|(_, taken)| taken.elapsed().as_secs_f64());
             let runtimes = lock(&daemon.runtimes);
             let guests_of = runtimes.iter().filter(|_| is_own);
+            let proven = members.proven(&member.key);
+            let admitter = proven.and_then(|entry| members.entry(&entry.admitted_by()?));
             Node {
+                host_only: members.is_host_only(&member.key),
+                signs: proven.is_some_and(|entry| entry.signs()),
+                admitted_by: admitter.map(|admitter| admitter.name.clone()),
+                admitter_revoked: admitter
+                    .is_some_and(|admitter| admitter.membership == Membership::Revoked),
                 name: member.name.clone(),
                 key: member.key.to_string(),
                 address: member.address,

@@ -524,18 +524,21 @@ impl Mover {
             .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;
         let why = placement::words(&daemon, from, &order.decision);
-        let what = format!("{}[{pid}]", process.name);
+        let (what, user) = (format!("{}[{pid}]", process.name), owner(pid).unwrap_or(0));
         let done = self.done.clone();
         let started = sys::thread::spawn("migrate", STACK_BYTES, move || {
             let moved = migrate(proxy, pid, &to_name, &why);
             daemon.counters.moved(reason, moved.is_ok());
             let way = format!("{from_name} → {to_name}");
-            daemon.event(&match &moved {
-                Ok(()) => format!("{what} moved {way}: {why}"),
-                Err(error) => {
-                    format!("{what} could not move {way}: {error:#}; tried because {why}")
-                }
-            });
+            daemon.event_of(
+                Some(user),
+                &match &moved {
+                    Ok(()) => format!("{what} moved {way}: {why}"),
+                    Err(error) => {
+                        format!("{what} could not move {way}: {error:#}; tried because {why}")
+                    }
+                },
+            );
             // Fails if the daemon ends.
             let _ = done.send((pid, moved.is_ok()));
         });
@@ -575,7 +578,7 @@ pub(crate) fn migrate(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Resu
 }
 
 /// The user of process `pid`, if it lives.
-fn owner(pid: i32) -> Option<u32> {
+pub(crate) fn owner(pid: i32) -> Option<u32> {
     let found = fs::metadata(format!("/proc/{pid}"));
     found.ok().map(|found| found.uid())
 }

@@ -21,9 +21,9 @@ use anyhow::{Context, bail, ensure};
 use protocol::messages::hello::Id;
 use sys::thread::lock;
 
+use crate::admission::{self, Asked, NewNode};
 use crate::config::Peer;
 use crate::members::Membership;
-use crate::peers::{self, Asked, NewNode};
 use crate::shared_secret::SharedSecret;
 use crate::wire::{self, Unreachable};
 use crate::{Daemon, STACK_BYTES};
@@ -59,7 +59,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>, secret: &SharedSecret) {
             let outcome = match asked {
                 Ok(Asked::Itself) => Outcome::Itself,
                 Ok(Asked::Welcome(members)) => {
-                    daemon.take_in(members);
+                    daemon.take_in(None, members);
                     is_alone = false;
                     Outcome::Met
                 }
@@ -165,7 +165,7 @@ fn ask(daemon: &Daemon, secret: &SharedSecret, address: SocketAddr) -> anyhow::R
         }
         connected => connected?,
     };
-    peers::ask_to_join(
+    admission::ask_to_join(
         lane,
         address,
         NewNode {

@@ -1,10 +1,14 @@
-//! Identity of a node: a key pair, and the secret shared by two nodes that know each other's public
+//! Identity of a node: a key pair, its signatures, and the secret shared by two nodes that know each other's public
 //! key.
 
 use std::fmt;
 
 use anyhow::{Context, ensure};
 use cluster::load::NodeId;
+use curve25519_dalek::scalar::clamp_integer;
+use curve25519_dalek::{EdwardsPoint, MontgomeryPoint, Scalar};
+use ed25519_dalek::hazmat::{ExpandedSecretKey, raw_sign};
+use ed25519_dalek::{Sha512, VerifyingKey};
 use protocol::Secret;
 use protocol::transport::key_bytes::{from_hex, random_bytes, write_hex};
 use serde::{Deserialize, Serialize};
@@ -32,6 +36,17 @@ impl PublicKey {
         let mut first = [0; 8];
         first.copy_from_slice(&digest[..8]);
         NodeId(u64::from_le_bytes(first))
+    }
+
+    /// Whether the owner of this key has [signed](NodeKey::sign) `message`.
+    pub(crate) fn has_signed(&self, message: &[u8], signature: &Signature) -> bool {
+        let signature = ed25519_dalek::Signature::from_components(signature.0.0, signature.1.0);
+        let point = MontgomeryPoint(self.0).to_edwards(0);
+        point.is_some_and(|point| {
+            VerifyingKey::from(point)
+                .verify_strict(message, &signature)
+                .is_ok()
+        })
     }
 }
 
@@ -63,6 +78,10 @@ impl TryFrom<String> for PublicKey {
     }
 }
 
+/// The halves of an Ed25519 signature, each written like a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Signature(PublicKey, PublicKey);
+
 /// A node's private key. Never leaves the node.
 pub struct NodeKey(StaticSecret);
 
@@ -92,6 +111,29 @@ impl NodeKey {
     /// The public half.
     pub fn public(&self) -> PublicKey {
         PublicKey(x25519_dalek::PublicKey::from(&self.0).to_bytes())
+    }
+
+    /// Signs `message` with the Ed25519 form of this key, as XEdDSA converts it: so keys of earlier releases can sign.
+    pub(crate) fn sign(&self, message: &[u8]) -> Signature {
+        let mut scalar = Scalar::from_bytes_mod_order(clamp_integer(self.0.to_bytes()));
+        // The public key does not tell the sign of its Edwards point: all take the positive one.
+        if EdwardsPoint::mul_base(&scalar).compress().0[31] & 0x80 != 0 {
+            scalar = -scalar;
+        }
+        let public = VerifyingKey::from(EdwardsPoint::mul_base(&scalar));
+        let hash_prefix = blake3::derive_key("homenode signature nonce v1", self.0.as_bytes());
+        let signature = raw_sign::<Sha512>(
+            &ExpandedSecretKey {
+                scalar,
+                hash_prefix,
+            },
+            message,
+            &public,
+        );
+        Signature(
+            PublicKey(*signature.r_bytes()),
+            PublicKey(*signature.s_bytes()),
+        )
     }
 
     /// The secret that this node shares with that one, and no other (X25519, RFC 7748): whoever has
@@ -133,6 +175,19 @@ mod tests {
         assert_eq!(ab, b.shared_with(&a.public()).unwrap().to_hex());
         assert_ne!(ab, c.shared_with(&a.public()).unwrap().to_hex());
         assert_ne!(ab, a.shared_with(&c.public()).unwrap().to_hex());
+    }
+
+    #[test]
+    fn a_signature_holds_for_its_key_and_message_only() {
+        let keys: Vec<NodeKey> = (1..=16)
+            .map(|byte| NodeKey(StaticSecret::from([byte * 8; 32])))
+            .collect();
+        for pair in keys.windows(2) {
+            let signature = pair[0].sign(b"entry");
+            assert!(pair[0].public().has_signed(b"entry", &signature));
+            assert!(!pair[0].public().has_signed(b"other", &signature));
+            assert!(!pair[1].public().has_signed(b"entry", &signature));
+        }
     }
 
     #[test]

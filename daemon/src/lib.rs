@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `config.rs` | the configuration file |
 //! | `identity.rs`, `token.rs`, `shared_secret.rs` | keys, invitations, the secret that admits nodes without one |
+//! | `admission.rs`, `revocation.rs` | letting nodes in, and shutting them out |
 //! | `members.rs`, `state.rs` | the list of members; everything that survives a restart |
 //! | `discovery.rs` | finding the configured peers |
 //! | `slurm.rs` | the nodes of a Slurm job, and clusters that last as long as one uses them |
@@ -25,6 +26,7 @@
 //! own. Only SIGTERM, which may announce the end of the machine, sends guests home first.
 #![forbid(unsafe_code)]
 
+pub mod admission;
 mod api;
 mod balancer;
 mod cache;
@@ -45,7 +47,7 @@ pub mod members;
 mod metrics;
 mod node_permissions;
 mod own_address;
-pub mod peers;
+mod peers;
 mod placement;
 mod port;
 mod process_samples;
@@ -66,7 +68,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use cluster::link_table::LinkTable;
 use cluster::load::NodeId;
 use cluster::program::Learned;
@@ -83,6 +85,7 @@ pub use crate::examine::version;
 use crate::fast_clocks::FastClocks;
 use crate::gossip::View;
 use crate::identity::{NodeKey, PublicKey};
+use crate::members::proof::Entry;
 use crate::members::{Member, Members};
 use crate::metrics::Counters;
 pub use crate::port::listen;
@@ -185,11 +188,15 @@ impl Daemon {
         }
     }
 
-    /// Learns what another node knows of members.
-    fn take_in(&self, entries: Vec<Member>) {
+    /// Learns what another node knows of members; `sender`: its key, or `None` if it has proved the shared secret.
+    fn take_in(&self, sender: Option<&PublicKey>, entries: Vec<Entry>) {
         let mut members = lock(&self.members);
         let before = members.clone();
-        if !members.merge(entries) {
+        let is_new = match sender {
+            Some(sender) => members.merge(sender, entries),
+            None => members.merge_trusted(entries),
+        };
+        if !(members.sign_own(&self.key) || is_new) {
             return;
         }
         revocation::enforce(self, &before, &members);
@@ -208,12 +215,21 @@ impl Daemon {
     ) -> anyhow::Result<()> {
         let mut members = lock(&self.members);
         let mut changed = members.clone();
-        changed.change(key, change);
+        changed.change(&self.key, key, change);
         self.state.save(&changed)?;
         revocation::enforce(self, &members, &changed);
         *members = changed;
         drop(members);
         self.list_changed.notify_one();
+        Ok(())
+    }
+
+    /// Refuses what a host-only node may not do. The other nodes would ignore it.
+    fn check_is_full_member(&self) -> anyhow::Result<()> {
+        ensure!(
+            !lock(&self.members).is_host_only(&self.me),
+            "this node has joined as host-only: it runs guests, and can neither invite, revoke nor send guests; use another node"
+        );
         Ok(())
     }
 
@@ -223,6 +239,11 @@ impl Daemon {
     }
 
     fn event(&self, what: &str) {
+        self.event_of(None, what);
+    }
+
+    /// Records an event that only `user` and root may see; `None`: everybody.
+    fn event_of(&self, user: Option<u32>, what: &str) {
         tracing::info!("{what}");
         let mut events = lock(&self.events);
         if events.len() >= EVENTS_MAX {
@@ -233,6 +254,7 @@ impl Daemon {
             number,
             at: unix_seconds(),
             what: what.to_owned(),
+            user,
         });
     }
 }
@@ -353,6 +375,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
         job,
         config,
     });
+    daemon.take_in(None, Vec::new());
     daemon.event("the daemon has started");
     if let Some(said) = said {
         daemon.event(&said);

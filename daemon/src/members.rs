@@ -1,16 +1,20 @@
 //! The list of members: names, keys and addresses. Each node has all of it, and any two lists can
 //! be merged in any order with the same result.
 
-use std::collections::BTreeMap;
+mod authority;
+pub mod proof;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 
 use anyhow::ensure;
 use cluster::load::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::PublicKey;
+use crate::identity::{NodeKey, PublicKey};
+use proof::{Entry, Terms};
 
-/// Most entries of a list, those of nodes that have left included: the whole list, at most 320 bytes
+/// Most entries of a list, those of nodes that have left included: the whole list, at most 900 bytes
 /// for each as JSON, fits a message between daemons.
 pub const MEMBERS_MAX: usize = 6000;
 /// Longest name in bytes.
@@ -30,7 +34,6 @@ pub enum Membership {
 
 /// One member's entry, the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct Member {
     /// Whether it belongs to the cluster.
     pub membership: Membership,
@@ -59,69 +62,153 @@ impl Member {
 /// All nodes that are or were members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Members {
-    entries: BTreeMap<PublicKey, Member>,
+    /// In the order in which this node has learned of them, so each follows the node that has admitted it.
+    entries: Vec<Entry>,
+    /// Position of each key.
+    positions: BTreeMap<PublicKey, usize>,
+    /// Position of the member that has each name: the first one to claim it.
+    names: HashMap<String, usize>,
     digest: u64,
 }
 
 impl Members {
-    /// Merges the entries of another node or a file; true if anything is new. Entries that no node
-    /// makes are ignored.
-    pub fn merge(&mut self, entries: impl IntoIterator<Item = Member>) -> bool {
+    /// Merges entries without checking their proofs: those of this node's own file, or of the member that lets it join.
+    /// Returns whether anything is new.
+    pub fn merge_trusted(&mut self, entries: impl IntoIterator<Item = impl Into<Entry>>) -> bool {
+        let entries = entries.into_iter().take(MEMBERS_MAX).map(Into::into);
+        let named = entries.filter(|entry: &Entry| check_name(&entry.member.name).is_ok());
+        let changed = named.fold(false, |changed, entry| self.put(entry) | changed);
+        self.refresh();
+        changed
+    }
+
+    /// Merges what the member `sender` has sent, as far as it is [authorised](authority). Returns whether anything is new.
+    pub(crate) fn merge(&mut self, sender: &PublicKey, entries: Vec<Entry>) -> bool {
+        let Some(sender) = self
+            .by_key(sender)
+            .and_then(|member| self.proven(&member.key))
+            .cloned()
+        else {
+            return false;
+        };
+        // New nodes first: they may have signed changes of the others.
+        let entries = entries.into_iter().take(MEMBERS_MAX);
+        let (known, new): (Vec<_>, Vec<_>) =
+            entries.partition(|entry| self.positions.contains_key(&entry.member.key));
         let mut changed = false;
-        for entry in entries.into_iter().take(MEMBERS_MAX) {
-            changed |= self.take_in(entry);
+        for entry in new.into_iter().chain(known) {
+            if self.is_news(&entry)
+                && let Some(entry) = authority::check(self, &sender, entry)
+            {
+                changed |= self.put(entry);
+            }
         }
         if changed {
-            self.digest = self.calculate_digest();
+            self.refresh();
         }
         changed
     }
 
-    fn take_in(&mut self, entry: Member) -> bool {
-        if check_name(&entry.name).is_err() {
-            return false;
-        }
-        match self.entries.get(&entry.key) {
-            Some(known) if !entry.replaces(known) => false,
-            None if self.entries.len() >= MEMBERS_MAX => false,
-            _ => {
-                self.entries.insert(entry.key, entry);
-                true
-            }
-        }
+    fn is_news(&self, entry: &Entry) -> bool {
+        self.proven(&entry.member.key)
+            .map_or(self.entries.len() < MEMBERS_MAX, |known| {
+                let gains_signature = entry.member == known.member
+                    && entry.is_self_signed()
+                    && !known.is_self_signed();
+                gains_signature
+                    || entry.member.name == known.member.name
+                        && entry.member.replaces(&known.member)
+            })
     }
 
-    /// Changes the entry of this key; `false` if there is none.
-    pub fn change(&mut self, key: &PublicKey, change: impl FnOnce(&mut Member)) -> bool {
-        let Some(member) = self.entries.get_mut(key) else {
+    /// Adds or replaces an entry, if it is news. The admission that was seen first stays.
+    fn put(&mut self, entry: Entry) -> bool {
+        if !self.is_news(&entry) {
             return false;
-        };
-        change(member);
-        // The entry of another node can have any revision.
-        member.revision = member.revision.saturating_add(1);
-        self.digest = self.calculate_digest();
+        }
+        match self.positions.get(&entry.member.key) {
+            Some(at) => {
+                (self.entries[*at].member, self.entries[*at].proof.change) =
+                    (entry.member, entry.proof.change)
+            }
+            None => {
+                self.positions.insert(entry.member.key, self.entries.len());
+                self.entries.push(entry);
+            }
+        }
         true
     }
 
-    /// All entries.
+    /// Adds a node that `signer` lets in, or lets it in again. Its name is not checked.
+    pub(crate) fn admit(&mut self, signer: &NodeKey, member: Member, terms: Terms) {
+        self.put(Entry::admitted(signer, member, terms));
+        self.refresh();
+    }
+
+    /// Changes the entry of this key, if there is one, in the name of `signer`.
+    pub(crate) fn change(
+        &mut self,
+        signer: &NodeKey,
+        key: &PublicKey,
+        change: impl FnOnce(&mut Member),
+    ) {
+        if let Some(entry) = self.positions.get(key).map(|at| &mut self.entries[*at]) {
+            change(&mut entry.member);
+            // The entry of another node can have any revision.
+            entry.member.revision = entry.member.revision.saturating_add(1);
+            entry.sign(signer);
+            self.refresh();
+        }
+    }
+
+    /// Signs the entry of the node with this `key`, if another node has made it. Returns whether it had to.
+    pub(crate) fn sign_own(&mut self, key: &NodeKey) -> bool {
+        let is_due = |at: &usize| {
+            let own = &self.entries[*at];
+            own.member.membership == Membership::Member && !own.is_self_signed()
+        };
+        match self.positions.get(&key.public()).copied().filter(is_due) {
+            // The revision stays: the entry of a peer, which sees this node's address, is to be newer.
+            Some(at) if self.entries[at].member.address.is_none() => self.entries[at].sign(key),
+            Some(_) => self.change(key, &key.public(), |_| ()),
+            None => return false,
+        }
+        true
+    }
+
+    /// All entries with their proofs, in this node's order.
+    pub fn all_proven(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// The entry of this key with its proof, whether it belongs to the cluster or not.
+    pub(crate) fn proven(&self, key: &PublicKey) -> Option<&Entry> {
+        self.positions.get(key).map(|at| &self.entries[*at])
+    }
+
+    /// All entries, by key.
     pub fn entries(&self) -> impl Iterator<Item = &Member> {
-        self.entries.values()
+        self.positions.values().map(|at| &self.entries[*at].member)
     }
 
     /// Members that belong to the cluster, by key.
     pub fn present(&self) -> impl Iterator<Item = &Member> {
-        let is_member = |member: &&Member| member.membership == Membership::Member;
-        self.entries.values().filter(is_member)
+        self.entries().filter(|member| self.is_present(member))
+    }
+
+    fn is_present(&self, member: &Member) -> bool {
+        self.by_name(&member.name)
+            .is_some_and(|holder| holder.key == member.key)
     }
 
     /// The entry of this key, whether it belongs to the cluster or not.
     pub fn entry(&self, key: &PublicKey) -> Option<&Member> {
-        self.entries.get(key)
+        self.proven(key).map(|entry| &entry.member)
     }
 
     /// The member with this key.
     pub fn by_key(&self, key: &PublicKey) -> Option<&Member> {
-        self.present().find(|member| member.key == *key)
+        self.entry(key).filter(|member| self.is_present(member))
     }
 
     /// The member with this name in gossip.
@@ -129,24 +216,53 @@ impl Members {
         self.present().find(|member| member.key.node_id() == id)
     }
 
-    /// The member with this name. Of two that joined at different nodes at the same moment with the
-    /// same name, the earlier.
+    /// The member with this name.
     pub fn by_name(&self, name: &str) -> Option<&Member> {
-        let named = self.present().filter(|member| member.name == name);
-        named.min_by_key(|member| (member.joined, member.key))
+        self.names.get(name).map(|at| &self.entries[*at].member)
     }
 
-    /// Short for the whole list: equal lists have equal digests.
+    /// Whether the node with this key was admitted only to run guests.
+    pub(crate) fn is_host_only(&self, key: &PublicKey) -> bool {
+        self.proven(key).is_some_and(Entry::is_host_only)
+    }
+
+    /// Returns the members that the nodes `roots` have admitted, directly or through others than `spared`.
+    pub(crate) fn admitted_through(&self, roots: &[PublicKey], spared: &PublicKey) -> Vec<&Member> {
+        let mut line: HashSet<PublicKey> = roots.iter().copied().collect();
+        let descends = |entry: &&Entry| {
+            let by_line = entry.admitted_by().is_some_and(|by| line.contains(&by));
+            by_line && entry.member.key != *spared && line.insert(entry.member.key)
+        };
+        let members = self
+            .entries
+            .iter()
+            .filter(descends)
+            .map(|entry| &entry.member);
+        members
+            .filter(|member| member.membership == Membership::Member)
+            .collect()
+    }
+
+    /// Short for the whole list: equal lists have equal digests. Proofs do not count, since earlier releases have none.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    fn calculate_digest(&self) -> u64 {
-        let entries: Vec<&Member> = self.entries.values().collect();
-        let text = serde_json::to_vec(&entries).unwrap_or_default();
+    fn refresh(&mut self) {
+        let members = self
+            .entries
+            .iter()
+            .map(|entry| &entry.member)
+            .enumerate()
+            .rev();
+        let members = members.filter(|(_, member)| member.membership == Membership::Member);
+        self.names = members
+            .map(|(at, member)| (member.name.clone(), at))
+            .collect();
+        let text = serde_json::to_vec(&Vec::from_iter(self.entries())).unwrap_or_default();
         let mut first = [0; 8];
         first.copy_from_slice(&blake3::hash(&text).as_bytes()[..8]);
-        u64::from_le_bytes(first)
+        self.digest = u64::from_le_bytes(first);
     }
 }
 
@@ -195,8 +311,9 @@ mod tests {
             Just(Membership::Left),
             Just(Membership::Revoked)
         ];
-        (0..4_u8, 0..3_u64, membership, "[ab]")
-            .prop_map(|(key, revision, membership, name)| member(key, revision, membership, &name))
+        (0..4_u8, 0..3_u64, membership).prop_map(|(key, revision, membership)| {
+            member(key, revision, membership, ["a", "b"][usize::from(key % 2)])
+        })
     }
 
     proptest! {
@@ -205,32 +322,32 @@ mod tests {
             entries in proptest::collection::vec(any_member(), 0..20), turn in 0..20_usize
         ) {
             let mut one = Members::default();
-            one.merge(entries.clone());
+            one.merge_trusted(entries.clone());
             let mut other = Members::default();
             let turn = turn % entries.len().max(1);
-            other.merge(entries[turn..].iter().rev().cloned());
-            other.merge(entries[..turn].to_vec());
+            other.merge_trusted(entries[turn..].iter().rev().cloned());
+            other.merge_trusted(entries[..turn].to_vec());
             prop_assert_eq!(one.digest(), other.digest());
-            prop_assert_eq!(&one, &other);
-            prop_assert!(!one.merge(entries));
+            prop_assert!(one.entries().eq(other.entries()));
+            prop_assert!(!one.merge_trusted(entries));
         }
     }
 
     #[test]
     fn a_revoked_key_stays_revoked() {
         let mut members = Members::default();
-        members.merge([member(1, 1, Membership::Revoked, "a")]);
-        assert!(!members.merge([member(1, 9, Membership::Member, "a")]));
+        members.merge_trusted([member(1, 1, Membership::Revoked, "a")]);
+        assert!(!members.merge_trusted([member(1, 9, Membership::Member, "a")]));
         assert!(members.by_name("a").is_none());
         assert!(members.by_key(&PublicKey::from_bytes([1; 32])).is_none());
     }
 
     #[test]
-    fn the_earlier_of_two_has_the_name() {
+    fn the_first_to_claim_a_name_has_it() {
         let mut members = Members::default();
-        members.merge([2, 1].map(|key| member(key, 1, Membership::Member, "twin")));
+        members.merge_trusted([2, 1].map(|key| member(key, 1, Membership::Member, "twin")));
         let found = members.by_name("twin").map(|member| member.joined);
-        assert_eq!(found, Some(1));
+        assert_eq!((found, members.present().count()), (Some(2), 1));
     }
 
     #[test]

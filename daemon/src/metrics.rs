@@ -528,7 +528,7 @@ mod tests {
             address: None,
         };
         let mut members = Members::default();
-        members.merge([
+        members.merge_trusted([
             member(1, Membership::Member),
             member(2, Membership::Member),
             member(3, Membership::Member),

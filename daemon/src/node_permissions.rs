@@ -52,7 +52,10 @@ fn is_in<'a>(lists: &[Option<HashSet<&'a str>>], name: &'a str) -> bool {
 /// Nodes on which processes of user `uid` may run, in a job that names the nodes `of_job`; `None`:
 /// all. Unknown names are ignored: a job can send anything.
 pub(crate) fn nodes(daemon: &Daemon, uid: u32, of_job: Option<&[String]>) -> Option<Arc<[NodeId]>> {
-    let of_user = of_user(&daemon.config, &daemon.names, uid);
+    let of_user = match daemon.check_is_full_member() {
+        Ok(()) => of_user(&daemon.config, &daemon.names, uid),
+        Err(_) => Some(&[][..]),
+    };
     let lists = [of_user, of_job].map(|list| Some(list?.iter().map(String::as_str).collect()));
     if lists.iter().all(Option::is_none) {
         return None;
@@ -69,6 +72,7 @@ pub(crate) fn nodes(daemon: &Daemon, uid: u32, of_job: Option<&[String]>) -> Opt
 /// # Errors
 /// Not, by the configuration.
 pub(crate) fn check(daemon: &Daemon, uid: u32, node: &str) -> anyhow::Result<()> {
+    daemon.check_is_full_member()?;
     let of_user = of_user(&daemon.config, &daemon.names, uid);
     let may = of_user.is_none_or(|nodes| nodes.iter().any(|own| own == node));
     ensure!(

@@ -12,22 +12,22 @@ use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::transport::key_bytes::to_hex;
 use sys::thread::lock;
 
-use crate::gossip::HEARD_LATELY;
 use crate::identity::PublicKey;
-use crate::members::{MEMBERS_MAX, Member, Members, Membership, check_name};
-use crate::wire::{self, Answer, Join, Joined, Question, Unreachable, Who};
-use crate::{Daemon, STACK_BYTES, examine, link_probes, runtimes, unix_milliseconds, unix_seconds};
+use crate::members::Member;
+use crate::members::proof::{Entry, Proof};
+use crate::wire::{self, Answer, Question, Unreachable, Who};
+use crate::{Daemon, STACK_BYTES, admission, examine, link_probes, runtimes, unix_milliseconds};
 
 /// Connections that are served at once. Another node has one for each of its jobs that has guests here,
 /// as long as they are; a stranger is served for [`protocol::HANDSHAKE_TIMEOUT`]. Jobs that run are not affected.
-const PEERS: Serving = Serving {
+pub(crate) const PEERS: Serving = Serving {
     name: "peer",
     stack_bytes: STACK_BYTES,
     at_once: 4096,
     of_one_address: 1024,
 };
 /// Longest time that an answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves all connections, each on a thread of its own.
 pub(crate) fn listen(daemon: &Arc<Daemon>, listener: &TcpListener) {
@@ -60,166 +60,8 @@ fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
             // Let the job decide: it has the secret of this lane.
             node::api::lanes::hand_over(&to_hex(&id), &stream)
         }
-        Id::Invitation(id) => {
-            let shared = daemon.shared.as_ref().filter(|shared| shared.id() == id);
-            let (warrant, secret) = match shared {
-                Some(shared) => (Warrant::Shared, shared.secret()),
-                None => {
-                    let secret = lock(&daemon.invitations).secret(&id);
-                    let secret = secret.context("there is no such invitation")?;
-                    (Warrant::Invitation(&id), secret)
-                }
-            };
-            let (mut sender, mut receiver) = wire::accept(stream, &secret)?.split()?;
-            let join: Join = wire::recv(&mut receiver)?;
-            let joined = admit(daemon, &warrant, &join, from, to).unwrap_or_else(|error| {
-                tracing::warn!("node {:?} may not join: {error:#}", join.name);
-                Joined::Refused(format!("{error:#}"))
-            });
-            wire::send(&mut sender, &joined)
-        }
+        Id::Invitation(id) => admission::serve(daemon, stream, &id, [from, to]),
     }
-}
-
-/// Proof with which a node asks to be let in.
-enum Warrant<'a> {
-    /// An invitation, which is spent then.
-    Invitation(&'a [u8; 32]),
-    /// The secret that all nodes have.
-    Shared,
-}
-
-/// Makes a node a member.
-fn admit(
-    daemon: &Daemon,
-    warrant: &Warrant<'_>,
-    join: &Join,
-    from: IpAddr,
-    to: IpAddr,
-) -> anyhow::Result<Joined> {
-    if let Warrant::Invitation(invitation) = warrant {
-        lock(&daemon.invitations).check(invitation, Instant::now())?;
-    }
-    check_name(&join.name)?;
-    if join.key == daemon.me {
-        return Ok(Joined::Itself);
-    }
-    let address = (join.address.unwrap_or(from), join.port).into();
-    let view = lock(&daemon.view).clone();
-    let is_alive = |member: &Member| view.alive.contains(&member.key.node_id());
-    let mut members = lock(&daemon.members);
-    let mut former = None;
-    if let Warrant::Shared = warrant {
-        if is_known(&members, join, address, is_alive) {
-            return Ok(Joined::Welcome(members.entries().cloned().collect()));
-        }
-        // Soon after a start no node has been heard from.
-        let is_early = daemon.began.elapsed() < HEARD_LATELY;
-        let now = Instant::now();
-        let may_live = |member: &Member| is_early || view.was_heard(member.key.node_id(), now);
-        former = self::former(&members, join, &daemon.me, may_live, unix_seconds());
-    }
-    let mut changed = with_new(&members, join, address, former, unix_seconds())?;
-    if let Warrant::Invitation(invitation) = warrant {
-        lock(&daemon.invitations).take(invitation, &join.name, Instant::now())?;
-    }
-    // Address of this node as the peer sees it: a node that was alone does not know it.
-    let own = changed.by_key(&daemon.me).and_then(|me| me.address);
-    if own.is_none() {
-        let port = daemon.config.listen.port();
-        changed.change(&daemon.me, |me| me.address = Some((to, port).into()));
-    }
-    daemon.state.save(&changed)?;
-    let list = changed.entries().cloned().collect();
-    *members = changed;
-    drop(members);
-    if former.is_some() {
-        daemon.event(&format!(
-            "another node {} has come with the shared secret: the former one no longer answers",
-            join.name
-        ));
-    }
-    let how = match warrant {
-        Warrant::Invitation(_) => "invited here",
-        Warrant::Shared => "with the shared secret",
-    };
-    daemon.event(&format!("node {} has joined, {how}", join.name));
-    daemon.list_changed.notify_one();
-    Ok(Joined::Welcome(list))
-}
-
-/// The list with a node that joins, in the place of the member `former` if there is one.
-///
-/// # Errors
-/// It may not join, with what to do.
-fn with_new(
-    members: &Members,
-    join: &Join,
-    address: SocketAddr,
-    former: Option<PublicKey>,
-    now: u64,
-) -> anyhow::Result<Members> {
-    let mut changed = members.clone();
-    if let Some(former) = former {
-        changed.change(&former, |member| member.membership = Membership::Left);
-    }
-    let revision = match changed.entry(&join.key) {
-        Some(known) if known.membership == Membership::Revoked => bail!("its key was revoked"),
-        Some(known) => known.revision.saturating_add(1),
-        None => {
-            ensure!(
-                changed.entries().count() < MEMBERS_MAX,
-                "the cluster has had {MEMBERS_MAX} nodes, which is the most, with those that have left"
-            );
-            1
-        }
-    };
-    let other = changed.by_name(&join.name);
-    ensure!(
-        other.is_none_or(|other| other.key == join.key),
-        "there is a node {0:?} already: choose another name (mosctl join --name), or, if that is an \
-         earlier installation of the same machine, remove it on a member with `mosctl revoke {0}`",
-        join.name
-    );
-    changed.merge([Member {
-        membership: Membership::Member,
-        revision,
-        joined: now,
-        name: join.name.clone(),
-        key: join.key,
-        address: Some(address),
-    }]);
-    Ok(changed)
-}
-
-/// Whether `join` holds nothing new about a member: each change is spread to all nodes. A member
-/// that is alive is right about its address, whatever way this connection has taken.
-fn is_known(
-    members: &Members,
-    join: &Join,
-    address: SocketAddr,
-    is_alive: impl Fn(&Member) -> bool,
-) -> bool {
-    members.by_key(&join.key).is_some_and(|known| {
-        known.name == join.name && (known.address == Some(address) || is_alive(known))
-    })
-}
-
-/// The member whose place the joining node takes: one of the same name that is gone. Mostly it is
-/// the same node, which has lost its state.
-fn former(
-    members: &Members,
-    join: &Join,
-    me: &PublicKey,
-    may_live: impl Fn(&Member) -> bool,
-    now: u64,
-) -> Option<PublicKey> {
-    let other = members.by_name(&join.name)?;
-    // A node that joined just now may not have been heard from yet. `joined` may be the time of
-    // another node's clock.
-    let is_new = now.abs_diff(other.joined) < HEARD_LATELY.as_secs();
-    let stays = other.key == join.key || other.key == *me || may_live(other) || is_new;
-    (!stays).then_some(other.key)
 }
 
 fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> anyhow::Result<()> {
@@ -228,12 +70,25 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
         Question::Who => wire::send(&mut sender, &Answer::Who(examine::who(daemon, from))),
         Question::Reach => wire::send(&mut sender, &examine::reach(daemon, member)),
         Question::Throughput => link_probes::answer(&mut sender, &mut receiver),
-        Question::Exchange { members, clock_ms } => {
+        Question::Exchange {
+            members,
+            proofs,
+            clock_ms,
+        } => {
             daemon.compare_clock(&member.name, clock_ms);
-            daemon.take_in(members);
-            let list = lock(&daemon.members).entries().cloned().collect();
-            wire::send(&mut sender, &Answer::Members(list))
+            let signs = !proofs.is_empty();
+            daemon.take_in(Some(&member.key), entries(members, proofs));
+            let (members, proofs) = list(daemon);
+            let answer = match signs {
+                true => Answer::Entries(entries(members, proofs)),
+                false => Answer::Members(members),
+            };
+            wire::send(&mut sender, &answer)
         }
+        Question::Start { .. } if lock(&daemon.members).is_host_only(&member.key) => wire::send(
+            &mut sender,
+            &Answer::Refused(format!("node {} is host-only", member.name)),
+        ),
         Question::Start {
             mut setup,
             clock_ms,
@@ -249,19 +104,41 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
     }
 }
 
+/// Returns this node's list as it is sent.
+fn list(daemon: &Daemon) -> (Vec<Member>, Vec<Proof>) {
+    let all = lock(&daemon.members).all_proven().to_vec();
+    let vouched = all.iter().map(|entry| entry.vouched_for(&daemon.key));
+    vouched.map(|entry| (entry.member, entry.proof)).unzip()
+}
+
+fn entries(members: Vec<Member>, proofs: Vec<Proof>) -> Vec<Entry> {
+    let proofs = proofs
+        .into_iter()
+        .chain(std::iter::repeat(Proof::default()));
+    members
+        .into_iter()
+        .zip(proofs)
+        .map(|(member, proof)| Entry { member, proof })
+        .collect()
+}
+
 /// Exchanges the lists of members with another node.
 pub(crate) fn exchange(daemon: &Daemon, member: &Member) -> anyhow::Result<()> {
-    let members = lock(&daemon.members).entries().cloned().collect();
+    let (members, proofs) = list(daemon);
     let lane = connect(daemon, member)?;
     let clock_ms = unix_milliseconds();
-    let question = Question::Exchange { members, clock_ms };
-    match wire::ask(lane, &question, ANSWER_TIMEOUT)? {
-        Answer::Members(members) => {
-            daemon.take_in(members);
-            Ok(())
-        }
+    let question = Question::Exchange {
+        members,
+        proofs,
+        clock_ms,
+    };
+    let theirs = match wire::ask(lane, &question, ANSWER_TIMEOUT)? {
+        Answer::Entries(theirs) => theirs,
+        Answer::Members(members) => entries(members, Vec::new()),
         _ => bail!("unexpected reply from node {}", member.name),
-    }
+    };
+    daemon.take_in(Some(&member.key), theirs);
+    Ok(())
 }
 
 /// Asks a member one question.
@@ -328,204 +205,5 @@ pub(crate) fn connect(daemon: &Daemon, member: &Member) -> anyhow::Result<Lane> 
              and another node has its address (then `mosctl revoke {name}` removes it)"
         ),
         connected => connected.with_context(|| format!("node {name} is not reachable")),
-    }
-}
-
-/// Joins a cluster: introduces this node to the member that has any of these addresses. Returns the
-/// list of members.
-///
-/// # Errors
-/// The member cannot be reached by any, or refuses; the message says what to do.
-pub fn join(
-    token: &crate::token::Token,
-    addresses: &[SocketAddr],
-    node: NewNode<'_>,
-) -> anyhow::Result<Vec<Member>> {
-    let mut failures = Vec::new();
-    for address in addresses {
-        match wire::connect(*address, Id::Invitation(token.id()), &token.secret()) {
-            Ok(lane) => match ask_to_join(lane, *address, node)? {
-                Asked::Welcome(members) => return Ok(members),
-                Asked::Itself => failures.push(format!("{address} is this node itself")),
-            },
-            Err(Unreachable::Unknown(_)) => failures.push(format!(
-                "the node at {address} has no such invitation: it is mistyped, or the daemon there has \
-                 started again since; `mosctl invite` there prints another"
-            )),
-            Err(error) => failures.push(error.to_string()),
-        }
-    }
-    bail!("{}", failures.join("; "))
-}
-
-/// Outcome of asking a node to let this one in.
-#[derive(Debug)]
-pub(crate) enum Asked {
-    /// The peer has admitted this node; the list of members.
-    Welcome(Vec<Member>),
-    /// The address is this node's own.
-    Itself,
-}
-
-/// Asks the node at `address` to let this one in, over a lane that proves with what.
-pub(crate) fn ask_to_join(
-    lane: Lane,
-    address: SocketAddr,
-    node: NewNode<'_>,
-) -> anyhow::Result<Asked> {
-    let join = Join {
-        name: node.name.to_owned(),
-        key: node.key,
-        port: node.port,
-        address: node.address,
-    };
-    let mut members = match wire::ask(lane, &join, ANSWER_TIMEOUT)? {
-        Joined::Welcome(members) => members,
-        Joined::Refused(why) => bail!("{address} refuses: {why}"),
-        Joined::Itself => return Ok(Asked::Itself),
-    };
-    // A member that listens on all interfaces may not know its own address yet.
-    for member in &mut members {
-        if member.address.is_none_or(|own| own.ip().is_unspecified()) {
-            member.address = Some(address);
-        }
-    }
-    Ok(Asked::Welcome(members))
-}
-
-/// Introduction of this node when it joins.
-#[derive(Debug, Clone, Copy)]
-pub struct NewNode<'a> {
-    /// Name of this node.
-    pub name: &'a str,
-    /// Public key of this node.
-    pub key: PublicKey,
-    /// Port of its daemon.
-    pub port: u16,
-    /// Address of this node, if others see it under another one.
-    pub address: Option<IpAddr>,
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
-mod tests {
-    use super::*;
-
-    fn key(number: u16) -> PublicKey {
-        let mut bytes = [1; 32];
-        bytes[..2].copy_from_slice(&number.to_le_bytes());
-        PublicKey::from_bytes(bytes)
-    }
-
-    fn join(name: &str, number: u16) -> Join {
-        Join {
-            name: name.to_owned(),
-            key: key(number),
-            port: 1,
-            address: None,
-        }
-    }
-
-    fn member(number: u16, name: &str, membership: Membership) -> Member {
-        Member {
-            membership,
-            revision: 1,
-            joined: 1000,
-            name: name.to_owned(),
-            key: key(number),
-            address: None,
-        }
-    }
-
-    #[test]
-    fn a_refused_node_takes_no_place() {
-        let mut members = Members::default();
-        members.merge([
-            member(2, "gone", Membership::Member),
-            member(3, "there", Membership::Member),
-            member(4, "left", Membership::Left),
-            member(5, "bad", Membership::Revoked),
-        ]);
-        let address = ([10, 0, 0, 9], 1).into();
-        let with_new = |join: &Join, former| with_new(&members, join, address, former, 7);
-        let error = with_new(&join("gone", 5), Some(key(2))).unwrap_err();
-        assert_eq!(error.to_string(), "its key was revoked");
-        let error = with_new(&join("there", 9), None).unwrap_err().to_string();
-        assert!(
-            error.contains("there is a node \"there\" already"),
-            "{error}"
-        );
-        let changed = with_new(&join("gone", 9), Some(key(2))).unwrap();
-        let state = |number| changed.entry(&key(number)).map(|member| member.membership);
-        assert_eq!(state(2), Some(Membership::Left));
-        assert_eq!(changed.by_name("gone").unwrap().key, key(9));
-        // The node had been taken for one that is gone.
-        let back = with_new(&join("left", 4), None).unwrap();
-        let back = back.by_key(&key(4)).unwrap();
-        assert_eq!((back.revision, back.address), (2, Some(address)));
-    }
-
-    #[test]
-    fn a_full_cluster_still_knows_its_own() {
-        let mut members = Members::default();
-        let all = (0..MEMBERS_MAX as u16).map(|n| member(n, &format!("n{n}"), Membership::Left));
-        members.merge(all);
-        assert_eq!(members.entries().count(), MEMBERS_MAX);
-        let address = ([10, 0, 0, 9], 1).into();
-        let error = with_new(&members, &join("new", 9999), address, None, 7).unwrap_err();
-        assert!(error.to_string().contains("which is the most"), "{error}");
-        let back = with_new(&members, &join("n7", 7), address, None, 7).unwrap();
-        assert!(back.by_name("n7").is_some());
-    }
-
-    #[test]
-    fn a_member_that_asks_again_changes_nothing_but_its_address() {
-        let key = PublicKey::from_bytes([1; 32]);
-        let [here, there]: [SocketAddr; 2] = [1, 2].map(|n| ([10, 0, 0, n], 7746).into());
-        let mut members = Members::default();
-        members.merge([Member {
-            membership: Membership::Member,
-            revision: 1,
-            joined: 1000,
-            name: "a".to_owned(),
-            key,
-            address: Some(here),
-        }]);
-        let asks = |name: &str, key: PublicKey, address: SocketAddr, lives: bool| {
-            let join = Join {
-                name: name.to_owned(),
-                key,
-                port: 7746,
-                address: None,
-            };
-            is_known(&members, &join, address, |_| lives)
-        };
-        assert!(asks("a", key, here, false) && asks("a", key, there, true));
-        assert!(!asks("a", key, there, false), "it has moved");
-        assert!(!asks("b", key, here, true), "it has another name");
-        let other = PublicKey::from_bytes([2; 32]);
-        assert!(!asks("a", other, here, true), "it is another node");
-    }
-
-    #[test]
-    fn a_node_with_the_secret_replaces_one_that_is_gone() {
-        let mut members = Members::default();
-        members.merge([
-            member(1, "me", Membership::Member),
-            member(2, "gone", Membership::Member),
-            member(3, "there", Membership::Member),
-            member(4, "left", Membership::Left),
-        ]);
-        let found = |name: &str, number: u16, now: u64| {
-            let join = join(name, number);
-            let may_live = |member: &Member| member.key == key(3);
-            former(&members, &join, &key(1), may_live, now)
-        };
-        assert_eq!(found("gone", 9, 2000), Some(key(2)));
-        assert_eq!(found("gone", 9, 1010), None, "it has only just joined");
-        assert_eq!(found("gone", 2, 2000), None, "it is the same");
-        for name in ["me", "there", "left", "new"] {
-            assert_eq!(found(name, 9, 2000), None, "{name}");
-        }
     }
 }

@@ -4,15 +4,58 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use anyhow::ensure;
 use nix::sys::signal::Signal;
+use node::api::daemon::Revoked;
 use node::api::job;
 use node::supervisor_process;
+use sys::thread::lock;
 
 use crate::members::{Member, Members, Membership};
 use crate::{Daemon, STACK_BYTES};
 
 /// Longest wait for a job to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Revokes node `name`, and `with_admitted` all that have joined through it. For those it may have been revoked before.
+pub(crate) fn revoke(daemon: &Daemon, name: &str, with_admitted: bool) -> anyhow::Result<Revoked> {
+    daemon.check_is_full_member()?;
+    let members = lock(&daemon.members).clone();
+    let present = members.by_name(name);
+    let was_revoked = |member: &&Member| {
+        with_admitted && member.name == name && member.membership == Membership::Revoked
+    };
+    let earlier = members.entries().filter(was_revoked);
+    // A node that has taken over the name of a revoked one is not meant, as long as that one has left any behind.
+    let mut roots = Vec::from_iter(earlier.map(|member| member.key));
+    let present = present.filter(|_| members.admitted_through(&roots, &daemon.me).is_empty());
+    roots.extend(present.map(|member| member.key));
+    ensure!(!roots.is_empty(), "there is no node {name}");
+    ensure!(
+        !roots.contains(&daemon.me),
+        "a node does not revoke itself; mosctl leave"
+    );
+    let mut kept = members.admitted_through(&roots, &daemon.me);
+    let going = Vec::from_iter(
+        present
+            .into_iter()
+            .chain(kept.extract_if(.., |_| with_admitted)),
+    );
+    for member in &going {
+        daemon.change_member(&member.key, |member| {
+            member.membership = Membership::Revoked
+        })?;
+        daemon.event(&format!(
+            "node {} was revoked: its key is refused from now on",
+            member.name
+        ));
+    }
+    let names = |members: Vec<&Member>| members.iter().map(|member| member.name.clone()).collect();
+    Ok(Revoked {
+        nodes: names(going),
+        kept: names(kept),
+    })
+}
 
 /// Returns the names of the nodes that were members `before` and are revoked `now`.
 fn newly_revoked(before: &Members, now: &Members) -> Vec<String> {

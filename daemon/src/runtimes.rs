@@ -32,6 +32,7 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
         home: home.name.clone(),
         listed: home.address.map(|address| address.ip()),
         keep_s: 60 * u64::from(daemon.config.guests.keep_minutes),
+        tunnel: None,
     }
 }
 

@@ -17,6 +17,7 @@ use node::api::paths::{OWNER, machine};
 
 use crate::config::Config;
 use crate::identity::NodeKey;
+use crate::members::proof::Entry;
 use crate::members::{Member, Members, Membership};
 use crate::unix_seconds;
 
@@ -40,7 +41,7 @@ impl State {
         State(directory.components().collect())
     }
 
-    /// The state of a node that lasts as long as a Slurm job uses it: nothing of it is written.
+    /// The state of a node that lasts as long as a job uses it: nothing of it is written.
     pub(crate) fn of_job() -> State {
         State(PathBuf::new())
     }
@@ -75,7 +76,7 @@ impl State {
         let key = NodeKey::generate()?;
         let address = advertised.or_else(|| config.own_address());
         let mut members = Members::default();
-        members.merge([Member {
+        members.merge_trusted([Member {
             membership: Membership::Member,
             // Revision 0: the entry of a peer, which sees the node's real address, is newer.
             revision: 0,
@@ -172,10 +173,14 @@ impl State {
         let key = NodeKey::from_hex(&text).with_context(|| path.display().to_string())?;
         let path = self.0.join(MEMBERS);
         let text = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-        let entries: Vec<Member> = serde_json::from_slice(&text)
+        let mut entries: Vec<Entry> = serde_json::from_slice(&text)
             .with_context(|| format!("{} is damaged", path.display()))?;
+        if entries.iter().all(|entry| entry.proof.change.is_none()) {
+            // Earlier releases gave a name to the node that had joined first.
+            entries.sort_by_key(|entry| (entry.member.joined, entry.member.key));
+        }
         let mut members = Members::default();
-        members.merge(entries);
+        members.merge_trusted(entries);
         Ok((key, members))
     }
 
@@ -199,8 +204,7 @@ impl State {
     /// # Errors
     /// It cannot be written: the former one is still there.
     pub fn save(&self, members: &Members) -> anyhow::Result<()> {
-        let entries: Vec<&Member> = members.entries().collect();
-        let mut text = serde_json::to_vec_pretty(&entries)?;
+        let mut text = serde_json::to_vec_pretty(members.all_proven())?;
         text.push(b'\n');
         self.replace(MEMBERS, &text)
     }
@@ -375,7 +379,7 @@ mod tests {
     fn one(name: &str) -> (NodeKey, Members) {
         let key = NodeKey::generate().unwrap();
         let mut members = Members::default();
-        members.merge([Member {
+        members.merge_trusted([Member {
             membership: Membership::Member,
             revision: 1,
             joined: 7,

@@ -71,6 +71,7 @@ impl fmt::Debug for Token {
 struct Invitation {
     token: Token,
     until: Instant,
+    host_only: bool,
     /// Name of the node that has used it.
     used_by: Option<String>,
 }
@@ -89,7 +90,12 @@ pub(crate) struct Invitations(HashMap<[u8; 32], Invitation>);
 
 impl Invitations {
     /// Creates an invitation that is valid for this time.
-    pub(crate) fn invite(&mut self, valid: Duration, now: Instant) -> anyhow::Result<Token> {
+    pub(crate) fn invite(
+        &mut self,
+        valid: Duration,
+        host_only: bool,
+        now: Instant,
+    ) -> anyhow::Result<Token> {
         self.0.retain(|_, made| now < made.until + REMEMBERED);
         if self.0.len() >= OPEN_MAX {
             self.0.retain(|_, made| made.is_open(now));
@@ -104,6 +110,7 @@ impl Invitations {
         let made = Invitation {
             token: token.clone(),
             until: now + valid,
+            host_only,
             used_by: None,
         };
         self.0.insert(token.id(), made);
@@ -115,14 +122,14 @@ impl Invitations {
         self.0.get(id).map(|made| made.token.secret())
     }
 
-    /// Checks that an invitation is good.
+    /// Checks that an invitation is good. Returns whether it is for a host-only node.
     ///
     /// # Errors
     /// It is not, and why.
-    pub(crate) fn check(&self, id: &[u8; 32], now: Instant) -> anyhow::Result<()> {
+    pub(crate) fn check(&self, id: &[u8; 32], now: Instant) -> anyhow::Result<bool> {
         const AGAIN: &str = "`mosctl invite` on a member prints another";
         match self.0.get(id) {
-            Some(made) if made.is_open(now) => Ok(()),
+            Some(made) if made.is_open(now) => Ok(made.host_only),
             Some(Invitation {
                 used_by: Some(name),
                 ..
@@ -156,7 +163,7 @@ mod tests {
         let mut invitations = Invitations::default();
         let now = Instant::now();
         let minute = Duration::from_secs(60);
-        let token = invitations.invite(minute, now).unwrap();
+        let token = invitations.invite(minute, false, now).unwrap();
         let text = token.to_string();
         for typed in [
             format!(" {text}\n"),
@@ -171,15 +178,15 @@ mod tests {
         let error = invitations.take(&token.id(), "gamma", now).unwrap_err();
         let expected = "node beta has used this invitation, which is good for one node";
         assert!(error.to_string().contains(expected), "{error}");
-        let token = invitations.invite(minute, now).unwrap();
+        let token = invitations.invite(minute, false, now).unwrap();
         let error = invitations.check(&token.id(), now + minute).unwrap_err();
         let expected = "this invitation has expired: `mosctl invite` on a member";
         assert!(error.to_string().contains(expected), "{error}");
         // Whoever has one learns that for a day.
-        invitations.invite(minute, now + REMEMBERED).unwrap();
+        invitations.invite(minute, false, now + REMEMBERED).unwrap();
         assert!(invitations.secret(&token.id()).is_some());
         invitations
-            .invite(minute, now + REMEMBERED + minute)
+            .invite(minute, false, now + REMEMBERED + minute)
             .unwrap();
         assert!(invitations.secret(&token.id()).is_none());
     }

@@ -24,9 +24,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::PublicKey;
 use crate::members::Member;
+use crate::members::proof::{Entry, Proof};
 
 /// Longest message in bytes.
-const MESSAGE_BYTES_MAX: usize = 2 << 20;
+const MESSAGE_BYTES_MAX: usize = 6 << 20;
+/// Most bytes of a message in one frame. Earlier releases take one frame only.
+const PART_BYTES: usize = 2 << 20;
 
 /// Questions of one member to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,6 +47,9 @@ pub(crate) enum Question {
     Exchange {
         /// All entries.
         members: Vec<Member>,
+        /// Their proofs, in the same order. Earlier releases send none, and ignore them.
+        #[serde(default)]
+        proofs: Vec<Proof>,
         /// As that of [`Start`](Self::Start).
         #[serde(default)]
         clock_ms: u64,
@@ -83,6 +89,8 @@ pub(crate) enum Answer {
     /// The runtime has ended; this is the last answer.
     Ended(String),
     /// All members that the node knows.
+    Entries(Vec<Entry>),
+    /// The same, from or to an earlier release.
     Members(Vec<Member>),
     /// To [`Question::Who`].
     Who(Who),
@@ -106,6 +114,9 @@ pub(crate) struct Join {
     pub(crate) port: u16,
     /// Address of the new node; `None`: as the member sees it.
     pub(crate) address: Option<IpAddr>,
+    /// Whether its release signs entries.
+    #[serde(default)]
+    pub(crate) signs: bool,
 }
 
 /// A member's answer to [`Join`].
@@ -113,6 +124,8 @@ pub(crate) struct Join {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Joined {
     /// The new node is a member now. The list includes it.
+    Admitted(Vec<Entry>),
+    /// The same, from or to an earlier release.
     Welcome(Vec<Member>),
     /// The new node is refused, with the reason.
     Refused(String),
@@ -196,9 +209,12 @@ impl Unreachable {
 
 /// Connects to a node daemon and proves `secret`.
 pub(crate) fn connect(address: SocketAddr, id: Id, secret: &Secret) -> Result<Lane, Unreachable> {
-    let by = |handshake| Lane::connect_by(handshake, &id.encode(), address, HANDSHAKE_TIMEOUT, secret);
+    let by =
+        |handshake| Lane::connect_by(handshake, &id.encode(), address, HANDSHAKE_TIMEOUT, secret);
     let lane = by(Handshake::Noise).or_else(|error| match error {
-        LaneError::Version { theirs, .. } if theirs == Handshake::Former as u16 => by(Handshake::Former),
+        LaneError::Version { theirs, .. } if theirs == Handshake::Former as u16 => {
+            by(Handshake::Former)
+        }
         other => Err(other),
     });
     lane.map_err(|error| Unreachable::of(address, error))
@@ -241,18 +257,30 @@ pub(crate) fn send<T: Serialize>(sender: &mut protocol::Sender, message: &T) -> 
         "a message of {} bytes is too long",
         text.len()
     );
-    sender.begin().extend(text);
+    let (front, last) = text.split_at(text.len().saturating_sub(PART_BYTES));
+    for part in front.chunks(PART_BYTES) {
+        sender.begin().extend(part);
+        sender.send(Kind::Part, 0)?;
+    }
+    sender.begin().extend(last);
     Ok(sender.send(Kind::Control, 0)?)
 }
 
 /// Waits for one message.
 pub(crate) fn recv<T: DeserializeOwned>(receiver: &mut protocol::Receiver) -> anyhow::Result<T> {
-    let frame = receiver.recv()?;
-    ensure!(
-        frame.kind == Kind::Control && frame.payload.len() <= MESSAGE_BYTES_MAX,
-        "another frame than a message"
-    );
-    serde_json::from_slice(frame.payload).context("a message is not understood")
+    let mut text = Vec::new();
+    loop {
+        let frame = receiver.recv()?;
+        text.extend(frame.payload);
+        ensure!(text.len() <= MESSAGE_BYTES_MAX, "a message is too long");
+        match frame.kind {
+            Kind::Part => {}
+            Kind::Control => {
+                return serde_json::from_slice(&text).context("a message is not understood");
+            }
+            _ => bail!("another frame than a message"),
+        }
+    }
 }
 
 /// Asks one question that has one answer, which must come within `limit`.

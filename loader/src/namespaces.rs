@@ -133,7 +133,7 @@ fn fork_command(checkpoint: &Checkpoint, user: Option<Ids>) -> anyhow::Result<Si
         continue_after(last_before_gap(ids, limit))?;
         if user.is_some_and(|user| user.uid != 0) {
             // The home proxy could not trace a process that has more than itself.
-            process::keep_only_capability(CAP_CHECKPOINT_RESTORE).context("drop capabilities")?;
+            sys::privileges::keep_only(CAP_CHECKPOINT_RESTORE).context("drop capabilities")?;
         }
     }
     Ok(side)

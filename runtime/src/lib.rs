@@ -13,6 +13,7 @@
 //! | `signals/` | signals from home into bodies |
 //! | `supervisor.rs` | state that all threads share |
 //! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
+//! | `nobody.rs` | giving up root |
 //! | `closing.rs` | the planned end: guests go home first |
 //! | `guest.rs`, `guest_memory.rs` | processes and threads of guests, and their memory |
 //! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
@@ -36,6 +37,7 @@ mod home;
 mod home_messages;
 mod lock_order;
 mod migration;
+mod nobody;
 mod pipes;
 mod procfs;
 mod signals;
@@ -52,11 +54,6 @@ use sys::process::Ids;
 
 /// Descriptors that a job with many libraries needs.
 const DESCRIPTORS: u64 = 2048;
-/// Uid and gid of bodies where the runtime is root: nobody, nogroup.
-const NOBODY: Ids = Ids {
-    uid: 65534,
-    gid: 65534,
-};
 
 /// Serves one job's guests on this node: reads the setup from standard input, and returns when home
 /// is lost or ends the job.
@@ -76,7 +73,7 @@ pub fn run() -> anyhow::Result<()> {
         .lock()
         .read_line(&mut line)
         .context("read the setup; a home proxy starts this program")?;
-    let setup: RuntimeSetup = serde_json::from_str(&line).context("the setup is malformed")?;
+    let mut setup: RuntimeSetup = serde_json::from_str(&line).context("the setup is malformed")?;
     protocol::log::start(setup.log.as_deref());
     sys::features::check(sys::features::Where::Host).map_err(anyhow::Error::msg)?;
     sys::processor::agrees(&setup.processor, &sys::processor::features())
@@ -88,13 +85,23 @@ pub fn run() -> anyhow::Result<()> {
     };
     let own = sys::process::ids();
     let is_root = own.uid == 0 && !sys::confinement::root_stands_for_user();
-    let outside = if is_root { NOBODY } else { own };
+    let outside = if is_root { nobody::IDS } else { own };
+    // Mostly only root may open it.
+    let userfaults = sys::userfault::device().ok();
+    // Private nodes serve root's own job.
+    let gives_up_root = is_root && setup.hosting.is_some();
+    let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
+    let _partition = changed.transpose().context("change from root to nobody")?;
     let init = image::restore::init::Init::start(inside, outside).with_context(|| {
         let hint = sys::features::namespace_hint();
         format!("start the namespaces for guests{hint}")
     })?;
     sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
-    let (supervisor, receiver) = supervisor::Supervisor::connect(&setup, outside, bell)?;
+    if gives_up_root {
+        sys::privileges::drop_all().context("drop the capabilities of root")?;
+    }
+    let (supervisor, receiver) =
+        supervisor::Supervisor::connect(&setup, outside, bell, userfaults)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;

@@ -117,11 +117,9 @@ impl Supervisor {
         setup: &RuntimeSetup,
         bodies: Ids,
         bell: Bell,
+        userfaults: Option<std::fs::File>,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
-        let userfaults = sys::userfault::device()
-            .ok()
-            .filter(|_| setup.post_copy)
-            .map(Arc::new);
+        let userfaults = userfaults.filter(|_| setup.post_copy).map(Arc::new);
         let storage = &setup.storage;
         let directory = storage.directory.clone().and_then(cache::private_directory);
         let files = Arc::new(LocalFiles::new(

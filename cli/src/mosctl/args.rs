@@ -28,6 +28,9 @@ pub(crate) enum Verb {
         /// Minutes until the invitation expires
         #[arg(long, value_name = "MINUTES", default_value_t = INVITATION_MINUTES)]
         valid: u64,
+        /// The node runs guests, and can neither invite, revoke nor send guests
+        #[arg(long)]
+        host_only: bool,
     },
     /// Join a cluster, and start this node's daemon
     ///
@@ -110,6 +113,9 @@ pub(crate) enum Verb {
     Revoke {
         /// Name of the node
         node: String,
+        /// Also revoke the nodes that have joined through it
+        #[arg(long)]
+        with_admitted: bool,
     },
 }
 

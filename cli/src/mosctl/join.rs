@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use daemon::admission::{self, NewNode};
 use daemon::config::{Config, PORT, Peer};
 use daemon::identity::NodeKey;
 use daemon::members::{Members, check_name};
-use daemon::peers::{self, NewNode};
 use daemon::shared_secret::SharedSecret;
 use daemon::state::State;
 use daemon::token::Token;
@@ -41,7 +41,7 @@ pub(crate) fn init(cli: &Cli, config: &Config, new: &New) -> anyhow::Result<()> 
     }
     // The daemon that has just been started, whatever other one `HOMENODE_SOCKET` names.
     let daemon = || Ok(Client::at(&config.socket)?);
-    invite(cli, config, daemon, INVITATION_MINUTES)
+    invite(cli, config, daemon, INVITATION_MINUTES, false)
 }
 
 /// Addresses under which others may reach this node's daemon, the likeliest first.
@@ -63,9 +63,14 @@ pub(crate) fn invite(
     config: &Config,
     daemon: impl Fn() -> anyhow::Result<Client>,
     minutes: u64,
+    host_only: bool,
 ) -> anyhow::Result<()> {
     let seconds = minutes.saturating_mul(60);
-    let Reply::Invitation(token) = daemon()?.ask(&Request::Invite { seconds })? else {
+    let request = match host_only {
+        true => Request::InviteHost { seconds },
+        false => Request::Invite { seconds },
+    };
+    let Reply::Invitation(token) = daemon()?.ask(&request)? else {
         bail!("unexpected reply from the node daemon");
     };
     let addresses = addresses(&daemon()?.status()?, config);
@@ -111,7 +116,7 @@ pub(crate) fn join(
     check(config, new)?;
     let addresses = resolve(address)?;
     let key = NodeKey::generate()?;
-    let entries = peers::join(
+    let entries = admission::join(
         &token,
         &addresses,
         NewNode {
@@ -122,7 +127,7 @@ pub(crate) fn join(
         },
     )?;
     let mut members = Members::default();
-    members.merge(entries);
+    members.merge_trusted(entries);
     State::at(&config.state).create(&key, &members, new.advertise)?;
     let count = members.present().count();
     if !new.no_start {
@@ -141,7 +146,10 @@ pub(crate) fn join(
     };
     let status = Client::at(&config.socket)?.status()?;
     if count > TESTED_MAX || doctor::is_connected(&status, config)? {
-        eprintln!("Try it: mosexec -v --on {other} -- true");
+        match status.nodes.first().is_some_and(|own| own.host_only) {
+            true => eprintln!("It is host-only. Try it on {other}: mosexec -v --on {name} -- true"),
+            false => eprintln!("Try it: mosexec -v --on {other} -- true"),
+        }
     }
     Ok(())
 }

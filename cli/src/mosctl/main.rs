@@ -26,7 +26,7 @@ use clap::Parser;
 use daemon::config::Config;
 use daemon::shared_secret::SharedSecret;
 use daemon::state::State;
-use node::api::daemon::{Client, Request};
+use node::api::daemon::{Client, Reply, Request};
 
 use args::{Cli, Verb};
 
@@ -46,7 +46,9 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
     let tell = |request| client(cli, &config)?.ask(&request).map(|_| ());
     match &cli.command {
         Verb::Init(new) => join::init(cli, &config, new),
-        Verb::Invite { valid } => join::invite(cli, &config, || client(cli, &config), *valid),
+        Verb::Invite { valid, host_only } => {
+            join::invite(cli, &config, || client(cli, &config), *valid, *host_only)
+        }
         Verb::Join {
             token: Some(token),
             address: Some(address),
@@ -75,13 +77,38 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Expel { within } => drain::expel(client(cli, &config)?, *within),
         Verb::Undrain => tell(Request::Drain { closed: false }),
         Verb::Bring => bring(),
-        Verb::Revoke { node } => tell(Request::Revoke { node: node.clone() }),
+        Verb::Revoke {
+            node,
+            with_admitted,
+        } => revoke(cli, client(cli, &config)?, node, *with_admitted),
         Verb::Leave => match client(cli, &config) {
             Ok(client) => client.ask(&Request::Leave).map(|_| ()),
             // Other nodes keep listing it as a member that does not answer.
             Err(_) => State::at(&config.state).remove(),
         },
     }
+}
+
+fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow::Result<()> {
+    let node = name.to_owned();
+    match daemon.ask(&Request::Revoke {
+        node,
+        with_admitted,
+    })? {
+        Reply::Revoked(revoked) if cli.json => print_json(&revoked)?,
+        Reply::Revoked(revoked) if with_admitted => {
+            println!("nodes revoked: {}", revoked.nodes.join(", "))
+        }
+        Reply::Revoked(revoked) if !revoked.kept.is_empty() => eprintln!(
+            "These nodes have joined through {name}, and stay members: {}. To revoke them, too: mosctl revoke --with-admitted {name}",
+            revoked.kept.join(", ")
+        ),
+        _ if with_admitted => {
+            bail!("only {name} is revoked: the daemon that runs is of an earlier release")
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 fn bring() -> anyhow::Result<()> {

@@ -145,6 +145,14 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
             or_dash(node.load.map(|load| load.guests.to_string())),
         );
     }
+    for node in &status.nodes {
+        if node.host_only {
+            eprintln!("{} is host-only", node.name);
+        }
+        if let Some(admitter) = node.admitted_by.as_ref().filter(|_| node.admitter_revoked) {
+            eprintln!("{} was admitted by {admitter}, which is revoked", node.name);
+        }
+    }
     Ok(())
 }
 

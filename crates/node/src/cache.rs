@@ -107,13 +107,14 @@ impl Store {
         Ok(())
     }
 
-    /// Restores the size limit.
+    /// Restores the size limit. A runtime that has given up root sees its own partition only, and its daemon all.
     pub fn trim(&self) {
         self.added.store(0, Relaxed);
-        trim(
-            self.directory.parent().unwrap_or(&self.directory),
-            self.bytes_max,
-        );
+        let root = self.directory.join("..");
+        match fs::read_dir(&root) {
+            Ok(_) => trim(&root, self.bytes_max),
+            Err(_) => evict(entries(&self.directory).collect(), self.bytes_max),
+        }
     }
 }
 
@@ -140,7 +141,13 @@ pub fn usage(root: &Path) -> Vec<(String, u64, u64)> {
 /// Guests keep those that they have mapped.
 pub fn trim(root: &Path, bytes_max: u64) {
     let partitions = entries(root).filter(|(_, meta)| meta.is_dir());
-    let mut all = Vec::from_iter(partitions.flat_map(|(path, _)| entries(&path)));
+    evict(
+        partitions.flat_map(|(path, _)| entries(&path)).collect(),
+        bytes_max,
+    );
+}
+
+fn evict(mut all: Vec<(PathBuf, fs::Metadata)>, bytes_max: u64) {
     all.sort_by_key(|(_, meta)| {
         std::cmp::Reverse((meta.atime(), meta.atime_nsec()).max((meta.mtime(), meta.mtime_nsec())))
     });

@@ -50,14 +50,16 @@ pub struct Runtime {
 
 /// Finds our user's runtimes that a daemon of the node with this key has started: their arguments say so.
 pub fn of_node(node: &str) -> Vec<Runtime> {
+    let own = sys::process::ids().uid;
     let home_of = |pid: u32| {
         let words = sys::proc_text::read(format!("/proc/{pid}/cmdline")).ok()?;
         let [program, key, home, ""] = Vec::from_iter(words.split('\0'))[..] else {
             return None;
         };
         let is_ours = || {
-            fs::metadata(format!("/proc/{pid}"))
-                .is_ok_and(|meta| meta.uid() == sys::process::ids().uid)
+            fs::metadata(format!("/proc/{pid}")).is_ok_and(|meta| {
+                meta.uid() == own || own == 0 && meta.uid() == sys::confinement::NOBODY
+            })
         };
         (key == node && program.ends_with("/homenode-runtime") && is_ours())
             .then(|| home.to_owned())

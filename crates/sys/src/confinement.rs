@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Number of seccomp filters that this process has inherited, as all that it starts does: seccomp(2).
 pub fn filters() -> u32 {
@@ -10,7 +11,14 @@ pub fn filters() -> u32 {
         let status = crate::proc_text::read("/proc/self/status").unwrap_or_default();
         filters_in(&status).unwrap_or(0)
     });
-    *COUNT
+    *COUNT + ADDED.load(Ordering::Relaxed)
+}
+
+static ADDED: AtomicU32 = AtomicU32::new(0);
+
+/// Counts one more among those [`filters`]: all processes of the job have it, though this one has not.
+pub fn add_filter_of_job() {
+    ADDED.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Number of seccomp filters of a process, by its `/proc/PID/status`.

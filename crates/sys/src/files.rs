@@ -61,3 +61,17 @@ pub fn reserve_descriptors(any: BorrowedFd<'_>, count: u64) {
         unsafe { libc::close(last) };
     }
 }
+
+/// Sets an extended attribute of the file at `path`, or removes it if there is no `value`: setxattr(2).
+pub fn change_xattr(path: &CStr, name: &CStr, value: Option<&[u8]>, flags: i32) -> io::Result<()> {
+    let (path, name) = (path.as_ptr(), name.as_ptr());
+    let ret = match value {
+        // SAFETY: both strings are live, and `value` is for its length.
+        Some(value) => unsafe {
+            libc::setxattr(path, name, value.as_ptr().cast(), value.len(), flags)
+        },
+        // SAFETY: both strings are live.
+        None => unsafe { libc::removexattr(path, name) },
+    };
+    crate::check(i64::from(ret)).map(drop)
+}

@@ -25,6 +25,7 @@ pub mod page_map;
 pub mod patience;
 pub mod pidfd;
 pub mod priority;
+pub mod privileges;
 pub mod proc_text;
 pub mod process;
 pub mod processor;

@@ -85,20 +85,17 @@ pub fn default_action(signal: i32) {
     unsafe { libc::signal(signal, libc::SIG_DFL) };
 }
 
-/// Keeps only this capability, also over an exec, capabilities(7).
-///
-/// # Errors
-/// The process does not have it.
-pub fn keep_only_capability(number: u32) -> io::Result<()> {
-    let header: [u32; 2] = [0x2008_0522, 0];
-    // Effective, permitted and inheritable set, for the lower and the upper 32.
-    let data = [0, 1].map(|half| [u32::from(number / 32 == half) << (number % 32); 3]);
-    // SAFETY: header and data have the layout of version 3.
-    crate::check(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) })?;
-    let (raise, number) = (libc::PR_CAP_AMBIENT_RAISE, u64::from(number));
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, number, 0u64, 0u64) };
-    crate::check(i64::from(ret)).map(drop)
+/// Lets the program of `command` begin with these signals ignored, and none blocked.
+pub fn ignore_in(command: &mut std::process::Command, signals: &'static [i32]) {
+    let prepare = move || {
+        for signal in signals {
+            // SAFETY: SIG_IGN needs no handler.
+            unsafe { libc::signal(*signal, libc::SIG_IGN) };
+        }
+        Ok(nix::sys::signal::SigSet::empty().thread_set_mask()?)
+    };
+    // SAFETY: both calls are async-signal-safe, signal-safety(7).
+    unsafe { std::os::unix::process::CommandExt::pre_exec(command, prepare) };
 }
 
 /// Waits for the end of child `pid`. Returns the raw wait status.

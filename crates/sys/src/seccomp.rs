@@ -7,6 +7,7 @@
 #![allow(unsafe_code, reason = "ioctls with raw structures")]
 
 mod search;
+pub mod watch;
 
 use crate::thread::lock;
 use search::Found;
@@ -500,80 +501,33 @@ impl Listener {
 
     /// Puts a duplicate of `fd` at number `at` in the caller's table.
     pub fn install(&self, id: u64, fd: BorrowedFd<'_>, at: i32) -> io::Result<()> {
-        let request = libc::seccomp_notif_addfd {
+        self.add(&libc::seccomp_notif_addfd {
             id,
             flags: libc::SECCOMP_ADDFD_FLAG_SETFD as u32,
             srcfd: fd.as_raw_fd() as u32,
             newfd: at as u32,
             newfd_flags: 0,
-        };
-        // SAFETY: `request` is a live local of the type the request expects.
-        let ret = unsafe {
-            libc::ioctl(
-                self.fd.as_raw_fd(),
-                libc::SECCOMP_IOCTL_NOTIF_ADDFD as libc::Ioctl,
-                &raw const request,
-            )
-        };
+        })
+    }
+
+    /// Answers with a duplicate of `fd`, as an open with these `flags` does. After an error the caller still waits.
+    pub fn answer_with(&self, id: u64, fd: BorrowedFd<'_>, flags: i32) -> io::Result<()> {
+        self.add(&libc::seccomp_notif_addfd {
+            id,
+            flags: libc::SECCOMP_ADDFD_FLAG_SEND as u32,
+            srcfd: fd.as_raw_fd() as u32,
+            newfd: 0,
+            newfd_flags: (flags & libc::O_CLOEXEC) as u32,
+        })
+    }
+
+    fn add(&self, request: &libc::seccomp_notif_addfd) -> io::Result<()> {
+        let (fd, command) = (
+            self.fd.as_raw_fd(),
+            libc::SECCOMP_IOCTL_NOTIF_ADDFD as libc::Ioctl,
+        );
+        // SAFETY: `request` is live, and of the type that the command expects.
+        let ret = unsafe { libc::ioctl(fd, command, std::ptr::from_ref(request)) };
         crate::check(i64::from(ret)).map(drop)
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
-mod tests {
-    use std::os::fd::FromRawFd;
-    use std::sync::mpsc;
-
-    use super::*;
-
-    /// Has getppid(2) of the calling thread notified.
-    fn listen() -> Listener {
-        let step = |code: u32, jf, k| libc::sock_filter {
-            code: code as u16,
-            jt: 0,
-            jf,
-            k,
-        };
-        let mut steps = [
-            step(libc::BPF_LD | libc::BPF_ABS, 0, 0),
-            step(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_getppid as u32),
-            step(libc::BPF_RET, 0, libc::SECCOMP_RET_USER_NOTIF),
-            step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
-        ];
-        let program = libc::sock_fprog {
-            len: 4,
-            filter: steps.as_mut_ptr(),
-        };
-        let flags =
-            libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
-        // SAFETY: no pointers are passed.
-        unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1u64, 0u64, 0u64, 0u64) };
-        // SAFETY: `program` and its steps are live locals.
-        let fd = unsafe { libc::syscall(libc::SYS_seccomp, 1, flags, &raw const program) };
-        // SAFETY: the kernel has just given us this descriptor.
-        Listener::new(unsafe { OwnedFd::from_raw_fd(crate::check(fd).unwrap() as i32) })
-    }
-
-    #[test]
-    fn a_caller_that_is_held_waits_with_signals_shut_out() {
-        let (tell, told) = mpsc::channel();
-        let caller = std::thread::spawn(move || {
-            tell.send(listen()).unwrap();
-            std::os::unix::process::parent_id()
-        });
-        let listener = told.recv().unwrap();
-        let call = listener.receive().unwrap();
-        listener.hold(call.id);
-        let state = loop {
-            let stat = crate::proc_text::read(format!("/proc/{}/stat", call.tid)).unwrap();
-            match stat.rsplit_once(") ").unwrap().1.as_bytes()[0] {
-                b'R' => std::thread::yield_now(),
-                asleep => break asleep,
-            }
-        };
-        assert_eq!(state, b'D');
-        listener.answer(call.id, 4711).unwrap();
-        assert_eq!(caller.join().unwrap(), 4711);
     }
 }

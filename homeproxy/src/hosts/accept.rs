@@ -74,7 +74,13 @@ fn admit(
 ) -> Option<((Sender, Receiver), Open)> {
     // On the way from another machine a connection can be lost though the host is not.
     let accepted = Lane::accept(stream, &host.secret);
-    let accepted = accepted.and_then(|lane| if lane.is_loopback() { Ok(lane) } else { lane.last() });
+    let accepted = accepted.and_then(|lane| {
+        if lane.is_loopback() {
+            Ok(lane)
+        } else {
+            lane.last()
+        }
+    });
     let accepted = accepted.and_then(|lane| Ok((lane.shutdown_handle()?, lane.split()?)));
     let (closer, lane) = match accepted {
         Ok(halves) => halves,

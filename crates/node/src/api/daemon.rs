@@ -37,6 +37,11 @@ pub enum Request {
         /// For how long, in seconds.
         seconds: u64,
     },
+    /// Make an invitation for a node that only runs guests.
+    InviteHost {
+        /// For how long, in seconds.
+        seconds: u64,
+    },
     /// Start the runtime of a job on another node. After the reply come its log lines, until it
     /// has ended.
     Start {
@@ -105,6 +110,9 @@ pub enum Request {
     Revoke {
         /// Name of the node.
         node: String,
+        /// Also those of the nodes that have joined through it.
+        #[serde(default)]
+        with_admitted: bool,
     },
     /// Leave the cluster, and end.
     Leave,
@@ -182,8 +190,23 @@ pub enum Reply {
     Web(String),
     /// To [`Request::Guests`].
     Guests(Vec<Guest>),
+    /// To [`Request::Revoke`].
+    Revoked(Revoked),
+    /// To [`Request::Start`], if the node is reached through ssh: the round-trip time of that.
+    Tunnel(Duration),
+    /// To [`Request::Hold`]: a line for each node that cannot be used.
+    Held(Vec<String>),
     /// The request was carried out.
     Done,
+}
+
+/// Outcome of a revocation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Revoked {
+    /// Names of the nodes that were revoked.
+    pub nodes: Vec<String>,
+    /// Members that have joined through those, and stay.
+    pub kept: Vec<String>,
 }
 
 /// A process of another node that runs on this one.
@@ -268,6 +291,18 @@ pub struct Node {
     /// The link from this node to there.
     #[serde(default)]
     pub link: Measurement,
+    /// Whether it only runs guests.
+    #[serde(default)]
+    pub host_only: bool,
+    /// Whether its release signs entries of the list of members.
+    #[serde(default)]
+    pub signs: bool,
+    /// Name of the node that has admitted it; `None` for a founder, and for nodes that joined under an earlier release.
+    #[serde(default)]
+    pub admitted_by: Option<String>,
+    /// Whether that node has been revoked since.
+    #[serde(default)]
+    pub admitter_revoked: bool,
 }
 
 impl Node {
@@ -307,6 +342,9 @@ pub struct Event {
     pub at: u64,
     /// Event and reason, in words.
     pub what: String,
+    /// The only user but root who may see it; `None`: everybody may.
+    #[serde(skip)]
+    pub user: Option<u32>,
 }
 
 /// The connection with another node, as it was tested.

@@ -78,6 +78,18 @@ pub struct Hosting {
     pub listed: Option<IpAddr>,
     /// Seconds for which guests are kept while home does not answer.
     pub keep_s: u64,
+    /// The way to home's daemon, if that is through ssh.
+    #[serde(default)]
+    pub tunnel: Option<Tunnel>,
+}
+
+/// A host's end of a tunnel to home.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tunnel {
+    /// Address on loopback that stands for the port of home's daemon.
+    pub entrance: SocketAddr,
+    /// Its round-trip time, which the kernel does not know of such connections.
+    pub round_trip: std::time::Duration,
 }
 
 /// What a runtime may use of its node's files.

@@ -1,0 +1,57 @@
+//! A runtime that root's daemon starts becomes nobody before it reads anything from home.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::PathBuf;
+
+use protocol::messages::supervisor_setup::Storage;
+use sys::confinement::NOBODY;
+use sys::limits::{self, KINDS, Limit, UNLIMITED};
+use sys::process::Ids;
+
+/// Uid and gid of bodies where the runtime is started by root.
+pub(crate) const IDS: Ids = Ids {
+    uid: NOBODY,
+    gid: NOBODY,
+};
+
+/// Changes to nobody, and keeps the capabilities: namespaces are to belong to that user, who may not be allowed to make any.
+/// Returns the descriptor by which `storage` names its directory from now on.
+pub(crate) fn change_user(storage: &mut Storage) -> io::Result<Option<File>> {
+    for resource in 0..KINDS {
+        // Guests bring their own limits. EPERM: root in a container.
+        let soft = limits::get(0, resource)?.soft;
+        let _ = limits::set(
+            0,
+            resource,
+            Limit {
+                soft,
+                hard: UNLIMITED,
+            },
+        );
+    }
+    let partition = storage.directory.take().and_then(hand_over);
+    storage.directory = partition
+        .as_ref()
+        .map(|open| format!("/proc/self/fd/{}/.", open.as_raw_fd()).into());
+    sys::privileges::change_user(IDS).map(|()| partition)
+}
+
+/// Gives a partition of the cache to nobody. The directory above stays root's, so no other process of that user gets there.
+fn hand_over(partition: PathBuf) -> Option<File> {
+    node::cache::private_directory(partition.parent()?.to_owned())?;
+    if !fs::symlink_metadata(&partition).is_ok_and(|found| found.uid() == NOBODY) {
+        let partition = node::cache::private_directory(partition.clone())?;
+        // Earlier releases have left files of root there.
+        let entries = fs::read_dir(&partition)
+            .ok()?
+            .flatten()
+            .map(|entry| entry.path());
+        entries
+            .chain([partition])
+            .for_each(|path| _ = lchown(path, Some(NOBODY), Some(NOBODY)));
+    }
+    File::open(partition).ok()
+}
