@@ -28,7 +28,7 @@ needed='gcc:gcc c++:g++ nm:binutils gcc:libc6-dev git:git make:make python3:pyth
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
         chrt:util-linux unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
         qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
-        musl-gcc:musl-tools sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
+        sshd:openssh-server ssh:openssh-client musl-gcc:musl-tools sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
 
 is_missing() {
     case $2 in

@@ -7,7 +7,7 @@ use crate::processes::{ask_daemon, size, time};
 
 /// The guests of this node, as its daemon shows them; none if there is no daemon.
 pub fn find() -> Vec<Guest> {
-    ask_daemon(Client::guests).unwrap_or_default()
+    ask_daemon(None, Client::guests).unwrap_or_default()
 }
 
 /// Headings of the columns of a guest, and whether they are aligned to the right.

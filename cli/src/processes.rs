@@ -233,16 +233,22 @@ pub(crate) fn verdict(decision: &str) -> impl Iterator<Item = String> {
 }
 
 /// The node daemon's answer; `None`: there is no daemon, or it does not answer.
+/// `own`: the name of a job's own daemon, which is asked instead.
 pub(crate) fn ask_daemon<T>(
+    own: Option<&str>,
     question: impl FnOnce(daemon::Client) -> anyhow::Result<T>,
 ) -> Option<T> {
-    let client = daemon::Client::connect().and_then(|client| client.within(DAEMON_TIMEOUT));
+    let client = daemon::Client::of_job(own).and_then(|client| client.within(DAEMON_TIMEOUT));
     client.and_then(question).ok()
 }
 
 /// The node daemon's decision for the process, if a daemon looks after it.
 pub(crate) fn policy(pid: i32) -> Option<String> {
-    match ask_daemon(|client| client.ask(&daemon::Request::Why { pid }))? {
+    let listing = Client::of_process(pid).and_then(|job| job.within(JOB_TIMEOUT).list());
+    let own = listing.ok().and_then(|listing| listing.daemon);
+    match ask_daemon(own.as_deref(), |client| {
+        client.ask(&daemon::Request::Why { pid })
+    })? {
         daemon::Reply::Why(decision) => decision,
         _ => None,
     }

@@ -25,9 +25,8 @@ use crate::members::Membership;
 use crate::node_permissions;
 use crate::placement;
 use crate::program_profiles;
-use crate::slurm;
 use crate::wire::{self, Answer};
-use crate::{Daemon, STACK_BYTES, config, examine, expel, peers, revocation};
+use crate::{Daemon, Purpose, STACK_BYTES, config, examine, expel, holders, peers, revocation};
 
 /// Longest time that a tool may take to say what it wants.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,7 +130,7 @@ pub(crate) fn hold_signals() -> anyhow::Result<()> {
     ending().thread_block().context("block signals")
 }
 
-fn await_signal(daemon: &Daemon, end: &End) {
+pub(crate) fn await_signal(daemon: &Daemon, end: &End) {
     if let Ok(signal) = ending().wait() {
         tracing::info!("the daemon ends, by {signal}");
         if signal == Signal::SIGTERM {
@@ -175,14 +174,17 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
         Ok(Request::Start { node, setup }) => {
             let started = node_permissions::check(daemon, peer.uid(), &node)
                 .and_then(|()| start(daemon, &node, *setup, peer.uid()));
-            let reply = started.as_ref().map(|_| Reply::Done);
+            let reply = started.as_ref().map(|_| match &daemon.purpose {
+                Purpose::SshHome(hosts) => Reply::Tunnel(hosts.route(&node).round_trip),
+                _ => Reply::Done,
+            });
             tell(&mut stream, &reply.map_err(|error| format!("{error:#}")))?;
             match started {
                 Ok(receiver) => pass_log_on(receiver, &mut stream),
                 Err(_) => Ok(()),
             }
         }
-        Ok(Request::Hold) => slurm::home::hold(daemon, &mut stream),
+        Ok(Request::Hold) => holders::serve(daemon, &mut stream),
         Ok(request) => {
             let ends = matches!(request, Request::Leave | Request::Stop);
             let reply = answer(daemon, request, peer.uid());
@@ -242,7 +244,11 @@ fn start(
     // The first release refuses fields that it does not know.
     (setup.user, setup.storage) = ((setup.version != 0).then_some(user), Default::default());
     setup.hosting = None;
-    if let Some(address) = daemon.config.address {
+    let address = match &daemon.purpose {
+        Purpose::SshHome(hosts) => hosts.route(node).direct,
+        _ => daemon.config.address,
+    };
+    if let Some(address) = address {
         setup.home.set_ip(address);
     }
     if let Some(by_daemon) = &mut setup.by_daemon {

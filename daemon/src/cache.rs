@@ -7,8 +7,10 @@ use protocol::messages::supervisor_setup::Storage;
 use protocol::transport::key_bytes::to_hex;
 use sys::thread::lock;
 
-use crate::Daemon;
 use crate::members::Member;
+use crate::{Daemon, Purpose};
+
+const TRIM_EVERY: std::time::Duration = std::time::Duration::from_secs(60);
 
 fn root(daemon: &Daemon) -> PathBuf {
     daemon.config.state.join("cache")
@@ -20,9 +22,14 @@ fn bytes_max(daemon: &Daemon) -> u64 {
 
 /// Returns what a job of this `user` of `home` may use here.
 pub(crate) fn storage(daemon: &Daemon, home: &Member, user: Option<u32>) -> Storage {
+    let home = match daemon.purpose {
+        // Home has another key for each job, and is this very user.
+        Purpose::SshHost(_) => "ssh".to_owned(),
+        _ => to_hex(home.key.as_bytes()),
+    };
     let name = user
         .filter(|_| bytes_max(daemon) > 0)
-        .map(|user| format!("{}-{user}", to_hex(home.key.as_bytes())));
+        .map(|user| format!("{home}-{user}"));
     Storage {
         directory: name.map(|name| root(daemon).join(name)),
         bytes_max: bytes_max(daemon),
@@ -33,6 +40,16 @@ pub(crate) fn storage(daemon: &Daemon, home: &Member, user: Option<u32>) -> Stor
 /// Restores the size limit.
 pub(crate) fn trim(daemon: &Daemon) {
     node::cache::trim(&root(daemon), bytes_max(daemon));
+}
+
+/// Keeps to the size limit while guests run, until the daemon ends: the runtimes of root's daemon see one partition each.
+pub(crate) fn watch(daemon: &Daemon) {
+    loop {
+        std::thread::sleep(TRIM_EVERY);
+        if !lock(&daemon.runtimes).is_empty() {
+            trim(daemon);
+        }
+    }
 }
 
 /// Returns what the cache holds, after emptying it if it is to be `cleared`.

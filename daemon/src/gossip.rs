@@ -7,27 +7,25 @@
 //!            the rest is a datagram of the cluster's protocol
 //! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::load::{Damped, Features, JOBS_VERSION, Load, MEASURE_EVERY, NodeId};
+use cluster::load::{Load, MEASURE_EVERY, NodeId};
 use cluster::load_gossip::{Aged, Board, partner};
 use cluster::membership::{Effects, Membership, News, Peer, Timing};
 use cluster::random::Random;
 use cluster::wire::{self, DATAGRAM_BYTES_MAX, Datagram};
 use node::listen::reachable;
-use node::resources::baseline;
-use node::resources::memory::{self, Counted, Memory};
-use node::supervisor_process;
 use protocol::transport::datagram::{DatagramKey, SEAL_BYTES};
 use sys::thread::lock;
 use tokio::time::{Instant as Moment, sleep_until};
 
 use crate::identity::PublicKey;
-use crate::measure::{Meter, Wanting};
+use crate::measure::Wanting;
 use crate::members::Member;
+use crate::own_load::OwnLoad;
 use crate::placement;
 use crate::{Daemon, STACK_BYTES, link_probes, own_address, peers, unix_seconds};
 
@@ -36,11 +34,7 @@ const WINDOW: usize = 32;
 /// Nodes that receive the load vectors in each step.
 const TOLD: usize = 2;
 /// Load measurements between two messages.
-const MEASURED_EACH: u32 = 10;
-/// Load measurements for each measurement of memory.
-const MEMORY_EACH: u32 = 2;
-/// Load measurements for which demand must have lasted before anything leaves because of it. A move is dearer than a burst.
-const SUSTAINED: usize = 8;
+pub(crate) const MEASURED_EACH: u32 = 10;
 /// Load measurements for each echo request to a node that this node's jobs use.
 const ECHO_EACH: u32 = 3;
 /// Shortest time between two requests for a member list to one node.
@@ -109,19 +103,7 @@ struct Gossip {
     board: Board,
     /// `None` until this node knows its own address.
     membership: Option<Membership>,
-    meter: Meter,
-    /// Features of this node's processors.
-    features: Features,
-    memory_meter: memory::Meter,
-    /// As it was measured last.
-    memory: Memory,
-    /// Jobs of other nodes that have guests here now. The runtime of a job stays when its last guest
-    /// has gone, since others may follow.
-    guest_jobs: u32,
-    damped: Damped,
-    /// The last [`SUSTAINED`] measurements of demand.
-    recent: VecDeque<Wanting>,
-    seq: u64,
+    own: OwnLoad,
     keys: HashMap<NodeId, Keys>,
     exchanged: HashMap<NodeId, Instant>,
     /// Time of the last clock comparison with this node.
@@ -164,15 +146,7 @@ impl Gossip {
             random: placement::random()?,
             board: Board::new(me, WINDOW, true),
             membership: None,
-            meter: Meter::new(daemon.config.guests.cpus.clone(), daemon.config.speed),
-            features: baseline::features(&sys::processor::features()),
-            memory_meter: memory::Meter::of_machine(daemon.config.memory),
-            memory: Memory::default(),
-            guest_jobs: 0,
-            damped: Damped::default(),
-            recent: VecDeque::new(),
-            // Mostly higher than in the life before: then its vectors count at once.
-            seq: unix_seconds() << 20,
+            own: OwnLoad::new(daemon),
             keys: HashMap::new(),
             exchanged: HashMap::new(),
             compared: Instant::now(),
@@ -203,10 +177,7 @@ impl Gossip {
                 },
                 () = sleep_until(due) => self.tick().await,
                 _ = measuring.tick() => {
-                    if measured.is_multiple_of(MEMORY_EACH) {
-                        self.measure_memory();
-                    }
-                    let own = self.measure();
+                    let own = self.own.measure();
                     self.knock(own).await;
                     measured = measured.wrapping_add(1);
                     if measured.is_multiple_of(ECHO_EACH) {
@@ -449,47 +420,6 @@ impl Gossip {
         }
     }
 
-    /// Once in each [`MEASURE_EVERY`]. Returns this node's load vector.
-    fn measure(&mut self) -> Load {
-        let runtimes: Vec<u32> = {
-            let runtimes = lock(&self.daemon.runtimes);
-            runtimes.iter().map(|running| running.pid).collect()
-        };
-        let wanting = self.meter.sample(&runtimes);
-        let at = self.daemon.began.elapsed();
-        placement::demand(&self.daemon).measure(at);
-        self.damped.measure(wanting.all);
-        let own = self.vector(wanting.all - wanting.guests);
-        self.recent.push_front(wanting);
-        self.recent.truncate(SUSTAINED);
-        let least = self.recent.iter().min_by(|a, b| a.all.total_cmp(&b.all));
-        let mut view = lock(&self.daemon.view);
-        (view.own, view.wanting) = (Some(own), *least.unwrap_or(&wanting));
-        own
-    }
-
-    /// Memory of this node, with that of guests and of its own jobs' processes.
-    fn measure_memory(&mut self) {
-        let mut counted = Vec::new();
-        let mut guest_jobs = 0;
-        for running in lock(&self.daemon.runtimes).iter() {
-            let moving = supervisor_process::is_filling(running.pid);
-            let guests = supervisor_process::guests(running.pid);
-            guest_jobs += u32::from(!guests.is_empty());
-            let guests = guests.into_iter();
-            counted.extend(guests.map(|pid| Counted { pid, moving }));
-        }
-        self.guest_jobs = guest_jobs;
-        // Guests' leftovers of processes that run elsewhere are not needed much longer.
-        let own = lock(&self.daemon.looked);
-        counted.extend(own.iter().map(|(pid, looked)| Counted {
-            pid: pid.cast_unsigned(),
-            moving: looked.leaving || looked.here != self.me,
-        }));
-        drop(own);
-        self.memory = self.memory_meter.measure(&counted);
-    }
-
     /// Once a second: sends load vectors to some other nodes, and an echo request to one.
     async fn step(&mut self, own: Load) {
         let mut vectors: Vec<Aged> = Vec::new();
@@ -548,31 +478,6 @@ impl Gossip {
         }
         chosen.dedup();
         chosen
-    }
-
-    fn vector(&mut self, own: f64) -> Load {
-        self.seq += 1;
-        let memory = self.memory;
-        Load {
-            node: self.me,
-            seq: self.seq,
-            speed: self.meter.speed as f32,
-            cores: self.meter.cores,
-            runnable: self.damped.exported() as f32,
-            runnable_own: own.max(0.0) as f32,
-            memory: memory.total.max(1),
-            memory_free: memory.free,
-            memory_growth: memory.growth as f32,
-            memory_pressure: memory.pressure as f32,
-            guests: self.guest_jobs,
-            guests_max: match self.daemon.unable {
-                Some(_) => 0,
-                None => self.daemon.config.guests.jobs_max,
-            },
-            features: self.features,
-            version: JOBS_VERSION,
-            closed: self.daemon.is_closed(),
-        }
     }
 
     /// Shows the other threads what is known now.

@@ -9,9 +9,11 @@
 //! | `members.rs`, `state.rs` | the list of members; everything that survives a restart |
 //! | `discovery.rs` | finding the configured peers |
 //! | `slurm.rs` | the nodes of a Slurm job, and clusters that last as long as one uses them |
+//! | `ssh.rs` | clusters of hosts that a job reaches through ssh |
+//! | `holders.rs` | how long such clusters last |
 //! | `port.rs`, `own_address.rs` | where this node listens, and where others see it |
 //! | `wire.rs`, `peers.rs` | messages and connections between daemons |
-//! | `gossip.rs`, `measure.rs`, `fast_clocks.rs` | datagrams between daemons; this node's load; clocks that differ |
+//! | `gossip.rs`, `own_load.rs`, `measure.rs`, `fast_clocks.rs` | datagrams between daemons; this node's load; clocks that differ |
 //! | `link_probes.rs` | throughput of the links to other nodes |
 //! | `examine.rs` | tests of connections, for `mosctl doctor` |
 //! | `runtimes.rs`, `guests.rs` | runtimes for jobs of other nodes, and the guests that they run |
@@ -38,6 +40,7 @@ mod expel;
 mod fast_clocks;
 mod gossip;
 mod guests;
+mod holders;
 mod http;
 pub mod identity;
 pub mod init;
@@ -47,6 +50,7 @@ pub mod members;
 mod metrics;
 mod node_permissions;
 mod own_address;
+mod own_load;
 mod peers;
 mod placement;
 mod port;
@@ -56,6 +60,7 @@ mod revocation;
 mod runtimes;
 pub mod shared_secret;
 pub mod slurm;
+pub mod ssh;
 pub mod state;
 pub mod token;
 mod web;
@@ -84,6 +89,7 @@ use crate::config::Config;
 pub use crate::examine::version;
 use crate::fast_clocks::FastClocks;
 use crate::gossip::View;
+use crate::holders::Holders;
 use crate::identity::{NodeKey, PublicKey};
 use crate::members::proof::Entry;
 use crate::members::{Member, Members};
@@ -164,11 +170,102 @@ struct Daemon {
     began: Instant,
     /// The list of members is another one.
     list_changed: Notify,
-    /// The Slurm job whose cluster this is, at its home.
-    job: Option<JobCluster>,
+    purpose: Purpose,
+    holders: Holders,
+}
+
+/// What a daemon was started for.
+enum Purpose {
+    /// A member of a cluster.
+    Node,
+    /// Home in the cluster of a Slurm job.
+    Slurm(JobCluster),
+    /// Home of a job with `--ssh`, and one of its hosts.
+    SshHome(ssh::home::Hosts),
+    SshHost(ssh::host::Home),
 }
 
 impl Daemon {
+    fn new(
+        config: Config,
+        state: State,
+        (key, members): (NodeKey, Members),
+        shared: Option<SharedSecret>,
+        purpose: Purpose,
+    ) -> anyhow::Result<Arc<Daemon>> {
+        // Each job with guests costs descriptors, and systemd's default is 1024. With fewer, fewer are served.
+        let _ = sys::limits::raise(0, sys::limits::RLIMIT_NOFILE, DESCRIPTORS);
+        let programs = std::env::current_exe().context("find our own program")?;
+        let programs = programs
+            .parent()
+            .context("our own program has no directory")?;
+        let (learned, said) = program_profiles::load(&state);
+        let daemon = Arc::new(Daemon {
+            state,
+            me: key.public(),
+            key,
+            programs: programs.to_owned(),
+            members: Mutex::new(members),
+            invitations: Mutex::default(),
+            shared,
+            secrets: Mutex::default(),
+            view: Mutex::new(View::default()),
+            runtimes: Mutex::default(),
+            events: Mutex::default(),
+            fast_clocks: Mutex::default(),
+            instance: placement::random()?.next_u64(),
+            knocks: Mutex::default(),
+            closed: AtomicBool::new(false),
+            unable: unable(),
+            leaves: AtomicBool::new(false),
+            keeper: Mutex::new(Keeper::new(&learned)),
+            learned: Mutex::new(learned),
+            random: Mutex::new(placement::random()?),
+            counters: Counters::default(),
+            web: config.web.map(web::Page::new).transpose()?,
+            names: Mutex::default(),
+            looked: Mutex::default(),
+            demand: Mutex::default(),
+            links: Mutex::default(),
+            began: Instant::now(),
+            list_changed: Notify::new(),
+            purpose,
+            holders: Holders::default(),
+            config,
+        });
+        daemon.take_in(None, Vec::new());
+        daemon.event("the daemon has started");
+        said.iter().for_each(|said| daemon.event(said));
+        Ok(daemon)
+    }
+
+    /// Runs `work` on a thread of its own.
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: impl FnOnce(&Arc<Daemon>) + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let daemon = Arc::clone(self);
+        let started = sys::thread::spawn(name, sys::thread::STACK_BYTES, move || work(&daemon));
+        started.map(drop).context("start a thread")
+    }
+
+    /// Starts the threads that place and move this node's processes.
+    fn start_balancing(self: &Arc<Self>) -> anyhow::Result<()> {
+        let config = &self.config;
+        // Sample the processes even if none may be moved: for metrics, the web page, and because their memory counts
+        // towards a limit.
+        if config.balance.migrate
+            || config.metrics.is_some()
+            || config.web.is_some()
+            || config.memory.is_some()
+        {
+            self.spawn("moving", balancer::run)?;
+        }
+        self.spawn("link-probes", link_probes::run)?;
+        self.spawn("learning", program_profiles::run)
+    }
+
     /// The secret that this node shares with the owner of `key`.
     fn secret_with(&self, key: &PublicKey) -> anyhow::Result<Secret> {
         let mut secrets = lock(&self.secrets);
@@ -265,8 +362,6 @@ impl Daemon {
 /// The daemon cannot start: no state, an address or socket in use; the message says what to do.
 pub fn run(mut config: Config) -> anyhow::Result<()> {
     api::hold_signals()?;
-    // Each job with guests costs descriptors, and systemd's default is 1024. With fewer, fewer are served.
-    let _ = sys::limits::raise(0, sys::limits::RLIMIT_NOFILE, DESCRIPTORS);
     let state = State::at(&config.state);
     let shared = config
         .secret
@@ -288,7 +383,7 @@ pub fn run(mut config: Config) -> anyhow::Result<()> {
         key,
         members,
         shared,
-        job: None,
+        purpose: Purpose::Node,
         needed: None,
     };
     begin(beginning)
@@ -305,7 +400,7 @@ struct Beginning {
     port: (TcpListener, UdpSocket),
     /// For tools of this node.
     local: api::Listener,
-    job: Option<JobCluster>,
+    purpose: Purpose,
     /// Returns when the daemon is no longer needed; `None`: it goes on until it is told to end.
     needed: Option<Needed>,
 }
@@ -328,58 +423,17 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
         shared,
         port,
         local,
-        job,
+        purpose,
         needed,
     } = beginning;
     let (listener, datagrams) = port;
-    let programs = std::env::current_exe().context("find our own program")?;
-    let programs = programs
-        .parent()
-        .context("our own program has no directory")?;
     let metrics = config.metrics.map(|address| http::bind(address, "metrics"));
     let metrics = metrics.transpose()?;
     let web = config
         .web
         .map(|address| http::bind(address, "the web page"));
     let web = web.transpose()?;
-    let (learned, said) = program_profiles::load(&state);
-    let daemon = Arc::new(Daemon {
-        state,
-        me: key.public(),
-        key,
-        programs: programs.to_owned(),
-        members: Mutex::new(members),
-        invitations: Mutex::default(),
-        shared,
-        secrets: Mutex::default(),
-        view: Mutex::new(View::default()),
-        runtimes: Mutex::default(),
-        events: Mutex::default(),
-        fast_clocks: Mutex::default(),
-        instance: placement::random()?.next_u64(),
-        knocks: Mutex::default(),
-        closed: AtomicBool::new(false),
-        unable: unable(),
-        leaves: AtomicBool::new(false),
-        keeper: Mutex::new(Keeper::new(&learned)),
-        learned: Mutex::new(learned),
-        random: Mutex::new(placement::random()?),
-        counters: Counters::default(),
-        web: config.web.map(web::Page::new).transpose()?,
-        names: Mutex::default(),
-        looked: Mutex::default(),
-        demand: Mutex::default(),
-        links: Mutex::default(),
-        began: Instant::now(),
-        list_changed: Notify::new(),
-        job,
-        config,
-    });
-    daemon.take_in(None, Vec::new());
-    daemon.event("the daemon has started");
-    if let Some(said) = said {
-        daemon.event(&said);
-    }
+    let daemon = Daemon::new(config, state, (key, members), shared, purpose)?;
     if let Some(why) = &daemon.unable {
         daemon.event(&format!("this node takes no guests: {why}"));
     }
@@ -393,75 +447,46 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     for complaint in daemon.config.complaints(&nodes) {
         daemon.event(&format!("the configuration: {complaint}"));
     }
-    let spawn = |name: &str, work: Box<dyn FnOnce(Arc<Daemon>) + Send>| {
-        let daemon = Arc::clone(&daemon);
-        let work = move || work(daemon);
-        sys::thread::spawn(name, sys::thread::STACK_BYTES, work).context("start a thread")
-    };
-    spawn(
-        "peers",
-        Box::new(move |daemon| peers::listen(&daemon, &listener)),
-    )?;
-    spawn(
-        "gossip",
-        Box::new(move |daemon| gossip::run(&daemon, datagrams)),
-    )?;
+    daemon.spawn("peers", move |daemon| peers::listen(daemon, &listener))?;
+    daemon.spawn("gossip", move |daemon| gossip::run(daemon, datagrams))?;
     if let Some(secret) = daemon
         .shared
         .clone()
         .filter(|_| !daemon.config.peers.is_empty())
     {
-        spawn(
-            "seeking",
-            Box::new(move |daemon| discovery::run(&daemon, &secret)),
-        )?;
+        daemon.spawn("seeking", move |daemon| discovery::run(daemon, &secret))?;
     }
-    let is_read = metrics.is_some() || web.is_some();
     if let Some(listener) = metrics {
-        spawn(
-            "metrics",
-            Box::new(move |daemon| metrics::serve::run(&daemon, listener)),
-        )?;
+        daemon.spawn("metrics", move |daemon| {
+            metrics::serve::run(daemon, listener)
+        })?;
     }
     if let Some(listener) = web {
-        spawn("web", Box::new(move |daemon| web::run(&daemon, listener)))?;
+        daemon.spawn("web", move |daemon| web::run(daemon, listener))?;
     }
-    // Sample the processes even if none may be moved: for metrics, the web page, and because their memory counts
-    // towards a limit.
-    let looks = is_read || daemon.config.memory.is_some();
-    if daemon.config.balance.migrate || looks {
-        spawn("moving", Box::new(|daemon| balancer::run(&daemon)))?;
+    if nix::unistd::geteuid().is_root() {
+        daemon.spawn("cache", |daemon| cache::watch(daemon))?;
     }
-    spawn("link-probes", Box::new(|daemon| link_probes::run(&daemon)))?;
-    spawn(
-        "learning",
-        Box::new(|daemon| program_profiles::run(&daemon)),
-    )?;
+    daemon.start_balancing()?;
     let (end, ended) = mpsc::channel();
     let (found, original) = mpsc::channel();
     if let Some(needed) = needed {
         let ends = end.clone();
-        spawn(
-            "needed",
-            Box::new(move |daemon| {
-                needed(&daemon);
-                // Fails if the daemon is ending already.
-                let _ = ends.send(());
-            }),
-        )?;
+        daemon.spawn("needed", move |daemon| {
+            needed(daemon);
+            // Fails if the daemon is ending already.
+            let _ = ends.send(());
+        })?;
     }
     let ends = end.clone();
-    spawn(
-        "original",
-        Box::new(move |daemon| {
-            let address = peers::original(&daemon);
-            // Both fail if the daemon is ending already.
-            let _ = found.send(address);
-            if address.is_some() {
-                let _ = ends.send(());
-            }
-        }),
-    )?;
+    daemon.spawn("original", move |daemon| {
+        let address = peers::original(daemon);
+        // Both fail if the daemon is ending already.
+        let _ = found.send(address);
+        if address.is_some() {
+            let _ = ends.send(());
+        }
+    })?;
     let copied = |address: Option<SocketAddr>| match address {
         None => Ok(()),
         Some(address) => bail!(

@@ -30,6 +30,9 @@ pub(crate) struct Args {
     /// Part in the cluster that mosexec --slurm makes, which starts it
     #[arg(long, hide = true, value_name = "PART")]
     slurm_job: Option<Part>,
+    /// Part in the cluster that mosexec --ssh makes, and its arguments
+    #[arg(long, hide = true, num_args = 2.., value_name = "WORD")]
+    ssh_job: Vec<String>,
 }
 
 /// Part of a daemon in the cluster of a Slurm job.
@@ -41,6 +44,7 @@ pub(crate) enum Part {
 
 fn run(args: &Args) -> anyhow::Result<()> {
     match args.slurm_job {
+        None if !args.ssh_job.is_empty() => daemon::ssh::run(&args.ssh_job),
         None => daemon::run(config(args)?),
         Some(Part::Home) => slurm::home::run(),
         Some(Part::Member) => slurm::member::run(),
@@ -64,7 +68,10 @@ fn main() -> ExitCode {
     // Of whoever started the daemon: a lock taken with flock(2) would be held as long as it runs.
     sys::process::close_from(3);
     let filter = std::env::var("HOMENODE_LOG").unwrap_or_else(|_| "info".to_owned());
-    protocol::log::start(Some(&filter));
+    // The daemon of a job has no log: what it writes is an error for mosexec.
+    if args.ssh_job.is_empty() && !matches!(args.slurm_job, Some(Part::Home)) {
+        protocol::log::start(Some(&filter));
+    }
     let ended = match std::process::id() {
         1 => daemon::init::supervise(),
         _ => run(&args).map(|()| ExitCode::SUCCESS),

@@ -13,7 +13,8 @@ use node::resources::cpu_quota::Quota;
 const REFERENCE_STEPS_PER_SECOND: f64 = 300e6;
 /// Steps for measuring once: a few ms.
 const STEPS: u32 = 1_000_000;
-/// Measurements of a core's speed, of which the best counts.
+/// Measurements of a core's speed, one with each sample. The best counts: what a virtual machine is not given of its core's
+/// time counts as CPU time.
 const TRIES: u32 = 10;
 
 /// Demand for cores at one moment.
@@ -36,6 +37,9 @@ pub(crate) struct Meter {
     pub(crate) cores: u16,
     /// Speed of one, with what it is given of its time; 1.0 is the cluster's reference.
     pub(crate) speed: f64,
+    /// Part of its time that a core is given, and the number of measurements of its speed that are still to come.
+    share: f64,
+    tries: u32,
     /// Samples taken so far.
     samples: u32,
     /// The last one.
@@ -62,17 +66,18 @@ impl Meter {
         let cores = cpus
             .as_ref()
             .map_or(online, |cpus| u16::try_from(cpus.len()).unwrap_or(u16::MAX));
-        let speed = configured.unwrap_or_else(speed);
         let quota = Quota::own().filter(|quota| quota.cores < f64::from(cores));
-        let (cores, speed) = match &quota {
-            Some(quota) => in_whole_cores(quota.cores, speed),
-            None => (cores, speed),
+        let (cores, share) = match &quota {
+            Some(quota) => in_whole_cores(quota.cores, 1.0),
+            None => (cores, 1.0),
         };
         Meter {
             cpus,
             quota,
             cores: cores.max(1),
-            speed,
+            speed: share * configured.unwrap_or_else(speed),
+            share,
+            tries: configured.map_or(TRIES - 1, |_| 0),
             samples: 0,
             last: Wanting::default(),
         }
@@ -83,6 +88,9 @@ impl Meter {
     /// With only a part of the machine's CPUs or their time, all processes have to be examined,
     /// which is done for every fifth sample only.
     pub(crate) fn sample(&mut self, runtimes: &[u32]) -> Wanting {
+        if self.tries > 0 {
+            (self.tries, self.speed) = (self.tries - 1, self.speed.max(self.share * speed()));
+        }
         let number = self.samples;
         self.samples = number.wrapping_add(1);
         let is_whole = self.cpus.is_none() && self.quota.is_none();
@@ -185,8 +193,7 @@ fn guests_of(runtime: u32) -> u32 {
     running.sum::<usize>() as u32
 }
 
-/// Speed of a core, by the CPU time of a fixed piece of work: others' load does not count. The best of some tries: what a
-/// virtual machine is not given of its core's time counts as CPU time.
+/// Speed of a core, by the CPU time of a fixed piece of work: others' load does not count.
 fn speed() -> f64 {
     let now = || {
         let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).ok()?;
@@ -197,8 +204,7 @@ fn speed() -> f64 {
         black_box(cluster::load::reference_work(black_box(STEPS)));
         Some(now()? - began).filter(|took| *took > 0.0)
     };
-    let times = (0..TRIES).filter_map(|_| measure());
-    let steps = times.reduce(f64::min).map(|took| f64::from(STEPS) / took);
+    let steps = measure().map(|took| f64::from(STEPS) / took);
     steps.map_or(1.0, |steps| {
         (steps / REFERENCE_STEPS_PER_SECOND).clamp(0.01, 100.0)
     })

@@ -16,11 +16,13 @@ use crate::identity::PublicKey;
 use crate::members::Member;
 use crate::members::proof::{Entry, Proof};
 use crate::wire::{self, Answer, Question, Unreachable, Who};
-use crate::{Daemon, STACK_BYTES, admission, examine, link_probes, runtimes, unix_milliseconds};
+use crate::{
+    Daemon, Purpose, STACK_BYTES, admission, examine, link_probes, runtimes, unix_milliseconds,
+};
 
 /// Connections that are served at once. Another node has one for each of its jobs that has guests here,
 /// as long as they are; a stranger is served for [`protocol::HANDSHAKE_TIMEOUT`]. Jobs that run are not affected.
-pub(crate) const PEERS: Serving = Serving {
+const PEERS: Serving = Serving {
     name: "peer",
     stack_bytes: STACK_BYTES,
     at_once: 4096,
@@ -49,6 +51,9 @@ pub(crate) fn listen(daemon: &Arc<Daemon>, listener: &TcpListener) {
 fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
     let [from, to] = [stream.peer_addr()?, stream.local_addr()?].map(|own| own.ip().to_canonical());
     match wire::read_hello(&mut stream)? {
+        Id::Member(_) if matches!(daemon.purpose, Purpose::SshHome(_)) => {
+            bail!("a host may only open lanes")
+        }
         Id::Member(key) => {
             let key = PublicKey::from_bytes(key);
             let member = lock(&daemon.members).by_key(&key).cloned();
@@ -94,11 +99,12 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             clock_ms,
         } => {
             daemon.compare_clock(&member.name, clock_ms);
-            if setup.home.ip().is_unspecified() {
+            let hosting = runtimes::hosting(daemon, member);
+            if setup.home.ip().is_unspecified() && hosting.tunnel.is_none() {
                 setup.home.set_ip(from);
             }
             setup.storage = crate::cache::storage(daemon, member, setup.user);
-            setup.hosting = Some(runtimes::hosting(daemon, member));
+            setup.hosting = Some(hosting);
             runtimes::start(daemon, &setup, &member.name, &mut sender)
         }
     }

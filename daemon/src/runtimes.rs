@@ -11,9 +11,9 @@ use node::{release, supervisor_process};
 use protocol::messages::supervisor_setup::{Hosting, RuntimeSetup};
 use sys::thread::lock;
 
-use crate::Daemon;
 use crate::members::Member;
 use crate::wire::{self, Answer};
+use crate::{Daemon, Purpose, ssh};
 
 /// A runtime, and the node whose job it serves.
 #[derive(Debug, Clone)]
@@ -31,8 +31,14 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
         socket: daemon.config.socket.clone(),
         home: home.name.clone(),
         listed: home.address.map(|address| address.ip()),
-        keep_s: 60 * u64::from(daemon.config.guests.keep_minutes),
-        tunnel: None,
+        keep_s: match daemon.purpose {
+            Purpose::SshHost(_) => ssh::host::KEEP.as_secs(),
+            _ => 60 * u64::from(daemon.config.guests.keep_minutes),
+        },
+        tunnel: match &daemon.purpose {
+            Purpose::SshHost(home) => Some(home.tunnel()),
+            _ => None,
+        },
     }
 }
 

@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use node::api::job::HOME_NODE;
-use node::api::{job_setup, slurm};
+use node::api::{job_daemon, job_setup};
 use sys::ready::Bell;
 
 /// Descriptors that the delegations of a large program need.
@@ -67,8 +67,11 @@ pub fn run() -> anyhow::Result<()> {
         let _ = write!(channel.stream, "{}{why}", job_setup::UNABLE);
         bail!(why);
     }
-    // The cluster of a Slurm job lasts as long as its jobs. Without one there is nothing to hold.
-    let _held = setup.cluster.as_ref().map(|_| slurm::hold());
+    let own_daemon = setup
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.daemon.as_deref());
+    let _held = own_daemon.map(job_daemon::hold);
     let refusal = rlimits::raise().err();
     sys::files::reserve_descriptors(channel.stream.as_fd(), DESCRIPTORS);
     if let Some(limit) = &refusal {

@@ -10,6 +10,7 @@ use clap::Parser;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster};
+use node::api::{job_daemon, slurm};
 use node::resources::baseline::{self, Baseline, Features};
 
 /// Most nodes of a private cluster.
@@ -25,8 +26,8 @@ const TESTING: &str = "Testing";
 
 const EXAMPLES: &str = "\
 Examples:
+  mosexec -v --ssh bigbox ./compute   run on a machine that has sshd
   mosexec --best make -j8             spread a build over the cluster
-  mosexec -v --on beta ./compute      run on node beta, and print moves
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
 const STATUS_AND_ENVIRONMENT: &str = "\
@@ -35,6 +36,7 @@ Exit status:
   executed, 127 if it is not found.
 
 Environment:
+  HOMENODE_SSH names a command to use instead of ssh, with its options.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
 /// Runs COMMAND on other nodes, while its pid, files and terminal stay here.
@@ -54,6 +56,10 @@ pub(crate) struct Args {
     /// Use all nodes of the enclosing Slurm job, as with --best
     #[arg(long, conflicts_with = "embedded", help_heading = WHERE, hide_short_help = true)]
     pub(crate) slurm: bool,
+    /// Use these machines through ssh, with nothing installed there
+    #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = ssh_host)]
+    #[arg(conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
+    ssh: Vec<String>,
     /// Make N private nodes on this machine; node 1 is home
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     #[arg(help_heading = WHERE)]
@@ -155,6 +161,20 @@ impl Args {
         self.embedded.unwrap_or(1)
     }
 
+    /// Hosts that are reached through ssh.
+    pub(crate) fn ssh(&self) -> &[String] {
+        &self.ssh
+    }
+
+    /// Name of the node on which the command is to begin, if the user has named one.
+    fn on(&self) -> Option<&String> {
+        let is_only = self.ssh.iter().all(|host| Some(host) == self.ssh.first());
+        self.on.as_ref().or(self
+            .ssh
+            .first()
+            .filter(|_| is_only && !self.best && !self.home))
+    }
+
     /// Nodes to which the cluster may move the processes, each once.
     pub(crate) fn allowed(&self) -> Option<Vec<String>> {
         let mut allowed = self.allowed.clone()?;
@@ -200,16 +220,22 @@ impl Args {
         fitting.map(Cow::into_owned).collect()
     }
 
-    /// Node on which the command runs.
+    /// Node on which the command runs. `daemon`: the name of the job's own, if it has one.
     ///
     /// # Errors
     /// There is no such node (the message lists them), or no daemon to ask.
-    pub(crate) fn place(&self) -> anyhow::Result<Place> {
+    pub(crate) fn place(&self, daemon: Option<String>) -> anyhow::Result<Place> {
         if self.embedded.is_some() {
             return self.private_place();
         }
-        let status = Client::connect().and_then(Client::status);
-        let status = match (status, &self.on) {
+        // Any job within a Slurm job uses the cluster that another one has made there.
+        let is_running = |name: &String| {
+            std::env::var_os("HOMENODE_SOCKET").is_none()
+                && matches!(job_daemon::connect(name), Ok(Some(_)))
+        };
+        let daemon = daemon.or_else(|| Some(slurm::job()?.socket).filter(is_running));
+        let status = Client::of_job(daemon.as_deref()).and_then(Client::status);
+        let status = match (status, self.on()) {
             (Ok(status), _) => status,
             (Err(error), Some(name)) => {
                 return Err(error.context(format!(
@@ -222,7 +248,7 @@ impl Args {
         let withheld = self.withheld(Some(&status));
         let others = status.nodes.iter().map(|node| node.name.clone());
         let others: Vec<String> = others.filter(|name| *name != status.name).collect();
-        let node = match &self.on {
+        let node = match self.on() {
             None => HOME_NODE,
             Some(name) if *name == status.name => HOME_NODE,
             Some(name) => match others.iter().position(|other| other == name) {
@@ -244,6 +270,7 @@ impl Args {
                 key: own.map(|own| own.key).unwrap_or_default(),
                 lanes: status.lanes,
                 others,
+                daemon,
             }),
             withheld,
             survive: self.survive || status.survive && !self.apart,
@@ -260,7 +287,7 @@ impl Args {
         };
         let own = baseline::features(&sys::processor::features());
         let may_be_used = |name: &String| match &self.allowed {
-            Some(allowed) => allowed.contains(name) || self.on.as_ref() == Some(name),
+            Some(allowed) => allowed.contains(name) || self.on() == Some(name),
             None => true,
         };
         let mut nodes = status.map_or_else(Vec::new, |status| status.processors(may_be_used));
@@ -312,5 +339,17 @@ fn is_host(word: &str) -> Result<bool, String> {
         "off" => Ok(false),
         "host" | "compilers" | "all" => Ok(true),
         _ => Err("expected off, host, compilers or all".to_owned()),
+    }
+}
+
+/// Checks the name of a host: it must be no option to ssh, nor code to a shell that ssh's configuration hands it to.
+fn ssh_host(name: &str) -> Result<String, String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@:%/[]".contains(c);
+    let are_parts_names = name
+        .split('@')
+        .all(|part| !part.is_empty() && !part.starts_with('-'));
+    match are_parts_names && name.len() <= 255 && name.chars().all(is_plain) {
+        true => Ok(name.to_owned()),
+        false => Err("expected [USER@]HOST, of letters, digits and ._-:%/[], with no - in front; give others an alias in ~/.ssh/config".to_owned()),
     }
 }

@@ -8,9 +8,10 @@
 
 mod args;
 mod guard;
+mod job_daemon;
 mod namespaces;
+mod orphan;
 mod proxy;
-mod slurm;
 mod stand_in;
 
 use std::ffi::CString;
@@ -37,7 +38,7 @@ fn main() {
     });
     let started = match args.restart.clone() {
         Some(path) => restart(&mut args, &path),
-        None => proxy::start(&args, false),
+        None => proxy::start(&args, false, None),
     };
     // If descriptors, processes or memory are exhausted, run the command without Homenode; a
     // checkpoint cannot run that way.
@@ -70,10 +71,10 @@ fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
     args.command = vec![checkpoint.processes[0].program.clone().into()];
     if proxy::is_traced() {
         // To be refused. From a pid namespace the tracer would not show.
-        return proxy::start(args, false);
+        return proxy::start(args, false, None);
     }
     // The daemon serves other jobs, too: it must not be in the namespaces.
-    let _held = proxy::join_slurm(args)?;
+    let held = job_daemon::join(args)?;
     let entered = namespaces::enter(&checkpoint);
     if let Err(why) = &entered {
         let path = path.display();
@@ -85,7 +86,7 @@ fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
             "mosexec: restart from {path} with new ids and the clocks of this machine: {why:#}"
         );
     }
-    proxy::start(args, entered.is_ok())
+    proxy::start(args, entered.is_ok(), held)
 }
 
 /// Keeps an error, unless it is that descriptors, processes or memory are used up.

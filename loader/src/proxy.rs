@@ -8,15 +8,16 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use node::api::daemon::JOB_DAEMON;
 use node::api::job::Sharers;
+use node::api::job_daemon::Held;
 use node::api::job_setup::{Channel, DESCRIPTOR, Setup, UNABLE};
-use node::api::slurm::Held;
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
-use sys::process::{self, Side};
+use sys::process;
 
 use crate::args::{Args, Place};
-use crate::{guard, slurm};
+use crate::{guard, job_daemon, orphan};
 
 const PROXY: &str = "homenode-homeproxy";
 const RUNTIME: &str = "homenode-runtime";
@@ -25,8 +26,8 @@ const DESCRIPTORS: u64 = 64;
 
 /// Starts the proxy and waits until it traces us. From then on we may become
 /// the command. Returns the features of processors that programs are to do without.
-/// `keeps_ids`: see [`Setup::keeps_ids`].
-pub(crate) fn start(args: &Args, keeps_ids: bool) -> anyhow::Result<Features> {
+/// `keeps_ids`: see [`Setup::keeps_ids`]. `held`: the job's own cluster, if it has been joined already.
+pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow::Result<Features> {
     let alone = args.restart.is_some() || args.checkpoint.is_some();
     let refuse = || {
         bail!(
@@ -62,13 +63,13 @@ pub(crate) fn start(args: &Args, keeps_ids: bool) -> anyhow::Result<Features> {
     let _descriptors = Raised::to(0, limits::RLIMIT_NOFILE, DESCRIPTORS)
         .context("raise the limit of open files")?;
     let programs = programs()?;
-    let _held = join_slurm(args)?;
+    let held = held.map_or_else(|| job_daemon::join(args), |held| Ok(Some(held)))?;
     let Place {
         node,
         cluster,
         withheld,
         survive,
-    } = args.place()?;
+    } = args.place(held.as_ref().map(|held| held.name.clone()))?;
     let log = std::env::var("HOMENODE_LOG")
         .ok()
         .filter(|filter| !filter.is_empty());
@@ -145,11 +146,6 @@ pub(crate) fn start(args: &Args, keeps_ids: bool) -> anyhow::Result<Features> {
     }
 }
 
-/// Starts the cluster of the Slurm job, or joins it, if the user asks for that.
-pub(crate) fn join_slurm(args: &Args) -> anyhow::Result<Option<Held>> {
-    args.slurm.then(|| slurm::join(&programs()?)).transpose()
-}
-
 /// Whether this process belongs to a job, or has another tracer.
 pub(crate) fn is_traced() -> bool {
     process::is_guest() || tracer().is_ok_and(|tracer| tracer.is_some())
@@ -159,24 +155,11 @@ pub(crate) fn is_traced() -> bool {
 /// command. Returns the proxy's pid.
 fn launch(programs: &Path, theirs: UnixStream, setup: &Setup) -> anyhow::Result<i32> {
     let (mut read, write) = std::io::pipe().context("make a pipe")?;
-    // No SIGCHLD of it: where that is blocked, the command would find it pending.
-    let forked = process::fork_quietly().context("fork the home proxy")?;
-    let Side::Parent(middle) = forked else {
-        let code = match process::fork() {
-            Ok(Side::Parent(_)) => 0,
-            Ok(Side::Child) => guard::guard(setup.target, write, || {
-                become_proxy(programs, &theirs, setup)
-            }),
-            Err(_) => 1,
-        };
-        process::exit_now(code);
-    };
-    drop(write);
-    drop(theirs);
+    let target = setup.target;
+    let guard = move || guard::guard(target, write, || become_proxy(programs, &theirs, setup));
+    orphan::fork(guard).context("fork the home proxy")?;
     let mut pid = [0; 4];
-    let told = read.read_exact(&mut pid);
-    process::wait_for(middle).context("start the home proxy")?;
-    told.context("start the home proxy")?;
+    read.read_exact(&mut pid).context("start the home proxy")?;
     Ok(i32::from_ne_bytes(pid))
 }
 
@@ -189,6 +172,13 @@ fn become_proxy(programs: &Path, theirs: &UnixStream, setup: &Setup) -> i32 {
         return 1;
     }
     process::close_from(DESCRIPTOR as u32 + 1);
+    if let Some(name) = setup
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.daemon.clone())
+    {
+        sys::exec::set_variables(&[(JOB_DAEMON, name)]);
+    }
     let program = programs.join(PROXY);
     let Ok(program) = std::ffi::CString::new(program.into_os_string().into_encoded_bytes()) else {
         return 1;
@@ -198,7 +188,7 @@ fn become_proxy(programs: &Path, theirs: &UnixStream, setup: &Setup) -> i32 {
 }
 
 /// Directory of our programs: where this one is.
-fn programs() -> anyhow::Result<PathBuf> {
+pub(crate) fn programs() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find our own program")?;
     let programs = own.parent().context("our own program has no directory")?;
     for name in [PROXY, RUNTIME] {

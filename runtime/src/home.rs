@@ -26,6 +26,9 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest time for the direct way to be connected, where there is another one.
 const DIRECT_WITHIN: Duration = Duration::from_millis(300);
 
+/// The same beside a tunnel, in addition to two of its round trips: a short job is not to wait for a firewall.
+const DIRECT_MARGIN: Duration = Duration::from_millis(5);
+
 /// The home proxy, as this host reaches it.
 pub(crate) struct Home {
     ways: Arc<Ways>,
@@ -39,7 +42,7 @@ pub(crate) struct Home {
 }
 
 /// Ways to the home proxy: its own port, which needs no daemon, and the port of home's node daemon,
-/// which is open where a firewall lets only that pass.
+/// which is open where a firewall lets only that pass, or is reached through ssh.
 pub(crate) struct Ways {
     address: Mutex<Address>,
     port: u16,
@@ -121,7 +124,7 @@ impl Ways {
     /// not.
     fn lane(self: &Arc<Self>) -> Result<Lane, LaneError> {
         let lane = self.open()?;
-        if self.at(0).ip().to_canonical().is_loopback() {
+        if lane.is_loopback() {
             return Ok(lane);
         }
         let ways = Arc::clone(self);
@@ -155,10 +158,18 @@ impl Ways {
         let Some((daemon, hello)) = &self.by_daemon else {
             return Lane::connect(self.at(self.port), &self.secret);
         };
-        let open = |direct: bool| match direct {
-            true => Lane::connect_saying(&[], self.at(self.port), DIRECT_WITHIN, &self.secret),
-            false => Lane::connect_saying(hello, self.at(*daemon), HANDSHAKE_TIMEOUT, &self.secret),
+        let (daemon, within) = match self.hosting.as_ref().and_then(|hosting| hosting.tunnel) {
+            Some(tunnel) => (tunnel.entrance, 2 * tunnel.round_trip + DIRECT_MARGIN),
+            None => (self.at(*daemon), DIRECT_WITHIN),
         };
+        let open = |direct: bool| match direct {
+            true => Lane::connect_saying(&[], self.at(self.port), within, &self.secret),
+            false => Lane::connect_saying(hello, daemon, HANDSHAKE_TIMEOUT, &self.secret),
+        };
+        if self.at(0).ip().is_unspecified() {
+            // Home is behind a jump host or a NAT.
+            return open(false);
+        }
         let is_direct = self.is_direct.load(Ordering::SeqCst);
         open(is_direct).or_else(|_| {
             let lane = open(!is_direct).inspect_err(|_| _ = self.follow_home())?;

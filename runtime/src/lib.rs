@@ -78,6 +78,9 @@ pub fn run() -> anyhow::Result<()> {
     sys::features::check(sys::features::Where::Host).map_err(anyhow::Error::msg)?;
     sys::processor::agrees(&setup.processor, &sys::processor::features())
         .map_err(anyhow::Error::msg)?;
+    if let Some(tunnel) = setup.hosting.as_ref().and_then(|hosting| hosting.tunnel) {
+        forwarding::round_trip::TUNNEL.get_or_init(|| tunnel.round_trip);
+    }
     let bell = sys::ready::Bell::new().context("prepare to wait for processes")?;
     let inside = Ids {
         uid: setup.uid,

@@ -337,7 +337,7 @@ impl Supervisor {
             // longer pause.
             let worth = (doubt * 4).min(WORTH_MAX).max(patience);
             // No answer can be more precise than the link's round trip.
-            let least = sys::tcp::min_round_trip(link.sender.stream().as_fd()).unwrap_or_default();
+            let least = crate::forwarding::round_trip::of(link.sender.stream());
             if doubt < DOUBT_MAX + least * 5 / 4 || since.elapsed() > worth {
                 return Ok(trip.home);
             }

@@ -134,15 +134,19 @@ impl Sampler {
             Ok(found) => found,
             Err(error) => (Vec::new(), vec![format!("{error:#}")]),
         };
+        let of_jobs: Vec<String> = listings
+            .iter()
+            .filter_map(|listing| listing.daemon.clone())
+            .collect();
         let mut all: Vec<Entry> = Vec::new();
         for listing in listings {
             let own = rows(listing, &mut self.names).into_iter();
             all.extend(own.map(|row| Entry::new(row, false)));
         }
         // Without a daemon there are private nodes only, and no guests of others.
-        let status = ask_daemon(daemon::Client::status);
+        let status = ask_daemon(None, daemon::Client::status);
         if let Some(status) = &status {
-            match ask_daemon(daemon::Client::guests) {
+            match ask_daemon(None, daemon::Client::guests) {
                 Some(guests) => {
                     let guests = guests.into_iter();
                     all.extend(guests.map(|guest| entry(guest, &status.name, &mut self.names)));
@@ -150,10 +154,22 @@ impl Sampler {
                 None => failures.push("the node daemon does not list its guests".to_owned()),
             }
         }
-        let nodes = match status {
-            Some(status) => status.nodes.into_iter().map(of_cluster).collect(),
-            None => private(&all),
-        };
+        let of_jobs = of_jobs
+            .iter()
+            .filter_map(|name| ask_daemon(Some(name), daemon::Client::status));
+        let mut nodes: Vec<Node> = Vec::new();
+        for node in status
+            .into_iter()
+            .chain(of_jobs)
+            .flat_map(|status| status.nodes)
+        {
+            if nodes.iter().all(|shown| shown.name != node.name) {
+                nodes.push(of_cluster(node));
+            }
+        }
+        if nodes.is_empty() {
+            nodes = private(&all);
+        }
         if !self.only.is_empty() {
             all.retain(|entry| self.only.contains(&entry.row.process.pid));
         }

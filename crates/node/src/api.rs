@@ -2,6 +2,7 @@
 
 pub mod daemon;
 pub mod job;
+pub mod job_daemon;
 pub mod job_setup;
 pub mod lanes;
 pub mod paths;

@@ -118,7 +118,8 @@ pub fn is_filling(runtime: u32) -> bool {
     shown.any(|target| target.as_os_str().as_encoded_bytes() == b"anon_inode:[userfaultfd]")
 }
 
-pub(crate) fn children(pid: u32) -> Vec<u32> {
+/// Returns the children of all threads of process `pid`.
+pub fn children(pid: u32) -> Vec<u32> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task"));
     let tasks = tasks.into_iter().flatten().flatten();
     let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());

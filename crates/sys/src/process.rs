@@ -122,8 +122,13 @@ pub fn exit_now(code: i32) -> ! {
 pub fn detach(keep_stderr: bool) -> io::Result<()> {
     // SAFETY: no pointers are passed. Fails only for a group leader.
     crate::check(i64::from(unsafe { libc::setsid() }))?;
+    discard(0..if keep_stderr { 2 } else { 3 })
+}
+
+/// Puts /dev/null in the place of these standard descriptors.
+pub fn discard(standard: std::ops::Range<RawFd>) -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
-    for fd in 0..if keep_stderr { 2 } else { 3 } {
+    for fd in standard.take_while(|fd| *fd <= 2) {
         // SAFETY: both are descriptors; `fd` is one of the standard ones.
         crate::check(i64::from(unsafe { libc::dup2(null.as_raw_fd(), fd) }))?;
     }

@@ -1,24 +1,18 @@
 //! The daemon of the node on which `mosexec --slurm` was called. It lasts as long as a job of mosexec, or a
 //! mosexec that is starting one, holds a connection to it.
 
-use std::io::{ErrorKind, Read};
-use std::os::unix::net::UnixStream;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use node::api::daemon::Reply;
 use node::api::slurm::job;
-use sys::thread::lock;
 
 use super::srun::Step;
 use super::{OWN_NAME, config, free_port, nodes};
 use crate::shared_secret::SharedSecret;
 use crate::state::State;
-use crate::{Beginning, Daemon, api, begin};
+use crate::{Beginning, Daemon, Purpose, api, begin};
 
-/// Longest time until somebody first holds the daemon.
-const HELD_WITHIN: Duration = Duration::from_secs(10);
 /// Longest time for the other nodes to join.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
 /// Most nodes that a message names.
@@ -32,17 +26,6 @@ pub(crate) struct JobCluster {
     others: Vec<String>,
     /// Their daemons; `None`: there are no other nodes.
     step: Option<Step>,
-    holders: Mutex<Holders>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct Holders {
-    count: u32,
-    /// Whether there was one.
-    were_there: bool,
-    /// Set when the daemon ends.
-    is_over: bool,
 }
 
 /// Runs the daemon until nobody holds it any more. Closes its standard error once it can be connected to.
@@ -73,8 +56,7 @@ pub fn run() -> anyhow::Result<()> {
     let line = format!("{number} {digits}");
     let start = || Step::start(&job.id, home.as_deref(), others.len(), &line);
     let step = (!others.is_empty()).then(start).transpose()?;
-    let null = std::fs::File::options().write(true).open("/dev/null")?;
-    sys::process::place(std::os::fd::AsFd::as_fd(&null), 2).context("close standard error")?;
+    sys::process::detach(false).context("leave the terminal")?;
     let beginning = Beginning {
         config,
         state: State::of_job(),
@@ -83,84 +65,23 @@ pub fn run() -> anyhow::Result<()> {
         shared: Some(secret),
         port,
         local,
-        job: Some(JobCluster {
-            others,
-            step,
-            holders: Mutex::default(),
-            changed: Condvar::new(),
-        }),
+        purpose: Purpose::Slurm(JobCluster { others, step }),
         needed: Some(Box::new(|daemon| {
-            if let Some(job) = &daemon.job {
-                job.await_end();
+            daemon.holders.await_none();
+            if let Purpose::Slurm(JobCluster {
+                step: Some(step), ..
+            }) = &daemon.purpose
+            {
+                step.end();
             }
         })),
     };
     begin(beginning)
 }
 
-/// Answers once all nodes of the job are there, and keeps the daemon running until the client has ended. A daemon that
-/// ends gives no answer.
-pub(crate) fn hold(daemon: &Daemon, stream: &mut UnixStream) -> anyhow::Result<()> {
-    let Some(job) = &daemon.job else {
-        return api::tell(stream, &Ok(Reply::Done));
-    };
-    let Some(_held) = job.hold() else {
-        // The connection ends with the daemon: then another can take its place.
-        loop {
-            std::thread::park();
-        }
-    };
-    let complete = job.await_nodes(daemon).map(|()| Reply::Done);
-    api::tell(stream, &complete.map_err(|error| format!("{error:#}")))?;
-    stream.set_read_timeout(None)?;
-    // The client sends nothing more: this is its end.
-    let _ = stream.read(&mut [0]);
-    Ok(())
-}
-
-/// Keeps the daemon running until it is dropped.
-struct Held<'a>(&'a JobCluster);
-
-impl Drop for Held<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.holders).count -= 1;
-        self.0.changed.notify_all();
-    }
-}
-
 impl JobCluster {
-    fn hold(&self) -> Option<Held<'_>> {
-        let mut holders = lock(&self.holders);
-        if holders.is_over {
-            return None;
-        }
-        holders.count += 1;
-        holders.were_there = true;
-        Some(Held(self))
-    }
-
-    /// Waits until nobody holds the daemon any more, then ends the others; from then on nobody can hold it.
-    fn await_end(&self) {
-        let is_needed = |holders: &mut Holders| holders.count > 0 || !holders.were_there;
-        let first = self
-            .changed
-            .wait_timeout_while(lock(&self.holders), HELD_WITHIN, |holders| {
-                !holders.were_there
-            });
-        let (mut holders, _) = first.unwrap_or_else(PoisonError::into_inner);
-        if holders.were_there {
-            let last = self.changed.wait_while(holders, is_needed);
-            holders = last.unwrap_or_else(PoisonError::into_inner);
-        }
-        holders.is_over = true;
-        drop(holders);
-        if let Some(step) = &self.step {
-            step.end();
-        }
-    }
-
     /// Waits until all nodes of the job are members, and their loads known.
-    fn await_nodes(&self, daemon: &Daemon) -> anyhow::Result<()> {
+    pub(crate) fn await_nodes(&self, daemon: &Daemon) -> anyhow::Result<()> {
         let deadline = Instant::now() + JOINED_WITHIN;
         loop {
             let status = api::status(daemon)?;

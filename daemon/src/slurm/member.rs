@@ -9,7 +9,7 @@ use super::{OWN_NAME, config, free_port};
 use crate::config::Peer;
 use crate::shared_secret::SharedSecret;
 use crate::state::State;
-use crate::{Beginning, api, begin};
+use crate::{Beginning, Purpose, api, begin};
 
 /// Variable in which srun tells its tasks the address of the machine that it runs on: home.
 const HOME_ADDRESS: &str = "SLURM_LAUNCH_NODE_IPADDR";
@@ -51,7 +51,7 @@ pub fn run() -> anyhow::Result<()> {
         members,
         shared: Some(SharedSecret::parse(secret.as_bytes())?),
         port,
-        job: None,
+        purpose: Purpose::Node,
         needed: Some(Box::new(|_| {
             // An error is an end, too.
             let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());

@@ -43,6 +43,11 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
     Ok(Listing {
         home: job.hosts.nodes.name(HOME_NODE),
         cluster: job.setup.cluster.as_ref().map(|own| own.key.clone()),
+        daemon: job
+            .setup
+            .cluster
+            .as_ref()
+            .and_then(|own| own.daemon.clone()),
         kept: job.setup.kept,
         nodes: job.setup.allowed.clone(),
         processes,
@@ -52,6 +57,8 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .hosts
             .others_ready()
             .iter()
+            // The kernel sees only the way to the tunnel.
+            .filter(|host| host.tunnel.get().is_none())
             .filter_map(transfer)
             .collect(),
         cost: cpu_of_thread().saturating_sub(began).as_secs_f64(),

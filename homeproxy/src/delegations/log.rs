@@ -51,7 +51,12 @@ pub(crate) fn serve(
                 .ok_or(LaneError::Refused("a malformed log"))?;
             let count = ops.len() as u64;
             for op in ops {
-                let rtt = || sys::tcp::min_round_trip(stream.as_fd()).unwrap_or_default();
+                let tunnel = host.tunnel.get().copied().unwrap_or_default();
+                let rtt = || {
+                    sys::tcp::min_round_trip(stream.as_fd())
+                        .unwrap_or_default()
+                        .max(tunnel)
+                };
                 host.outbox
                     .await_room()
                     .then_some(())

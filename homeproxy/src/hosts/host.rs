@@ -54,6 +54,8 @@ pub(crate) struct Host {
     pub(crate) secret: Secret,
     /// Process id of its supervisor, if that is on this machine.
     pub(crate) runtime: OnceLock<u32>,
+    /// Round-trip time of the ssh connection, if its lanes may pass through one.
+    pub(crate) tunnel: OnceLock<Duration>,
     /// Open lanes.
     pub(crate) lanes: Lanes,
     /// Executables that were placed there, each with its first process.
@@ -154,6 +156,7 @@ impl Host {
             id,
             secret: Secret::random().context("make the secret of a host")?,
             runtime: OnceLock::new(),
+            tunnel: OnceLock::new(),
             lanes: Lanes::default(),
             executables: Mutex::default(),
             buffered_pipes: Mutex::default(),

@@ -125,7 +125,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         },
     };
     let mut runtime = match job.hosts.nodes {
-        Nodes::Named { .. } if !host.is_near() => start::by_daemon(&host.name, told)?,
+        Nodes::Named { .. } if !host.is_near() => start::by_daemon(host, told)?,
         _ => start::on_this_machine(&setup.programs, &told)?,
     };
     if let Some(pid) = runtime.pid() {

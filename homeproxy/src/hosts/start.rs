@@ -6,11 +6,13 @@ use std::process::Child;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use node::api::daemon::{Client, Request};
+use node::api::daemon::{Client, Reply, Request};
 use node::release;
 use node::supervisor_process::{self, LINE_BYTES_MAX};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::thread::{SMALL_STACK_BYTES, lock};
+
+use super::Host;
 
 /// Longest time that its last log lines may take after the end of the job.
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,18 +25,22 @@ pub(crate) struct Runtime {
 }
 
 /// Starts the supervisor of a node of the cluster: the node daemon here asks the one there.
-pub(crate) fn by_daemon(node: &str, told: RuntimeSetup) -> anyhow::Result<Runtime> {
+pub(crate) fn by_daemon(host: &Host, told: RuntimeSetup) -> anyhow::Result<Runtime> {
+    let node = &host.name;
     let request = Request::Start {
         node: node.to_owned(),
         setup: Box::new(told),
     };
     let asked = Client::connect()?.ask_and_listen(&request);
-    let (_, log) = asked.map_err(|error| {
+    let (reply, log) = asked.map_err(|error| {
         // Daemons of other releases may not understand the question.
         let status = Client::connect().and_then(Client::status).ok();
         let other = status.and_then(|status| release::other(&status, node));
         other.map_or(error, anyhow::Error::msg)
     })?;
+    if let Reply::Tunnel(round_trip) = reply {
+        host.tunnel.get_or_init(|| round_trip);
+    }
     Ok(Runtime {
         child: None,
         log: Log::of(Box::new(log))?,

@@ -17,9 +17,11 @@ use protocol::messages::supervisor_setup::RuntimeSetup;
 use serde::{Deserialize, Serialize};
 
 use crate::api::paths::sockets;
-use crate::api::slurm;
+use crate::api::{job_daemon, slurm};
 use crate::release::{self, NOT_UNDERSTOOD};
 
+/// Variable that names the [daemon of its job](job_daemon) to a home proxy.
+pub const JOB_DAEMON: &str = "HOMENODE_JOB_DAEMON";
 /// Longest request or reply in bytes.
 pub const LINE_BYTES_MAX: u64 = 8 << 20;
 
@@ -118,7 +120,7 @@ pub enum Request {
     Leave,
     /// End; the node stays a member.
     Stop,
-    /// Wait until all nodes of the Slurm job are there, and go on as long as this connection lasts. Other daemons do so
+    /// Wait until the nodes of a job's own cluster are there, and go on as long as this connection lasts. Other daemons do so
     /// anyway.
     Hold,
 }
@@ -381,10 +383,14 @@ impl Client {
     /// # Errors
     /// No daemon runs; the message says what to do.
     pub fn connect() -> anyhow::Result<Client> {
+        if let Some(name) = std::env::var_os(JOB_DAEMON) {
+            return Client::of_job(Some(&name.to_string_lossy()));
+        }
         let paths = sockets()?;
         // Another user who has taken the job's name keeps nobody from the other daemons.
         if std::env::var_os("HOMENODE_SOCKET").is_none()
-            && let Ok(Some(client)) = slurm::connect()
+            && let Some(job) = slurm::job()
+            && let Ok(Some(client)) = job_daemon::connect(&job.socket)
         {
             return Ok(client);
         }
@@ -416,6 +422,17 @@ impl Client {
              `mosctl join` joins one",
             paths.join(" and ")
         )
+    }
+
+    /// Connects to the [daemon of a job](job_daemon) that has its own, else as [`connect`](Self::connect) does.
+    ///
+    /// # Errors
+    /// It does not run.
+    pub fn of_job(own: Option<&str>) -> anyhow::Result<Client> {
+        match own {
+            Some(name) => job_daemon::connect(name)?.context("the daemon of this job has ended"),
+            None => Client::connect(),
+        }
     }
 
     /// Connects to the daemon with this socket.

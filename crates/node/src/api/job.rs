@@ -158,6 +158,9 @@ pub struct Listing {
     pub home: String,
     /// Key of their home node; `None` in a private cluster.
     pub cluster: Option<String>,
+    /// Name of that node's [daemon](super::job_daemon), if it is the job's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub daemon: Option<String>,
     /// Restriction of where they run, by the user.
     pub kept: Kept,
     /// The nodes that it names for them (`--nodes`), besides home; `None`: all.

@@ -113,6 +113,9 @@ pub struct Cluster {
     pub lanes: IpAddr,
     /// Names of the other nodes: the first is number 2 in this job, and so on.
     pub others: Vec<String>,
+    /// Name of the [daemon](super::job_daemon), if it is the job's own.
+    #[serde(default)]
+    pub daemon: Option<String>,
 }
 
 /// The socket to mosexec.

@@ -1,0 +1,291 @@
+//! One ssh connection, from the start of ssh until the host's daemon answers.
+
+use std::fs::File;
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use node::api::job::shown;
+use node::supervisor_process::{children, each_line};
+use sys::thread::lock;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+
+use super::bundle::Bundle;
+use super::tunnel::Pipes;
+use crate::identity::PublicKey;
+
+/// Names a command to use instead of ssh. A shell reads it.
+const VARIABLE: &str = "HOMENODE_SSH";
+/// Signals of the terminal, which are the job's: ssh shares its process group, in order to prompt.
+const IGNORED: [i32; 6] = [
+    Signal::SIGINT as i32,
+    Signal::SIGQUIT as i32,
+    Signal::SIGHUP as i32,
+    Signal::SIGTSTP as i32,
+    Signal::SIGTTIN as i32,
+    Signal::SIGTTOU as i32,
+];
+/// Most bytes that start-up files may print before each line of ours.
+const BANNER_BYTES_MAX: u64 = 1 << 20;
+/// Most lines of ssh's standard error that are kept, the latest.
+const LINES_MAX: usize = 20;
+/// Longest wait for the last of them, and for the end of ssh.
+const END_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Returns the terminal, if this process is in its foreground.
+pub(super) fn terminal() -> Option<File> {
+    let terminal = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/tty")
+        .ok()?;
+    (tcgetpgrp(&terminal) == Ok(getpgrp())).then_some(terminal)
+}
+
+/// A running ssh, which ends when this is dropped.
+pub(super) struct Ssh {
+    child: Child,
+    host: String,
+    may_prompt: bool,
+    said: Arc<Mutex<Said>>,
+    /// When it has last made progress, or waited for the user.
+    active: Mutex<Instant>,
+}
+
+#[derive(Default)]
+struct Said {
+    lines: Vec<String>,
+    /// How many of the latest ones the user has not seen.
+    unseen: usize,
+    has_ended: bool,
+}
+
+impl Drop for Ssh {
+    fn drop(&mut self) {
+        // SIGTERM first: at a prompt ssh has to restore the terminal. Both fail if it has ended.
+        let (since, pid) = (Instant::now(), Pid::from_raw(self.child.id().cast_signed()));
+        let _ = kill(pid, Signal::SIGTERM);
+        while matches!(self.child.try_wait(), Ok(None)) && since.elapsed() < END_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+impl Ssh {
+    /// Starts ssh with a shell on `host`.
+    pub(super) fn start(host: &str) -> anyhow::Result<(Ssh, Pipes)> {
+        let is_set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let may_prompt = terminal().is_some()
+            || ["SSH_ASKPASS", "DISPLAY"]
+                .into_iter()
+                .any(|name| is_set(name).is_some());
+        let mut command = Command::new(if is_set(VARIABLE).is_some() {
+            "/bin/sh"
+        } else {
+            "ssh"
+        });
+        match is_set(VARIABLE) {
+            Some(mut line) => {
+                line.push(" \"$@\"");
+                command.arg("-c").arg(line).arg(VARIABLE)
+            }
+            // Otherwise ssh would try empty passwords, and may get the account locked.
+            None => command.args((!may_prompt).then_some("-oBatchMode=yes")),
+        };
+        command
+            .args(["-T", host, "sh"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        sys::process::ignore_in(&mut command, &IGNORED);
+        let mut child = command.spawn().map_err(|error| {
+            anyhow!("ssh cannot be started ({error}): install it, or set {VARIABLE}")
+        })?;
+        let ends = child
+            .stdout
+            .take()
+            .zip(child.stdin.take())
+            .zip(child.stderr.take());
+        let ssh = Ssh {
+            child,
+            host: host.to_owned(),
+            may_prompt,
+            said: Arc::default(),
+            active: Mutex::new(Instant::now()),
+        };
+        let (((input, output), errors), said) =
+            (ends.context("ssh has no pipes")?, Arc::clone(&ssh.said));
+        sys::thread::spawn("ssh-errors", sys::thread::SMALL_STACK_BYTES, move || {
+            each_line(errors, |line| {
+                let mut said = lock(&said);
+                said.lines.push(shown(String::from_utf8_lossy(line).trim()));
+                let surplus = said.lines.len().saturating_sub(LINES_MAX);
+                said.lines.drain(..surplus);
+                said.unseen = said.lines.len().min(said.unseen + 1);
+            });
+            lock(&said).has_ended = true;
+        })?;
+        Ok((ssh, Pipes::new(input.into(), output.into())?))
+    }
+
+    /// Has the shell start `part` of the daemon for the home with this `key`, as its host `number`. Returns `false` if there is none to resume.
+    pub(super) async fn bootstrap(
+        &self,
+        pipes: &mut Pipes,
+        bundle: &Bundle,
+        (key, number): (PublicKey, u16),
+        part: &str,
+    ) -> anyhow::Result<bool> {
+        let files = Vec::from_iter(
+            bundle
+                .files
+                .iter()
+                .map(|(name, content)| format!("{name}:{}", content.len())),
+        );
+        let (digest, files) = (&bundle.digest, files.join(" "));
+        let script = format!(
+            "{{\nkey={key} number={number} part={part} digest={digest} files='{files}'\n{}}}\n",
+            include_str!("start.sh")
+        );
+        // If ssh has ended, the next line shows it.
+        let _ = pipes.output.write_all(script.as_bytes()).await;
+        for _ in 0..=bundle.files.len() {
+            let Some(line) = next_line(pipes, key).await else {
+                break;
+            };
+            let elsewhere = "make it a link to a directory elsewhere, or set XDG_CACHE_HOME there";
+            match line.split_once(' ').unwrap_or((&line, "")) {
+                ("ready", _) => return Ok(true),
+                ("gone", _) => return Ok(false),
+                ("send", name) => {
+                    let file = bundle
+                        .files
+                        .iter()
+                        .find(|(own, _)| own == name)
+                        .context("it asks for an unknown file")?;
+                    for part in file.1.chunks(64 << 10) {
+                        *lock(&self.active) = Instant::now();
+                        if pipes.output.write_all(part).await.is_err() {
+                            break;
+                        }
+                    }
+                }
+                ("machine", machine) => {
+                    bail!("it is {machine}, and guests need Linux x86_64: use another machine")
+                }
+                ("full", cache) => bail!(
+                    "{cache} cannot be written there ({}): make room, or {elsewhere}",
+                    self.cause().await
+                ),
+                ("noexec", cache) => bail!(
+                    "programs in {cache} do not run there ({}), as on a noexec mount: {elsewhere}",
+                    self.cause().await
+                ),
+                _ => break,
+            }
+        }
+        let (cause, host) = (self.cause().await, &self.host);
+        match () {
+            () if self.is_denied() && !self.may_prompt => bail!(
+                "{cause}; without a terminal ssh cannot ask for a password: install a key with `ssh-copy-id {host}`"
+            ),
+            () if cause.contains("Host key verification") => {
+                bail!("{cause}: run `ssh {host} true` once, and check its key")
+            }
+            () => bail!("{cause}: check that `ssh {host} true` works"),
+        }
+    }
+
+    /// Whether the host has refused the user. Another attempt would fail, too.
+    pub(super) fn is_denied(&self) -> bool {
+        lock(&self.said)
+            .lines
+            .iter()
+            .any(|line| line.contains("Permission denied ("))
+    }
+
+    /// Returns the last line of an ssh that is ending, but for those that only say so.
+    async fn cause(&self) -> String {
+        let since = Instant::now();
+        while !lock(&self.said).has_ended && since.elapsed() < END_TIMEOUT {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let said = lock(&self.said);
+        let mut lines = said.lines.iter().rev().filter(|line| !line.is_empty());
+        let is_empty = |line: &&String| {
+            [
+                "Connection closed by",
+                "kex_exchange_identification",
+                "stdio forwarding failed",
+            ]
+            .iter()
+            .any(|start| line.starts_with(start))
+        };
+        let last = lines
+            .clone()
+            .find(|line| !is_empty(line))
+            .or_else(|| lines.next());
+        last.map_or("ssh has ended without a message", |line| {
+            line.trim_end_matches('.')
+        })
+        .to_owned()
+    }
+
+    /// Returns for how long it has neither made progress nor waited for the user.
+    pub(super) fn idle_for(&self) -> Duration {
+        let mut active = lock(&self.active);
+        if is_prompting(self.child.id(), 0) {
+            *active = Instant::now();
+        }
+        active.elapsed()
+    }
+
+    /// Shows what it has said on the terminal: it may be waiting for a touch of a key, or a visit of a web page.
+    pub(super) fn show_messages(&self) {
+        let mut said = lock(&self.said);
+        if said.unseen > 0
+            && let Some(mut terminal) = terminal()
+        {
+            let first = said.lines.len() - std::mem::take(&mut said.unseen);
+            // The terminal may be gone.
+            let _ = writeln!(terminal, "{}", said.lines[first..].join("\n"));
+        }
+    }
+}
+
+/// Whether this process or a descendant waits for the user: ssh has `/dev/tty` open only then.
+fn is_prompting(pid: u32, depth: u32) -> bool {
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut open = open.filter_map(|entry| std::fs::read_link(entry.path()).ok());
+    open.any(|path| path.as_os_str() == "/dev/tty")
+        || sys::proc_text::read(format!("/proc/{pid}/comm"))
+            .is_ok_and(|name| name.contains("askpa"))
+        || depth < 4
+            && children(pid)
+                .into_iter()
+                .any(|child| is_prompting(child, depth + 1))
+}
+
+/// Returns the next line that begins with `key`, without that. Others come from start-up files of the user's shell.
+async fn next_line(pipes: &mut Pipes, key: PublicKey) -> Option<String> {
+    let (mut input, mark) = ((&mut pipes.input).take(BANNER_BYTES_MAX), format!("{key} "));
+    loop {
+        let mut line = Vec::new();
+        input
+            .read_until(b'\n', &mut line)
+            .await
+            .ok()
+            .filter(|bytes| *bytes > 0)?;
+        if let Some(rest) = line.strip_prefix(mark.as_bytes()) {
+            return Some(shown(String::from_utf8_lossy(rest).trim_end()));
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Home's connection with one host: made, kept up, and ended. What the host says stands in for gossip.
+
+use std::cell::Cell;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use cluster::load::NodeId;
+use cluster::wire::{self, Datagram};
+use node::api::job::shown;
+use sys::thread::lock;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
+use crate::members::proof::Terms;
+use crate::members::{Member, Membership};
+use crate::ssh::bundle::Bundle;
+use crate::ssh::connect::Ssh;
+use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
+use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use crate::{Daemon, unix_seconds};
+
+/// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const ALSO_WITHIN: Duration = Duration::from_secs(8);
+/// On a terminal hosts are connected in turn, so that their prompts do not mix. One that is idle for so long loses its turn.
+const TURN: Duration = Duration::from_secs(2);
+/// Silence after which another connection is tried beside the present one, and the pause between such attempts.
+const DOUBT: Duration = Duration::from_secs(4);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+struct Link<'a> {
+    daemon: &'a Daemon,
+    hosts: &'a Hosts,
+    host: &'a Host,
+    tunnel: Arc<Tunnel>,
+    /// Stands for the port of the host's daemon.
+    entrance: SocketAddr,
+    /// The host, once it has said hello.
+    node: Cell<Option<NodeId>>,
+    route: Cell<Route>,
+    is_ending: Cell<bool>,
+}
+
+/// Returns when the job is over, or with the reason why the host cannot be used.
+pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Result<()> {
+    let entrance = listen_on_loopback()?;
+    let link = Link {
+        daemon,
+        hosts,
+        host,
+        tunnel: Tunnel::new(hosts.exit),
+        entrance: entrance.local_addr()?,
+        node: Cell::default(),
+        route: Cell::default(),
+        is_ending: false.into(),
+    };
+    let served = block_on(async {
+        link.tunnel.open(entrance, 0)?;
+        let connection = tokio::select! {
+            biased;
+            () = host.end.notified() => return Ok(()),
+            connected = link.connect() => connected?,
+        };
+        let end = async {
+            host.end.notified().await;
+            link.is_ending.set(true);
+            link.tunnel.tell(Message::Bye);
+            sleep(END_TIMEOUT / 2).await;
+        };
+        tokio::select! {
+            kept = link.keep(connection) => kept,
+            () = end => Ok(()),
+            () = link.await_start() => bail!("its daemon has started, but does not say hello"),
+        }
+    });
+    lock(&daemon.view)
+        .alive
+        .retain(|node| Some(*node) != link.node.get());
+    served
+}
+
+impl Link<'_> {
+    fn bundle(&self) -> anyhow::Result<&Bundle> {
+        let read = || Bundle::read(&self.daemon.programs).map_err(|error| format!("{error:#}"));
+        self.hosts
+            .bundle
+            .get_or_init(read)
+            .as_ref()
+            .map_err(|why| anyhow!("{why}"))
+    }
+
+    fn is_up(&self) -> bool {
+        matches!(*lock(&self.host.status), Status::Up(_))
+    }
+
+    /// Makes the first connection.
+    async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
+        let (ssh, mut pipes) = Ssh::start(&self.host.name)?;
+        let give_up = async {
+            loop {
+                sleep(LOOK_EVERY).await;
+                let idle = ssh.idle_for();
+                if idle >= TURN {
+                    ssh.show_messages();
+                    self.hosts.set(self.host, Status::Slow);
+                }
+                let has_another = self
+                    .hosts
+                    .statuses()
+                    .any(|status| matches!(status, Status::Up(_)));
+                if idle
+                    >= if has_another {
+                        ALSO_WITHIN
+                    } else {
+                        ANSWER_WITHIN
+                    }
+                {
+                    return idle.as_secs();
+                }
+            }
+        };
+        tokio::select! {
+            started = ssh.bootstrap(&mut pipes, self.bundle()?, (self.daemon.me, self.entrance.port()), "host") => ensure!(started?, "its daemon has ended"),
+            seconds = give_up => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
+        }
+        Ok((ssh, pipes))
+    }
+
+    /// Returns if a host whose daemon has answered does not come up.
+    async fn await_start(&self) {
+        sleep(ALSO_WITHIN).await;
+        if self.is_up() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Carries the tunnel over one connection after another.
+    async fn keep(&self, mut connection: (Ssh, Pipes)) -> anyhow::Result<()> {
+        loop {
+            let closed = Notify::new();
+            let carry = async {
+                self.tunnel
+                    .carry(&mut connection.1, |heard| self.hear(heard))
+                    .await?;
+                closed.notify_one();
+                if !self.is_ending.get() {
+                    std::future::pending::<()>().await;
+                }
+                Ok(())
+            };
+            // A silent connection stays until there is another one: it may recover, and may be the only one to be had.
+            let replace = async {
+                tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(DOUBT) => {} }
+                self.reconnect().await
+            };
+            // ssh ends before its input does, which the host would take for the end of the job.
+            connection = tokio::select! {
+                biased;
+                ended = carry => return ended,
+                () = self.tunnel.silence(SILENCE_MAX) => bail!("it has been silent for {} s", SILENCE_MAX.as_secs()),
+                next = replace => next?,
+            };
+        }
+    }
+
+    async fn reconnect(&self) -> anyhow::Result<(Ssh, Pipes)> {
+        loop {
+            let (ssh, mut pipes) = Ssh::start(&self.host.name)?;
+            match timeout(
+                ALSO_WITHIN,
+                ssh.bootstrap(
+                    &mut pipes,
+                    self.bundle()?,
+                    (self.daemon.me, self.entrance.port()),
+                    "resume",
+                ),
+            )
+            .await
+            {
+                Ok(Ok(true)) => return Ok((ssh, pipes)),
+                Ok(Ok(false)) => bail!("its daemon has ended"),
+                _ if ssh.is_denied() => std::future::pending().await,
+                _ => sleep(RETRY_AFTER).await,
+            }
+        }
+    }
+
+    fn hear(&self, heard: Heard) -> anyhow::Result<()> {
+        let daemon = self.daemon;
+        match (heard, self.node.get()) {
+            (
+                Heard::Message(Message::Hello {
+                    unable: Some(why), ..
+                }),
+                _,
+            ) => bail!("{}", shown(&why)),
+            (Heard::Message(Message::Hello { key, home, .. }), None) => {
+                let (name, address) = (self.host.name.clone(), Some(self.entrance));
+                let member = Member {
+                    membership: Membership::Member,
+                    revision: 0,
+                    joined: unix_seconds(),
+                    name,
+                    key,
+                    address,
+                };
+                let mut members = lock(&daemon.members);
+                ensure!(
+                    members.by_id(key.node_id()).is_none(),
+                    "it has the key of another node"
+                );
+                members.admit(
+                    &daemon.key,
+                    member,
+                    Terms {
+                        host_only: true,
+                        signs: true,
+                    },
+                );
+                self.node.set(Some(key.node_id()));
+                let direct = home.filter(|address| {
+                    !address.is_unspecified() && UdpSocket::bind((*address, 0)).is_ok()
+                });
+                self.route.set(Route {
+                    direct,
+                    ..Route::default()
+                });
+            }
+            (Heard::Message(Message::Load(datagram)), Some(node)) => {
+                let Datagram::Loads(vectors) = wire::datagram(&datagram)? else {
+                    bail!("it sends no load")
+                };
+                let own = vectors
+                    .iter()
+                    .find(|aged| aged.load.node == node)
+                    .context("it sends the load of another")?;
+                lock(&daemon.view)
+                    .loads
+                    .insert(node, (own.load, Instant::now()));
+            }
+            // The hello and the first load come before any pong.
+            (Heard::RoundTrip(round_trip), Some(node)) => {
+                lock(&daemon.links).add_round_trip(node, round_trip);
+                if !self.is_up() {
+                    lock(&daemon.view).alive.push(node);
+                }
+                self.hosts.set(
+                    self.host,
+                    Status::Up(Route {
+                        round_trip,
+                        ..self.route.get()
+                    }),
+                );
+            }
+            (Heard::RoundTrip(_), None) => {}
+            (Heard::Message(_), _) => bail!("its daemon breaks the protocol"),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,285 @@
+//! The daemon on a host of a job with `--ssh`. It starts runtimes for home, and ends with the job, or when home stays away.
+//!
+//! After a lost connection home starts another `mosd` here, which hands its standard input and output to this one.
+
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixListener, UnixStream};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use cluster::load::MEASURE_EVERY;
+use cluster::load_gossip::Aged;
+use nix::sys::signal::Signal;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use protocol::messages::supervisor_setup;
+use sys::thread::lock;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
+
+use super::tunnel::{Heard, Pipes, Tunnel};
+use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use crate::config::Config;
+use crate::gossip::MEASURED_EACH;
+use crate::identity::PublicKey;
+use crate::members::{Member, Membership};
+use crate::own_load::OwnLoad;
+use crate::state::State;
+use crate::{Daemon, Purpose, api, peers};
+
+/// Silence of home after which nothing is left here: longer than home tries to come back.
+pub(crate) const KEEP: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
+/// Time in which sshd closes both directions of a lost connection.
+const CLOSED_WITHIN: Duration = Duration::from_millis(500);
+/// Longest wait for runtimes to end by themselves after their job.
+const RUNTIMES_END_WITHIN: Duration = Duration::from_secs(1);
+/// Time after which a bundle that no job has used is removed.
+const BUNDLE_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The way to home.
+pub(crate) struct Home {
+    tunnel: Arc<Tunnel>,
+    entrance: SocketAddr,
+}
+
+impl Home {
+    pub(crate) fn tunnel(&self) -> supervisor_setup::Tunnel {
+        supervisor_setup::Tunnel {
+            entrance: self.entrance,
+            round_trip: self.tunnel.round_trip(),
+        }
+    }
+}
+
+/// Address of the socket on which the daemon with this `home` takes further connections. One machine may be several of a job's
+/// hosts, which their `number` tells apart.
+fn address(home: PublicKey, number: &str) -> io::Result<net::SocketAddr> {
+    net::SocketAddr::from_abstract_name(format!("homenode-host-{}-{number}", home.node_id()))
+}
+
+/// Tells home a `word`, as `start.sh` does.
+fn say(home: PublicKey, word: &str) -> io::Result<()> {
+    let mut output = io::stdout().lock();
+    writeln!(output, "\n{home} {word}").and_then(|()| output.flush())
+}
+
+/// Runs the daemon for the home with this key, of which it is host `number`.
+pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
+    api::hold_signals()?;
+    let bundle = std::env::current_dir().context("find the working directory")?;
+    // The limits for guests that the user has configured here apply.
+    let Config {
+        speed,
+        memory,
+        guests,
+        ..
+    } = Config::load(None)?;
+    let state = bundle
+        .ancestors()
+        .nth(2)
+        .context("this is no directory of a cache")?
+        .to_owned();
+    let config = Config {
+        speed,
+        memory,
+        guests,
+        state,
+        socket: Default::default(),
+        ..Config::default()
+    };
+    let (key, mut members) = State::founder(&config, "ssh-host", None)?;
+    let name = "ssh-home".to_owned();
+    members.merge_trusted([Member {
+        membership: Membership::Member,
+        revision: 0,
+        joined: 0,
+        name,
+        key: home,
+        address: None,
+    }]);
+    let (entrance, exit) = (listen_on_loopback()?, listen_on_loopback()?);
+    let later =
+        UnixListener::bind_addr(&address(home, number)?).context("listen for later connections")?;
+    let tunnel = Tunnel::new(exit.local_addr()?);
+    let purpose = Purpose::SshHost(Home {
+        tunnel: Arc::clone(&tunnel),
+        entrance: entrance.local_addr()?,
+    });
+    let daemon = Daemon::new(config, State::of_job(), (key, members), None, purpose)?;
+    let client = std::env::var("SSH_CONNECTION").unwrap_or_default();
+    let seen = client
+        .split(' ')
+        .next()
+        .and_then(|address| address.parse().ok());
+    tunnel.tell(Message::Hello {
+        key: daemon.me,
+        home: seen,
+        unable: daemon.unable.clone(),
+    });
+    report_load(&daemon, Arc::clone(&tunnel))?;
+    daemon.spawn("peers", move |daemon| peers::listen(daemon, &exit))?;
+    let end = Arc::new(Notify::new());
+    let ends = Arc::clone(&end);
+    daemon.spawn("signals", move |daemon| {
+        api::await_signal(daemon, &std::sync::mpsc::channel().0);
+        ends.notify_one();
+    })?;
+    say(home, "ready")?;
+    let (input, output) = (
+        io::stdin().as_fd().try_clone_to_owned()?,
+        io::stdout().as_fd().try_clone_to_owned()?,
+    );
+    sys::process::discard(0..3)?;
+    let (arrive, arrived) = mpsc::channel(1);
+    daemon.spawn("resume", move |_| {
+        for connection in later
+            .incoming()
+            .filter_map(|stream| take_over(stream.ok()?).ok())
+        {
+            // Fails if the daemon is ending.
+            let _ = arrive.blocking_send(connection);
+        }
+    })?;
+    let is_over = block_on(async {
+        tunnel.open(entrance, 1)?;
+        tokio::select! {
+            is_over = keep(&tunnel, Pipes::new(input, output)?, arrived) => is_over,
+            () = tunnel.silence(KEEP) => Ok(false),
+            () = end.notified() => Ok(false),
+        }
+    });
+    // Otherwise a runtime ends with its lanes. Direct ones may outlast the tunnel.
+    if matches!(is_over, Ok(true)) {
+        end_runtimes(&daemon);
+    }
+    remove_unused_beside(&bundle);
+    is_over.map(drop)
+}
+
+/// Sends this node's load now, and once a second.
+fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> {
+    let mut own = OwnLoad::new(daemon);
+    let report = move |load| {
+        let datagrams = cluster::wire::loads(&[Aged {
+            load,
+            age: Duration::ZERO,
+        }]);
+        datagrams
+            .into_iter()
+            .flatten()
+            .for_each(|datagram| tunnel.tell(Message::Load(datagram)));
+    };
+    report(own.measure());
+    daemon.spawn("load", move |_| {
+        for count in (1..=MEASURED_EACH).cycle() {
+            std::thread::sleep(MEASURE_EVERY);
+            let load = own.measure();
+            if count == MEASURED_EACH {
+                report(load);
+            }
+        }
+    })
+}
+
+/// Input and output of a later connection, and the socket for whose end its process waits.
+type Handed = ([std::os::fd::OwnedFd; 2], UnixStream);
+
+/// Carries the tunnel over one connection after another. Returns whether home has said that the job is over.
+async fn keep(
+    tunnel: &Arc<Tunnel>,
+    mut pipes: Pipes,
+    mut arrived: mpsc::Receiver<Handed>,
+) -> anyhow::Result<bool> {
+    let (bye, mut _waiting) = (Notify::new(), None);
+    loop {
+        let carry = async {
+            let hear = |heard| {
+                if matches!(heard, Heard::Message(Message::Bye)) {
+                    bye.notify_one();
+                }
+                Ok(())
+            };
+            tunnel.carry(&mut pipes, hear).await?;
+            sleep(CLOSED_WITHIN).await;
+            // Only the input has ended: the connection is there, and home's daemon was killed.
+            if pipes.output.write_all(&[0]).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            Ok(false)
+        };
+        let ([input, output], waiting) = tokio::select! {
+            ended = carry => return ended,
+            () = bye.notified() => return Ok(true),
+            next = arrived.recv() => next.context("no further connections are taken")?,
+        };
+        (pipes, _waiting) = (Pipes::new(input, output)?, Some(waiting));
+    }
+}
+
+fn is_own(stream: &UnixStream) -> bool {
+    getsockopt(stream, PeerCredentials).is_ok_and(|peer| peer.uid() == sys::process::ids().uid)
+}
+
+fn take_over(stream: UnixStream) -> anyhow::Result<Handed> {
+    ensure!(is_own(&stream), "it is another user's");
+    stream.set_read_timeout(Some(CLOSED_WITHIN * 4))?;
+    let (_, both) = sys::fdpass::receive(stream.as_fd(), &mut [0])?;
+    Ok((both.try_into().ok().context("no descriptors")?, stream))
+}
+
+/// Hands this connection to the daemon that runs for `home`. Stays as long as that uses it: sshd would close it.
+pub(super) fn resume(home: PublicKey, number: &str) -> anyhow::Result<()> {
+    let Some(mut daemon) = UnixStream::connect_addr(&address(home, number)?)
+        .ok()
+        .filter(is_own)
+    else {
+        return Ok(say(home, "gone")?);
+    };
+    say(home, "ready")?;
+    sys::fdpass::send(
+        daemon.as_fd(),
+        &[0],
+        &[io::stdin().as_fd(), io::stdout().as_fd()],
+    )?;
+    sys::process::discard(0..3)?;
+    Ok(daemon.read(&mut [0]).map(drop)?)
+}
+
+fn end_runtimes(daemon: &Daemon) {
+    let since = Instant::now();
+    while !lock(&daemon.runtimes).is_empty() {
+        if since.elapsed() > RUNTIMES_END_WITHIN {
+            for runtime in node::supervisor_process::of_node(&daemon.me.to_string()) {
+                // ESRCH: it has ended.
+                let _ = sys::pidfd::send_signal(runtime.pidfd.as_fd(), Signal::SIGKILL as i32);
+            }
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// Marks this `bundle` as used, and removes others that have not been for long. A failure costs only room.
+fn remove_unused_beside(bundle: &std::path::Path) {
+    let _ = std::fs::File::open(bundle)
+        .and_then(|directory| directory.set_modified(std::time::SystemTime::now()));
+    let is_old = |entry: &std::fs::DirEntry| {
+        let age = entry
+            .metadata()
+            .ok()
+            .and_then(|meta| meta.modified().ok()?.elapsed().ok());
+        age.is_some_and(|age| age > BUNDLE_AGE_MAX)
+    };
+    for entry in std::fs::read_dir(bundle.join(".."))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(is_old)
+    {
+        let _ = std::fs::remove_dir_all(entry.path());
+    }
+}

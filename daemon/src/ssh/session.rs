@@ -1,0 +1,330 @@
+//! The state of one end of a tunnel: many streams in one, which outlives the ssh connection. Pure: no I/O, clock or thread.
+//!
+//! Frames are numbered, and kept until they are acknowledged. A new connection repeats those, and the receiver drops what it
+//! has. Each stream has credit for what its receiver will buffer, so one that is not read stops no other.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use anyhow::ensure;
+use protocol::messages::control::encode;
+use serde::{Deserialize, Serialize};
+
+use super::Message;
+use super::window::Window;
+
+/// Most data in one frame.
+pub(super) const CHUNK_BYTES: usize = 30 << 10;
+/// Bytes of one stream that its receiver buffers.
+pub(super) const CREDIT_BYTES: usize = 4 << 20;
+/// Bytes that a stream may have in flight even if the window is full: calls never wait for it.
+const EXEMPT_BYTES: usize = 32 << 10;
+/// Bytes after which an acknowledgement is sent. One for each call would double the wake-ups.
+const ACK_BYTES: usize = 16 << 10;
+/// Most bytes that are kept for an end which acknowledges nothing.
+const KEPT_BYTES_MAX: usize = 256 << 20;
+
+pub(super) type StreamId = u32;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum Frame {
+    Open(StreamId),
+    Data(StreamId, #[serde(with = "serde_bytes")] Vec<u8>),
+    /// So many more bytes may be sent.
+    Credit(StreamId, u32),
+    /// No more data follow.
+    End(StreamId),
+    /// Data are not read any more.
+    Reset(StreamId),
+    Message(Message),
+}
+
+/// What travels, behind its length in two bytes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Packet {
+    Frame(u64, Frame),
+    /// Number of the frames that have arrived.
+    Ack(u64),
+    /// The sender's time, which comes back in a pong.
+    Ping(Duration),
+    Pong(Duration),
+}
+
+/// A frame that is not acknowledged.
+struct Kept {
+    packet: Vec<u8>,
+    stream: Option<StreamId>,
+    /// When it was written, and how many bytes were acknowledged then.
+    written: (Duration, u64),
+}
+
+struct Flow {
+    credit: usize,
+    in_flight: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    kept: VecDeque<Kept>,
+    kept_bytes: usize,
+    /// Number of the first of those, and how many of them this connection has taken.
+    first: u64,
+    written: usize,
+    /// All bytes that were acknowledged.
+    delivered: u64,
+    /// Frames that have arrived, and bytes of them since the last acknowledgement.
+    received: u64,
+    unacknowledged: usize,
+    is_ping_due: bool,
+    pong: Option<Duration>,
+    flows: HashMap<StreamId, Flow>,
+    pub(super) window: Window,
+}
+
+fn put(packet: &Packet, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.extend([0; 2]);
+    // Every packet is far below the limit of the encoding.
+    let _ = encode(packet, out);
+    let length = (out.len() - start - 2) as u16;
+    out[start..start + 2].copy_from_slice(&length.to_le_bytes());
+}
+
+impl Session {
+    pub(super) fn add_stream(&mut self, id: StreamId) {
+        self.flows.insert(
+            id,
+            Flow {
+                credit: CREDIT_BYTES,
+                in_flight: 0,
+            },
+        );
+    }
+
+    pub(super) fn remove_stream(&mut self, id: StreamId) {
+        self.flows.remove(&id);
+    }
+
+    /// Returns how many bytes stream `id` may send now; `None`: it never may again.
+    pub(super) fn room(&self, id: StreamId) -> Option<usize> {
+        let flow = self.flows.get(&id)?;
+        let may = flow.in_flight < EXEMPT_BYTES || self.kept_bytes < self.window.bytes();
+        Some(if may { flow.credit.min(CHUNK_BYTES) } else { 0 })
+    }
+
+    pub(super) fn send(&mut self, frame: Frame) {
+        let (stream, bytes) = match &frame {
+            Frame::Data(id, data) => (Some(*id), data.len()),
+            _ => (None, 0),
+        };
+        let mut packet = Vec::with_capacity(bytes + 32);
+        put(
+            &Packet::Frame(self.first + self.kept.len() as u64, frame),
+            &mut packet,
+        );
+        if let Some(flow) = stream.and_then(|id| self.flows.get_mut(&id)) {
+            (flow.credit, flow.in_flight) = (
+                flow.credit.saturating_sub(bytes),
+                flow.in_flight + packet.len(),
+            );
+        }
+        self.kept_bytes += packet.len();
+        self.kept.push_back(Kept {
+            packet,
+            stream,
+            written: Default::default(),
+        });
+    }
+
+    /// Has a ping sent, and an acknowledgement with it.
+    pub(super) fn ping(&mut self) {
+        self.is_ping_due = true;
+    }
+
+    /// Begins another connection.
+    pub(super) fn reconnect(&mut self) {
+        (self.written, self.window, self.is_ping_due) = (0, Window::default(), true);
+    }
+
+    /// Appends all that is to be written `now`.
+    pub(super) fn take_output(&mut self, now: Duration, out: &mut Vec<u8>) {
+        if self.is_ping_due || self.unacknowledged >= ACK_BYTES {
+            put(&Packet::Ack(self.received), out);
+            self.unacknowledged = 0;
+        }
+        if std::mem::take(&mut self.is_ping_due) {
+            put(&Packet::Ping(now), out);
+        }
+        for kept in self.kept.range_mut(self.written..) {
+            kept.written = (now, self.delivered);
+            out.extend(&kept.packet);
+        }
+        self.written = self.kept.len();
+        if let Some(theirs) = self.pong.take() {
+            put(&Packet::Pong(theirs), out);
+        }
+    }
+
+    /// Whether [`take_output`](Self::take_output) has anything.
+    pub(super) fn has_output(&self) -> bool {
+        self.written < self.kept.len()
+            || self.is_ping_due
+            || self.pong.is_some()
+            || self.unacknowledged >= ACK_BYTES
+    }
+
+    /// Takes in a packet of so many `bytes`. Returns a frame that is new.
+    ///
+    /// # Errors
+    /// The other end breaks the protocol.
+    pub(super) fn receive(
+        &mut self,
+        packet: Packet,
+        bytes: usize,
+        now: Duration,
+    ) -> anyhow::Result<Option<Frame>> {
+        ensure!(self.kept_bytes <= KEPT_BYTES_MAX, "it acknowledges nothing");
+        match packet {
+            Packet::Ping(theirs) => self.pong = Some(theirs),
+            Packet::Pong(ours) => self.window.add_round_trip(now.saturating_sub(ours)),
+            Packet::Ack(count) => self.acknowledge(count, now)?,
+            Packet::Frame(number, _) if number < self.received => {}
+            Packet::Frame(number, frame) => {
+                ensure!(number == self.received, "a frame is missing");
+                (self.received, self.unacknowledged) = (number + 1, self.unacknowledged + bytes);
+                if let Frame::Credit(id, more) = frame
+                    && let Some(flow) = self.flows.get_mut(&id)
+                {
+                    flow.credit = (flow.credit + more as usize).min(CREDIT_BYTES);
+                }
+                return Ok(Some(frame));
+            }
+        }
+        Ok(None)
+    }
+
+    fn acknowledge(&mut self, count: u64, now: Duration) -> anyhow::Result<()> {
+        let more = count.saturating_sub(self.first) as usize;
+        ensure!(more <= self.kept.len(), "it acknowledges what was not sent");
+        let mut last = None;
+        for kept in self.kept.drain(..more) {
+            let bytes = kept.packet.len();
+            (self.kept_bytes, self.delivered) =
+                (self.kept_bytes - bytes, self.delivered + bytes as u64);
+            if let Some(flow) = kept.stream.and_then(|id| self.flows.get_mut(&id)) {
+                flow.in_flight = flow.in_flight.saturating_sub(bytes);
+            }
+            last = Some(kept.written);
+        }
+        if let Some((then, delivered)) = last {
+            self.window
+                .add_delivery(self.delivered - delivered, now.saturating_sub(then), now);
+        }
+        (self.first, self.written) = (self.first + more as u64, self.written.saturating_sub(more));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+mod tests {
+    use proptest::prelude::*;
+    use protocol::messages::control::decode;
+
+    use super::*;
+
+    /// Hands `to` the first `most` packets of these bytes.
+    fn deliver(mut bytes: &[u8], to: &mut Session, most: usize, now: Duration) -> Vec<Frame> {
+        let packets = std::iter::from_fn(|| {
+            let (length, rest) = bytes.split_first_chunk()?;
+            let packet;
+            (packet, bytes) = rest.split_at(u16::from_le_bytes(*length).into());
+            Some(packet)
+        });
+        let receive = |packet: &[u8]| {
+            to.receive(decode(packet).unwrap(), packet.len(), now)
+                .unwrap()
+        };
+        packets.take(most).filter_map(receive).collect()
+    }
+
+    fn output(of: &mut Session, now: Duration) -> Vec<u8> {
+        let mut out = Vec::new();
+        of.take_output(now, &mut out);
+        out
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 64, ..ProptestConfig::default() })]
+        #[test]
+        fn each_frame_arrives_once_wherever_connections_break(rounds in proptest::collection::vec((0..5_u8, 0..8_usize, 0..3_usize), 0..20)) {
+            let (mut one, mut other, mut sent, mut arrived) = (Session::default(), Session::default(), Vec::new(), Vec::new());
+            let now = Duration::ZERO;
+            for (count, forth, back) in rounds.into_iter().chain([(0, usize::MAX, usize::MAX)]) {
+                for _ in 0..count {
+                    sent.push(Frame::Data(1, vec![sent.len() as u8; 100]));
+                    one.send(sent[sent.len() - 1].clone());
+                }
+                one.reconnect();
+                other.reconnect();
+                arrived.extend(deliver(&output(&mut one, now), &mut other, forth, now));
+                deliver(&output(&mut other, now), &mut one, back, now);
+            }
+            prop_assert_eq!((arrived, one.kept_bytes), (sent, 0));
+        }
+    }
+
+    /// A simulated link of 100 Mbit/s with 20 ms, and a transfer that would fill any buffer.
+    #[test]
+    fn a_transfer_fills_the_link_and_leaves_a_short_queue() {
+        const BYTES_PER_MS: usize = 12_500;
+        let (mut one, mut other) = (Session::default(), Session::default());
+        let (mut forth, mut back) = (
+            VecDeque::<(usize, Vec<u8>)>::new(),
+            VecDeque::<(usize, Vec<u8>)>::new(),
+        );
+        let (mut free_at, mut longest_wait, mut arrived) = (0, 0, 0);
+        [1, 2].into_iter().for_each(|id| one.add_stream(id));
+        one.reconnect();
+        for ms in 0..3000 {
+            let now = Duration::from_millis(ms as u64);
+            loop {
+                let out = output(&mut one, now);
+                free_at = free_at.max(ms * BYTES_PER_MS) + out.len();
+                forth.push_back((free_at / BYTES_PER_MS + 10, out));
+                let Some(room @ 1..) = one.room(1) else { break };
+                one.send(Frame::Data(1, vec![0; room]));
+            }
+            assert_eq!(one.room(2), Some(CHUNK_BYTES), "a call may always be sent");
+            longest_wait = longest_wait.max(free_at / BYTES_PER_MS - ms);
+            while let Some((_, bytes)) = forth.pop_front_if(|(due, _)| *due <= ms) {
+                for frame in deliver(&bytes, &mut other, usize::MAX, now) {
+                    let Frame::Data(id, data) = frame else {
+                        continue;
+                    };
+                    arrived += data.len();
+                    other.send(Frame::Credit(id, data.len() as u32));
+                }
+            }
+            back.push_back((ms + 10, output(&mut other, now)));
+            while let Some((_, bytes)) = back.pop_front_if(|(due, _)| *due <= ms) {
+                deliver(&bytes, &mut one, usize::MAX, now);
+            }
+        }
+        assert!(
+            arrived > 2800 * BYTES_PER_MS && longest_wait < 35,
+            "{arrived} bytes, {longest_wait} ms"
+        );
+    }
+
+    #[test]
+    fn an_end_that_breaks_the_protocol_is_refused() {
+        for packet in [Packet::Ack(1), Packet::Frame(1, Frame::Open(1))] {
+            assert!(
+                Session::default()
+                    .receive(packet, 0, Duration::ZERO)
+                    .is_err()
+            );
+        }
+    }
+}

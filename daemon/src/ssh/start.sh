@@ -1,0 +1,29 @@
+# The host's side of a connection, for any POSIX shell. Home sets these before:
+#   key     its public key, which also marks the lines for it     part    host, or resume
+#   digest  that of the bundle                                    files   NAME:BYTES of each of its files
+#   number  tells this host from the others of its job
+# Home sends nothing until it is asked, so no buffer of the shell or of head can take too much.
+say() { printf '\n%s %s\n' "$key" "$*"; }
+fail() { say "$@"; exit 1; }
+intact() { LD_LIBRARY_PATH=. ./mosd --ssh-job check "$digest" $names; }
+
+machine=$(uname -sm)
+[ "$machine" = 'Linux x86_64' ] || fail machine "$machine"
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/homenode
+umask 077
+[ -d "$cache/programs/$digest" ] || mkdir -p "$cache/programs/$digest"
+cd "$cache/programs/$digest" || fail full "$cache"
+unset LD_PRELOAD
+names=
+for file in $files; do names="$names ${file%:*}"; done
+if [ "$part" = host ] && ! intact 2> /dev/null; then
+    trap 'rm -f new.$$' EXIT
+    trap 'exit 1' HUP PIPE TERM
+    for file in $files; do
+        say send "${file%:*}"
+        head -c "${file#*:}" > new.$$ && [ $(wc -c < new.$$) = "${file#*:}" ] && chmod 700 new.$$ && mv -f new.$$ "${file%:*}" ||
+            { rm -f $names; fail full "$cache"; }
+    done
+    intact || { rm -f $names; fail noexec "$cache"; }
+fi
+LD_LIBRARY_PATH=. exec ./mosd --ssh-job "$part" "$key" "$number"
