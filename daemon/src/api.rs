@@ -171,8 +171,12 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
         Ok(request)
     });
     match request {
-        Ok(Request::Start { node, setup }) => {
-            let started = node_permissions::check(daemon, peer.uid(), &node)
+        Ok(Request::Start {
+            node,
+            setup,
+            confined,
+        }) => {
+            let started = node_permissions::check(daemon, peer.uid(), confined, &node)
                 .and_then(|()| start(daemon, &node, *setup, peer.uid()));
             let reply = started.as_ref().map(|_| match &daemon.purpose {
                 Purpose::SshHome(hosts) => Reply::Tunnel(hosts.route(&node).round_trip),
@@ -280,9 +284,10 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             executable,
             arguments,
             nodes,
+            confined,
             context,
         } => {
-            let allowed = node_permissions::nodes(daemon, user, nodes.as_deref());
+            let allowed = node_permissions::nodes(daemon, user, confined, nodes.as_deref());
             Ok(placement::place(
                 daemon,
                 &executable,

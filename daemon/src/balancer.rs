@@ -424,7 +424,12 @@ impl Mover {
         settings: &Settings,
     ) -> Vec<(i32, Looked)> {
         let mut all = Vec::new();
-        let allowed = node_permissions::nodes(&self.daemon, uid, listing.nodes.as_deref());
+        let allowed = node_permissions::nodes(
+            &self.daemon,
+            uid,
+            listing.confined,
+            listing.nodes.as_deref(),
+        );
         let me = surroundings.own.node;
         for (name, rate) in listing.transfers.iter().take(surroundings.nodes) {
             let node = lock(&self.daemon.members)

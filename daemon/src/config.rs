@@ -66,6 +66,8 @@ pub struct Config {
     pub processor: Option<String>,
     /// Whether jobs that start here run as with `mosexec --survive`.
     pub survive: bool,
+    /// Nodes that only confined jobs may use; `*`: all.
+    pub confine: Vec<String>,
     /// Limits for guests of other nodes.
     pub guests: Guests,
     /// Decisions about where programs run.
@@ -126,6 +128,7 @@ impl Default for Config {
             memory: None,
             processor: None,
             survive: false,
+            confine: Vec::new(),
             guests: Guests::default(),
             balance: Balance::default(),
             users: BTreeMap::new(),

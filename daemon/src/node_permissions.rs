@@ -44,6 +44,15 @@ fn name_of(names: &Names, uid: u32) -> nix::Result<Option<String>> {
     Ok(name)
 }
 
+/// Whether only confined jobs may use `node`, however it is spelled for ssh.
+fn needs_confinement(config: &Config, node: &str) -> bool {
+    let host = node.rsplit('@').next().unwrap_or(node);
+    config
+        .confine
+        .iter()
+        .any(|name| name == "*" || name == node || name.eq_ignore_ascii_case(host))
+}
+
 /// Whether a node is in all lists that there are.
 fn is_in<'a>(lists: &[Option<HashSet<&'a str>>], name: &'a str) -> bool {
     lists.iter().flatten().all(|list| list.contains(name))
@@ -51,19 +60,25 @@ fn is_in<'a>(lists: &[Option<HashSet<&'a str>>], name: &'a str) -> bool {
 
 /// Nodes on which processes of user `uid` may run, in a job that names the nodes `of_job`; `None`:
 /// all. Unknown names are ignored: a job can send anything.
-pub(crate) fn nodes(daemon: &Daemon, uid: u32, of_job: Option<&[String]>) -> Option<Arc<[NodeId]>> {
+pub(crate) fn nodes(
+    daemon: &Daemon,
+    uid: u32,
+    is_confined: bool,
+    of_job: Option<&[String]>,
+) -> Option<Arc<[NodeId]>> {
     let of_user = match daemon.check_is_full_member() {
         Ok(()) => of_user(&daemon.config, &daemon.names, uid),
         Err(_) => Some(&[][..]),
     };
     let lists = [of_user, of_job].map(|list| Some(list?.iter().map(String::as_str).collect()));
-    if lists.iter().all(Option::is_none) {
+    if lists.iter().all(Option::is_none) && (is_confined || daemon.config.confine.is_empty()) {
         return None;
     }
     let members = lock(&daemon.members);
-    let own = members
-        .present()
-        .filter(|member| is_in(&lists, &member.name));
+    let own = members.present().filter(|member| {
+        is_in(&lists, &member.name)
+            && (is_confined || !needs_confinement(&daemon.config, &member.name))
+    });
     Some(own.map(|member| member.key.node_id()).collect())
 }
 
@@ -71,8 +86,17 @@ pub(crate) fn nodes(daemon: &Daemon, uid: u32, of_job: Option<&[String]>) -> Opt
 ///
 /// # Errors
 /// Not, by the configuration.
-pub(crate) fn check(daemon: &Daemon, uid: u32, node: &str) -> anyhow::Result<()> {
+pub(crate) fn check(
+    daemon: &Daemon,
+    uid: u32,
+    is_confined: bool,
+    node: &str,
+) -> anyhow::Result<()> {
     daemon.check_is_full_member()?;
+    ensure!(
+        is_confined || !needs_confinement(&daemon.config, node),
+        "the configuration here (confine) lets only confined jobs use node {node}: add --confine"
+    );
     let of_user = of_user(&daemon.config, &daemon.names, uid);
     let may = of_user.is_none_or(|nodes| nodes.iter().any(|own| own == node));
     ensure!(

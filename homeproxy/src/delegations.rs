@@ -90,6 +90,11 @@ impl Delegations {
         }
     }
 
+    /// Has nothing below these directories delegated by its path.
+    pub(crate) fn exclude(&self, directories: Vec<std::path::PathBuf>) {
+        lock(&self.state).server.files.excluded = directories;
+    }
+
     /// Introduces the features that are made after this one.
     pub(crate) fn meet(&self, shared: &Arc<SharedFiles>, breaks: &Arc<LeaseBreaks>) {
         self.neighbours.get_or_init(|| Neighbours {

@@ -16,6 +16,7 @@ use sys::thread::Ranked;
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
+use crate::confined::Confined;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
 use crate::deputies::Deputies;
@@ -38,6 +39,8 @@ use crate::tracer::debuggers;
 pub(crate) struct Job {
     /// Setup from mosexec.
     pub(crate) setup: Setup,
+    /// `None`: it is not confined.
+    pub(crate) confined: Option<Confined>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
@@ -96,14 +99,32 @@ pub(crate) struct Job {
 
 impl Job {
     /// An empty job; `refusal`: why no host may be started.
-    pub(crate) fn new(setup: Setup, bell: Bell, refusal: Option<String>) -> Job {
+    pub(crate) fn new(
+        setup: Setup,
+        bell: Bell,
+        refusal: Option<String>,
+        confined: Option<Confined>,
+    ) -> Job {
         let inbox = Arc::new(Inbox::new(bell));
         let deputies = Arc::new(Deputies::new());
         let accounts = Arc::new(Accounts::default());
         let signal_watch = Arc::new(SignalWatch::new(&deputies, &inbox));
-        let cache = node::cache::of_user();
+        let cache = match &setup.confinement {
+            Some(job) => job.cache.clone().map(Into::into),
+            None => node::cache::of_user(),
+        };
         let digests = Arc::new(Digests::kept_in(cache.as_deref()));
         let delegations = Arc::new(Delegations::new(&digests, cache.as_deref()));
+        if confined.is_some() {
+            // The job may not read the first, and has its own of the second.
+            delegations.exclude(
+                cache
+                    .iter()
+                    .cloned()
+                    .chain([confine::supervisor::SHM.into()])
+                    .collect(),
+            );
+        }
         let shared = Arc::new(SharedFiles::new(&deputies, &inbox, &delegations));
         let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
         let lease_breaks = Arc::new(LeaseBreaks::new(&mapped));
@@ -122,6 +143,7 @@ impl Job {
             debuggers: debuggers::Known::default(),
             history: History::new(cache.as_deref()),
             cache,
+            confined,
             files_ahead: FilesAhead::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),

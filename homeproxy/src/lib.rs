@@ -12,6 +12,7 @@
 //! | features | `inbox.rs` | what other threads ask of the tracer |
 //! | | `deputies.rs`, `deputy.rs` | processes whose user code is elsewhere |
 //! | | `pending_signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
+//! | | `confined.rs` | the supervisor of a job with `--confine` |
 //! | | `recovery` | snapshots, from which guests continue when their host is lost |
 //! | | `delegations` | what hosts may do with files, and their logs |
 //! | | `files` | mapped files, shared objects, shortcuts of pipes |
@@ -22,6 +23,7 @@ mod accounting;
 mod api;
 mod checkpoint;
 mod coherence;
+mod confined;
 mod delegations;
 mod deputies;
 mod deputy;
@@ -87,7 +89,9 @@ pub fn run() -> anyhow::Result<()> {
         why = format!(": {reason}");
     }
     let bell = Bell::new().context("prepare to wait for processes")?;
-    let job = Arc::new(job::Job::new(setup, bell, refusal));
+    let confined = confined::Confined::start(&setup)
+        .inspect_err(|error| _ = write!(channel.stream, "{error:#}"))?;
+    let job = Arc::new(job::Job::new(setup, bell, refusal, confined));
     let mut names = job.setup.allowed.iter().flatten();
     let known = names.try_for_each(|name| job.hosts.nodes.find(name).map(drop));
     let mut is_reached = true;

@@ -64,6 +64,18 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     #[arg(help_heading = WHERE)]
     embedded: Option<u32>,
+    /// Keep the job to this directory and the system's, whatever hosts do
+    #[arg(long, conflicts_with_all = ["restart", "checkpoint"], help_heading = SAFETY)]
+    pub(crate) confine: bool,
+    /// Let a confined job read and write this file or directory, too
+    #[arg(long, value_name = "PATH", requires = "confine", help_heading = SAFETY, hide_short_help = true)]
+    pub(crate) allow: Vec<PathBuf>,
+    /// Let a confined job read and execute this file or directory, too
+    #[arg(long, value_name = "PATH", requires = "confine", help_heading = SAFETY, hide_short_help = true)]
+    pub(crate) allow_read: Vec<PathBuf>,
+    /// Let a confined job use the network
+    #[arg(long, requires = "confine", help_heading = SAFETY, hide_short_help = true)]
+    pub(crate) allow_net: bool,
     /// Let the balancer move none of its processes; migrate still can
     #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     lock: bool,

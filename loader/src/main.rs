@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod confinement;
 mod guard;
 mod job_daemon;
 mod namespaces;
@@ -41,10 +42,10 @@ fn main() {
         None => proxy::start(&args, false, None),
     };
     // If descriptors, processes or memory are exhausted, run the command without Homenode; a
-    // checkpoint cannot run that way.
-    let started = match args.restart {
-        Some(_) => started,
-        None => started.or_else(unless_exhausted),
+    // checkpoint or a confined job cannot run that way.
+    let started = match args.restart.is_some() || args.confine {
+        true => started,
+        false => started.or_else(unless_exhausted),
     };
     let withheld = started.unwrap_or_else(|error| {
         eprintln!("mosexec: {error:#}");

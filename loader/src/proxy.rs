@@ -17,7 +17,7 @@ use sys::limits::{self, Raised};
 use sys::process;
 
 use crate::args::{Args, Place};
-use crate::{guard, job_daemon, orphan};
+use crate::{confinement, guard, job_daemon, orphan};
 
 const PROXY: &str = "homenode-homeproxy";
 const RUNTIME: &str = "homenode-runtime";
@@ -28,10 +28,10 @@ const DESCRIPTORS: u64 = 64;
 /// the command. Returns the features of processors that programs are to do without.
 /// `keeps_ids`: see [`Setup::keeps_ids`]. `held`: the job's own cluster, if it has been joined already.
 pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow::Result<Features> {
-    let alone = args.restart.is_some() || args.checkpoint.is_some();
+    let alone = args.restart.is_some() || args.checkpoint.is_some() || args.confine;
     let refuse = || {
         bail!(
-            "mosexec --restart and --checkpoint work only outside of a job of mosexec: start them there"
+            "mosexec --confine, --restart and --checkpoint work only outside of a job of mosexec: start them there"
         )
     };
     let join = || {
@@ -63,6 +63,9 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     let _descriptors = Raised::to(0, limits::RLIMIT_NOFILE, DESCRIPTORS)
         .context("raise the limit of open files")?;
     let programs = programs()?;
+    if args.confine {
+        confine::domain::check()?;
+    }
     let held = held.map_or_else(|| job_daemon::join(args), |held| Ok(Some(held)))?;
     let Place {
         node,
@@ -75,7 +78,11 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         .filter(|filter| !filter.is_empty());
     let stats = args.stats.as_ref().map(|path| absolute(path)).transpose()?;
     let timeline = args.timeline.as_deref().map(timeline_file).transpose()?;
-    let setup = Setup {
+    let confined = args
+        .confine
+        .then(|| confinement::begin(args, &programs.join(PROXY), stats.as_deref()));
+    let (confinement, _warden) = confined.transpose()?.unzip();
+    let mut setup = Setup {
         target: std::process::id() as i32,
         node,
         nodes: args.nodes(),
@@ -112,10 +119,19 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             .transpose()?,
         command: args.shown_command(),
         programs: programs.to_string_lossy().into_owned(),
+        confinement,
     };
     let (ours, theirs) = UnixStream::pair().context("make a socket to the home proxy")?;
     let proxy = launch(&programs, theirs, &setup)?;
     process::allow_tracer(proxy);
+    let listener = setup
+        .confinement
+        .as_ref()
+        .map(confine::domain::enter_inner)
+        .transpose()?;
+    if let Some((confinement, listener)) = setup.confinement.as_mut().zip(listener.as_ref()) {
+        confinement.listener = listener.as_raw_fd();
+    }
     let mut channel = Channel { stream: ours };
     channel
         .send(&setup)
@@ -135,7 +151,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         ),
         why => match why.strip_prefix(UNABLE) {
             // The command needs nothing of it there.
-            Some(why) if args.home => {
+            Some(why) if args.home && !args.confine => {
                 if args.verbose > 0 || args.stats.is_some() || args.is_profiled() {
                     eprintln!("mosexec: runs without Homenode: {why}");
                 }
@@ -178,6 +194,14 @@ fn become_proxy(programs: &Path, theirs: &UnixStream, setup: &Setup) -> i32 {
         .and_then(|cluster| cluster.daemon.clone())
     {
         sys::exec::set_variables(&[(JOB_DAEMON, name)]);
+    }
+    if let Some(cache) = setup
+        .confinement
+        .as_ref()
+        .and_then(|job| job.cache.as_ref())
+    {
+        // For snapshots: the job's own directory may be in memory.
+        sys::exec::set_variables(&[("TMPDIR", cache)]);
     }
     let program = programs.join(PROXY);
     let Ok(program) = std::ffi::CString::new(program.into_os_string().into_encoded_bytes()) else {

@@ -1,7 +1,6 @@
 //! State that all threads of the runtime share.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex, OnceLock};

@@ -4,6 +4,7 @@ mod costs;
 mod cpu_time;
 mod jobs;
 mod recovery;
+mod ssh;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -19,10 +20,12 @@ use clap::{Parser, ValueEnum};
 
 use jobs::Job;
 
-/// Select what is no job: the throughput of a move, the check of the balancer's costs, and the time of a recovery.
+/// Select what is no job: the throughput of a move, the check of the balancer's costs, the time of a recovery, and
+/// what ssh costs.
 const MOVE: &str = "move";
 const COSTS: &str = "costs";
 const POWER_CUT: &str = "power-cut";
+const SSH: &str = "ssh";
 /// Memory of the process that moves, in MiB.
 const MOVED_MIB: u32 = 256;
 /// Time after the start of a job at which `--becomes` changes the cable.
@@ -44,7 +47,8 @@ struct Options {
     /// make, pool, xz, two-builds, small-files, walks, pipeline; for the far node: imports, compiles, tree,
     /// small-writes, read, write; move: 256 MiB of random memory / the cable's rate;
     /// costs: measured times / what the balancer and the simulator charge;
-    /// power-cut: seconds until a process of 256 MiB runs again
+    /// power-cut: seconds until a process of 256 MiB runs again;
+    /// ssh: the start of a job / plain ssh, and a call through ssh / over a direct lane
     #[arg(default_values = ["make", "pool", "xz", MOVE])]
     jobs: Vec<String>,
     /// Time this shell command instead, in an empty directory
@@ -108,6 +112,12 @@ enum Way {
     Survive,
     /// mosexec --on far --lock --survive
     FarSurvive,
+    /// mosexec --best --ssh far, through ssh alone
+    Ssh,
+    /// mosexec --best --confine
+    Confined,
+    /// mosexec --home --confine
+    HomeConfined,
     /// mosexec without options
     Plain,
     /// mosexec --home
@@ -144,7 +154,7 @@ fn bench(options: &Options) -> Result<()> {
         _ => options
             .jobs
             .iter()
-            .filter(|name| ![MOVE, COSTS, POWER_CUT].contains(&name.as_str()))
+            .filter(|name| ![MOVE, COSTS, POWER_CUT, SSH].contains(&name.as_str()))
             .map(|name| Job::named(name))
             .collect::<Result<_>>()?,
     };
@@ -173,6 +183,18 @@ fn bench(options: &Options) -> Result<()> {
             let times = (0..options.runs)
                 .map(|_| recovery::seconds(&Pair::start(setup)?, *shape, MOVED_MIB));
             show(POWER_CUT, "s", &times.collect::<Result<Vec<_>>>()?, "");
+        }
+        if is_wanted(SSH) {
+            let pair = Pair::start(setup)?;
+            ssh::prepare(&pair)?;
+            let runs = |measure: &dyn Fn() -> Result<f64>| {
+                (0..options.runs)
+                    .map(|_| measure())
+                    .collect::<Result<Vec<_>>>()
+            };
+            show(SSH, "start", &runs(&|| ssh::start(&pair, false))?, "");
+            show(SSH, "start, alone", &runs(&|| ssh::start(&pair, true))?, "");
+            show(SSH, "call", &runs(&|| ssh::call(&pair, &product))?, "");
         }
         if is_wanted(COSTS) {
             let pair = Pair::start(setup)?;
@@ -313,11 +335,22 @@ fn run(
             "RUN",
             format!("mosexec {report} --on far --lock --survive --"),
         ),
+        Way::Ssh => {
+            ssh::prepare(pair)?;
+            command
+                .env("RUN", format!("mosexec {report} --best --ssh far --"))
+                .env("HOMENODE_SSH", ssh::ALONE)
+        }
+        Way::Confined => command.env("RUN", format!("mosexec {report} --best --confine --")),
+        Way::HomeConfined => command.env("RUN", format!("mosexec {report} --home --confine --")),
         Way::Plain => command.env("RUN", format!("mosexec {report} --")),
         Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
         Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),
     };
-    if !matches!(way, Way::Native | Way::BothCores | Way::Home | Way::Distcc) {
+    if !matches!(
+        way,
+        Way::Native | Way::BothCores | Way::Home | Way::HomeConfined | Way::Distcc
+    ) {
         std::thread::sleep(SETTLE);
     }
     let moves = || -> Result<Vec<String>> {

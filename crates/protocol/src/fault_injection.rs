@@ -78,6 +78,10 @@ pub const POINTS: &[&str] = &[
     //
     // A write that has returned already: a later call fails, or the process.
     "write-back",
+    //
+    // The Landlock that `--confine` needs: it is refused. That of Unix sockets with a path: a job gets only pairs.
+    "landlock",
+    "landlock-unix",
 ];
 
 /// Moments at which a host can be lost.

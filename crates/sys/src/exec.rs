@@ -12,7 +12,7 @@ use crate::process;
 ///
 /// # Panics
 /// If the process has other threads: they may be reading them.
-pub fn set_variables(variables: &[(&str, String)]) {
+pub fn set_variables(variables: &[(&str, impl AsRef<std::ffi::OsStr>)]) {
     if !variables.is_empty() {
         process::assert_alone();
     }

@@ -86,6 +86,7 @@ pub(super) fn run(socket: &str, names: &[String]) -> anyhow::Result<()> {
         memory,
         processor,
         survive,
+        confine,
         balance,
         ..
     } = Config::load(None)?;
@@ -95,6 +96,7 @@ pub(super) fn run(socket: &str, names: &[String]) -> anyhow::Result<()> {
         memory,
         processor,
         survive,
+        confine,
         balance,
         ..Config::default()
     };

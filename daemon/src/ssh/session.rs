@@ -75,6 +75,7 @@ pub(super) struct Session {
     /// Frames that have arrived, and bytes of them since the last acknowledgement.
     received: u64,
     unacknowledged: usize,
+    is_ack_due: bool,
     is_ping_due: bool,
     pong: Option<Duration>,
     flows: HashMap<StreamId, Flow>,
@@ -141,6 +142,11 @@ impl Session {
         self.is_ping_due = true;
     }
 
+    /// Has an acknowledgement sent, which the other end does not answer.
+    pub(super) fn nudge(&mut self) {
+        self.is_ack_due = true;
+    }
+
     /// Begins another connection.
     pub(super) fn reconnect(&mut self) {
         (self.written, self.window, self.is_ping_due) = (0, Window::default(), true);
@@ -148,7 +154,10 @@ impl Session {
 
     /// Appends all that is to be written `now`.
     pub(super) fn take_output(&mut self, now: Duration, out: &mut Vec<u8>) {
-        if self.is_ping_due || self.unacknowledged >= ACK_BYTES {
+        if std::mem::take(&mut self.is_ack_due)
+            || self.is_ping_due
+            || self.unacknowledged >= ACK_BYTES
+        {
             put(&Packet::Ack(self.received), out);
             self.unacknowledged = 0;
         }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,11 +17,14 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::unix::pipe;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
 
 use super::Message;
 use super::session::{CHUNK_BYTES, CREDIT_BYTES, Frame, Packet, Session, StreamId};
 
 const PING_EVERY: Duration = Duration::from_secs(1);
+/// Number of [nudges](Tunnel::nudges), at growing intervals of at least the timer's millisecond.
+const NUDGES: u32 = 5;
 /// Most streams at once, as many as a job has lanes to a host.
 const STREAMS_MAX: usize = 33 << 10;
 /// Most bytes of all streams that have arrived and are not read.
@@ -57,6 +61,9 @@ pub(super) struct Tunnel {
     began: Instant,
     has_output: Notify,
     has_room: Notify,
+    /// Whether a few packets are sent after any activity. The sshd of a jump host leaves Nagle's algorithm on, so it holds a
+    /// call back until TCP has acknowledged what it has sent before: without a packet to ride on that takes 40 ms.
+    pub(super) nudges: AtomicBool,
 }
 
 struct State {
@@ -91,6 +98,7 @@ impl Tunnel {
             began,
             has_output: Notify::new(),
             has_room: Notify::new(),
+            nudges: false.into(),
         })
     }
 
@@ -255,16 +263,29 @@ impl Tunnel {
     }
 
     async fn write(&self, output: &mut pipe::Sender) {
-        let mut out = Vec::new();
+        let (mut out, mut nudged) = (Vec::new(), NUDGES);
         loop {
             out.clear();
             lock(&self.state)
                 .session
                 .take_output(self.began.elapsed(), &mut out);
-            if out.is_empty() {
+            if !out.is_empty() {
+                match output.write_all(&out).await {
+                    Ok(()) => continue,
+                    Err(_) => return,
+                }
+            }
+            if nudged >= NUDGES || !self.nudges.load(Relaxed) {
                 self.has_output.notified().await;
-            } else if output.write_all(&out).await.is_err() {
-                return;
+                nudged = 0;
+            } else if timeout(self.round_trip() * nudged / 4, self.has_output.notified())
+                .await
+                .is_ok()
+            {
+                nudged = 0;
+            } else {
+                lock(&self.state).session.nudge();
+                nudged += 1;
             }
         }
     }
@@ -287,7 +308,7 @@ impl Tunnel {
             let frame = state
                 .session
                 .receive(packet, bytes.len(), self.began.elapsed())?;
-            if state.session.has_output() {
+            if state.session.has_output() || self.nudges.load(Relaxed) {
                 self.has_output.notify_one();
             }
             match frame {

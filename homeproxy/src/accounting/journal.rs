@@ -454,7 +454,13 @@ fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}", std::process::id()));
     let temporary = path.with_file_name(name);
-    let result = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path));
+    let result = match fs::write(&temporary, text) {
+        // The home proxy of a confined job may write this file alone.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return fs::write(path, text);
+        }
+        written => written.and_then(|()| fs::rename(&temporary, path)),
+    };
     if result.is_err() {
         // The important error is the one of the write.
         let _ = fs::remove_file(&temporary);

@@ -48,6 +48,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .cluster
             .as_ref()
             .and_then(|own| own.daemon.clone()),
+        confined: job.confined.is_some(),
         kept: job.setup.kept,
         nodes: job.setup.allowed.clone(),
         processes,

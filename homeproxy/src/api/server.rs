@@ -106,6 +106,7 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
             why,
             sharers,
         }) => migrate(job, Movers { pid, all, sharers }, &to, why.as_deref()).map(Reply::Migrated),
+        Ok(Request::Checkpoint { .. }) if job.confined.is_some() => Err("a confined job has no checkpoints: a restart would run unconfined what its hosts have written".to_owned()),
         Ok(Request::Checkpoint { pid, file }) => match checkpoint::save(job, pid, file.as_ref()) {
             Ok(()) => Ok(Reply::Saved),
             Err(why) => Err(format!("no checkpoint of process {pid}: {why}")),

@@ -8,6 +8,7 @@ use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
@@ -79,6 +80,8 @@ pub(crate) struct Files {
     digests: Arc<Digests>,
     neighbours: Arc<OnceLock<Neighbours>>,
     pub(super) mounts: Mounts,
+    /// Directories below which no path is delegated.
+    pub(super) excluded: Vec<PathBuf>,
     watched: HashMap<DelegationId, Watched>,
     by_watch: HashMap<WatchDescriptor, Vec<DelegationId>>,
     /// A guest may have these open before its deputy has, which has to get the very same file.
@@ -162,6 +165,7 @@ impl Files {
             digests: Arc::clone(digests),
             neighbours: Arc::clone(neighbours),
             mounts: Mounts::default(),
+            excluded: Vec::new(),
             watched: HashMap::new(),
             by_watch: HashMap::new(),
             open: HashMap::new(),
@@ -378,6 +382,11 @@ impl FileSystem for Files {
     fn examine(&mut self, id: DelegationId, canonical: &[u8]) -> Option<Delegation> {
         (self.notifier.is_on() && self.count < PATHS_PER_WATCH * self.most).then_some(())?;
         let path = c_path(canonical)?;
+        (!self
+            .excluded
+            .iter()
+            .any(|directory| Path::new(os(&path)).starts_with(directory)))
+        .then_some(())?;
         let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
         let (before, is_absent) = match link_attrs(&path) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (parent()?, true),

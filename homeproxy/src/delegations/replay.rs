@@ -78,7 +78,7 @@ pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
 fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>) -> i64 {
     match made {
         DeputyCall::Open { flags, fd, .. } => allocate(job, thread, fd, || {
-            open(thread, file, flags & OPEN_FLAGS, fd)
+            open(job, thread, file, flags & OPEN_FLAGS, fd)
         }),
         DeputyCall::Dup { from, fd, cloexec } => {
             allocate(job, thread, fd, || dup(thread, from, fd, cloexec))
@@ -174,18 +174,24 @@ fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64
 }
 
 /// Opens the very file that the guest has opened, whatever has its name now.
-fn open(thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i32) -> i64 {
+fn open(job: &Job, thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i32) -> i64 {
     let Some(file) = file else {
         return -i64::from(libc::ESTALE);
     };
     let link = |file: &File| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
     // The open itself would have failed on another process's lease with O_NONBLOCK.
     let reopen = |file: &File, flags: i32| {
-        open_path(
-            thread,
-            link(file).into_bytes(),
-            flags & !(libc::O_NOFOLLOW | libc::O_NONBLOCK),
-        )
+        let open = || {
+            open_path(
+                thread,
+                link(file).into_bytes(),
+                flags & !(libc::O_NOFOLLOW | libc::O_NONBLOCK),
+            )
+        };
+        match &job.confined {
+            Some(confined) => confined.supervisor.lend(thread.tid, file, open),
+            None => open(),
+        }
     };
     // Only its name takes O_NOFOLLOW, which F_GETFL shows.
     let by_name = || {

@@ -25,7 +25,7 @@ use image::deputy::GEOMETRY;
 use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
 use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
 use smallvec::{SmallVec, smallvec};
-use sys::errno::{ERESTARTNOINTR, RESTARTS};
+use sys::errno::{ERESTARTNOINTR, ERESTARTSYS, RESTARTS};
 use sys::patience::{PERHAPS, Patience};
 use sys::thread::RankedGuard;
 use sys::window::{Call, Slot};
@@ -344,7 +344,16 @@ fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, requ
     slot.watch();
     // The next request may be the end of the process, which no interruption may undo.
     thread.request.store(0, Ordering::SeqCst);
-    let result = thread.whole(slot.result(0));
+    let Call { nr, args } = batch[0];
+    let result = match thread.whole(slot.result(0)) {
+        ERESTARTSYS
+            if job.confined.is_some()
+                && confine::calls::has_only_waited(thread.tid, nr as i64, args) =>
+        {
+            ERESTARTNOINTR
+        }
+        result => result,
+    };
     if let Some(at) = high_at.filter(|_| result >= 0) {
         high_descriptors::learn(&thread.deputy, slot.result(at));
     }

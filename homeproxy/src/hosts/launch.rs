@@ -125,12 +125,9 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         },
     };
     let mut runtime = match job.hosts.nodes {
-        Nodes::Named { .. } if !host.is_near() => start::by_daemon(host, told)?,
-        _ => start::on_this_machine(&setup.programs, &told)?,
+        Nodes::Named { .. } if !host.is_near() => start::by_daemon(job, host, told)?,
+        _ => start::on_this_machine(job, host, &told)?,
     };
-    if let Some(pid) = runtime.pid() {
-        host.runtime.get_or_init(|| pid);
-    }
     let (accepting, of) = (Arc::clone(job), Arc::clone(host));
     sys::thread::spawn("accept-lanes", SMALL_STACK_BYTES, move || {
         accept(&accepting, &of, LANES_MAX)

@@ -13,23 +13,25 @@ use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::Host;
+use crate::job::Job;
 
 /// Longest time that its last log lines may take after the end of the job.
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A supervisor that has been started. It reports by its control lane that it is ready.
 pub(crate) struct Runtime {
-    /// `None`: it is on another machine.
+    /// `None`: another process has started it.
     child: Option<Child>,
     log: Log,
 }
 
 /// Starts the supervisor of a node of the cluster: the node daemon here asks the one there.
-pub(crate) fn by_daemon(host: &Host, told: RuntimeSetup) -> anyhow::Result<Runtime> {
+pub(crate) fn by_daemon(job: &Job, host: &Host, told: RuntimeSetup) -> anyhow::Result<Runtime> {
     let node = &host.name;
     let request = Request::Start {
         node: node.to_owned(),
         setup: Box::new(told),
+        confined: job.confined.is_some(),
     };
     let asked = Client::connect()?.ask_and_listen(&request);
     let (reply, log) = asked.map_err(|error| {
@@ -48,8 +50,21 @@ pub(crate) fn by_daemon(host: &Host, told: RuntimeSetup) -> anyhow::Result<Runti
 }
 
 /// Starts the supervisor of a node of a private cluster: another process on this machine.
-pub(crate) fn on_this_machine(programs: &str, told: &RuntimeSetup) -> anyhow::Result<Runtime> {
-    let (child, errors) = supervisor_process::start(Path::new(programs), told)?;
+pub(crate) fn on_this_machine(
+    job: &Job,
+    host: &Host,
+    told: &RuntimeSetup,
+) -> anyhow::Result<Runtime> {
+    if let Some(confined) = &job.confined {
+        let (pid, log) = confine::warden::start_runtime(&lock(&confined.warden), told)?;
+        host.runtime.get_or_init(|| pid);
+        return Ok(Runtime {
+            child: None,
+            log: Log::of(Box::new(log))?,
+        });
+    }
+    let (child, errors) = supervisor_process::start(Path::new(&job.setup.programs), told)?;
+    host.runtime.get_or_init(|| child.id());
     let errors: Box<dyn Read + Send> = match errors {
         Some(errors) => Box::new(errors),
         None => Box::new(std::io::empty()),
@@ -62,11 +77,6 @@ pub(crate) fn on_this_machine(programs: &str, told: &RuntimeSetup) -> anyhow::Re
 }
 
 impl Runtime {
-    /// Returns its process id, if it is on this machine.
-    pub(crate) fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
-    }
-
     /// Whether the process has ended.
     pub(crate) fn has_ended(&mut self) -> bool {
         match &mut self.child {

@@ -132,6 +132,7 @@ fn ask(
         executable: executable.to_string_lossy().into_owned(),
         arguments,
         nodes: setup.allowed.clone(),
+        confined: setup.confinement.is_some(),
         context,
     };
     let reply = Client::connect().and_then(|client| client.within(ANSWER_TIMEOUT)?.ask(&request));

@@ -85,8 +85,9 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         sharers: None,
         command: Vec::new(),
         programs: String::new(),
+        confinement: None,
     };
-    let mut job = Job::new(setup, Bell::new().expect("a bell"), None);
+    let mut job = Job::new(setup, Bell::new().expect("a bell"), None, None);
     if let Some(files_max) = files_max {
         let shared = &job.mapped.shared;
         let mapped = Mapped::at_most(files_max, &job.digests, &job.inbox, shared);

@@ -5,7 +5,7 @@ use image::interrupted_calls::{self, resume};
 use image::process_state::{fatal_signals, vdso};
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
-use sys::errno::ERESTARTSYS;
+use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
 use sys::ptrace::{self, Change};
 
 use super::{Result, Tracer, core_file, cut_calls};
@@ -47,6 +47,9 @@ impl Tracer {
 
     /// Handles a stop before a signal.
     pub(super) fn signal(&mut self, tid: i32, signal: i32) -> Result<()> {
+        if self.job.confined.is_some() {
+            restart_if_only_waited(tid)?;
+        }
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));
         if asked && signal == libc::SIGTRAP {
@@ -173,6 +176,22 @@ impl Tracer {
         tracee.own_signal = tracee.thread.is_some().then_some(signal);
         ptrace::tgkill(pid, pid, signal)
     }
+}
+
+/// Keeps a call of a confined job from failing with EINTR because it has waited for its supervisor.
+fn restart_if_only_waited(tid: i32) -> Result<()> {
+    let mut regs = ptrace::registers(tid)?;
+    if regs.rax as i64 != ERESTARTSYS
+        || !confine::calls::has_only_waited(
+            tid,
+            regs.orig_rax as i64,
+            interrupted_calls::arguments(&regs),
+        )
+    {
+        return Ok(());
+    }
+    regs.rax = ERESTARTNOINTR as u64;
+    ptrace::set_registers(tid, &regs)
 }
 
 /// Returns whether the deputy itself has caused this signal, by a fault in the stub.

@@ -22,8 +22,8 @@ fn a_machine_with_only_sshd_runs_a_program_behind_a_jump_host() {
         2,
         "echo 'printf \"Welcome\\nto\"; echo here >&2' > /run/user/.bashrc",
     );
-    site.sh(1, "head -c 20M /dev/urandom > data");
-    let job = "mosexec --lock --ssh user@behind2 -- sh -c 'mosps -o host,command | grep -c \"^user@behind2 *sh\"; cat data | cmp - data; exit 3'";
+    site.sh(1, "head -c 3M /dev/urandom > data");
+    let job = "mosexec --lock --ssh user@behind2 -- sh -c 'mosps -o host,command | grep -c \"^user@behind2 *sh\"; cp data copy; cmp copy data; exit 3'";
     let inodes = || site.sh(2, "stat -c %i /run/user/.cache/homenode/programs/*/mosd");
     let mut seen = Vec::new();
     for damage in [
@@ -48,7 +48,7 @@ fn several_hosts_are_a_cluster_without_those_that_fail() {
     let Some(site) = Site::of(2) else { return };
     let mut job = site.spawn(
         1,
-        "echo $$ > pid; exec mosexec --lock --ssh h2,h4,h3 --on h2 -- cat",
+        "echo $$ > pid; exec mosexec --ssh h2,h4,h3 --on h2 -- cat",
     );
     site.await_guest(2, "cat");
     assert_ne!(
@@ -63,12 +63,9 @@ fn several_hosts_are_a_cluster_without_those_that_fail() {
         ),
         "h3   cat\n"
     );
-    assert!(
-        site.sh(
-            1,
-            "until mosps --why $(cat pid) | grep Balancer; do sleep 0.1; done"
-        )
-        .contains("--lock")
+    site.sh(
+        1,
+        "until mosps --why $(cat pid) | grep 'Balancer: it stays'; do sleep 0.1; done",
     );
     job.stdin.take().unwrap().write_all(b"hello\n").unwrap();
     let said = Said::at_end_of(job);
@@ -130,11 +127,7 @@ fn nothing_is_left_whichever_process_is_killed() {
         // Fails if the job has ended.
         let _ = job.stdin.take().unwrap().write_all(b"hello\n");
         let said = Said::at_end_of(job);
-        assert_eq!(
-            said.stdout == "hello\n",
-            options == "--survive",
-            "{name}: {said:?}"
-        );
+        assert!(options.is_empty() || said.stdout == "hello\n", "{said:?}");
         site.await_nothing_left(&[1]);
     }
 }

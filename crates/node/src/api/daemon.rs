@@ -52,6 +52,9 @@ pub enum Request {
         /// The beginning of the runtime. Its address is where the job listens; an unspecified one
         /// is filled in.
         setup: Box<RuntimeSetup>,
+        /// Whether the job is confined.
+        #[serde(default)]
+        confined: bool,
     },
     /// Asks where this program would run best.
     Place {
@@ -62,6 +65,9 @@ pub enum Request {
         /// The nodes that its job may use; `None`: all.
         #[serde(default)]
         nodes: Option<Vec<String>>,
+        /// Whether the job is confined.
+        #[serde(default)]
+        confined: bool,
         /// Its process and job.
         #[serde(default)]
         context: StartContext,

@@ -161,6 +161,9 @@ pub struct Listing {
     /// Name of that node's [daemon](super::job_daemon), if it is the job's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub daemon: Option<String>,
+    /// Whether the job is confined.
+    #[serde(default)]
+    pub confined: bool,
     /// Restriction of where they run, by the user.
     pub kept: Kept,
     /// The nodes that it names for them (`--nodes`), besides home; `None`: all.

@@ -1,6 +1,7 @@
 //! What mosexec tells the home proxy when a job starts: one JSON object on an inherited socket, answered by `ready`
 //! or by an error message, which begins with [`UNABLE`] if no command can be traced here.
 
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::os::fd::RawFd;
@@ -16,7 +17,7 @@ pub const DESCRIPTOR: RawFd = 3;
 /// Beginning of an answer that tells what this machine lacks or forbids.
 pub const UNABLE: &str = "unable: ";
 /// Longest setup in bytes.
-const SETUP_BYTES_MAX: u64 = 64 * 1024;
+const SETUP_BYTES_MAX: u64 = 4 << 20;
 
 /// Most bytes of the command in a setup: each may become six in JSON.
 pub const COMMAND_BYTES_MAX: usize = 8 * 1024;
@@ -92,6 +93,41 @@ pub struct Setup {
     pub command: Vec<String>,
     /// Directory of Homenode's programs.
     pub programs: String,
+    /// `None`: the job is not confined.
+    #[serde(default)]
+    pub confinement: Option<Confinement>,
+}
+
+/// What a confined job may use, and what its home proxy needs for it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Confinement {
+    /// Files and directories, by their canonical paths.
+    pub grants: Vec<(OsString, Right)>,
+    /// Whether it may use the network.
+    pub net: bool,
+    /// Its own directories that stand for `/tmp` and `/dev/shm`.
+    pub tmp: OsString,
+    /// `None`: it may use the real one, or there is none.
+    pub shm: Option<OsString>,
+    /// The home proxy's directory for what outlasts the job.
+    pub cache: Option<OsString>,
+    /// Descriptors of the [`target`](Setup::target), open until the answer to the setup: the listener of its seccomp filter.
+    pub listener: RawFd,
+    /// The socket to the process that starts runtimes on this machine.
+    pub warden: RawFd,
+}
+
+/// What may be done with a file, or with everything below a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Right {
+    /// Read directories.
+    List,
+    /// Read and execute.
+    Read,
+    /// Write a file.
+    Write,
+    /// Everything.
+    All,
 }
 
 impl Setup {

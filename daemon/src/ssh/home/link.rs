@@ -224,6 +224,9 @@ impl Link<'_> {
                 let direct = home.filter(|address| {
                     !address.is_unspecified() && UdpSocket::bind((*address, 0)).is_ok()
                 });
+                self.tunnel
+                    .nudges
+                    .store(direct.is_none(), std::sync::atomic::Ordering::Relaxed);
                 self.route.set(Route {
                     direct,
                     ..Route::default()

@@ -1,0 +1,60 @@
+//! `mosexec --ssh` to the far node, beside plain ssh and a cluster's direct lanes.
+
+use std::time::Instant;
+
+use anyhow::Result;
+use bench::meter::Sample;
+use bench::pair::{Pair, output};
+use bench::product::Product;
+
+/// For `HOMENODE_SSH`: the host does not learn home's address, as behind a jump host, so all passes through ssh.
+pub(crate) const ALONE: &str = "ssh far 'unset SSH_CONNECTION; exec sh' #";
+/// Alternations of the two commands in one run.
+const STARTS: u32 = 5;
+
+/// Lets the near node reach the far one as `ssh far`, with a key.
+pub(crate) fn prepare(pair: &Pair) -> Result<()> {
+    let address = pair.far.address;
+    pair.near.sh(&format!(
+        "[ ! -e ../key ] || exit 0; cd ..; ssh-keygen -q -t ed25519 -N '' -f key; echo \"* $(cat key.pub)\" > known
+         printf 'Host far\nHostName {address}\nIdentityFile %s/key\nUserKnownHostsFile %s/known\n' $PWD $PWD > ssh
+         mount --bind ssh /etc/ssh/ssh_config"
+    ))?;
+    pair.far.sh(
+        "! ss -Htln | grep -q :22 || exit 0; cd ..; mount -t tmpfs none /run; mkdir /run/sshd; mount -t tmpfs none ~root
+         /usr/sbin/sshd -f /dev/null -h $PWD/key -oAuthorizedKeysFile=$PWD/key.pub -oStrictModes=no -oPidFile=none
+         until ss -Htln | grep -q :22; do sleep 0.01; done",
+    )?;
+    // The programs are sent once.
+    pair.near.sh("mosexec --ssh far true").map(drop)
+}
+
+/// Returns the time of `mosexec --ssh far true`, through ssh `alone` or not, / that of `ssh far true`.
+pub(crate) fn start(pair: &Pair, alone: bool) -> Result<f64> {
+    let time = |words: &[&str]| {
+        let (mut command, began) = (pair.near.command(words), Instant::now());
+        output(command.envs(alone.then_some(("HOMENODE_SSH", ALONE))))
+            .map(|_| began.elapsed().as_secs_f64())
+    };
+    let (mut ours, mut plain) = (0.0, 0.0);
+    for _ in 0..STARTS {
+        ours += time(&["mosexec", "--ssh", "far", "true"])?;
+        plain += time(&["ssh", "far", "true"])?;
+    }
+    Ok(ours / plain)
+}
+
+/// Returns the time of a forwarded call through ssh alone / over a direct lane.
+pub(crate) fn call(pair: &Pair, product: &Product) -> Result<f64> {
+    let time = |option| {
+        let mut guest = pair
+            .near
+            .command(&["mosexec", option, "far", "--lock", "--"]);
+        guest
+            .env("HOMENODE_SSH", ALONE)
+            .arg(product.guest())
+            .args(["umask", ".", "2000"]);
+        anyhow::Ok(serde_json::from_str::<Sample>(&output(&mut guest)?)?.ns_per_op)
+    };
+    Ok(time("--ssh")? / time("--on")?)
+}

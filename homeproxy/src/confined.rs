@@ -1,0 +1,49 @@
+//! The home proxy's part in a [confined](confine) job.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+
+use anyhow::Context;
+use confine::supervisor::Supervisor;
+use node::api::job_setup::Setup;
+use sys::pidfd;
+use sys::thread::lock;
+
+use crate::user_message;
+
+pub(crate) struct Confined {
+    pub(crate) supervisor: Arc<Supervisor>,
+    /// Starts runtimes on this machine, one at a time.
+    pub(crate) warden: Mutex<UnixStream>,
+}
+
+impl Confined {
+    /// Begins to answer the calls that the job's filter notifies. `None`: the job is not confined.
+    pub(crate) fn start(setup: &Setup) -> anyhow::Result<Option<Confined>> {
+        let Some(job) = &setup.confinement else {
+            return Ok(None);
+        };
+        let (target, pidfd) = (setup.target, pidfd::open(setup.target)?);
+        let take = |fd| pidfd::getfd(pidfd.as_fd(), fd).context("take a descriptor of mosexec");
+        let supervisor = Arc::new(Supervisor::new(job, take(job.listener)?));
+        sys::confinement::add_filter_of_job();
+        let serving = Arc::clone(&supervisor);
+        // As the command has got it, and only as long as that lives: its reader waits for the end.
+        let errors = Arc::new(Mutex::new(user_message::standard_error(target).ok()));
+        let (held, warden) = (Arc::clone(&errors), Mutex::new(take(job.warden)?.into()));
+        sys::thread::spawn("command-end", sys::thread::SMALL_STACK_BYTES, move || {
+            pidfd::await_end(&[pidfd.as_fd()]);
+            lock(&held).take();
+        })?;
+        let say = move |tid, line: &str| match lock(&errors).as_mut() {
+            // A reader that is gone wants no message.
+            Some(errors) => drop(user_message::write_to(errors, line)),
+            None => _ = user_message::write(tid, line),
+        };
+        sys::thread::spawn("confine", sys::thread::STACK_BYTES, move || {
+            serving.run(say)
+        })?;
+        Ok(Some(Confined { supervisor, warden }))
+    }
+}

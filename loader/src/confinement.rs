@@ -1,0 +1,102 @@
+//! The steps of `--confine` in mosexec: what the job gets, its warden, and the home proxy's domain.
+
+use std::fs::{self, File};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use confine::supervisor::SHM;
+use confine::{domain, grants, warden};
+use node::api::job_setup::{Confinement, Right};
+use sys::process;
+
+use crate::args::Args;
+use crate::orphan;
+
+/// Number of the warden's socket in its process.
+const SOCKET: i32 = 3;
+
+/// Confines this process as the home `proxy`, which it is about to start, is to be. Returns the socket to the warden, too.
+pub(crate) fn begin(
+    args: &Args,
+    proxy: &Path,
+    stats: Option<&Path>,
+) -> anyhow::Result<(Confinement, UnixStream)> {
+    let here = grants::of(".".as_ref(), Right::All)?;
+    if std::env::var_os("HOME").is_some_and(|home| Path::new(&home).starts_with(&here.0)) {
+        eprintln!(
+            "mosexec: --confine lets the job write all of {}, your keys and start-up files too: change to a directory below",
+            here.0.display()
+        );
+    }
+    let mut all = grants::usual();
+    all.push(here);
+    let command = args
+        .command
+        .first()
+        .and_then(|name| sys::exec::find(name))
+        .filter(|path| path.is_file());
+    all.extend(command.and_then(|command| grants::of(&command, Right::Read).ok()));
+    for (paths, right) in [(&args.allow, Right::All), (&args.allow_read, Right::Read)] {
+        all.extend(
+            paths
+                .iter()
+                .map(|path| grants::of(path, right))
+                .collect::<Result<Vec<_>, _>>()?,
+        );
+    }
+    let mut of_proxy = vec![grants::of(proxy, Right::Read)?];
+    if let Some(stats) = stats.filter(|path| path.as_os_str() != "-") {
+        File::options()
+            .append(true)
+            .create(true)
+            .open(stats)
+            .with_context(|| format!("create {}", stats.display()))?;
+        of_proxy.extend(grants::of(stats, Right::Write).ok());
+    }
+    let has_shm = fs::canonicalize(SHM).is_ok_and(|shm| {
+        all.iter()
+            .any(|(path, right)| *right == Right::All && shm.starts_with(path))
+    });
+    let tmp = warden::make_directory(&std::env::temp_dir())?;
+    let shm = (!has_shm)
+        .then(|| warden::make_directory(SHM.as_ref()).ok())
+        .flatten();
+    let own = Vec::from_iter([tmp.clone()].into_iter().chain(shm.clone()));
+    let socket = start_warden(proxy.parent().unwrap_or(proxy), &own)
+        .inspect_err(|_| own.iter().for_each(|path| _ = fs::remove_dir(path)))?;
+    all.extend(own.into_iter().map(|path| (path.into(), Right::All)));
+    // What other jobs have used stays out of reach.
+    let cache = node::cache::of_user()
+        .and_then(|cache| node::cache::private_directory(cache.join("confined")));
+    let confinement = Confinement {
+        grants: all,
+        net: args.allow_net,
+        tmp: tmp.into(),
+        shm: shm.map(Into::into),
+        cache: cache
+            .and_then(|cache| fs::canonicalize(cache).ok())
+            .map(Into::into),
+        listener: -1,
+        warden: socket.as_raw_fd(),
+    };
+    domain::enter_outer(&confinement, &of_proxy)?;
+    sys::exec::set_variables(&[("TMPDIR", &confinement.tmp)]);
+    Ok((confinement, socket))
+}
+
+fn start_warden(programs: &Path, directories: &[PathBuf]) -> anyhow::Result<UnixStream> {
+    let (ours, theirs) = UnixStream::pair().context("make a socket to the warden")?;
+    let serve = || {
+        let prepared = process::detach(false).and_then(|()| process::place(theirs.as_fd(), SOCKET));
+        process::close_from(SOCKET as u32 + 1);
+        let Some(socket) = prepared.ok().and_then(|()| process::inherited(SOCKET)) else {
+            return 1;
+        };
+        warden::serve(&socket.into(), programs, directories);
+        0
+    };
+    orphan::fork(serve).context("start the warden")?;
+    Ok(ours)
+}
