@@ -4,7 +4,8 @@
 #   sed "s/SECRET/$(cat homenode.secret)/" kubernetes.yaml | kubectl apply -f -
 #   kubectl exec -it daemonset/homenode -- mosexec --best -- make -j8
 #
-# The image is that of Containerfile, with the programs that you run.
+# The image is that of the script `image`, with the programs that you run: import it on each machine, or name your registry
+# below. docs/sites.md says what the machines need.
 apiVersion: v1
 kind: Service
 metadata:
@@ -66,7 +67,8 @@ spec:
         fsGroup: 65534
       containers:
         - name: mosd
-          image: homenode
+          image: localhost/homenode
+          imagePullPolicy: IfNotPresent
           args: [mosd, --config, /etc/homenode/mosd.toml, --name, $(NODE)]
           env:
             - name: NODE

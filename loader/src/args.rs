@@ -56,15 +56,15 @@ pub(crate) struct Args {
     /// Use all nodes of the enclosing Slurm job, as with --best
     #[arg(long, conflicts_with = "embedded", help_heading = WHERE, hide_short_help = true)]
     pub(crate) slurm: bool,
-    /// Use these machines through ssh, with nothing installed there
+    /// Use these machines; they need nothing but sshd
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = ssh_host)]
     #[arg(conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
     ssh: Vec<String>,
-    /// Make N private nodes on this machine; node 1 is home
+    /// Make N private nodes here; node 1 is home
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     #[arg(help_heading = WHERE)]
     embedded: Option<u32>,
-    /// Keep the job to this directory and the system's, whatever hosts do
+    /// Limit the job and its hosts to this directory and the system's
     #[arg(long, conflicts_with_all = ["restart", "checkpoint"], help_heading = SAFETY)]
     pub(crate) confine: bool,
     /// Let a confined job read and write this file or directory, too
@@ -113,10 +113,10 @@ pub(crate) struct Args {
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) restart: Option<PathBuf>,
     /// Print placements and moves; -vv adds the figures
-    #[arg(short, long, action = clap::ArgAction::Count, help_heading = DIAGNOSIS)]
+    #[arg(short, long, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
     /// At exit, print where the time went and what would help
-    #[arg(long, help_heading = DIAGNOSIS)]
+    #[arg(long)]
     pub(crate) report: bool,
     /// At exit, write programs, moves and waits to FILE as a Chrome trace, for Perfetto (-: standard error)
     #[arg(long, value_name = "FILE", help_heading = DIAGNOSIS, hide_short_help = true)]

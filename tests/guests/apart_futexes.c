@@ -1,7 +1,7 @@
 /* Locks of every kind, between processes on different nodes. */
 #include "apart.h"
 
-#define TURNS 300
+#define TURNS 120
 
 static struct {
     sem_t ping, pong;

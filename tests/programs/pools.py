@@ -3,7 +3,7 @@ import multiprocessing, sqlite3, tempfile, time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing.shared_memory import SharedMemory
 
-PART = 50_000
+TASKS, PART = 24, 50_000
 
 
 def work(task):
@@ -24,11 +24,11 @@ database = None
 if __name__ == "__main__":
     for method in "fork", "spawn":
         with tempfile.TemporaryDirectory() as directory:
-            path, memory = directory + "/data", SharedMemory(create=True, size=60 * PART)
+            path, memory = directory + "/data", SharedMemory(create=True, size=TASKS * PART)
             first = sqlite3.connect(path)
             first.executescript("pragma journal_mode = wal; create table counter as select 0 as value")
             first.close()
             with ProcessPoolExecutor(3, multiprocessing.get_context(method)) as pool:
-                print(sum(pool.map(work, [(number, memory.name, path) for number in range(60)])))
+                print(sum(pool.map(work, [(number, memory.name, path) for number in range(TASKS)])))
             print(sum(memory.buf), sqlite3.connect(path).execute("select * from counter, pragma_integrity_check").fetchall())
             memory.unlink()

@@ -7,7 +7,16 @@ use node::api::job::Client;
 
 #[test]
 fn habits_of_programs_give_the_native_results() {
-    let case = || guest("files_habits").env("SEQUENCES", "400");
+    habits("100");
+}
+
+#[test]
+fn campaign_more_habits_of_programs() {
+    habits("1000");
+}
+
+fn habits(sequences: &str) {
+    let case = || guest("files_habits").env("SEQUENCES", sequences);
     check(Way::Elsewhere, &case().env("SEED", "2"));
     check(Way::Elsewhere, &case().env("SEED", "3").env("THREADS", "1"));
 }
@@ -42,14 +51,17 @@ os.write(1, b'%d whole\\n' % (count + 1))";
     check(Way::Stirred, &case);
 }
 
-/// Runs `work` 20,000 times. Returns how many calls have reached home.
-fn calls(work: &str, option: &str) -> u64 {
+/// How many calls reach home each time that `work` runs, once it is a habit.
+fn calls(work: &str, option: &str) -> f64 {
+    const TIMES: u32 = 4000;
     let script = format!(
         "import os, time\n\
          out = os.popen('cat > /dev/null', 'w')\n\
          near, far = os.pipe(); file = os.open('file', os.O_CREAT | os.O_RDWR)\n\
          for _ in range(500): {work}; time.sleep(.002)\n\
-         for _ in range(20000): {work}\n\
+         print('ready', flush=True)\n\
+         while not os.path.exists('begin'): time.sleep(.01)\n\
+         for _ in range({TIMES}): {work}\n\
          print('done', flush=True)\n\
          while not os.path.exists('end'): time.sleep(.01)"
     );
@@ -57,45 +69,46 @@ fn calls(work: &str, option: &str) -> u64 {
         &Case::script("python3", &script).option(option),
         Way::Elsewhere,
     );
-    running.await_output("done");
-    let listing = Client::of_process(running.pid())
-        .and_then(Client::list)
-        .expect("a job that runs");
-    fs::write(running.work().join("end"), "").expect("a file of our own");
+    let [before, after] = [("ready", "begin"), ("done", "end")].map(|(said, answer)| {
+        running.await_output(said);
+        let listing = Client::of_process(running.pid()).and_then(Client::list);
+        fs::write(running.work().join(answer), "").expect("a file of our own");
+        listing.expect("a job that runs").calls
+    });
     assert_eq!(running.finish().problems, Vec::<String>::new());
-    listing.calls
+    (after - before) as f64 / f64::from(TIMES)
 }
 
 #[test]
 fn a_small_file_is_read_without_home() {
     let work = "fd = os.open('/etc/passwd', 0); os.read(fd, 99); os.close(fd)";
-    assert!(calls(work, "--path-cache=off") >= 20_000);
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--path-cache=off") > 0.9);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn marking_all_descriptors_for_exec_ends_no_early_answers() {
     let work = "import ctypes; _ or ctypes.CDLL(None).syscall(436, 3, 99, 4); os.close(os.open('/etc/passwd', 0))";
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn small_writes_do_not_wait_for_home() {
     let work = "os.write(out.fileno(), b'x')";
-    assert!(calls(work, "--no-write-behind") >= 20_000);
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--no-write-behind") > 0.9);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn a_pipe_between_guests_needs_no_way_home() {
     let work = "os.write(far, b'x'); os.read(near, 1)";
-    assert!(calls(work, "--no-write-behind") >= 40_000);
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--no-write-behind") > 1.9);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn seeks_in_a_written_file_do_not_wait_for_home() {
-    assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host") < 10_000);
+    assert!(calls("os.lseek(file, 1, os.SEEK_CUR)", "--path-cache=host") < 0.5);
 }
 
 #[test]
@@ -143,31 +156,31 @@ while select.select([near], [], [], 0)[0]:
 #[test]
 fn a_signal_that_is_ignored_for_a_moment_is_no_news_for_home() {
     let work = "import signal; signal.signal(1, signal.SIG_IGN); signal.signal(1, print)";
-    assert!(calls(work, "--no-read-ahead") >= 40_000);
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--no-read-ahead") > 1.9);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn a_read_after_a_write_of_a_small_file_does_not_wait_for_home() {
     let work = "os.write(file, b'x'); os.lseek(file, 0, 0); os.read(file, 1); os.lseek(file, 0, 0)";
-    assert!(calls(work, "--path-cache=off") < 30_000);
+    assert!(calls(work, "--path-cache=off") < 1.5);
 }
 
 #[test]
 fn a_directory_is_walked_without_home() {
     let work = "d = os.open('/usr/bin', os.O_DIRECTORY | os.O_NOFOLLOW); os.stat('env', dir_fd=d); os.close(d); os.listdir('/usr')";
-    assert!(calls(work, "--path-cache=compilers") < 10_000);
+    assert!(calls(work, "--path-cache=compilers") < 0.5);
 }
 
 #[test]
 fn writes_to_a_file_do_not_wait_for_home() {
     let work = "os.write(file, b'x' * 500)";
-    assert!(calls(work, "--no-write-behind") >= 20_000);
-    assert!(calls(work, "--path-cache=host") < 10_000);
+    assert!(calls(work, "--no-write-behind") > 0.9);
+    assert!(calls(work, "--path-cache=host") < 0.5);
 }
 
 #[test]
 fn status_and_flag_of_a_new_file_come_with_its_open() {
     let work = "import fcntl; _ or open('new', 'w').close(); fd = os.open('new', 0); fcntl.fcntl(fd, 2, 0); os.fstat(fd); os.close(fd)";
-    assert!(calls(work, "--path-cache=off") < 30_000);
+    assert!(calls(work, "--path-cache=off") < 1.5);
 }

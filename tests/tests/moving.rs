@@ -73,9 +73,17 @@ fn holdings(running: &Running) -> [usize; 3] {
 }
 
 #[test]
-fn a_thousand_moves_leave_nothing() {
+fn moves_leave_nothing() {
+    leave_nothing(300);
+}
+
+#[test]
+fn campaign_thousands_of_moves_leave_nothing() {
+    leave_nothing(3000);
+}
+
+fn leave_nothing(count: usize) {
     const BEFORE: usize = 100;
-    const MOVES: usize = 1000;
     /// Growth that allocators and the pools of lanes and helpers may show after the first moves.
     const MORE: [usize; 3] = [8, 4, 2048];
     let case = Case::script("sh", "echo ready; while [ ! -e over ]; do :; done").time_limit(300);
@@ -90,9 +98,9 @@ fn a_thousand_moves_leave_nothing() {
         holdings(&running)
     };
     let before = to_and_fro(BEFORE);
-    let after = to_and_fro(MOVES);
+    let after = to_and_fro(count);
     for ((before, after), more) in before.iter().zip(&after).zip(MORE) {
-        let grown = format!("{before} after {BEFORE} moves, {after} after {MOVES} more");
+        let grown = format!("{before} after {BEFORE} moves, {after} after {count} more");
         assert!(*after <= before + more, "{grown}");
     }
     ends_when_it_is_over(running);

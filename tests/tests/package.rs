@@ -38,7 +38,9 @@ systemd-analyze verify /usr/lib/systemd/system/homenode.service /usr/lib/systemd
 XDG_RUNTIME_DIR=/run systemd-analyze --user verify /usr/lib/systemd/user/homenode.service
 test -L /etc/systemd/system/multi-user.target.wants/homenode.service
 setpriv --reuid 65534 --clear-groups mosexec --version >/dev/null
-for program in mosexec migrate mosps mostop mosctl mosd; do
+migrate --version >/dev/null
+dpkg -S /usr/bin/migrate 2>/dev/null && exit 1
+for program in mosexec mosmigrate mosps mostop mosctl mosd; do
     $program --version >/dev/null
     zcat /usr/share/man/man1/$program.1.gz | grep -q "^\.SH OPTIONS"
     bash -n /usr/share/bash-completion/completions/$program
@@ -69,6 +71,8 @@ echo all is gone
 
 /// As [`USE`], with systemd as the first process of a machine that runs this as a service.
 const SYSTEMD: &str = r#"
+# Container images forbid packages to start services.
+rm -f /usr/sbin/policy-rc.d
 mount -t sysfs sys sys
 mount -t tmpfs cgroups sys/fs/cgroup
 mount -t cgroup2 cgroups sys/fs/cgroup

@@ -17,19 +17,28 @@ fn halves(program: &str, own: &[&str], script: &str) -> Case {
 
 #[test]
 fn nobody_sees_a_file_as_it_was() {
-    let case = |bytes, turns| {
+    news(2000);
+}
+
+#[test]
+fn campaign_nobody_sees_a_file_as_it_was() {
+    news(20_000);
+}
+
+fn news(turns: u32) {
+    let case = |bytes, turns: u32| {
         let script = format!(
             "mkfifo told answers; head -c {bytes} /dev/zero > file
              $other reader & \"$@\"; status=$?
              wait $! && rm told answers file && exit $status"
         );
-        halves("shared_news", &["writer"], &script).env("TURNS", turns)
+        halves("shared_news", &["writer"], &script).env("TURNS", &turns.to_string())
     };
-    check(Way::Elsewhere, &case("8K", "10000"));
-    check(Way::Shuffled, &case("8K", "1000"));
+    check(Way::Elsewhere, &case("8K", turns));
+    check(Way::Shuffled, &case("8K", turns / 10));
     // Only the parts that were written are compared.
-    check(Way::Elsewhere, &case("256K", "10000"));
-    check(Way::Shuffled, &case("256K", "1000"));
+    check(Way::Elsewhere, &case("256K", turns));
+    check(Way::Shuffled, &case("256K", turns / 10));
 }
 
 /// Whoever comes first, both end up where the semaphores work.

@@ -27,7 +27,7 @@ macro_rules! programs {
 
 programs! {
     mosexec: "../../../loader/src/args.rs", Args;
-    migrate: "../../../cli/src/migrate.rs", Args;
+    mosmigrate: "../../../cli/src/mosmigrate.rs", Args;
     mosps: "../../../cli/src/mosps.rs", Args;
     mostop: "../../../cli/src/mostop.rs", Args;
     mosctl: "../../../cli/src/mosctl/args.rs", Cli;
@@ -53,7 +53,7 @@ fn main() -> anyhow::Result<()> {
     let fish = folder("fish/vendor_completions.d")?;
     for mut command in commands() {
         let name = command.get_name().to_owned();
-        clap_mangen::generate_to(command.clone(), &manuals)?;
+        clap_mangen::generate_to(command.clone().display_name(&name), &manuals)?;
         for (shell, folder) in [
             (Shell::Bash, &bash),
             (Shell::Zsh, &zsh),

@@ -89,6 +89,8 @@ run! {
     checkpoints: "docs/checkpoints.md"
     cluster: "docs/cluster.md"
     guide: "docs/guide.md"
+    security: "docs/security.md"
+    ssh: "docs/ssh.md"
     surviving: "docs/surviving.md"
     usage: "docs/usage.md"
 }
@@ -374,6 +376,31 @@ fn named_files_exist() {
             };
             assert!(is_there, "{}: there is no {word}", page.name);
         }
+    }
+}
+
+#[test]
+fn the_tests_that_the_page_on_security_names_exist() {
+    let mut files = Vec::new();
+    ["crates", "daemon", "homeproxy", "tests"]
+        .iter()
+        .for_each(|name| sources(&root().join(name), &mut files));
+    let code: String = files
+        .iter()
+        .filter_map(|file| fs::read_to_string(file).ok())
+        .collect();
+    let page = Page::read("docs/security.md");
+    let named = Vec::from_iter(
+        page.code()
+            .into_iter()
+            .filter(|word| word.matches('_').count() > 2),
+    );
+    assert!(named.len() > 15, "{named:?}");
+    for test in named {
+        assert!(
+            code.contains(&format!("fn {test}(")),
+            "there is no test {test}"
+        );
     }
 }
 

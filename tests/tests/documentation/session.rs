@@ -34,6 +34,7 @@ pub(crate) struct Session {
     /// Nodes whose daemons the commands have started.
     cluster: Cluster,
     directory: TempDir,
+    home: TempDir,
 }
 
 struct Shell {
@@ -56,6 +57,7 @@ impl Session {
             printed: String::new(),
             cluster: Cluster::empty(),
             directory,
+            home: TempDir::with_prefix("homenode-home-").expect("a directory"),
         }
     }
 
@@ -104,7 +106,7 @@ impl Session {
                 let web = format!("web = \"{}:9747\"", self.cluster.address(number));
                 &*self.cluster.prepare_named(name, &web)
             });
-            let shell = Shell::start(self.directory.path(), node);
+            let shell = Shell::start(self.directory.path(), self.home.path(), node);
             self.shells.insert(key.clone(), shell);
         }
         self.shells.get_mut(&key).expect("it was just started")
@@ -121,16 +123,21 @@ impl Drop for Session {
 }
 
 impl Shell {
-    fn start(directory: &Path, node: Option<&Node>) -> Shell {
+    fn start(directory: &Path, home: &Path, node: Option<&Node>) -> Shell {
         let programs = mosexec();
         let programs = programs.parent().expect("a directory").display();
         let mut bash = Command::new("/bin/bash");
         bash.args(["--noprofile", "--norc"])
             .env_clear()
             .env("PATH", format!("{programs}:{PATH}"))
-            .env("HOME", directory)
+            .env("HOME", home)
             // Without a node there is no daemon: certainly not one that serves this machine.
             .env("HOMENODE_SOCKET", directory.join("no-daemon"))
+            // Every host is this machine.
+            .env(
+                "HOMENODE_SSH",
+                r#"sh -c 'shift $(($# - 1)); exec "$@"' ssh"#,
+            )
             .current_dir(directory)
             .process_group(0)
             .stdin(Stdio::piped())
