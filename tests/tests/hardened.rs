@@ -43,3 +43,25 @@ fn temporary_files_are_no_programs_and_the_root_is_read_only() {
          mount -o remount,bind,noexec,nosuid,nodev /tmp && mount -o remount,bind,ro /"
     ));
 }
+
+#[test]
+fn process_1_stays_at_home_and_says_why() {
+    let said = std::process::Command::new("unshare")
+        .args([
+            "--map-user=1",
+            "--map-group=1",
+            "--pid",
+            "--fork",
+            "--mount-proc",
+        ])
+        .arg(mosexec())
+        .args(["-v", "--embedded=2", "--on=2", "sh", "-c", "echo $$"])
+        .output()
+        .expect("unshare");
+    assert_eq!(said.stdout, b"1\n", "{said:?}");
+    let complaint = String::from_utf8_lossy(&said.stderr);
+    assert!(
+        complaint.contains("process 1 of a container"),
+        "{complaint}"
+    );
+}

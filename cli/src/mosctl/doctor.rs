@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use daemon::config::{self, Config};
@@ -125,8 +126,17 @@ fn links(client: Client) -> anyhow::Result<Vec<Link>> {
 /// # Errors
 /// Its daemon does not answer.
 pub(crate) fn is_connected(status: &Status, config: &Config) -> anyhow::Result<bool> {
-    let mut findings = Findings::default();
-    for link in links(Client::at(&config.socket)?)? {
+    /// How long the news of a member may take to reach all nodes, which refuse it until then.
+    const SPREADS_WITHIN: Duration = Duration::from_secs(3);
+    let (mut findings, began) = (Findings::default(), Instant::now());
+    let links = loop {
+        let links = links(Client::at(&config.socket)?)?;
+        if links.iter().all(|link| link.tcp_to.is_ok()) || began.elapsed() > SPREADS_WITHIN {
+            break links;
+        }
+        std::thread::sleep(SPREADS_WITHIN / 10);
+    };
+    for link in links {
         test_link(&link, status, config, &mut findings);
     }
     let mut is_well = true;

@@ -88,6 +88,12 @@ pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result
         pid,
         reason: reason.to_owned(),
     };
+    // On a host that pid is taken by the first process of the guests' namespace.
+    if pid == 1 {
+        return Err(stays(
+            "it is process 1 of a container; start that with --init",
+        ));
+    }
     let auxv =
         proc_file(pid, "auxv").map_err(ImageError::step("read the auxiliary vector", pid))?;
     let mut ended = false;
