@@ -267,6 +267,10 @@ fn end_runtimes(daemon: &Daemon) {
 fn remove_unused_beside(bundle: &std::path::Path) {
     let _ = std::fs::File::open(bundle)
         .and_then(|directory| directory.set_modified(std::time::SystemTime::now()));
+    let is_bundle = |entry: &std::fs::DirEntry| {
+        let name = entry.file_name();
+        name.len() == 32 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
+    };
     let is_old = |entry: &std::fs::DirEntry| {
         let age = entry
             .metadata()
@@ -278,7 +282,7 @@ fn remove_unused_beside(bundle: &std::path::Path) {
         .into_iter()
         .flatten()
         .flatten()
-        .filter(is_old)
+        .filter(|entry| is_bundle(entry) && is_old(entry))
     {
         let _ = std::fs::remove_dir_all(entry.path());
     }

@@ -41,6 +41,15 @@ fn a_machine_with_only_sshd_runs_a_program_behind_a_jump_host() {
         seen[0] == seen[1] && seen[1] != seen[2],
         "the programs are sent once, and again if they are damaged"
     );
+    let programs = "cd /run/user/.cache/homenode/programs";
+    site.sh(
+        2,
+        &format!("{programs}; set -- notes $(printf %032d 0); mkdir $@; chown 1234 $@; touch -d '15 days ago' $@"),
+    );
+    site.sh(1, "mosexec --ssh behind2 true");
+    site.await_nothing_left(&[2]);
+    let left = site.sh(2, &format!("{programs}; ls -d notes; ls | wc -l"));
+    assert_eq!(left, "notes\n2\n", "only unused versions are removed");
 }
 
 #[test]
