@@ -20,6 +20,10 @@ pub(crate) const IDS: Ids = Ids {
 /// Changes to nobody, and keeps the capabilities: namespaces are to belong to that user, who may not be allowed to make any.
 /// Returns the descriptor by which `storage` names its directory from now on.
 pub(crate) fn change_user(storage: &mut Storage) -> io::Result<Option<File>> {
+    // Probe the kernel before the change: afterwards this process is not dumpable, so that other processes of nobody cannot
+    // read its secrets, and its own pagemap and mem belong to root, proc_pid(5). Both results are cached.
+    sys::page_map::known();
+    sys::vm::shows_protected();
     for resource in 0..KINDS {
         // Guests bring their own limits. EPERM: root in a container.
         let soft = limits::get(0, resource)?.soft;
