@@ -26,13 +26,16 @@ struct Writer {
     is_verbose: bool,
     /// Whether lines keep the figures behind a decision.
     has_figures: bool,
+    /// Whether the command is process 1. Its end kills the home proxy at once, so a line cannot be written later.
+    is_urgent: bool,
     lines: SyncSender<Word>,
     /// Closed when all lines before the command's end are written.
     written: Mutex<Receiver<()>>,
 }
 
 enum Word {
-    Line(String),
+    /// A line, and a channel that is closed when it is written.
+    Line(String, mpsc::Sender<()>),
     /// The last lines. The writer ends behind them.
     Last(Vec<String>),
     /// The command has ended. Whoever reads its standard error may wait for that to be closed.
@@ -60,6 +63,7 @@ impl Narrator {
         Narrator(started.ok().map(|_| Writer {
             is_verbose: setup.verbose,
             has_figures: setup.figures,
+            is_urgent: setup.target == 1,
             lines,
             written,
         }))
@@ -69,8 +73,11 @@ impl Narrator {
     pub(crate) fn say(&self, line: impl FnOnce() -> String) {
         if let Some(writer) = self.0.as_ref().filter(|writer| writer.is_verbose) {
             let line = shown(&line(), writer.has_figures);
-            // Fails if the reader is too slow.
-            let _ = writer.lines.try_send(Word::Line(line));
+            let (writing, written) = mpsc::channel();
+            // Both fail if the reader is too slow.
+            if writer.lines.try_send(Word::Line(line, writing)).is_ok() && writer.is_urgent {
+                let _ = written.recv_timeout(LAST_LINES_TIMEOUT);
+            }
         }
     }
 
@@ -124,7 +131,7 @@ fn write(mut stderr: File, words: &Receiver<Word>) {
     let mut say = |line: &String| user_message::write_to(&mut stderr, line).is_ok();
     loop {
         match words.recv() {
-            Ok(Word::Line(line)) if say(&line) => {}
+            Ok(Word::Line(line, _writing)) if say(&line) => {}
             Ok(Word::Last(lines)) => {
                 // Nobody is left to hear of an error.
                 let _ = lines.iter().all(say);
