@@ -15,6 +15,7 @@ mod receipts;
 pub(crate) mod snapshot;
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -92,16 +93,16 @@ pub(crate) enum Pending {
 }
 
 impl State {
-    fn expose(&mut self, why: impl Into<String>) {
+    fn expose(&mut self, why: impl Display) {
         if self.journal.take().is_some() {
-            self.why = why.into();
+            self.why = why.to_string();
         }
         self.snapshot
             .take_if(|snapshot| snapshot.stored().is_none());
     }
 
     /// Has `note` extend the journal. It returns whether that could be undone.
-    fn note(&mut self, why: &str, note: impl FnOnce(&mut Journal) -> bool) {
+    fn note(&mut self, why: impl Display, note: impl FnOnce(&mut Journal) -> bool) {
         if self
             .journal
             .as_mut()
@@ -196,19 +197,19 @@ impl Recovery {
     ) {
         let (mut state, tid) = (lock(&self.state), request.tid);
         let name = syscalls::row(request.call.nr).map_or("a system call", |row| row.name);
-        let why = format!("it called {name}");
+        let why = format_args!("it called {name}");
         match pending {
             Pending::Undoable(undoable) => {
-                state.note(&why, |journal| journal.end(deputy, undoable, result));
+                state.note(why, |journal| journal.end(deputy, undoable, result));
             }
             _ if effects::had_none(request.call.nr, result) => {
-                state.note(&why, |journal| journal.note_attempt(tid));
+                state.note(why, |journal| journal.note_attempt(tid));
             }
             Pending::Expected(expected) => {
                 let receipt = state
                     .covering()
                     .and_then(|stored| expected.receipt(stored, result, &response()?, files));
-                state.note(&why, |journal| {
+                state.note(why, |journal| {
                     receipt.is_some_and(|receipt| journal.keep_receipt(tid, request.call, receipt))
                 });
             }

@@ -83,7 +83,11 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
         DeputyCall::Dup { from, fd, cloexec } => {
             allocate(job, thread, fd, || dup(thread, from, fd, cloexec))
         }
-        DeputyCall::Close(fd) => plain(thread, libc::SYS_close, [fd]),
+        DeputyCall::Close(fd) => {
+            let result = plain(thread, libc::SYS_close, [fd]);
+            job.mapped.shared.may_be_out_of_reach();
+            result
+        }
         DeputyCall::Seek { fd, offset } => {
             call(thread, libc::SYS_lseek, &[], |_| [fd as u64, offset])
         }
