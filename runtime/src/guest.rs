@@ -8,6 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use image::interrupted_calls::Unfinished;
+use image::interrupted_calls::begun::BegunCall;
 use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
@@ -391,17 +392,6 @@ pub(crate) struct Borrowed {
     pub(crate) nr: u64,
     pub(crate) rdi: u64,
     pub(crate) rsi: u64,
-}
-
-/// A call that a migration has interrupted. To the program it is still under way, so a signal must
-/// end it even before it has begun anew.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct BegunCall {
-    pub(crate) nr: u64,
-    /// Address behind its instruction.
-    pub(crate) rip: u64,
-    /// The kernel's restart code, which says what a handler does to the call.
-    pub(crate) code: u64,
 }
 
 /// Work for the tracer at the next stop of a thread, in the order in which it is done.

@@ -6,6 +6,7 @@
 //! arguments. They are put back when it has returned, so that neither registers nor memory of the
 //! program show them. The table of system calls says which calls these are: [`Interruption`].
 
+pub mod begun;
 pub mod copies;
 pub mod iovec;
 pub mod low_water;

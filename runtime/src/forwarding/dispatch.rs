@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
+use image::interrupted_calls::begun::BegunCall;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::seccomp::{Listener, NOWHERE, Notification};
 use sys::thread::lock;
@@ -23,7 +24,7 @@ use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
-use crate::guest::{BegunCall, Errand, Thread};
+use crate::guest::{Errand, Thread};
 use crate::handlers;
 use crate::supervisor::Supervisor;
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use image::interrupted_calls::begun::BegunCall;
 use image::interrupted_calls::{self, Rest, Unfinished};
 use image::process_state::vdso;
 use protocol::messages::control::ToHome;
-use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS, RESTARTS};
+use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS};
 use sys::ptrace;
 use sys::thread::lock;
 use syscalls::GuestMemory;
@@ -15,7 +16,7 @@ use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::{Result, Tracer, strangers};
-use crate::guest::{BegunCall, Disposition, Process, Received, Sent, Thread};
+use crate::guest::{Disposition, Process, Received, Sent, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
 
@@ -163,14 +164,7 @@ impl Tracer {
     pub(super) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
         let mut regs = ptrace::registers(outer)?;
         let begun = lock(&thread.state).begun;
-        let is_unfinished = |call: &BegunCall| match call.rip.wrapping_sub(regs.rip) {
-            0 => regs.orig_rax == call.nr && RESTARTS.contains(&(regs.rax as i64)),
-            // The kernel has put the thread before the instruction already.
-            2 => regs.rax == call.nr,
-            _ => false,
-        };
-        if let Some(call) = begun.filter(is_unfinished) {
-            (regs.orig_rax, regs.rip, regs.rax) = (call.nr, call.rip, call.code);
+        if let Some(regs) = begun.and_then(|call| call.interrupted(regs)) {
             return ptrace::set_registers(outer, &regs);
         }
         if regs.rax as i64 != ERESTARTSYS
@@ -321,14 +315,8 @@ impl Tracer {
 
 /// Returns the forwarded call in which stopped thread `outer` has been waiting.
 pub(super) fn begun_call(outer: i32) -> Option<BegunCall> {
-    let regs = ptrace::registers(outer).ok()?;
-    let is_forwarded = row(regs.orig_rax.try_into().ok()?)?.route == Route::Home;
-    let has_waited = matches!(regs.rax as i64, ERESTARTSYS | ERESTARTNOHAND);
-    (is_forwarded && has_waited).then_some(BegunCall {
-        nr: regs.orig_rax,
-        rip: regs.rip,
-        code: regs.rax,
-    })
+    let call = BegunCall::of(&ptrace::registers(outer).ok()?)?;
+    (row(call.nr.try_into().ok()?)?.route != Route::Here).then_some(call)
 }
 
 /// Origin of a signal that a body is about to receive.

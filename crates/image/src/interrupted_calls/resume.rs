@@ -8,9 +8,10 @@ use sys::errno::{ERESTARTNOHAND, RESTARTS};
 use sys::ptrace::{self, Registers};
 use sys::seccomp::NOWHERE;
 
+use crate::interrupted_calls::begun::BegunCall;
 use crate::interrupted_calls::mmsg::PartMessage;
 use crate::interrupted_calls::socket_timeout::{Limited, Socket};
-use crate::interrupted_calls::wait_start::Seen;
+use crate::interrupted_calls::wait_start::{Seen, stops_of};
 use crate::interrupted_calls::{
     FOREVER, Rest, SYS_IO_PGETEVENTS, Shortened, Unfinished, after_wait, arguments, copies,
     from_its_arguments, is_about_to_call, keep_endless, low_water, memory_of, mmsg, now_ns,
@@ -119,6 +120,8 @@ pub struct Shortenings {
     running: HashMap<i32, Running>,
     /// Waits that had returned when their thread was stopped, perhaps because of an interruption.
     interrupted: HashMap<i32, Seen>,
+    /// Calls that threads were resumed to repeat, each with the number of times that its thread had slept by then.
+    repeated: HashMap<i32, (BegunCall, u64)>,
     /// Whether this node executes a call. If not, the thread only waits here for the result: the
     /// call is shortened elsewhere, where its mask is applied too, and the thread blocks all
     /// signals until it returns.
@@ -170,6 +173,7 @@ impl Shortenings {
         Shortenings {
             running: HashMap::new(),
             interrupted: HashMap::new(),
+            repeated: HashMap::new(),
             is_made_here,
         }
     }
@@ -188,6 +192,7 @@ impl Shortenings {
     ) -> io::Result<()> {
         let Some(unfinished) = unfinished else {
             keep_endless(tid)?;
+            self.note_repeat(tid, &ptrace::registers(tid)?);
             return resume(tid, is_watched);
         };
         let mut regs = ptrace::registers(tid)?;
@@ -217,6 +222,7 @@ impl Shortenings {
         set_arguments(&mut regs, &shortened.args);
         from_its_arguments(&mut regs);
         ptrace::set_registers(tid, &regs)?;
+        self.note_repeat(tid, &regs);
         let mut mask = None;
         if unfinished.mask.is_some() {
             mask = Some(ptrace::signal_mask(tid)?);
@@ -236,6 +242,26 @@ impl Shortenings {
         };
         self.running.insert(tid, running);
         ptrace::resume_to_call_end(tid, 0)
+    }
+
+    /// Notes the call that thread `tid` repeats on this node when it is resumed with these registers.
+    fn note_repeat(&mut self, tid: i32, regs: &Registers) {
+        let call = BegunCall::of(regs).filter(|call| (self.is_made_here)(call.nr as u32));
+        self.repeated
+            .extend(call.and_then(|call| Some((tid, (call, stops_of(tid)?)))));
+    }
+
+    /// Puts thread `tid` back into that call, if it has stopped again before it has entered it.
+    fn undo_rewind(&mut self, tid: i32) -> io::Result<()> {
+        let Some((call, stops)) = self.repeated.remove(&tid) else {
+            return Ok(());
+        };
+        let regs = ptrace::registers(tid)?;
+        let is_early = call.is_rewound(&regs) && stops_of(tid) == Some(stops + 1);
+        match call.interrupted(regs).filter(|_| is_early) {
+            Some(regs) => ptrace::set_registers(tid, &regs),
+            None => Ok(()),
+        }
     }
 
     /// Lets the call that thread `tid` was just resumed for come from [`NOWHERE`].
@@ -313,6 +339,7 @@ impl Shortenings {
     /// Restores the arguments of a stopped thread, whose call has returned or was interrupted.
     /// Returns the rest of an interrupted call.
     pub fn end(&mut self, tid: i32) -> io::Result<Option<Unfinished>> {
+        self.undo_rewind(tid)?;
         let Some(running) = self.running.remove(&tid) else {
             return Ok(None);
         };
@@ -432,6 +459,7 @@ impl Shortenings {
     /// Removes a thread that has ended.
     pub fn forget(&mut self, tid: i32) {
         self.running.remove(&tid);
+        self.repeated.remove(&tid);
         self.interrupted.remove(&tid);
     }
 }

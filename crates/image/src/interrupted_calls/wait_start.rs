@@ -34,7 +34,7 @@ impl Seen {
 }
 
 /// Number of times that thread `tid` of this node has gone to sleep.
-fn stops_of(tid: i32) -> Option<u64> {
+pub(super) fn stops_of(tid: i32) -> Option<u64> {
     let status = sys::proc_text::read(format!("/proc/{tid}/status")).ok()?;
     status_field(&status, "voluntary_ctxt_switches:")?
         .parse()
