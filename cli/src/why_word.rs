@@ -10,7 +10,7 @@ const WORDS: &[(&str, &str)] = &[
     ("--home", "home-only"),
     ("its home is node", "guest"),
     ("is stopped", "stopped"),
-    ("leading thread", "no-main-thread"),
+    ("main thread", "no-main-thread"),
     ("has the memory of", "vfork"),
     ("shared memory", "shared-memory"),
     ("shares memory", "shared-memory"),

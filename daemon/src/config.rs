@@ -170,7 +170,7 @@ impl Config {
         };
         match std::fs::read(path) {
             Ok(bytes) => String::from_utf8(text::without_mark(bytes))
-                .context("is no text in UTF-8: save it as UTF-8")
+                .context("is not UTF-8 text: save it as UTF-8")
                 .and_then(|text| Config::parse(&text))
                 .with_context(|| path.display().to_string()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_exist => {
@@ -408,7 +408,10 @@ mod tests {
     #[test]
     fn errors_name_the_line_and_what_is_allowed() {
         for (text, expected) in [
-            ("\nname = \"home\"", "line 2: \"home\" is no name of a node"),
+            (
+                "\nname = \"home\"",
+                "line 2: \"home\" is not a valid node name",
+            ),
             (
                 "nmae = \"x\"",
                 "unknown field `nmae`, expected one of `name`",
@@ -419,7 +422,7 @@ mod tests {
             ),
             (
                 "[users.alice]\nnodes = [\"home\"]",
-                "line 2: \"home\" is no name of a node",
+                "line 2: \"home\" is not a valid node name",
             ),
             (
                 "[users.alice]\nnode = [\"a\"]",
@@ -456,7 +459,7 @@ mod tests {
             ),
             (
                 "\npeers = [\"a\"]",
-                "line 2: peers are spoken to with a secret that all nodes have",
+                "line 2: peers needs a secret that all nodes share",
             ),
             (
                 "secret = \"/s\"\npeers = [\"a\", \"b c\"]",
@@ -464,7 +467,7 @@ mod tests {
             ),
             (
                 "peers = [\"b c\"]",
-                "\"b c\" is no address of a node: that is a host name",
+                "\"b c\" is not a valid node address: that is a host name",
             ),
             (
                 "\nweb = \"10.0.0.1:9747\"",

@@ -275,15 +275,15 @@ pub fn check_name(name: &str) -> anyhow::Result<()> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     ensure!(
         !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.chars().all(allowed),
-        "{name:?} is no name of a node: 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_'"
+        "{name:?} is not a valid node name: 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' or '_'"
     );
     ensure!(
         !name.starts_with('-') && !name.chars().all(|c| c.is_ascii_digit()),
-        "{name:?} is no name of a node: it begins with '-' or is a number"
+        "{name:?} is not a valid node name: it begins with '-' or is a number"
     );
     ensure!(
         !matches!(name, "home" | "best"),
-        "{name:?} is no name of a node: commands use the word"
+        "{name:?} is not a valid node name: commands use the word"
     );
     Ok(())
 }

@@ -356,7 +356,7 @@ const FIGURES: &[Figure] = &[
     ),
     gauge(
         "learned_programs",
-        "Programs of which it is remembered what they needed",
+        "Programs with a stored profile",
         |seen| plain(seen.programs as f64),
     ),
 ];

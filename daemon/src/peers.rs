@@ -52,7 +52,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: TcpStream) -> anyhow::Result<()> {
     let [from, to] = [stream.peer_addr()?, stream.local_addr()?].map(|own| own.ip().to_canonical());
     match wire::read_hello(&mut stream)? {
         Id::Member(_) if matches!(daemon.purpose, Purpose::SshHome(_)) => {
-            bail!("a host may only open lanes")
+            bail!("a host may only connect to its jobs")
         }
         Id::Member(key) => {
             let key = PublicKey::from_bytes(key);

@@ -52,7 +52,7 @@ pub(crate) fn load(state: &State) -> (Learned, Option<String>) {
     match read() {
         Ok(learned) => (learned, None),
         Err(error) => {
-            let said = format!("what programs need is learned anew: {error:#}");
+            let said = format!("the saved program profiles are discarded: {error:#}");
             (Learned::default(), Some(said))
         }
     }
@@ -187,12 +187,11 @@ impl Keeper {
             Ok(()) => {
                 self.written = Some(runs);
                 let had_failed = std::mem::replace(&mut self.has_failed, false);
-                had_failed.then(|| "what programs need is kept again".to_owned())
+                had_failed.then(|| "program profiles are saved again".to_owned())
             }
             Err(error) => {
                 let had_failed = std::mem::replace(&mut self.has_failed, true);
-                (!had_failed)
-                    .then(|| format!("what programs need is not kept over a restart: {error:#}"))
+                (!had_failed).then(|| format!("program profiles cannot be saved: {error:#}"))
             }
         }
     }
@@ -290,14 +289,14 @@ mod tests {
         let mut keeper = Keeper::new(&Learned::default());
         let said = keeper.keep(&learned, &state).unwrap();
         assert!(
-            said.contains("is not kept over a restart: write "),
+            said.contains("cannot be saved: write "),
             "{said}"
         );
         assert_eq!(keeper.keep(&learned, &state), None, "it was said");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         fs::remove_dir(&path).unwrap();
         let said = keeper.keep(&learned, &state);
-        assert_eq!(said.as_deref(), Some("what programs need is kept again"));
+        assert_eq!(said.as_deref(), Some("program profiles are saved again"));
         assert_eq!(load(&state).0.programs(), 3);
     }
 

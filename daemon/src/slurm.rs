@@ -32,7 +32,7 @@ pub(crate) fn nodes() -> anyhow::Result<Vec<String>> {
         Some((name, list))
     });
     let Some((name, list)) = found else {
-        bail!("{} is not set: this is no job of Slurm's", NODE_LISTS[0]);
+        bail!("{} is not set: this is not a Slurm job", NODE_LISTS[0]);
     };
     node_list::expand(&list).with_context(|| format!("the variable {name}"))
 }

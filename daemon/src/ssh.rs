@@ -52,7 +52,7 @@ pub fn run(words: &[String]) -> anyhow::Result<()> {
         ["check", digest, ref names @ ..] => bundle::check(digest, names),
         ["host", home, number] => host::run(key(home)?, number),
         ["resume", home, number] => host::resume(key(home)?, number),
-        _ => bail!("this way of mosd is for mosexec --ssh only"),
+        _ => bail!("this mode of mosd is for mosexec --ssh only"),
     }
 }
 

@@ -32,7 +32,7 @@ impl Token {
         match value {
             Some(value) => Ok(Token(value.to_be_bytes())),
             None => bail!(
-                "{text:?} is no invitation: `mosctl invite` on a member prints one, 32 \
+                "{text:?} is not an invitation: `mosctl invite` on a member prints one, 32 \
                  hexadecimal digits in groups"
             ),
         }

@@ -151,7 +151,7 @@ pub(crate) enum Unreachable {
     /// No answer at all.
     #[error(
         "{0} does not answer: the machine is off, or a firewall drops TCP port {port}; open it there \
-         for TCP and UDP (ufw allow {port}). Or it knows no way back here", port = .0.port()
+         for TCP and UDP (ufw allow {port}). Or it has no route back", port = .0.port()
     )]
     Silent(SocketAddr),
     /// The next router, or a firewall, has answered in its place.
@@ -162,7 +162,7 @@ pub(crate) enum Unreachable {
     Away(SocketAddr),
     /// The kernel here, or a router, knows no way.
     #[error(
-        "there is no way from here to {0}: use {other} address of that machine",
+        "there is no route to {0}: use {other} address of that machine",
         other = if .0.is_ipv6() { "an IPv4" } else { "another" }
     )]
     NoWay(SocketAddr),
@@ -232,7 +232,7 @@ pub(crate) fn read_hello(stream: &mut TcpStream) -> anyhow::Result<Id> {
     let mut filled = 0;
     while filled < HELLO_BYTES {
         let left = deadline.saturating_duration_since(Instant::now());
-        ensure!(!left.is_zero(), "it said nothing in time");
+        ensure!(!left.is_zero(), "it timed out");
         stream.set_read_timeout(Some(left))?;
         match stream.read(&mut hello[filled..]) {
             Ok(0) => bail!("it said too little"),

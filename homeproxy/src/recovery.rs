@@ -245,7 +245,7 @@ impl Recovery {
         let mut state = lock(&self.state);
         let snapshot = state.snapshot.as_ref();
         let is_expected = snapshot.is_some_and(|snapshot| snapshot.outlives(signal.number()));
-        state.note("it has got a signal", |journal| {
+        state.note("it has received a signal", |journal| {
             is_expected && journal.keep_signal(signal)
         });
     }

@@ -77,7 +77,7 @@ fn start(programs: &Path, words: &[&str]) -> anyhow::Result<()> {
     drop(write);
     let mut errors = String::new();
     read.read_to_string(&mut errors)
-        .context("hear from the node daemon")?;
+        .context("read the reply of the node daemon")?;
     ensure!(errors.is_empty(), "{}", errors.trim());
     Ok(())
 }

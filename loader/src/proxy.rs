@@ -135,12 +135,12 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     let mut channel = Channel { stream: ours };
     channel
         .send(&setup)
-        .context("tell the home proxy what to do")?;
+        .context("send the job's setup to the home proxy")?;
     let mut answer = String::new();
     channel
         .stream
         .read_to_string(&mut answer)
-        .context("hear from the home proxy")?;
+        .context("read the reply of the home proxy")?;
     // The proxy lives on; our end of the socket does not.
     let _ = channel.stream.shutdown(Shutdown::Both);
     match answer.trim() {

@@ -185,7 +185,7 @@ impl fmt::Display for Ways {
             None => write!(f, "{}", self.at(self.port)),
             Some((daemon, _)) => write!(
                 f,
-                "{}: home lets no connection from here pass; open its TCP port {daemon}, or run \
+                "{}: home blocks connections from this node; open its TCP port {daemon}, or run \
                  mosctl doctor there",
                 self.at(*daemon)
             ),

@@ -146,7 +146,8 @@ impl Supervisor {
             shares_pages: coherence::is_possible(),
             processor: own_processor(),
         };
-        home.send(&ready).context("say that this node is ready")?;
+        home.send(&ready)
+            .context("report to home that this node is ready")?;
         let threads = Arc::new(Threads::default());
         let supervisor = Supervisor {
             home,

@@ -93,7 +93,9 @@ fn a_damaged_file_is_said_once_and_begun_anew() {
     let home = cluster.node(1);
     let said = |node: &Node| {
         let events = node.mosctl(&["events"]).ok();
-        events.matches("what programs need is learned anew").count()
+        events
+            .matches("the saved program profiles are discarded")
+            .count()
     };
     assert_eq!(said(home), 1);
     let run = home.run("mosexec", &["--best", "--", "sh", "-c", "true; true"]);

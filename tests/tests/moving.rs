@@ -254,7 +254,11 @@ fn fault(point: &str, way: Way) {
 /// run it, and its user is told.
 #[test]
 fn a_process_whose_pages_do_not_come_ends() {
-    starves("pages", &["home", "2"], "its pages do not come");
+    starves(
+        "pages",
+        &["home", "2"],
+        "its memory cannot be fetched from home",
+    );
     starves("pages-home", &["home"], "its memory has not come home");
 }
 

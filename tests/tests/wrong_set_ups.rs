@@ -74,7 +74,10 @@ const ROWS: &[Row] = &[
             let words = cluster.node(1).invitation();
             join(cluster.prepare(""), &[&words[1][..19], &words[2]])
         },
-        ["is no invitation", "`mosctl invite` on a member prints one"],
+        [
+            "is not an invitation",
+            "`mosctl invite` on a member prints one",
+        ],
     ),
     (
         "a line whose end was not pasted",
@@ -94,7 +97,7 @@ const ROWS: &[Row] = &[
             )
         },
         [
-            "is no address of a node",
+            "is not a valid node address",
             "perhaps with a port, such as \"alpha\"",
         ],
     ),
@@ -105,7 +108,7 @@ const ROWS: &[Row] = &[
             let address = words[2].replace("7746", "homenode");
             join(cluster.prepare(""), &[&words[1], &address])
         },
-        ["is no address of a node", "\"10.0.0.1:7746\""],
+        ["is not a valid node address", "\"10.0.0.1:7746\""],
     ),
     (
         "a port on which nothing listens",
@@ -129,7 +132,7 @@ const ROWS: &[Row] = &[
             )
         },
         [
-            "\"my node\" is no name of a node",
+            "\"my node\" is not a valid node name",
             "letters, digits, '.', '-' or '_'",
         ],
     ),
@@ -229,7 +232,7 @@ const ROWS: &[Row] = &[
         "peers without a secret",
         |cluster| cluster.prepare("peers = [\"alpha\"]").mosctl(&["join"]),
         [
-            "mosd.toml: line 5: peers are spoken to with a secret",
+            "mosd.toml: line 5: peers needs a secret",
             "mosctl secret FILE makes one",
         ],
     ),
@@ -332,7 +335,7 @@ const HOSTS: &[Row] = &[
         "IPv6 without a way there",
         |cluster| join_from(cluster, "", "[fd00::1]:7746"),
         [
-            "there is no way from here to [fd00::1]:7746",
+            "there is no route to [fd00::1]:7746",
             "use an IPv4 address of that machine",
         ],
     ),

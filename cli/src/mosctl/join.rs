@@ -133,7 +133,7 @@ pub(crate) fn join(
     if !new.no_start {
         let started = service::launch(cli, config, &[]);
         started.context(
-            "the node has joined, but its daemon does not run; mend this, then mosctl start",
+            "the node has joined, but its daemon does not run; fix this, then mosctl start",
         )?;
     }
     println!("Node {name} has joined; the cluster has {count} nodes.");

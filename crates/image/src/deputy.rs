@@ -203,8 +203,8 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
         })?;
     let _limits = raise_limits(pid)?;
     let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
-    let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?)
-        .map_err(step("take over the leading thread"))?;
+    let mut injector =
+        Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over the main thread"))?;
     if image.has_locks() {
         // Unlock before mapping the windows: otherwise they would be locked too.
         let unlocked = injector.call(libc::SYS_munlockall, &[]);

@@ -238,7 +238,7 @@ impl Image {
             return Err(format!("{} bytes of pages", self.page_bytes()));
         }
         if self.pid <= 1 || self.threads.first().is_none_or(|t| t.tid != self.pid) {
-            return Err("no leading thread, or a pid that no guest can have".into());
+            return Err("no main thread, or a pid that no guest can have".into());
         }
         if self.threads.len() > THREADS_MAX || self.pending.len() > PENDING_MAX {
             return Err("too many threads or pending signals".into());

@@ -171,7 +171,7 @@ fn await_answer(receiver: &mut Receiver) -> Result<(), PagesError> {
             Err(std::io::Error::other(why).into())
         }
         _ => Err(PagesError::Malformed(
-            "no answer about pages that come before",
+            "no acknowledgement of pre-copied pages",
         )),
     }
 }
@@ -271,7 +271,7 @@ pub fn take_before(
     let frame = receiver.recv()?;
     let areas = match frame.kind {
         Kind::Areas => pages::Areas::decode(frame.payload)?,
-        _ => return Err(PagesError::Malformed("a lane without areas")),
+        _ => return Err(PagesError::Malformed("pre-copy without memory areas")),
     };
     if !are_sound(&areas) {
         return Err(PagesError::Malformed("areas that no process can have"));

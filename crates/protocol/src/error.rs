@@ -12,10 +12,10 @@ pub enum LaneError {
     /// The connection ended: the other side closed it or died, or [`Closer::close`](crate::Closer)
     /// was called here, or an earlier call on this lane failed. A record that was cut off by the
     /// end is discarded.
-    #[error("the lane is closed")]
+    #[error("the connection is closed")]
     Closed,
     /// The kernel refused an operation.
-    #[error("lane: {doing}: {source}")]
+    #[error("connection: {doing}: {source}")]
     Io {
         /// The operation that failed.
         doing: &'static str,
@@ -27,7 +27,7 @@ pub enum LaneError {
     Silent,
     /// The other side does not know the secret, or sent something malformed, oversized, altered,
     /// repeated or out of order. The connection has been shut down; count and log it.
-    #[error("lane refused: {0}")]
+    #[error("protocol error: {0}")]
     Refused(&'static str),
     /// The other side is another program: it does not speak this protocol at all.
     #[error("the other side does not speak this protocol")]
@@ -35,7 +35,7 @@ pub enum LaneError {
     /// The other side speaks another version of this protocol. Nothing else that it sent has been
     /// read.
     #[error(
-        "lane version differs: {ours} here, {theirs} on the other node; install the same Homenode on both"
+        "protocol version differs: {ours} here, {theirs} on the other node; install the same Homenode on both"
     )]
     Version {
         /// Version spoken here.
@@ -44,10 +44,10 @@ pub enum LaneError {
         theirs: u16,
     },
     /// The handshake was not complete within [`HANDSHAKE_TIMEOUT`](crate::HANDSHAKE_TIMEOUT).
-    #[error("lane: no complete handshake within {} s", crate::HANDSHAKE_TIMEOUT.as_secs())]
+    #[error("the handshake timed out after {} s", crate::HANDSHAKE_TIMEOUT.as_secs())]
     TimedOut,
     /// The payload exceeds its bound. Nothing was sent; the lane is usable.
-    #[error("lane: {bytes} bytes to send, at most {bytes_max} are allowed")]
+    #[error("{bytes} bytes to send, at most {bytes_max} are allowed")]
     TooLarge {
         /// Size that was asked for.
         bytes: usize,
@@ -56,7 +56,7 @@ pub enum LaneError {
         bytes_max: usize,
     },
     /// The calling code broke a rule of this crate. Nothing was sent; the lane is usable.
-    #[error("lane used wrongly: {0}")]
+    #[error("internal error in the use of a connection: {0}")]
     Misuse(&'static str),
 }
 

@@ -17,7 +17,7 @@ program cannot tell the difference.
 | route | meaning |
 |---|---|
 | Here | executed on the host, at native speed |
-| Home | executed by the deputy, at home |
+| Home | executed at home |
 | Both | executed on the host and told to the home |
 | Special | has a handler of its own |
 | GoHome | cannot work at a distance: the process goes home and the call runs there, natively |

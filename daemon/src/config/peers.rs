@@ -30,7 +30,7 @@ impl Peer {
     pub fn parse(text: &str) -> anyhow::Result<Peer> {
         let wrong = || {
             format!(
-                "{text:?} is no address of a node: that is a host name or an IP address, perhaps with a \
+                "{text:?} is not a valid node address: that is a host name or an IP address, perhaps with a \
                  port, such as \"alpha\", \"10.0.0.1:7746\" or \"[fd00::1]:7746\""
             )
         };
@@ -95,7 +95,7 @@ impl TryFrom<String> for Peer {
 pub(super) fn check(config: &Config) -> anyhow::Result<()> {
     ensure!(
         config.peers.is_empty() || config.secret.is_some(),
-        "peers are spoken to with a secret that all nodes have: secret = \"FILE\" (mosctl secret FILE makes one)"
+        "peers needs a secret that all nodes share: secret = \"FILE\" (mosctl secret FILE makes one)"
     );
     Ok(())
 }
@@ -151,7 +151,7 @@ mod tests {
         ] {
             let error = Peer::parse(bad).unwrap_err().to_string();
             assert!(
-                error.contains("is no address of a node: that is a host name"),
+                error.contains("is not a valid node address: that is a host name"),
                 "{error}"
             );
         }

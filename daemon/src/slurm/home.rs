@@ -36,7 +36,7 @@ pub fn run() -> anyhow::Result<()> {
     api::hold_signals()?;
     // The job may remove the directory in which it has called mosexec.
     std::env::set_current_dir("/").context("change to the root directory")?;
-    let job = job().context("SLURM_JOB_ID is not set: this is no job of Slurm's")?;
+    let job = job().context("SLURM_JOB_ID is not set: this is not a Slurm job")?;
     let mut others = nodes()?;
     let home = std::env::var(OWN_NAME).ok();
     let home = home.filter(|home| others.contains(home));

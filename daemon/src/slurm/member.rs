@@ -29,7 +29,7 @@ pub fn run() -> anyhow::Result<()> {
         .read_line(&mut line)
         .context("read what home sends")?;
     drop(input);
-    let by_hand = "this way of mosd is for mosexec --slurm only";
+    let by_hand = "this mode of mosd is for mosexec --slurm only";
     let (home_port, secret) = line.trim_end().split_once(' ').context(by_hand)?;
     let home_port: u16 = home_port.parse().context(by_hand)?;
     let variable = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set"));

@@ -197,7 +197,7 @@ fn why(job: &Job, seen: &Seen, refused: Option<&str>) -> Option<String> {
         Kept::Locked => return Some("it is locked (--lock)".to_owned()),
     }
     if capture::has_lost_leader(seen.pid) {
-        return Some("its leading thread has ended".to_owned());
+        return Some("its main thread has ended".to_owned());
     }
     match capture::may_leave(seen.pid, job.accounts.counts(seen.pid)) {
         Err(ImageError::Stays { reason, .. }) => Some(reason),

@@ -23,7 +23,7 @@ impl Draft {
     /// Creates an empty file in the directory of `path`, for its owner alone.
     pub(super) fn beside(path: &Path) -> anyhow::Result<Draft> {
         let is_other = fs::symlink_metadata(path).is_ok_and(|meta| !meta.is_file());
-        ensure!(!is_other, "it is no regular file");
+        ensure!(!is_other, "it is not a regular file");
         let (directory, last) = path
             .parent()
             .zip(path.file_name())

@@ -123,7 +123,7 @@ fn apply(
                 .and_then(|file| job.mapped.hold_again(pid, &file, &hash, watcher))
                 .is_none()
             {
-                let why = "somebody writes a file that it has mapped".to_owned();
+                let why = "a process writes a file that it has mapped".to_owned();
                 job.inbox.order(Order::FileChanges { pid, why });
             }
             if deputy(pid).is_none() {

@@ -53,7 +53,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// Reason why a file is not retained.
 const FULL: &str = "too many other files are or were mapped";
 /// Reason why a file is not copied.
-const WRITTEN: &str = "somebody has it open for writing";
+const WRITTEN: &str = "a process has it open for writing";
 
 /// Device and inode of a file.
 type Inode = (u64, u64);
@@ -283,7 +283,7 @@ impl Mapped {
             by: BTreeSet::new(),
         });
         if entry.breaking && !anyway {
-            return Err("somebody is about to write it");
+            return Err("a process is opening it for writing");
         }
         if !entry.leased {
             (entry.file, entry.leased) = (file, leased);
@@ -415,7 +415,7 @@ impl Mapped {
             }
         }
         for pid in pids {
-            let why = "somebody writes a file that it has mapped".to_owned();
+            let why = "a process writes a file that it has mapped".to_owned();
             self.inbox.order(Order::FileChanges { pid, why });
         }
     }

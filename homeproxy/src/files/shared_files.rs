@@ -58,7 +58,7 @@ use object::{Object, State};
 const BYTES_MAX: u64 = COPY_BYTES_MAX as u64;
 /// Reasons for guests to come home.
 const GROWN: &str = "a file in shared memory has grown too large";
-const BUSY: &str = "it has much shared memory and makes many calls";
+const BUSY: &str = "synchronising its shared memory at each system call is too slow";
 /// Most files that are shared at a time.
 const FILES_MAX: usize = 4096;
 /// Longest time that a guest's call waits for processes that have to migrate home first.

@@ -110,7 +110,7 @@ pub(crate) fn serve(
             Ok(()) => {}
             Err(End::Lane(LaneError::Closed)) => return,
             Err(End::Lane(error)) => return tracing::debug!("lane ended: {error}"),
-            Err(End::Malformed(what)) => return tracing::warn!("lane closed: {what}"),
+            Err(End::Malformed(what)) => return tracing::warn!("connection closed: {what}"),
         }
     }
 }

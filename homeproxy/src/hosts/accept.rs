@@ -92,7 +92,9 @@ fn admit(
     drop(greeting);
     let Some(open) = host.lanes.open(closer, lanes_max) else {
         let node = host.node;
-        tracing::warn!("a lane was refused: node {node} is lost, or has {lanes_max} open already");
+        tracing::warn!(
+            "a connection was refused: node {node} is lost, or has {lanes_max} open already"
+        );
         return None;
     };
     Some((lane, open))
@@ -120,18 +122,18 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         }
         Ok(frame) if frame.kind == Kind::Pages => match Opening::decode(frame.payload) {
             Ok(opening) => return page_lanes::serve(job, host, (sender, receiver), open, opening),
-            Err(error) => return tracing::warn!("lane closed: {error}"),
+            Err(error) => return tracing::warn!("connection closed: {error}"),
         },
         Ok(frame) if frame.kind == Kind::Files => {
             let Some(number) = frame.payload.first_chunk() else {
-                return tracing::warn!("lane closed: files without their number");
+                return tracing::warn!("connection closed: files without their number");
             };
             let (number, request) = (u64::from_le_bytes(*number), frame.request);
             let served = job
                 .files_ahead
                 .serve(host, number, request, (sender, receiver));
             if let Err(error) = served {
-                tracing::warn!("lane closed: {error}");
+                tracing::warn!("connection closed: {error}");
             }
             return;
         }
@@ -165,7 +167,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         Ok(frame) if frame.kind == Kind::Inspect => {
             return host.inspector.open(sender, receiver, open);
         }
-        Ok(_) => return tracing::warn!("a lane began with an unexpected frame"),
+        Ok(_) => return tracing::warn!("a connection began with an unexpected frame"),
         Err(_) => return,
     };
     if let Ok(ToHome::Ready {
@@ -184,7 +186,10 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             processor,
         };
         if node != host.node || !host.is_ready_by(sender, abilities) {
-            return tracing::warn!("a second control lane of node {} was refused", host.name);
+            return tracing::warn!(
+                "a second control connection of node {} was refused",
+                host.name
+            );
         }
         tracing::debug!("runtime {pid} of node {node} is ready");
         if job.setup.survive {

@@ -65,7 +65,7 @@ impl Bodies {
             bodies.finish();
         });
         if let Err(error) = started {
-            tracing::warn!("no thread to ask a host what its bodies use: {error}");
+            tracing::warn!("no thread to ask a host for its guests' resource usage: {error}");
             self.finish();
         }
     }

@@ -143,7 +143,7 @@ impl Host {
         let id = to_hex(&random_bytes().context("make the id of a host")?);
         let taker = match nodes {
             Nodes::Named { .. } if !is_near => {
-                Some(Taker::listen(&id).context("take lanes of the daemon")?)
+                Some(Taker::listen(&id).context("accept connections through the daemon")?)
             }
             _ => None,
         };

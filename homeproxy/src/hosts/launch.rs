@@ -138,7 +138,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {
             accept_by_daemon(&accepting, &of, LANES_MAX)
         })
-        .context("take its lanes from the daemon")?;
+        .context("accept its connections through the daemon")?;
     }
     let watched = Arc::clone(host);
     sys::thread::spawn("silence", SMALL_STACK_BYTES, move || {

@@ -109,7 +109,7 @@ impl DeputyMemory {
                 // An earlier pre-copy may have left some.
                 unmap(deputies, &thread, &mut slot);
                 return match deputy.kept.is_here() {
-                    true => Err("what it has left here is still there".to_owned()),
+                    true => Err("its memory from the last migration is not freed yet".to_owned()),
                     false => map(deputies, &thread, &mut slot, areas),
                 };
             }
@@ -143,7 +143,7 @@ fn map(
         if made.len() < part.len() {
             kept.make_due();
             unmap(deputies, thread, slot);
-            return Err("its deputy can have no such memory".to_owned());
+            return Err("its memory cannot be mapped at home".to_owned());
         }
     }
     Ok(())

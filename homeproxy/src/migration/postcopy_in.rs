@@ -56,7 +56,7 @@ impl Drop for Offer {
 
 fn opened(lane: &Receiver<Halves>) -> Result<Halves, LaneError> {
     let lane = lane.recv_timeout(OPEN_TIMEOUT);
-    lane.map_err(|_| LaneError::Refused("a host that opens no lane for pages"))
+    lane.map_err(|_| LaneError::Refused("the host has not started the page transfer"))
 }
 
 /// Offers whose lanes may still be opened.

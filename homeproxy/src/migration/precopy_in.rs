@@ -148,7 +148,7 @@ impl Approach {
             memory.drop_due(&self.deputy)
         });
         if let Err(error) = dropping {
-            tracing::warn!("no thread to drop memory that has come in vain: {error}");
+            tracing::warn!("no thread to drop the memory of a cancelled pre-copy: {error}");
         }
     }
 }

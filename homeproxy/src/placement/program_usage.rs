@@ -244,7 +244,7 @@ impl Teller {
         match started {
             Ok(_) => Teller::Works { runs, over },
             Err(error) => {
-                tracing::warn!("no thread to tell what programs need: {error}");
+                tracing::warn!("no thread to report program profiles: {error}");
                 Teller::None
             }
         }

@@ -67,7 +67,7 @@ pub(crate) fn start(job: &Arc<Job>) {
         }
     });
     if let Err(error) = started {
-        tracing::warn!("no thread to look after the memory of nodes: {error}");
+        tracing::warn!("no thread to monitor the memory of nodes: {error}");
     }
 }
 

@@ -110,7 +110,7 @@ fn whole(image: &Image) -> Result<Image, String> {
         return Err("it has mapped a shared file or System V segment that can be written".into());
     }
     if !image.later.is_empty() {
-        return Err("its memory is not all there".into());
+        return Err("its memory is still in transit".into());
     }
     let mut image = image.clone();
     image.pages.append(&mut image.before);

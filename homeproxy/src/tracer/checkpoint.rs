@@ -210,7 +210,7 @@ impl Tracer {
         match () {
             () if !self.has_placed => Some("it has not started"),
             () if self.is_detaching(pid) => Some(super::detach::BEGINS_TO_TRACE),
-            () if capture::has_lost_leader(pid) => Some("its leading thread has ended"),
+            () if capture::has_lost_leader(pid) => Some("its main thread has ended"),
             // After vfork(2) the parent does not stop until the child has executed a program.
             () if self
                 .lineage(pid)

@@ -29,7 +29,7 @@ impl Tracer {
             Some(thread) if lock(&thread.newborn).is_none() => {
                 // Only an incorrect or hostile host causes this. The child would run the stub
                 // without a slot.
-                tracing::warn!("deputy {parent} forked without being asked to");
+                tracing::warn!("process {parent} forked at home without a request of its host");
                 ptrace::kill(child, libc::SIGKILL)?;
                 return ptrace::resume(parent, 0);
             }
@@ -62,7 +62,7 @@ impl Tracer {
     fn born_deputy(&mut self, child: i32, parent: &Arc<DeputyThread>) -> Result<()> {
         let Some((place, slot)) = lock(&parent.newborn).take() else {
             return Err(std::io::Error::other(
-                "a deputy forked without being asked to",
+                "it forked at home without a request of its host",
             ));
         };
         let is_thread = parent.newborn_is_thread.load(Ordering::SeqCst);

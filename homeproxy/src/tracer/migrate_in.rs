@@ -63,7 +63,7 @@ impl Tracer {
         let current = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
         if !current.is_some_and(|thread| Arc::ptr_eq(&thread.deputy, &returned.deputy)) {
             // Fails if its lane is gone.
-            let _ = returned.answer.send(Err("it has gone on since".to_owned()));
+            let _ = returned.answer.send(Err("it has resumed since".to_owned()));
             return Ok(());
         }
         if !self.processes.recall(pid).is_some_and(Recall::is_asked) {
@@ -111,7 +111,7 @@ impl Tracer {
             !r.image.later.is_empty() && recall.is_none_or(|recall| recall.offer.is_none())
         };
         if all.iter().any(lacks_memory) {
-            let why = "its memory is not all there";
+            let why = "its memory is still in transit";
             return self.refuse_all(all, ImageError::Refused(why.to_owned()));
         }
         let to = all

@@ -49,7 +49,7 @@ const STILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// reported only after the end of the others.
 const LEADER_LOOK: Duration = Duration::from_millis(20);
 /// Reason for a process to stay where it is.
-const LOST_LEADER: &str = "its leading thread has ended";
+const LOST_LEADER: &str = "its main thread has ended";
 /// Reason for [`Phase::Stopped`].
 pub(super) const ALL_STOPPED: &str = "all of its threads are stopped";
 

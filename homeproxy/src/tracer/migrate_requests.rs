@@ -48,8 +48,8 @@ impl Tracer {
         }
         if let Some(to) = self.processes.get(pid).and_then(Process::leaves_for) {
             return Err(match to {
-                None => "it is coming home already".to_owned(),
-                Some(host) => format!("it is going to node {} already", host.name),
+                None => "it is migrating home already".to_owned(),
+                Some(host) => format!("it is migrating to node {} already", host.name),
             });
         }
         if self.is_there(pid, to) {
@@ -65,7 +65,7 @@ impl Tracer {
             Destination::Home => None,
         };
         if self.has_image(pid) {
-            return Err("it is on its way already".to_owned());
+            return Err("it is in transit already".to_owned());
         }
         if self.tracees.get(&pid).is_some_and(|leader| leader.stopped) {
             return Err("it is stopped".into());

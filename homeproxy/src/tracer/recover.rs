@@ -73,7 +73,7 @@ impl Tracer {
             return Err(why);
         }
         if !self.job.setup.survive && self.is_at(parent_of(pid), host) {
-            return Err("nobody would wait for it".to_owned());
+            return Err("its parent was lost with the same node".to_owned());
         }
         if !self.job.setup.survive && host.has_buffered_for(pid) {
             return Err("the content of one of its pipes is lost".to_owned());

@@ -27,7 +27,7 @@ impl Tracer {
         // The tracer does not know the threads yet that are reaped.
         let (made, _) = thread_reaper::during(&pids, || {
             self.remake(pid, *restarted, &mut born).map_err(|error| {
-                let text = format!("the checkpoint cannot go on: {error}");
+                let text = format!("the checkpoint cannot be restarted: {error}");
                 // Fails if nobody reads it.
                 let _ = stderr.and_then(|mut to| user_message::write_to(&mut to, &text));
                 born.into_iter().for_each(end);

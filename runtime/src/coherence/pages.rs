@@ -178,7 +178,7 @@ impl State {
         let Some(since) = since.filter(|_| is_run && [0, bytes_of(pages)].contains(&data.len()))
         else {
             return Err(io::Error::other(
-                "home has sent other pages than were wanted",
+                "home has sent pages that were not requested",
             ));
         };
         if access == Access::Read {

@@ -209,7 +209,7 @@ impl Worker {
     pub(crate) fn lost(&self, thread: &Thread, error: &LaneError) -> Verdict {
         self.supervisor.home.tell(&ToHome::Cannot {
             pid: thread.process.pid,
-            reason: format!("the lane of thread {}: {error}", thread.tid),
+            reason: format!("the connection of thread {}: {error}", thread.tid),
         });
         Verdict::Gone
     }

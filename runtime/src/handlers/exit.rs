@@ -10,7 +10,7 @@ use crate::signals;
 pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
     let (supervisor, process) = (&worker.supervisor, &thread.process);
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
-    let what = "exit in its leading thread";
+    let what = "exit in its main thread";
     if loses_leader && paged_memory::leaves_before(worker, thread, what)
         || !signals::may_exit(&supervisor.home, &supervisor.threads, thread)
     {

@@ -68,7 +68,7 @@ fn starved(supervisor: &Supervisor, process: &Process, departure: u64, error: &s
     supervisor.home.tell(&ToHome::Starved {
         pid: process.pid,
         departure,
-        reason: format!("its pages do not come: {error}"),
+        reason: format!("its memory cannot be fetched from home: {error}"),
     });
 }
 

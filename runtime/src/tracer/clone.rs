@@ -254,7 +254,7 @@ impl Tracer {
             Ok(link) => link,
             Err(error) => {
                 // Home ends the deputy, and with it the body.
-                let reason = format!("there is no lane for thread {}: {error}", birth.pid);
+                let reason = format!("there is no connection for thread {}: {error}", birth.pid);
                 let pid = process.pid;
                 self.supervisor.home.tell(&ToHome::Cannot { pid, reason });
                 // A process without a lane is not tracked here, so kill its body. A thread ends

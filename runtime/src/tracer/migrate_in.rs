@@ -160,7 +160,7 @@ impl Tracer {
         let image = &arrival.image;
         let prepared = self.prepared_for(image);
         let fault = protocol::fault_injection::point("rebuild");
-        if let Err(fault) = fault.map_err(ImageError::step("make a body", image.pid)) {
+        if let Err(fault) = fault.map_err(ImageError::step("create the guest process", image.pid)) {
             if let Some((prepared, _)) = prepared {
                 prepared.discard();
             }
@@ -198,7 +198,9 @@ impl Tracer {
             return Ok(());
         }
         let ahead = lock(&self.supervisor.clocks).ahead(self.init.clocks());
-        let ahead = ahead.ok_or(ImageError::Refused("home has not told its clocks".into()))?;
+        let ahead = ahead.ok_or(ImageError::Refused(
+            "home has not sent its clock offsets".into(),
+        ))?;
         self.init.set_clocks(ahead)
     }
 

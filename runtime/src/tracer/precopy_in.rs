@@ -36,7 +36,7 @@ impl Tracer {
     ) {
         let is_here = self.process(pid).is_some() || self.prepared.contains_key(&pid);
         let made = match is_here {
-            true => Err("its former body has not ended yet".to_owned()),
+            true => Err("its previous copy on that node has not exited yet".to_owned()),
             false => self
                 .set_clocks(departure)
                 .and_then(|()| precopy_target::prepare(&mut self.init, pid, areas))

@@ -128,7 +128,7 @@ impl Tracer {
                     tracing::debug!("send process {pid} home: {error}");
                     supervisor.home.tell(&ToHome::Cannot {
                         pid,
-                        reason: format!("its lane failed during the migration: {error}"),
+                        reason: format!("its connection failed during the migration: {error}"),
                     });
                     return;
                 }
@@ -271,6 +271,6 @@ fn send(
             link.put_after_changes(supervisor.objects.tell_all(&supervisor.home))?;
             link.send_home(image, leader.process.outer, seen)
         }
-        None => Ok(Err("its lane is gone".to_owned())),
+        None => Ok(Err("its connection is lost".to_owned())),
     }
 }

@@ -198,7 +198,7 @@ fn a_file_that_is_not_right_starts_nothing() {
         bytes[at] ^= 0x40;
         bytes
     };
-    refused(&changed(0), 0o600, "it is no checkpoint");
+    refused(&changed(0), 0o600, "it is not a checkpoint");
     refused(&changed(8), 0o600, "it is of version");
     refused(&changed(12), 0o600, "it is of machine");
     refused(&changed(17), 0o600, "it is damaged");

@@ -361,7 +361,7 @@ fn a_process_that_cannot_reach_a_node_goes_on_where_it_was() {
     // Soon after its start a process may still be in transit.
     loop {
         let said = home.run("migrate", &[&pids[1], "home"]);
-        if !said.stderr.contains("it is on its way already") {
+        if !said.stderr.contains("it is in transit already") {
             let _ = said.ok();
             break;
         }

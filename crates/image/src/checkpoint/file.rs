@@ -165,7 +165,7 @@ impl Checkpoint {
         let frame = (PREFIX_BYTES + DIGEST_BYTES) as u64;
         if file_bytes < frame {
             return Err(CheckpointError::Refused(
-                "it is no checkpoint: too short".into(),
+                "it is not a checkpoint: too short".into(),
             ));
         }
         let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
@@ -226,7 +226,7 @@ fn parse(prefix: &[u8; PREFIX_BYTES]) -> Result<(u32, u64, u64), CheckpointError
     let long = |at: usize| u64::from_le_bytes(prefix.as_chunks().0[at / 8]);
     let (version, machine, head_bytes) = (word(8), word(12), long(16));
     if prefix[..8] != MAGIC {
-        return refuse("it is no checkpoint: its first bytes are wrong".into());
+        return refuse("it is not a checkpoint: its first bytes are wrong".into());
     }
     if !(single_process::VERSION..=VERSION).contains(&version) {
         return refuse(format!(

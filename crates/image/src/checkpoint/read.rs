@@ -24,7 +24,7 @@ fn checked(path: &Path) -> Result<(Checkpoint, File), String> {
         .map_err(in_words)?;
     let meta = file.metadata().map_err(in_words)?;
     if !meta.is_file() {
-        return Err("it is no regular file".to_owned());
+        return Err("it is not a regular file".to_owned());
     }
     let (owner, own) = (meta.uid(), sys::process::ids().uid);
     if owner != own {

@@ -25,7 +25,7 @@ impl Timers {
         };
         let lines = maps::read(pid).map_err(step("read the mappings"))?;
         let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?)
-            .map_err(step("take over the leading thread"))?;
+            .map_err(step("take over the main thread"))?;
         let asked = timers.ask(&mut injector);
         let asked = asked.map_err(injector.step("read the timers"));
         if let Err(ended @ ImageError::Ended { .. }) = asked {

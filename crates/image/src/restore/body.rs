@@ -285,7 +285,7 @@ impl Builder {
         }
         leader.add(libc::SYS_seccomp, &[1, flags, at], "install the filter");
         let fd = leader.run_for_result()?;
-        let process = pidfd::open(self.pid).map_err(step("open the body"))?;
+        let process = pidfd::open(self.pid).map_err(step("open the new process"))?;
         let listener =
             pidfd::getfd(process.as_fd(), fd as i32).map_err(step("fetch the listener"))?;
         Ok(Listener::new(listener))
@@ -297,7 +297,7 @@ impl Builder {
         leader: &mut Maker<'_>,
         listener: &Listener,
     ) -> Result<(), ImageError> {
-        let doing = "close the body's descriptors";
+        let doing = "close the new process's descriptors";
         let call = Call::new(libc::SYS_close_range, &[0, u64::from(u32::MAX), 0]);
         match leader.run_notified(call, listener, doing)? {
             0 => Ok(()),
@@ -310,7 +310,7 @@ impl Builder {
     /// Stops the leader and removes the window.
     fn remove_window(&self, image: &Image) -> Result<(), ImageError> {
         let pid = self.pid;
-        ptrace::interrupt(pid).map_err(ImageError::step("stop the body", pid))?;
+        ptrace::interrupt(pid).map_err(ImageError::step("stop the new process", pid))?;
         wait_stopped(pid)?;
         let at = borrowed_instruction(pid, image).ok_or_else(|| ImageError::Stays {
             pid: image.pid,

@@ -24,7 +24,7 @@ pub struct Prepared {
 /// The failed step; the unfinished body is dead and reaped.
 pub fn prepare(init: &mut Init, pid: i32, areas: Areas) -> Result<Prepared, ImageError> {
     let place = place_beside(&areas, pid)?;
-    let no_slot = || ImageError::Refused("too many bodies wait for their images".into());
+    let no_slot = || ImageError::Refused("too many pre-copies are in progress".into());
     // Two slots must stay free: for a body without pre-copy, and for its threads.
     let spare = [init.window.take_slot(), init.window.take_slot()];
     let slot = init.window.take_slot().ok_or_else(no_slot)?;

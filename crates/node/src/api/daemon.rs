@@ -457,7 +457,7 @@ impl Client {
         self.0
             .set_read_timeout(Some(limit))
             .and_then(|()| self.0.set_write_timeout(Some(limit)))
-            .context("limit the time for an answer")?;
+            .context("set the reply timeout")?;
         Ok(self)
     }
 
@@ -494,7 +494,7 @@ impl Client {
         let mut reply = String::new();
         Read::take(&mut reader, LINE_BYTES_MAX)
             .read_line(&mut reply)
-            .context("hear from the node daemon")?;
+            .context("read the reply of the node daemon")?;
         ensure!(!reply.is_empty(), "the node daemon has ended");
         let reply = serde_json::from_str::<Result<Reply, String>>(&reply)
             .unwrap_or_else(|_| Err(NOT_UNDERSTOOD.to_owned()));

@@ -69,9 +69,10 @@ fn take(daemon: &UnixStream) -> io::Result<TcpStream> {
 /// There is no such job on this node any more.
 pub fn hand_over(id: &str, connection: &TcpStream) -> anyhow::Result<()> {
     let name = UnixAddr::new_abstract(format!("{NAME}{id}").as_bytes())?;
-    let job = crate::api::daemon::connect_to(&name).context("the job of this lane has ended")?;
+    let job =
+        crate::api::daemon::connect_to(&name).context("the job of this connection has ended")?;
     sys::fdpass::send(job.as_fd(), &[0], &[connection.as_fd()])
-        .context("hand a lane to its job")?;
+        .context("pass a connection to its job")?;
     let _ = job.shutdown(Shutdown::Write);
     Ok(())
 }
@@ -99,6 +100,6 @@ mod tests {
         taker.close();
         assert!(taker.incoming().next().unwrap().is_err());
         let error = hand_over("nobody", &taken).unwrap_err().to_string();
-        assert_eq!(error, "the job of this lane has ended");
+        assert_eq!(error, "the job of this connection has ended");
     }
 }

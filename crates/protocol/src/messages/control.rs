@@ -356,7 +356,7 @@ pub enum ToHome {
 /// Reason why a child gets no body. Nobody is told of it, since natively it might not exist.
 pub const PARENT_ENDED: &str = "its parent has ended while it forked";
 /// Reason why a process cannot leave its host while it is born, executes a program or ends.
-pub const NO_BODY: &str = "it has no body now";
+pub const NO_BODY: &str = "it is not running on its host now";
 
 /// Reason why a process stays at its host: one that shares its memory cannot leave now. A call that
 /// works only at home fails; a later one may not.

@@ -30,7 +30,7 @@ pub enum Id {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum HelloError {
     /// Another program, or a scan.
-    #[error("it is no node daemon")]
+    #[error("it is not a node daemon")]
     Stranger,
     /// Another release.
     #[error("it speaks version {0} of the protocol, this node speaks {HELLO_VERSION}")]

@@ -55,7 +55,7 @@ impl Opening {
     /// # Errors
     /// [`Refused`](LaneError::Refused): drop the lane it came on.
     pub fn decode(payload: &[u8]) -> Result<Opening, LaneError> {
-        let refuse = LaneError::Refused("a lane for pages that begins with nonsense");
+        let refuse = LaneError::Refused("a malformed start of a page transfer");
         let Some((pid, rest)) = payload.split_first_chunk::<4>() else {
             return Err(refuse);
         };
@@ -134,7 +134,7 @@ impl Wanted {
     /// [`Refused`](LaneError::Refused): drop the lane it came on.
     pub fn decode(payload: &[u8]) -> Result<Wanted, LaneError> {
         let ([start, bytes], []) = payload.as_chunks::<8>() else {
-            return Err(LaneError::Refused("pages wanted in a malformed way"));
+            return Err(LaneError::Refused("a malformed page request"));
         };
         Ok(Wanted {
             start: u64::from_le_bytes(*start),

@@ -374,7 +374,7 @@ impl Connection {
             Kind::Resume => answer.payload.first_chunk().copied(),
             _ => None,
         };
-        let theirs = theirs.ok_or(LaneError::Refused("the other side has given the lane up"))?;
+        let theirs = theirs.ok_or(LaneError::Refused("the peer has abandoned the connection"))?;
         self.install(receiver.into_parts(), attempt, u64::from_le_bytes(theirs))
     }
 
@@ -400,7 +400,9 @@ impl Connection {
         let bytes = self.stop(&stream)?;
         if !lock(&self.outgoing).has(theirs) {
             self.close();
-            return Err(LaneError::Refused("bytes are wanted that are not kept"));
+            return Err(LaneError::Refused(
+                "the peer asks to resend data that were discarded",
+            ));
         }
         sender.begin().extend_from_slice(&bytes.to_le_bytes());
         sender.send(Kind::Resume, attempt)?;
@@ -423,7 +425,7 @@ impl Connection {
         if incoming.carried.len() > CARRIED_BYTES_MAX {
             drop(incoming);
             self.close();
-            return Err(LaneError::Refused("too much that nobody reads"));
+            return Err(LaneError::Refused("the receive buffer is full"));
         }
         Ok(incoming.bytes)
     }
@@ -438,7 +440,9 @@ impl Connection {
     ) -> Result<(), LaneError> {
         let mut outgoing = lock(&self.outgoing);
         if !outgoing.has(theirs) {
-            return Err(LaneError::Refused("bytes are wanted that are not kept"));
+            return Err(LaneError::Refused(
+                "the peer asks to resend data that were discarded",
+            ));
         }
         let mut incoming = lock(&self.incoming);
         let mut state = lock(&self.state);

@@ -184,7 +184,7 @@ fn recv_proof(receiver: &mut Receiver, deadline: Instant) -> Result<(), LaneErro
 /// Takes the handshake's time limits off the connection.
 fn finish(connection: &Connection) -> Result<(), LaneError> {
     connection.open().map_err(|source| LaneError::Io {
-        doing: "removing the handshake's time limit",
+        doing: "removing the handshake's timeout",
         source,
     })
 }

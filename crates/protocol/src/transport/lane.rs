@@ -236,7 +236,7 @@ impl Closer {
     ) -> Result<(), LaneError> {
         let connection = self.0.upgrade().ok_or(LaneError::Closed)?;
         let bytes = payload.last_chunk().filter(|_| payload.len() == 40);
-        let bytes = bytes.ok_or(LaneError::Refused("a malformed request to go on"))?;
+        let bytes = bytes.ok_or(LaneError::Refused("a malformed request to resume"))?;
         connection.resume(by, request, u64::from_le_bytes(*bytes))
     }
 }

@@ -43,7 +43,7 @@ const PROC: &str = "of /proc/PID of a guest, to guests of the same job: cmdline,
      map_files, stack, syscall, wchan, sched, clear_refs) and everything to other processes what is at \
      home; a text is made when it is read from its start; a descriptor of such a file that comes \
      in a message reads as others see it";
-const MASKED: &str = "the signal mask is in force in the body while the call waits at home; \
+const MASKED: &str = "the signal mask is in force on the host while the call waits at home; \
      a signal that comes in that moment ends the call when it reaches the home node";
 
 pub(super) const ROWS: &[Row] = &[

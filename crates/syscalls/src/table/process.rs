@@ -7,9 +7,9 @@ use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
 const CHILDS_RESOURCES: &str = "of the resources of a guest child, CPU time is what it has used on all \
-     nodes; the others are those of its deputy";
-const LIMIT: &str = "limits on memory and CPU time act in the body, the others at home";
-const PLACED: &str = "acts on the deputy: the home node's scheduler obeys it, the host's does not";
+     nodes; the others are those that home has counted";
+const LIMIT: &str = "limits on memory and CPU time act on the host, the others at home";
+const PLACED: &str = "acts at home: the home node's scheduler obeys it, the host's does not";
 const TRACED: &str = "brings the process home: it looks into another process";
 const OTHER_MEMORY: &str = "between two guests on one host it is carried out there; with any other \
      process it brings the caller home, from where it does not reach the memory of one that is elsewhere";

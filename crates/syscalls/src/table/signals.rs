@@ -6,7 +6,7 @@ use crate::interruption::Wait;
 use crate::row::Arg::*;
 use crate::row::Row;
 
-const SIGNALFD: &str = "timers of the body's own CPU time, faults and signals that stop are not seen; nor is \
+const SIGNALFD: &str = "timers of the guest's own CPU time, faults and signals that stop are not seen; nor is \
      anything by a signalfd that came by a message";
 
 pub(super) const ROWS: &[Row] = &[
@@ -14,7 +14,7 @@ pub(super) const ROWS: &[Row] = &[
         13,
         "rt_sigaction",
         &[Int32, In(bytes(32)), Addr, Int],
-        "the deputy learns whether a signal is ignored, default or caught; the handler stays in the body",
+        "home learns whether a signal is ignored, default or caught; the handler stays on the host",
     ),
     here(14, "rt_sigprocmask", &[Int32, Addr, Addr, Int], ""),
     here(15, "rt_sigreturn", &[], ""),

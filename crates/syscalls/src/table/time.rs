@@ -19,14 +19,14 @@ pub(super) const ROWS: &[Row] = &[
         36,
         "getitimer",
         &[Int32, Out(ITIMER)],
-        "ITIMER_REAL is kept at home, the others in the body",
+        "ITIMER_REAL is kept at home, the others on the host",
     ),
     home(37, "alarm", &[Int32], ""),
     special(
         38,
         "setitimer",
         &[Int32, In(ITIMER), Out(ITIMER)],
-        "ITIMER_REAL is kept at home, the others in the body",
+        "ITIMER_REAL is kept at home, the others on the host",
     ),
     here(
         96,
