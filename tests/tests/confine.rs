@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
-use homenode_tests::{Case, PATH, Way, check, guest, mosexec};
+use homenode_tests::{Case, PATH, Running, Way, check, guest, mosexec};
 use tempfile::TempDir;
 
 const AT_HOME: &[&str] = &["--home"];
@@ -288,6 +288,23 @@ fn nothing_can_be_typed_into_the_terminal() {
 }
 
 /// Calls that the supervisor makes, or holds up, give the native results, also under a storm of signals.
+#[test]
+fn a_denial_sends_neither_the_program_nor_its_user_round_in_circles() {
+    const SCRIPT: &str = r#"
+import ctypes, errno
+c = ctypes.CDLL(None, use_errno=True)
+print(c.shmget(0, 4096, 0o600), errno.errorcode[ctypes.get_errno()])
+print(c.open(b"/proc/self/comm", 1), c.open(b"/proc/self/coredump_filter", 1))
+"#;
+    if can_confine() {
+        let case = Case::script("python3", SCRIPT).option("--confine");
+        let outcome = Running::start(&case, Way::Elsewhere).finish();
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert_eq!(outcome.stdout, b"-1 ENOSYS\n-1 -1\n", "{said}");
+        assert_eq!(said.matches("/proc").count(), 1, "{said}");
+    }
+}
+
 #[test]
 fn programs_give_the_native_results() {
     const SCRIPT: &str = r#"

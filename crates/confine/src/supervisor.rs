@@ -173,9 +173,10 @@ impl Call<'_> {
                 )
             }
             Action::Ipc if self.of.grants.allows(SHM.as_ref(), Right::Write) => Ok(Answer::Proceed),
+            // EACCES would mean that this key is taken: PostgreSQL tries the next one for ever.
             Action::Ipc => self.deny(
                 "System V IPC and message queues are not allowed: add --allow /dev/shm",
-                Errno::EACCES,
+                Errno::ENOSYS,
             ),
             Action::Filter => allowed_if(
                 second as u64 & libc::SECCOMP_FILTER_FLAG_NEW_LISTENER == 0,
@@ -315,6 +316,12 @@ impl Call<'_> {
     }
 
     fn name(&self, path: &Path, right: Right) {
+        if path.starts_with("/proc") {
+            // Pids differ in the next run, and a right to all of /proc would reach other processes.
+            return self.tell(
+                "writing in /proc is not allowed: run it without --confine if it needs that",
+            );
+        }
         let path = quoted(path.as_os_str());
         self.tell(&match right {
             Right::List | Right::Read => {
