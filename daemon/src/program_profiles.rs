@@ -288,10 +288,7 @@ mod tests {
         let learned = Mutex::new(some());
         let mut keeper = Keeper::new(&Learned::default());
         let said = keeper.keep(&learned, &state).unwrap();
-        assert!(
-            said.contains("cannot be saved: write "),
-            "{said}"
-        );
+        assert!(said.contains("cannot be saved: write "), "{said}");
         assert_eq!(keeper.keep(&learned, &state), None, "it was said");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         fs::remove_dir(&path).unwrap();

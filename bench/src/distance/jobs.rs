@@ -49,13 +49,12 @@ impl Job {
         for entry in fs::read_dir(&directory).with_context(doing)? {
             let entry = entry.with_context(doing)?;
             if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".sh") {
+                // As an argument: a confined job could not read the file.
+                let script = quoted(&fs::read_to_string(entry.path()).with_context(doing)?);
                 jobs.push(Job::new(
                     name,
                     &prepare,
-                    &format!(
-                        "LANG=C.UTF-8 $RUN bash {}",
-                        quoted(&entry.path().to_string_lossy())
-                    ),
+                    &format!("LANG=C.UTF-8 $RUN bash -c {script}"),
                 ));
             }
         }

@@ -112,6 +112,8 @@ enum Way {
     Survive,
     /// mosexec --on far --lock --survive
     FarSurvive,
+    /// mosexec --on far --lock --confine, with the network and shared memory allowed
+    FarConfined,
     /// mosexec --best --ssh far, through ssh alone
     Ssh,
     /// mosexec --best --confine
@@ -334,6 +336,10 @@ fn run(
         Way::FarSurvive => command.env(
             "RUN",
             format!("mosexec {report} --on far --lock --survive --"),
+        ),
+        Way::FarConfined => command.env(
+            "RUN",
+            format!("mosexec {report} --on far --lock --confine --allow-net --allow /dev/shm --"),
         ),
         Way::Ssh => {
             ssh::prepare(pair)?;

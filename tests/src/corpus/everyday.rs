@@ -71,7 +71,7 @@ pub(super) const EVERYDAY: &[Program] = &[
         "nginx: workers that compress",
         "nginx-light apache2-utils",
         r#". ./helpers.sh; port=$(port); mkdir www; seq 200000 > www/f.html; chmod 755 . ..
-            echo "daemon off; pid pid; worker_processes 2; events {} http { access_log off; gzip on; gzip_comp_level 9; gzip_http_version 1.0; server { listen 127.0.0.1:$port; root www; } }" > conf
+            echo "daemon off; pid pid; worker_processes 2; events {} http { access_log off; $(printf '%s_temp_path t; ' client_body proxy fastcgi uwsgi scgi) gzip on; gzip_comp_level 9; gzip_http_version 1.0; server { listen 127.0.0.1:$port; root www; } }" > conf
             nginx -p $PWD -e err -c $PWD/conf & await_port $port
             ab -q -n 240 -c 4 -H 'Accept-Encoding: gzip' http://127.0.0.1:$port/f.html | grep -E 'Complete|Failed|Document Length'; kill -QUIT $!; wait $!"#,
     ),
