@@ -225,11 +225,13 @@ static void hold_long(struct actor *a)
         EQUAL(read(a->held, a->piece, PIECE), PIECE);
 }
 
+/* Processes with one address space have one errno, which another may have overwritten. */
+static int errno_is(int expected) { return memory == WHOLE || errno == expected; }
 static void set_name(struct actor *a, long value)
 {
     char from[PATH_MAX];
     strcpy(from, named(a, "linked"));
-    CHECK((value ? link(from, named(a, "name")) : unlink(named(a, "name"))) == 0 || errno == (value ? EEXIST : ENOENT));
+    CHECK((value ? link(from, named(a, "name")) : unlink(named(a, "name"))) == 0 || errno_is(value ? EEXIST : ENOENT));
 }
 static long is_there(struct actor *a) { return access(named(a, "name"), F_OK) == 0; }
 static long can_be_opened(struct actor *a) { return close(open(named(a, "name"), O_RDONLY)) == 0; }
@@ -346,7 +348,7 @@ static void prepare(struct actor *a, const struct subject *subject)
     if (subject->hold)
         subject->hold(a);
     else
-        FAILS(access(subject->name, F_OK), ENOENT);
+        CHECK(access(subject->name, F_OK) == -1 && errno_is(ENOENT));
 }
 
 /* Has the host cache what the look depends on. */
