@@ -90,6 +90,19 @@ int main(void)
         expect(signal, SI_USER, self);
     }
 
+    /* The signals of job control keep their sender while they are pending over several moves. */
+    const int of_jobs[] = {SIGTTIN, SIGTTOU, SIGCONT};
+    for (int i = 0; i < 3; i++) {
+        sigset_t one;
+        sigemptyset(&one);
+        sigaddset(&one, of_jobs[i]);
+        OKAY(sigprocmask(SIG_BLOCK, &one, NULL));
+        OKAY(kill(self, of_jobs[i]));
+        pause_ms(120);
+        OKAY(sigprocmask(SIG_UNBLOCK, &one, NULL));
+        expect(of_jobs[i], SI_USER, self);
+    }
+
     /* From a child, by name and by value. */
     pid_t child = CHILD({
         OKAY(kill(self, SIGUSR1));

@@ -75,7 +75,7 @@ impl Tracer {
         self.job.journal.computed(old.host.node, image.spent);
         self.job.accounts.passes_on(&mut image);
         image.pending.extend(came);
-        let signals = self.tell_pending(to, &image);
+        let signals = self.tell_pending(to, &mut image);
         let why = "it migrates to another host";
         let recall = self.processes.end_recall(pid, Phase::Away, why);
         let (offer, since, stops) = match recall {
@@ -127,9 +127,12 @@ impl Tracer {
 
     /// Notifies a host of the signals that are pending in an image, before it fetches that. Returns
     /// the number of the last one.
-    pub(super) fn tell_pending(&mut self, to: &Host, image: &Image) -> u64 {
+    pub(super) fn tell_pending(&mut self, to: &Host, image: &mut Image) -> u64 {
         let mut last = 0;
-        for waiting in &image.pending {
+        for waiting in &mut image.pending {
+            if let Some(kept) = self.take_kept_details(image.pid, &waiting.info) {
+                waiting.info = kept;
+            }
             let mut info = waiting.info;
             self.job.accounts.add_to_details(&mut info);
             last = self

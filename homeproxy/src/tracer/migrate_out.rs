@@ -407,7 +407,7 @@ impl Tracer {
         for (index, policy) in policies {
             image.mappings[index].policy = Some(policy);
         }
-        let signals = self.tell_pending(to, &image);
+        let signals = self.tell_pending(to, &mut image);
         let places: Vec<Place> = windows
             .into_iter()
             .map(|Standing { window, address }| Place { window, address })

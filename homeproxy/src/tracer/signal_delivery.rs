@@ -11,29 +11,30 @@ use sys::ptrace::{self, Change};
 use super::{Result, Tracer, core_file, cut_calls};
 
 impl Tracer {
-    /// Restores the details of a signal that was deferred during a migration and sent again by the
-    /// home proxy.
-    fn give_kept_details(&mut self, tid: i32, signal: i32) -> Result<()> {
+    /// Restores the details of a signal that thread `tid` is about to receive.
+    fn give_kept_details(&mut self, tid: i32) -> Result<()> {
         let pid = self.tracees.get(&tid).map_or(tid, |tracee| tracee.pid);
-        let process = self.processes.get_mut(pid);
-        let Some(kept_details) = process
-            .map(|process| &mut process.kept_details)
-            .filter(|kept| !kept.is_empty())
-        else {
+        if self
+            .processes
+            .get(pid)
+            .is_none_or(|process| process.kept_details.is_empty())
+        {
             return Ok(());
-        };
-        let info = ptrace::signal_info(tid)?;
-        let number = |at: usize| {
-            let mut bytes = [0; 4];
-            bytes.copy_from_slice(&info[at..at + 4]);
-            i32::from_ne_bytes(bytes)
-        };
-        // si_code and si_pid of kill(2).
-        let is_ours = (number(8), number(16)) == (0, std::process::id() as i32);
-        match kept_details.remove(&signal) {
-            Some(kept) if is_ours => ptrace::set_signal_info(tid, &kept),
-            _ => Ok(()),
         }
+        let kept = self.take_kept_details(pid, &ptrace::signal_info(tid)?);
+        kept.map_or(Ok(()), |kept| ptrace::set_signal_info(tid, &kept))
+    }
+
+    /// Returns the original details of a signal, if it was deferred during a migration and sent again by the home proxy.
+    pub(super) fn take_kept_details(
+        &mut self,
+        pid: i32,
+        info: &ptrace::SignalInfo,
+    ) -> Option<ptrace::SignalInfo> {
+        let [signal, code, sender] =
+            [0, 2, 4].map(|field| i32::from_ne_bytes(info.as_chunks().0[field]));
+        let kept = self.processes.get_mut(pid)?.kept_details.remove(&signal);
+        kept.filter(|_| (code, sender) == (libc::SI_USER, std::process::id() as i32))
     }
 
     /// Corrects the CPU time in a SIGCHLD at home: the child may have used some on a host.
@@ -74,7 +75,7 @@ impl Tracer {
             };
             return self.resume_at_home(tid, rest);
         }
-        self.give_kept_details(tid, signal)?;
+        self.give_kept_details(tid)?;
         if self.shortenings.waits_through(tid, signal) {
             return ptrace::resume_to_call_end(tid, signal);
         }

@@ -26,7 +26,7 @@ use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outsi
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, PendingSignal, SignalAction};
 
-/// Signals that a deputy blocks while it migrates or is restored: all but SIGCONT, SIGTTIN and
+/// Signals that a deputy blocks while it migrates: all but SIGCONT, SIGTTIN and
 /// SIGTTOU. With the last two blocked, a background process would get an error from its terminal
 /// instead of being stopped.
 pub const HELD_SIGNALS: u64 =
@@ -148,6 +148,7 @@ impl Returning<'_> {
     /// # Errors
     /// The process cannot continue here.
     pub fn reclaim(&mut self, image: &Image) -> Result<(), ImageError> {
+        self.hold_signals()?;
         self.make_state(image)?;
         let _limits = raise_limits(self.pid())?;
         self.lock_memory(image)
@@ -170,7 +171,6 @@ impl Returning<'_> {
     /// those that have arrived for the deputy since.
     fn make_state(&mut self, image: &Image) -> Result<(), ImageError> {
         let pid = self.pid();
-        self.hold_signals()?;
         let set = match image.pending.is_empty() {
             true => forgotten(&image.actions),
             false => u64::MAX,
@@ -188,12 +188,12 @@ impl Returning<'_> {
         both(made, self.queue_signals(&waiting))
     }
 
-    /// Blocks all signals once more: a thread whose execve was interrupted has restored its earlier
-    /// mask, and would receive the signals that are queued next.
+    /// Blocks all signals: otherwise a thread would receive those that arrive or are queued during the restore, and their siginfo would be lost.
+    /// [`HELD_SIGNALS`] lacks three, and a thread whose execve was interrupted has restored its earlier mask.
     fn hold_signals(&mut self) -> Result<(), ImageError> {
         for own in &mut self.threads {
             let mut maker = Maker::new(own.tid, own.place, own.slot);
-            let at = maker.lend_words(&[HELD_SIGNALS]);
+            let at = maker.lend_words(&[u64::MAX]);
             let args = [libc::SIG_SETMASK as u64, at, 0, 8];
             maker.add(libc::SYS_rt_sigprocmask, &args, "block the signals");
             maker.run()?;
@@ -209,6 +209,7 @@ impl Returning<'_> {
         userfaults: Option<&Arc<File>>,
         came: &Came,
     ) -> Result<Option<Userfault>, ImageError> {
+        self.hold_signals()?;
         let (pid, mut kept) = (self.pid(), self.kept());
         kept.extend(&came.areas);
         kept.sort_unstable();
