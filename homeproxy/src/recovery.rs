@@ -319,6 +319,11 @@ impl Recovery {
         is_new
     }
 
+    /// Whether a snapshot has failed, and the next is not to be tried yet.
+    pub(crate) fn is_failing(&self) -> bool {
+        !lock(&self.state).pace.allows(Instant::now())
+    }
+
     /// Returns what `read` finds in the snapshot, whether or not that covers the process.
     pub(crate) fn with_snapshot<T>(&self, read: impl FnOnce(&Snapshot) -> T) -> Option<T> {
         lock(&self.state).snapshot.as_ref().map(read)

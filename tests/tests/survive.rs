@@ -233,6 +233,18 @@ fn a_process_that_needs_many_snapshots_goes_home() {
     );
 }
 
+/// Spawned workers share named semaphores, which no snapshot holds.
+#[test]
+fn a_pool_that_can_have_no_snapshot_runs_to_its_end() {
+    let program = "\
+import multiprocessing, time
+with multiprocessing.get_context('spawn').Pool(2) as pool:
+    print(len(pool.map(time.sleep, [0.2] * 50, 1)))";
+    let case = Case::new(["python3", "-BS", "-c", program]);
+    let case = case.says("50").option("--survive").option("--lock");
+    homenode_tests::check(Way::Elsewhere, &case);
+}
+
 #[test]
 fn a_pool_continues_together() {
     let program = "\

@@ -26,6 +26,8 @@ const PASSING: [&str; 7] = [
     GROUP_CHANGED,
     GROUP_STOPPED,
 ];
+/// Reason why the other processes of a group get no snapshot.
+const OTHER_HAS_NONE: &str = "a process that shares its memory can have no snapshot";
 /// Reason why a process comes home.
 const TOO_SLOW: &str = "its snapshots take over a quarter of its time (--survive)";
 
@@ -123,6 +125,9 @@ impl Tracer {
                 self.refuse(returned, SNAPSHOT.to_owned())?;
                 if is_stored {
                     self.count_snapshot(&deputy, began.elapsed(), bytes)?;
+                } else if !deputy.recovery.is_failing() {
+                    // Otherwise its call would ask for one snapshot of the group after another.
+                    self.job.keep_snapshot(&deputy, Err(OTHER_HAS_NONE.into()));
                 }
             }
             return Ok(Vec::new());
