@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Measures all figures of docs/performance.md, in about an hour. Needs root, two cores and an idle machine.
+# Measures all figures of docs/performance.md. Needs root, two cores and an idle machine.
 #
 #   all.sh [SECTION]...    cable files corpus surviving ssh calls builds pools moves balancing
 #
-#   EVERY   times every Nth job of the corpus, by default 6; 1 takes two hours more
+#   EVERY   times every Nth job of the corpus, by default 6
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
@@ -51,6 +51,8 @@ section_corpus() {
     local jobs=(--scripts "$work/corpus-jobs" --runs 1)
     (cd "$work" && corpus --scripts)
     LC_ALL=C ls "$work"/corpus-jobs/*.sh | awk -v every="${EVERY:-6}" 'NR % every' | xargs -rd '\n' rm
+    # Its two ranks poll for each other at every step, which needs a core for each.
+    rm -f "$work"/corpus-jobs/lammps*
     over "${jobs[@]}" $rack --ways far,far-again,far-confined,far-survive
     over "${jobs[@]}" $lan --ways far,far-again
     over "${jobs[@]}" $wan --ways first --against-cpu-time
