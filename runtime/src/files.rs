@@ -1,5 +1,6 @@
 //! Files of guests on this host: delegations, mapped files and shared objects.
 
+pub(crate) mod cache_writer;
 pub(crate) mod contents;
 pub(crate) mod delegations;
 pub(crate) mod large;

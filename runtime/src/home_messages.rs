@@ -52,9 +52,10 @@ const CLOCKS_MAX: Duration = Duration::from_millis(2);
 fn place(supervisor: &Arc<Supervisor>, pid: i32) {
     let own = Arc::clone(supervisor);
     let fetch = move || {
-        let compared = own.compare_clocks(pid, CLOCKS_MAX);
-        let arrived = compared.and_then(|(mut link, seen)| {
-            link.ask_for_image(own.userfaults.is_some())?;
+        let compared = own.compare_clocks(pid, CLOCKS_MAX, &|link| {
+            link.ask_for_image(own.userfaults.is_some())
+        });
+        let arrived = compared.and_then(|(link, seen)| {
             let arrival = own.arrival(link)?;
             Ok(Arrival { seen, ..arrival })
         });

@@ -109,8 +109,9 @@ pub fn run() -> anyhow::Result<()> {
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;
     procfs::start(&supervisor)?;
-    let files = files::threads::start(&supervisor)?;
+    files::threads::start(&supervisor)?;
+    let cache = supervisor.contents.cache.clone();
     tracer::Tracer::new(supervisor, init).run();
-    files.finish();
+    cache.inspect(|cache| cache.finish());
     Ok(())
 }

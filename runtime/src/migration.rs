@@ -1,5 +1,6 @@
 //! Pages on the wire, in both directions, and how far home's clocks are ahead.
 
+mod clock_sync;
 pub(crate) mod home_clocks;
 pub(crate) mod page_stage;
 pub(crate) mod postcopy;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use image::process_state::clocks::Clocks;
@@ -21,6 +21,7 @@ use sys::thread::lock;
 
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
+use crate::files::cache_writer::{Arrived, CacheWriter};
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
 use crate::files::large::LargeFiles;
@@ -36,8 +37,6 @@ use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
 /// Longest time until the tracer has seen an order.
 const TRACER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for measuring home's clocks better while a process is stopped.
-const WORTH_MAX: Duration = Duration::from_secs(2);
 /// Unbound lanes kept ready for the next births.
 const SPARE_LINKS: usize = 4;
 
@@ -82,7 +81,7 @@ pub(crate) struct Supervisor {
     pub(crate) files: Arc<LocalFiles>,
     large_files: LargeFiles,
     /// What this host has of the content of files.
-    pub(crate) contents: Arc<Contents>,
+    pub(crate) contents: Contents,
     /// Rights over files, by which calls are answered here.
     pub(crate) delegations: Arc<Delegations>,
     /// Whether writes may return before home has made them.
@@ -175,10 +174,10 @@ impl Supervisor {
             loses_answers: sys::features::loses_answers()
                 || protocol::fault_injection::point("answers").is_err(),
             userfaults,
-            contents: Arc::new(Contents {
+            contents: Contents {
                 files: Arc::clone(&files),
-                store,
-            }),
+                cache: store.map(CacheWriter::new),
+            },
             files,
             large_files: LargeFiles::new(setup, bodies),
             delegations,
@@ -277,15 +276,8 @@ impl Supervisor {
         }
         if !wanted.is_large() {
             let copy = link.copy_file(&self.files, wanted)?;
-            if self.contents.has_store() {
-                let (contents, wanted, copy) = (
-                    Arc::clone(&self.contents),
-                    wanted.clone(),
-                    Arc::clone(&copy),
-                );
-                self.helpers
-                    .run(Box::new(move || contents.store_copy(&wanted, &copy)));
-            }
+            self.contents
+                .keep(Arrived::Copy(wanted.clone(), Arc::clone(&copy)));
             return Ok(copy);
         }
         let opened = self.large_files.open(wanted).and_then(|file| {
@@ -294,54 +286,6 @@ impl Supervisor {
         });
         let doing = "map a file over 1 GiB";
         opened.map_err(|source| LaneError::Io { doing, source })
-    }
-
-    /// Asks home for the time of its clocks, on a lane bound to thread `tid`. Returns the lane and
-    /// the time. `patience`: for how long more answers are worth their time.
-    ///
-    /// # Errors
-    /// Home cannot be asked. A body must not be made then: its clocks would be wrong by any time.
-    pub(crate) fn compare_clocks(
-        &self,
-        tid: i32,
-        patience: Duration,
-    ) -> Result<(Link, Clocks), LaneError> {
-        let ask = || {
-            let mut link = self.link(tid)?;
-            let seen = self.clocks_by(&mut link, patience)?;
-            Ok((link, seen))
-        };
-        ask().or_else(|error: LaneError| {
-            // A lane can be lost though home is not.
-            tracing::debug!("ask for home's clocks: {error}");
-            ask()
-        })
-    }
-
-    /// Asks until the answers are precise enough, or have taken too long.
-    fn clocks_by(&self, link: &mut Link, patience: Duration) -> Result<Clocks, LaneError> {
-        const DOUBT_MAX: Duration = Duration::from_micros(300);
-        let fault = protocol::fault_injection::point("clocks");
-        fault.map_err(|source| LaneError::Io {
-            doing: "asking home for the time",
-            source,
-        })?;
-        let since = Instant::now();
-        loop {
-            let trip = link.clocks()?;
-            let mut clocks = lock(&self.clocks);
-            clocks.learn(&trip);
-            let doubt = clocks.doubt().unwrap_or_default();
-            drop(clocks);
-            // On a busy node an answer may take a second. A clock that is wrong by half of that is worse than a
-            // longer pause.
-            let worth = (doubt * 4).min(WORTH_MAX).max(patience);
-            // No answer can be more precise than the link's round trip.
-            let least = crate::forwarding::round_trip::of(link.sender.stream());
-            if doubt < DOUBT_MAX + least * 5 / 4 || since.elapsed() > worth {
-                return Ok(trip.home);
-            }
-        }
     }
 
     /// A lane bound to thread `tid`.

@@ -184,3 +184,29 @@ fn status_and_flag_of_a_new_file_come_with_its_open() {
     let work = "import fcntl; _ or open('new', 'w').close(); fd = os.open('new', 0); fcntl.fcntl(fd, 2, 0); os.fstat(fd); os.close(fd)";
     assert!(calls(work, "--path-cache=off") < 1.5);
 }
+
+#[test]
+fn a_new_file_is_known_to_be_closed_on_exec_or_not() {
+    let work = "import fcntl; fd = os.open('new', os.O_CREAT | os.O_WRONLY); assert fcntl.fcntl(fd, 1) == 1; os.close(fd)";
+    assert!(calls(work, "--path-cache=host") < 2.5);
+}
+
+#[test]
+fn ids_are_set_to_what_they_are_without_home() {
+    let work = "os.setresuid(-1, os.getuid(), -1); os.setresgid(-1, os.getgid(), -1)";
+    assert!(calls(work, "--path-cache=host") < 0.5);
+}
+
+/// Its opens are probed like those of a small file, where they would end the delegation of a large one.
+#[test]
+fn a_large_program_of_the_user_is_opened_without_home() {
+    let work = "os.path.exists('large') or (open('large', 'w').truncate(2 << 20), os.chmod('large', 0o700), time.sleep(1.1)); \
+                os.close(os.open('large', 0))";
+    assert!(calls(work, "--path-cache=host") < 0.5);
+}
+
+#[test]
+fn content_comes_with_opens_again_when_it_is_read_again() {
+    let work = "fd = os.open('/etc/passwd', 0); _ < 100 or os.read(fd, 99); os.close(fd)";
+    assert!(calls(work, "--path-cache=off") < 1.5);
+}

@@ -19,7 +19,7 @@ const MOVE: f64 = 0.01;
 pub const THROUGHPUT_MAX: f64 = 450e6;
 
 /// Round trips from an execve at home to the program's first instruction, and from its exit to home.
-pub const START_ROUND_TRIPS: f64 = 4.0;
+pub const START_ROUND_TRIPS: f64 = 3.0;
 /// Round trips until a job's runtime on a host is ready.
 pub const RUNTIME_ROUND_TRIPS: f64 = 12.0;
 /// Round trips until a process runs at full speed again after a move.
@@ -97,6 +97,11 @@ impl Route {
     fn sending(&self, round_trips: f64, bytes: f64) -> f64 {
         round_trips * self.link.round_trip + bytes / self.link.outbound
     }
+}
+
+/// CPU time in seconds for starting a job's runtime on a host, and sending it so many bytes of mapped files.
+pub fn prefetching(bytes: u64) -> f64 {
+    RUNTIME + bytes as f64 / THROUGHPUT_MAX
 }
 
 /// Seconds that it takes to move a process with `memory` bytes between two hosts; `None` is home. Memory passes through

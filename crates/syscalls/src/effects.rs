@@ -136,7 +136,7 @@ impl Row {
             "getrlimit",
             "sysinfo",
         ];
-        self.needs == Some(Needs::View)
+        self.needs == Some(Needs::View) && !self.effect.changes_view()
             || LOOKS.contains(&self.name)
             || matches!(self.name, "fcntl" | "ioctl") && self.effect_of(args) == Effect::Inspects
     }

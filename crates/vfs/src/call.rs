@@ -38,6 +38,8 @@ pub enum Call {
     Cwd { room: u64 },
     /// getuid(2) or geteuid(2) with 0; the same for the group with 1.
     Id(usize),
+    /// setresuid(2) with 0, setresgid(2) with 1; and the new ids.
+    SetIds(usize, [u32; 3]),
     /// A call that a snapshot answers.
     Probe(Probe),
     /// read(2), pread(2).
@@ -127,7 +129,11 @@ impl Call {
             Needs::View => Some(match nr {
                 libc::SYS_getcwd => (Call::Cwd { room: args[1] }, args[0]),
                 libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(0), 0),
-                _ => (Call::Id(1), 0),
+                libc::SYS_getgid | libc::SYS_getegid => (Call::Id(1), 0),
+                _ => {
+                    let new = [args[0], args[1], args[2]].map(|id| id as u32);
+                    (Call::SetIds((nr == libc::SYS_setresgid).into(), new), 0)
+                }
             }),
         }
     }

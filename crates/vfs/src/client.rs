@@ -71,16 +71,20 @@ pub enum Answer {
         from: Option<u64>,
     },
     /// The call is to be repeated when this content is [supplied](Client::supply) or [fetched](Client::fetch).
-    Missing {
-        /// The file.
-        id: DelegationId,
-        /// The bytes.
-        range: Range<u64>,
-        /// Where the content may be found on the host.
-        source: Option<Source>,
-    },
+    Missing(Missing),
     /// The write may be [made](Client::write) here.
     Writable,
+}
+
+/// Content that a read needs.
+#[derive(Debug)]
+pub struct Missing {
+    /// The file.
+    pub id: DelegationId,
+    /// The bytes.
+    pub range: Range<u64>,
+    /// Where the content may be found on the host.
+    pub source: Option<Source>,
 }
 
 /// A file's content by name and digest.
@@ -215,7 +219,7 @@ impl Client {
         let shared = &mut self.shared;
         match *call {
             Call::Lookup { query, .. } if !self.options.resolves_paths => {
-                Err(lookups::ask_for_result(query))
+                Err(table.ask_for_result(query))
             }
             Call::Lookup {
                 base,
@@ -226,6 +230,7 @@ impl Client {
             Call::OpenAtHome { flags } => Err(table.ask_for_opened(caller, flags)),
             Call::Cwd { room } => table.cwd(shared, room),
             Call::Id(index) => Ok(Answer::Value(table.ids()?[index].into())),
+            Call::SetIds(index, new) => table.set_ids(index, new),
             Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
             Call::Write { fd, offset, bytes } => table.may_write(caller, fd, offset, bytes),
             Call::Probe(probe) => table.probe(caller, probe),

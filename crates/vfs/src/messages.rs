@@ -221,7 +221,7 @@ pub struct Ask {
 }
 
 /// The part of an [`Ask`] about an open file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskFile {
     /// Its descriptor; `None`: the result of the call.
     pub fd: Option<i32>,
@@ -231,6 +231,21 @@ pub struct AskFile {
     pub credit: u64,
     /// Whether credit is wanted if it is a pipe or a terminal.
     pub streams: bool,
+    /// Its `FD_CLOEXEC`, if the call sets that.
+    pub cloexec: Option<bool>,
+    /// Only the right to close it is wanted, without its file and content.
+    pub only_close: bool,
+}
+
+impl AskFile {
+    /// Asks for the file that an open with these `flags` makes.
+    pub(crate) fn opened(flags: i32) -> AskFile {
+        AskFile {
+            is_private: true,
+            cloexec: Some(flags & libc::O_CLOEXEC != 0),
+            ..AskFile::default()
+        }
+    }
 }
 
 /// Home's answer to an [`Ask`], made after the call.

@@ -26,7 +26,9 @@ pub trait FileSystem {
     fn examine(&mut self, id: DelegationId, path: &[u8]) -> Option<Delegation>;
     /// Returns the attributes, unless they keep changing.
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs>;
-    /// Returns the entries of a directory, unless they keep changing or exceed `bytes_max`.
+    /// Whether a directory has not changed lately, so that its entries are worth a delegation.
+    fn is_settled(&self, id: DelegationId) -> bool;
+    /// Returns the entries of a directory, unless they exceed `bytes_max`.
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing>;
     /// Identifies the content of a regular file.
     fn content(&mut self, id: DelegationId) -> Content;
@@ -224,6 +226,7 @@ impl<F: FileSystem> Server<F> {
         let granted = self.granted.get_mut(&id);
         if let Some(granted) =
             granted.filter(|granted| is_unlisted && granted.too_large < bytes_max)
+            && self.files.is_settled(id)
         {
             match self.files.list(id, bytes_max) {
                 Some(listing) => self.upgrade(id, |inode| {

@@ -111,7 +111,7 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
     // What others append too could not be taken back.
     let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());
-    if reads {
+    if reads && !asked.only_close {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
     } else if writes && asked.credit > 0 && may_defer {
         file.credit = asked.credit.min(CREDIT_MAX);

@@ -19,7 +19,7 @@ use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::Listing;
-use vfs::messages::{Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, Kind};
+use vfs::messages::{Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind};
 use vfs::server::{Change, FileSystem};
 
 use super::Neighbours;
@@ -415,9 +415,10 @@ impl FileSystem for Files {
                 Some(self.add((id, path), (own | TIMES, OnOpen::Ignore), None, check)?)
             }
             libc::S_IFREG if !is_recent => {
-                // Others get the space of a deleted file one RTT late, so only libraries may be large.
+                // Others get the space of a deleted file one RTT late, so only programs and libraries may be large.
                 let is_kept = is_busy
                     && (before.size() <= DATA_MAX
+                        || before.mode() & libc::S_IXUSR != 0 && before.size() <= KEPT_MAX
                         || memchr::memmem::find(canonical, b".so").is_some());
                 Some(self.add_regular(id, path, &before, is_kept)?)
             }
@@ -448,10 +449,13 @@ impl FileSystem for Files {
         Some(attrs)
     }
 
+    fn is_settled(&self, id: DelegationId) -> bool {
+        self.current(id).is_some_and(|attrs| age(&attrs) >= SETTLED)
+    }
+
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing> {
         let mut directory = &**self.open.get(&id)?;
-        attrs_of(directory)
-            .filter(|attrs| age(attrs) >= SETTLED && attrs.size() <= 2 * bytes_max as u64)?;
+        attrs_of(directory).filter(|attrs| attrs.size() <= 2 * bytes_max as u64)?;
         directory.rewind().ok()?;
         let (mut records, mut room) = (Vec::new(), vec![0; 32 << 10]);
         while records.len() <= bytes_max {

@@ -2,18 +2,19 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
-use node::cache::Store;
-use vfs::client::{Piece, Source};
+use vfs::client::Source;
 use vfs::messages::DATA_MAX;
+
+use super::cache_writer::{Arrived, CacheWriter};
 
 pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
-    pub(crate) store: Option<Store>,
+    pub(crate) cache: Option<Arc<CacheWriter>>,
 }
 
 /// Returns what a mapping of `source` shows.
@@ -44,16 +45,12 @@ fn read_part(file: &File, part: Range<u64>) -> Option<Vec<u8>> {
 }
 
 impl Contents {
-    pub(crate) fn has_store(&self) -> bool {
-        self.store.is_some()
-    }
-
     /// Returns a file with the content of `wanted`, to be mapped.
     pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         if let Some(file) = has_own_files().then(|| self.files.find(wanted)).flatten() {
             return Some(file);
         }
-        let store = self.store.as_ref()?;
+        let store = &self.cache.as_ref()?.store;
         let mut stored = store.get(&wanted.digest)?;
         if sys::executable::try_map(stored.as_fd()).is_err() || self.files.has_other_name(wanted) {
             let mut copy = sys::memfd::create(c"homenode-file").ok()?;
@@ -79,7 +76,7 @@ impl Contents {
             .then(|| self.files.open_own(&wanted))
             .flatten();
         own.and_then(checked).or_else(|| {
-            let store = self.store.as_ref()?;
+            let store = &self.cache.as_ref()?.store;
             let content = checked(store.get(&wanted.digest)?);
             if content.is_none() {
                 store.remove(&wanted.digest);
@@ -88,21 +85,10 @@ impl Contents {
         })
     }
 
-    /// Keeps the content that `pieces` make up for later jobs.
-    pub(crate) fn store_pieces(&self, pieces: &[Piece]) {
-        if let Some(store) = &self.store {
-            let content = Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat();
-            let digest = blake3::hash(&content);
-            store.put(digest.as_bytes(), content.len() as u64, content.as_slice());
-        }
-    }
-
-    /// The same for a file that has been copied from home.
-    pub(crate) fn store_copy(&self, identity: &FileIdentity, copy: &File) {
-        if let Some(store) = &self.store
-            && let Ok(content) = File::open(format!("/proc/self/fd/{}", copy.as_raw_fd()))
-        {
-            store.put(&identity.digest, identity.bytes, content);
+    /// Keeps content for later jobs.
+    pub(crate) fn keep(&self, file: Arrived) {
+        if let Some(cache) = &self.cache {
+            cache.add(file);
         }
     }
 }

@@ -88,14 +88,18 @@ impl Link {
         sender.send(Kind::Bind, 0)
     }
 
-    /// Asks home for the time of its clocks.
-    pub(crate) fn clocks(&mut self) -> Result<RoundTrip, LaneError> {
+    /// Asks home for the time of its clocks. `behind` may send another request before the answer is there.
+    pub(crate) fn clocks(
+        &mut self,
+        behind: impl FnOnce(&mut Link) -> Result<(), LaneError>,
+    ) -> Result<RoundTrip, LaneError> {
         self.begin_request();
         let sent = Clocks::now();
         let sender = &mut self.sender;
         sender.begin();
         sender.send(Kind::Clocks, self.request)?;
         let request = self.request;
+        behind(self)?;
         self.patience.watch(|| self.receiver.is_ready());
         let frame = self.receive()?;
         let received = Clocks::now();
@@ -111,7 +115,7 @@ impl Link {
 
     /// Waits until the deputy has made the calls that were answered here.
     pub(crate) fn barrier(&mut self) -> Result<(), LaneError> {
-        self.clocks().map(drop)
+        self.clocks(|_| Ok(())).map(drop)
     }
 
     /// Has the deputy make those calls, without waiting for it.

@@ -9,7 +9,7 @@ use sys::thread::lock;
 use syscalls::{GuestMemory, Row};
 use vfs::Client;
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Caller, Piece};
+use vfs::client::{Answer, Caller, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
 
 use super::own_calls::{NOTHING, RENEW};
@@ -236,25 +236,40 @@ impl Worker {
                     }
                     return Err(Ask::default());
                 }
-                Answer::Missing { id, range, source } => {
-                    match source
-                        .and_then(|source| self.supervisor.contents.read(&source, range.clone()))
-                    {
-                        Some(content) => {
-                            delegations.with(|client| client.supply(id, range.start, content))
-                        }
-                        None => {
-                            let since = Instant::now();
-                            delegations.with(|client| client.fetch(caller, id, range));
-                            delegations.flush();
-                            delegations.await_updates(applied + 1);
-                            if let Some(link) = lock(&thread.link).as_mut() {
-                                link.stopwatch
-                                    .has_read(fd, since.elapsed(), &mut link.sender);
-                            }
-                        }
-                    }
-                }
+                Answer::Missing(missing) => self.bring(thread, caller, fd, missing, applied),
+            }
+        }
+    }
+
+    /// Gets content from the host's own files, or waits for a batch of updates after `applied`, which may have it.
+    fn bring(&self, thread: &Thread, caller: &Caller, fd: i32, missing: Missing, applied: u64) {
+        let (delegations, Missing { id, range, source }) = (&self.supervisor.delegations, missing);
+        let own = source.and_then(|source| self.supervisor.contents.read(&source, range.clone()));
+        if let Some(content) = own {
+            return delegations.with(|client| client.supply(id, range.start, content));
+        }
+        let since = Instant::now();
+        delegations.with(|client| client.fetch(caller, id, range));
+        delegations.flush();
+        delegations.await_updates(applied + 1);
+        if let Some(link) = lock(&thread.link).as_mut() {
+            link.stopwatch
+                .has_read(fd, since.elapsed(), &mut link.sender);
+        }
+    }
+
+    /// Returns the first so many `bytes` of the delegated file that `fd` reads, unless that is recalled meanwhile.
+    pub(crate) fn content(&self, thread: &Thread, fd: i32, bytes: u64) -> Option<Vec<Piece>> {
+        let (delegations, caller) = (&self.supervisor.delegations, self.supervisor.caller(thread));
+        let offset = Some(0);
+        loop {
+            let applied = delegations.applied();
+            match delegations
+                .with(|client| client.answer(&caller, &Call::Read { fd, offset, bytes }))
+            {
+                Ok(Answer::Data { pieces, .. }) => return Some(pieces),
+                Ok(Answer::Missing(missing)) => self.bring(thread, &caller, fd, missing, applied),
+                _ => return None,
             }
         }
     }

@@ -2,6 +2,7 @@
 //! here share, is installed at the guest's descriptor number, and the kernel here executes the call.
 
 use std::fs::File;
+use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
-use vfs::messages::Digest;
+use vfs::messages::{DATA_MAX, Digest};
 
 use crate::coherence::spaces::Change;
 use crate::files::contents;
@@ -153,7 +154,8 @@ fn describe(
     if let Some((_, Some(source))) = &delegated
         && (source.digest.may_execute || !executes)
         && let identity = contents::identity(source)
-        && supervisor.contents.find(&identity).is_some()
+        && (supervisor.contents.find(&identity).is_some()
+            || adopt(worker, thread, fd, &identity).is_some())
         && delegations.with(|client| client.map(table, fd, source))
     {
         return Ok(Ok(Mappable::Copied(identity)));
@@ -180,6 +182,16 @@ fn describe(
         delegations.with(|client| client.set_digest(id, digest));
     }
     Ok(described)
+}
+
+/// Makes the copy of a small file from its delegation. Its content has often been prefetched, and else takes one round trip.
+fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Option<Arc<File>> {
+    (1..=DATA_MAX).contains(&wanted.bytes).then_some(())?;
+    let mut copy = sys::memfd::create(c"homenode-file").ok()?;
+    for piece in worker.content(thread, fd, wanted.bytes)? {
+        copy.write_all(&piece).ok()?;
+    }
+    worker.supervisor.files.adopt(wanted, copy).ok()
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.

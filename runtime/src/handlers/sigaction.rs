@@ -2,6 +2,7 @@
 //! flags of SIGCHLD.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use image::deputy::CHILD_FLAGS;
 use sys::thread::lock;
@@ -85,8 +86,8 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
 /// ignore a signal for a moment, only to find out whether it was ignored before.
 fn defer(worker: &Worker, thread: &Thread, signal: i32, is_ignored: bool) -> bool {
     let process = &thread.process;
-    // Another thread may be executing a program.
-    process.is_alone()
+    // Another thread may be executing a program. The parent of a child of vfork has dispositions of its own.
+    (process.is_alone() || process.borrows_memory && !process.has_threads.load(SeqCst))
         && !ACT_AT_HOME.contains(&signal)
         && !process.holds(signal)
         && worker

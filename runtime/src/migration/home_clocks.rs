@@ -88,10 +88,14 @@ impl HomeClocks {
         });
     }
 
-    /// Width of the bounds after the last answer. `None`: home has not answered yet.
-    pub(crate) fn doubt(&self) -> Option<Duration> {
+    /// Width of the bounds at time `now` of this node. `None`: home has not answered yet.
+    pub(crate) fn doubt(&self, now: Clocks) -> Option<Duration> {
         let [monotonic, _] = self.bounds.as_ref()?;
-        let ns = monotonic.high.saturating_sub(monotonic.low);
+        let drift = now.monotonic_ns.saturating_sub(monotonic.at).max(0) / DRIFT_DIVISOR;
+        let ns = monotonic
+            .high
+            .saturating_sub(monotonic.low)
+            .saturating_add(2 * drift);
         Some(Duration::from_nanos(u64::try_from(ns).unwrap_or(0)))
     }
 

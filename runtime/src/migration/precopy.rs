@@ -47,7 +47,7 @@ fn take(supervisor: &Arc<Supervisor>, pid: i32, departure: u64) -> Result<(), Pa
     };
     // Measure home's clocks first: the waiting body gets its clocks when it is made. The process still
     // runs, so this may take longer.
-    supervisor.recycle(supervisor.compare_clocks(0, CLOCKS_MAX)?.0);
+    supervisor.recycle(supervisor.compare_clocks(0, CLOCKS_MAX, &|_| Ok(()))?.0);
     let (mut sender, mut receiver) = postcopy::open(supervisor, opening)?;
     take_before(&mut sender, &mut receiver, |areas| {
         let (done, made) = mpsc::channel();

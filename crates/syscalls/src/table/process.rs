@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Row] = &[
     home(114, "setregid", &[Int32, Int32], "").does(Effect::ChangesView),
     home(115, "getgroups", &[Int32, OutRet(Size::Times(0, 4), 4)], ""),
     home(116, "setgroups", &[Int32, In(Size::Times(0, 4))], "").does(Effect::ChangesView),
-    special(117, "setresuid", &[Int32, Int32, Int32], "").does(Effect::ChangesView),
+    special(117, "setresuid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
     home(
         118,
         "getresuid",
@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
         &[InOutAny(bytes(4)), InOutAny(bytes(4)), Out(bytes(4))],
         "",
     ),
-    home(119, "setresgid", &[Int32, Int32, Int32], "").does(Effect::ChangesView),
+    home(119, "setresgid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
     home(
         120,
         "getresgid",

@@ -17,6 +17,9 @@ impl FdTable {
         command: Command,
     ) -> Result<Answer, Ask> {
         if self.slots.contains_key(&fd) {
+            if command != Command::Close {
+                self.unused_opens = 0;
+            }
             let answer = self.try_command(shared, fd, command);
             self.touch(shared);
             return answer.ok_or_else(Ask::default);

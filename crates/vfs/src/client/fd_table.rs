@@ -82,6 +82,8 @@ pub(super) struct FdTable {
     pub(super) last_ticket: u64,
     /// Forwarded calls in a row that have failed with EBADF.
     pub(super) bad_descriptors: u32,
+    /// Forwarded opens since a delegated descriptor was last used for more than to be closed.
+    pub(super) unused_opens: u32,
 }
 
 impl FdTable {
@@ -175,7 +177,7 @@ impl FdTable {
             fd: Some(fd),
             is_private: is_private.unwrap_or(remote.is_private),
             credit: remote.credit,
-            streams: false,
+            ..AskFile::default()
         };
         let is_due = (remote.misses >= 2 || bytes >= DATA_MAX) && remote.misses.is_power_of_two();
         Ask {

@@ -71,6 +71,8 @@ impl FdTable {
         } else {
             0
         };
+        let has_opened = call.effect == Effect::Opens && fd.is_some();
+        self.unused_opens = self.unused_opens.saturating_add(has_opened.into());
         match (call.effect, result, fd) {
             (_, Some(result), _) if RESTARTS.contains(&result) => {}
             (Effect::Closes, Some(_), _) => {
@@ -122,7 +124,7 @@ impl FdTable {
         &mut self,
         shared: &mut Shared,
         caller: &Caller,
-        (fd, is_private): (i32, bool),
+        (fd, is_private, cloexec): (i32, bool, Option<bool>),
         granted: &messages::OpenFile,
     ) -> Option<()> {
         (granted.credit == 0 || self.ids().is_ok()).then_some(())?;
@@ -148,7 +150,7 @@ impl FdTable {
         if file.inode.is_some() || file.credit.is_some() {
             self.remote.entry(fd).or_default().misses = 0;
         }
-        self.install(fd, file, None, true);
+        self.install(fd, file, cloexec, true);
         Some(())
     }
 }
@@ -252,7 +254,7 @@ impl Client {
                     // The descriptor may have been shared between the question and the call.
                     if (is_private || !asked.is_private)
                         && table
-                            .accept(shared, caller, (fd, is_private), file)
+                            .accept(shared, caller, (fd, is_private, asked.cloexec), file)
                             .is_some()
                     {
                         unused = None;

@@ -6,6 +6,9 @@ use crate::call::{O_LARGEFILE, Query};
 use crate::messages::{Ask, AskFile, Content, DelegationId, Inode, Kind, Need, Op, Want};
 use crate::path::{self, Unresolved};
 
+/// Files in a row that a process may close unused before their content stops coming with the open.
+const UNUSED_OPENS_MAX: u32 = 4;
+
 fn fails(errno: i32) -> Answer {
     Answer::Value(-i64::from(errno))
 }
@@ -19,21 +22,22 @@ pub(super) fn want(start: &[u8], path: &[u8], need: Need) -> Want {
     Want { path, need }
 }
 
-/// Asks for the open file that a forwarded lookup makes, if it makes one.
-pub(super) fn ask_for_result(query: Query) -> Ask {
-    let file = AskFile {
-        fd: None,
-        is_private: true,
-        credit: 0,
-        streams: false,
-    };
-    Ask {
-        file: matches!(query, Query::Open(_)).then_some(file),
-        ..Ask::default()
-    }
-}
-
 impl FdTable {
+    /// Asks for the open file that a forwarded lookup makes, if it makes one.
+    pub(super) fn ask_for_result(&self, query: Query) -> Ask {
+        let Query::Open(flags) = query else {
+            return Ask::default();
+        };
+        let file = AskFile {
+            only_close: self.unused_opens >= UNUSED_OPENS_MAX,
+            ..AskFile::opened(flags)
+        };
+        Ask {
+            file: Some(file),
+            ..Ask::default()
+        }
+    }
+
     /// Returns user and group id, if paths are resolved for the process.
     pub(super) fn ids(&self) -> Result<[u32; 2], Ask> {
         let ask = Ask {
@@ -41,6 +45,13 @@ impl FdTable {
             ..Ask::default()
         };
         self.view.as_ref().and_then(|view| view.ids).ok_or(ask)
+    }
+
+    /// Answers setresuid(2) or setresgid(2) if it changes nothing, as in each child of make.
+    pub(super) fn set_ids(&self, index: usize, new: [u32; 3]) -> Result<Answer, Ask> {
+        let own = self.ids()?[index];
+        let is_same = new.iter().all(|id| [own, u32::MAX].contains(id));
+        is_same.then_some(Answer::Value(0)).ok_or_else(Ask::default)
     }
 
     /// Returns the canonical path of the directory `base`.
@@ -83,7 +94,7 @@ impl FdTable {
     ) -> Result<Answer, Ask> {
         self.try_look_up(shared, caller, target, query)
             .map_err(|ask| {
-                let file = ask_for_result(query).file;
+                let file = self.ask_for_result(query).file;
                 let lacks_table = self.open.is_none() || self.has_locks;
                 let descriptors = file.is_some() && lacks_table && !self.is_changing();
                 Ask {

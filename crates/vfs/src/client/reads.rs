@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::fd_table::{FdTable, OpenFile};
-use super::{Answer, Caller, Client, Shared, Source};
+use super::{Answer, Caller, Client, Missing, Shared, Source};
 use crate::messages::{Ask, AskFile, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op};
 
 /// Content is requested in multiples of these: for a read by itself, and ahead of a sequential reader.
@@ -51,6 +51,7 @@ impl FdTable {
         if !self.slots.contains_key(&fd) {
             return Err(self.miss(fd, bytes));
         }
+        self.unused_opens = 0;
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
             .ok_or_else(|| {
@@ -61,7 +62,7 @@ impl FdTable {
                         fd: Some(fd),
                         is_private: file.is_private,
                         credit,
-                        streams: false,
+                        ..AskFile::default()
                     })
                 };
                 Ask {
@@ -106,7 +107,7 @@ impl FdTable {
                     } else {
                         start - start % BLOCK..ahead
                     };
-                    return Some(Answer::Missing { id, range, source });
+                    return Some(Answer::Missing(Missing { id, range, source }));
                 };
                 file.readahead.count(&range, caller.now, caller.rtt);
                 if window > 0 && size > KEPT_MAX {

@@ -95,10 +95,8 @@ impl FdTable {
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let credit = if writes { CREDIT_MIN } else { 0 };
         let file = AskFile {
-            fd: None,
-            is_private: true,
             credit,
-            streams: false,
+            ..AskFile::opened(flags)
         };
         let is_wanted = flags & libc::O_PATH == 0 && (caller.may_write || !writes);
         Ask {
@@ -156,8 +154,7 @@ impl FdTable {
             ask.file = Some(AskFile {
                 fd: Some(fd),
                 is_private,
-                credit: 0,
-                streams: false,
+                ..AskFile::default()
             });
         }
         if let Some(file) = &mut ask.file {

@@ -5,11 +5,13 @@
 //! opened files, such as `__pycache__`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 
-use super::{FileSystem, HostId, Server};
+use super::{FileSystem, HostId, SMALL_LISTING_MAX, Server};
+use crate::listing::Listing;
 use crate::messages::{Content, DATA_MAX, DelegationId, Inode, Kind, Need, Update, Want};
 use crate::path;
 
@@ -113,11 +115,37 @@ impl<F: FileSystem> Server<F> {
         let inside = (is_opened && is_directory).then(|| at.clone());
         // A plain directory is mostly on the way to a file; one with an ending is one of a kind.
         let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
-        self.spread(host, inside.into_iter().chain(beside).collect(), files);
+        let queue = inside.into_iter().chain(beside).collect();
+        self.spread(host, queue, files, is_opened);
+    }
+
+    /// Returns the entries of a directory in which guests may look up names, and delegates them if they are settled. A build
+    /// writes beside its sources, so one that changes is read, too, if a guest `has_opened` a file there.
+    fn entries(
+        &mut self,
+        host: HostId,
+        id: DelegationId,
+        has_opened: bool,
+    ) -> Option<Arc<Listing>> {
+        self.list(id, SMALL_LISTING_MAX);
+        self.send(host, id);
+        match &self.inode(id).filter(|inode| inode.is_executable)?.kind {
+            Kind::Directory(None) if has_opened && !self.files.is_settled(id) => {
+                self.files.list(id, SMALL_LISTING_MAX).map(Arc::new)
+            }
+            Kind::Directory(listing) => listing.clone(),
+            _ => None,
+        }
     }
 
     /// Grants up to so many `files` in the directories of `queue`, and below them.
-    fn spread(&mut self, host: HostId, mut queue: VecDeque<Vec<u8>>, files: usize) {
+    fn spread(
+        &mut self,
+        host: HostId,
+        mut queue: VecDeque<Vec<u8>>,
+        files: usize,
+        has_opened: bool,
+    ) {
         let (mut visits, mut bytes) = (
             files * VISITS_PER_FILE,
             (files as u64 * BYTES_PER_FILE).min(BYTES_MAX),
@@ -127,15 +155,8 @@ impl<F: FileSystem> Server<F> {
         {
             // Not all of `/etc`, for a program that has opened `/etc/passwd`.
             let is_deep = directory.iter().filter(|byte| **byte == b'/').count() >= 2;
-            let Some(&id) = self.by_path.get(&directory).filter(|_| is_deep) else {
-                continue;
-            };
-            self.list(id, super::SMALL_LISTING_MAX);
-            self.send(host, id);
-            let Some(inode) = self.inode(id).filter(|inode| inode.is_executable) else {
-                continue;
-            };
-            let Kind::Directory(Some(listing)) = inode.kind.clone() else {
+            let id = self.by_path.get(&directory).copied().filter(|_| is_deep);
+            let Some(listing) = id.and_then(|id| self.entries(host, id, has_opened)) else {
                 continue;
             };
             for name in listing.names().filter(|name| !name.starts_with(b".")) {
@@ -162,12 +183,8 @@ impl<F: FileSystem> Server<F> {
                 && self.prefetcher.listed.contains(ending(at))
                 && self.inode(*id).is_some_and(is_unlisted)
         };
-        let Some(id) = self.by_path.get(at).copied().filter(is_likely) else {
-            return Vec::new();
-        };
-        self.list(id, super::SMALL_LISTING_MAX);
-        self.send(host, id);
-        let Some(Kind::Directory(Some(listing))) = self.inode(id).map(|inode| &inode.kind) else {
+        let id = self.by_path.get(at).copied().filter(is_likely);
+        let Some(listing) = id.and_then(|id| self.entries(host, id, false)) else {
             return Vec::new();
         };
         let names = listing

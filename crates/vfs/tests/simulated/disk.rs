@@ -167,6 +167,11 @@ impl FileSystem for Disk {
         Some(self.now().attrs(*self.watched.get(&id)?))
     }
 
+    /// In two of three states.
+    fn is_settled(&self, _: DelegationId) -> bool {
+        !self.states.len().is_multiple_of(3)
+    }
+
     fn list(&mut self, id: DelegationId, _: usize) -> Option<Listing> {
         let Node::Directory(entries) = &self.now().0[*self.watched.get(&id)? as usize] else {
             return None;

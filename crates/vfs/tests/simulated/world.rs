@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use syscalls::effects::Effect;
 use vfs::attrs::Format;
 use vfs::call::{Call, Command, Query};
-use vfs::client::{Answer, Caller, Options, Ticket};
+use vfs::client::{Answer, Caller, Missing, Options, Ticket};
 use vfs::messages::{Ask, DeputyCall, Descriptors, Granted, Need, Op, OpenFile, Update, View};
 use vfs::{Client, Server};
 
@@ -469,7 +469,7 @@ impl World {
                 (data.len() as i64, data)
             }
             Ok(Answer::Writable) => (client.write(caller, OUTPUT, None, b"w").into(), Vec::new()),
-            Ok(Answer::Missing { id, range, .. }) => {
+            Ok(Answer::Missing(Missing { id, range, .. })) => {
                 client.fetch(caller, id, range);
                 return Ok(Thread::Reads(call));
             }
@@ -587,6 +587,10 @@ impl World {
                 });
             }
             let (number, offset) = host.deputy.files[*host.deputy.fds.get(&fd)?];
+            file.offset = asked.is_private.then_some(offset);
+            if asked.only_close {
+                return Some(file);
+            }
             let named = if let Call::Lookup { path, .. } = &call {
                 server.grant(at as u64, path, Need::Open)
             } else {
@@ -598,7 +602,6 @@ impl World {
                     server.files.now().content(number)?;
                     server.grant_open(at as u64, |disk, id| Some(disk.add(id, number)))
                 });
-            file.offset = asked.is_private.then_some(offset);
             file.inode.map(|_| file)
         });
         self.publish();

@@ -1,0 +1,122 @@
+//! Writes content that has come from home into the host's cache. Only later jobs gain by that, so it takes the time that
+//! guests leave idle, and what remains when the job has ended.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use image::process_state::mapped_files::FileIdentity;
+use node::cache::Store;
+use sys::thread::{lock, spawn};
+use vfs::client::Piece;
+
+use crate::background::STACK_BYTES;
+
+/// Most bytes that wait in memory. Further files are not kept, which only costs time.
+const WAITING_BYTES_MAX: u64 = 256 << 20;
+/// Longest time for writing after the job has ended.
+const FINISH_WITHIN: Duration = Duration::from_secs(2);
+const LOWEST_PRIORITY: u8 = 19;
+
+/// The content of one file.
+pub(crate) enum Arrived {
+    /// As guests read it.
+    Pieces(Vec<Piece>),
+    /// As guests map it.
+    Copy(FileIdentity, Arc<File>),
+}
+
+impl Arrived {
+    /// Memory that it holds only for the cache: a copy stays for the whole job anyway.
+    fn bytes(&self) -> u64 {
+        match self {
+            Arrived::Pieces(pieces) => pieces.iter().map(|piece| piece.len() as u64).sum(),
+            Arrived::Copy(..) => 0,
+        }
+    }
+
+    fn write(&self, store: &Store) {
+        match self {
+            Arrived::Pieces(pieces) => {
+                let content = Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat();
+                let digest = blake3::hash(&content);
+                store.put(digest.as_bytes(), content.len() as u64, content.as_slice());
+            }
+            // Opened again for an offset of its own.
+            Arrived::Copy(identity, copy) => {
+                if let Ok(content) = File::open(format!("/proc/self/fd/{}", copy.as_raw_fd())) {
+                    store.put(&identity.digest, identity.bytes, content);
+                }
+            }
+        }
+    }
+}
+
+/// A partition of the cache, with what waits to be written into it.
+pub(crate) struct CacheWriter {
+    pub(crate) store: Store,
+    queue: Mutex<Queue>,
+    added: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// An entry stays until it is written.
+    files: VecDeque<Arc<Arrived>>,
+    bytes: u64,
+    has_thread: bool,
+}
+
+impl CacheWriter {
+    pub(crate) fn new(store: Store) -> Arc<CacheWriter> {
+        Arc::new(CacheWriter {
+            store,
+            queue: Mutex::default(),
+            added: Condvar::new(),
+        })
+    }
+
+    pub(crate) fn add(self: &Arc<Self>, file: Arrived) {
+        let mut queue = lock(&self.queue);
+        if queue.bytes + file.bytes() > WAITING_BYTES_MAX {
+            return;
+        }
+        queue.bytes += file.bytes();
+        queue.files.push_back(Arc::new(file));
+        if !queue.has_thread {
+            let own = Arc::clone(self);
+            queue.has_thread =
+                spawn("cache-writer", STACK_BYTES, move || own.keep_writing()).is_ok();
+        }
+        self.added.notify_one();
+    }
+
+    fn keep_writing(&self) {
+        // At the usual priority it works as well.
+        let _ = sys::priority::lower(LOWEST_PRIORITY);
+        loop {
+            let waited = self
+                .added
+                .wait_while(lock(&self.queue), |queue| queue.files.is_empty());
+            let first = waited
+                .unwrap_or_else(PoisonError::into_inner)
+                .files
+                .front()
+                .cloned();
+            // Held until the lock below is released: freeing it takes long.
+            first.iter().for_each(|file| file.write(&self.store));
+            let mut queue = lock(&self.queue);
+            queue.bytes -= queue.files.pop_front().map_or(0, |file| file.bytes());
+        }
+    }
+
+    /// Writes the rest at the caller's priority: a busy host leaves no time idle.
+    pub(crate) fn finish(&self) {
+        let since = Instant::now();
+        let rest = std::mem::take(&mut lock(&self.queue).files);
+        let in_time = rest.iter().take_while(|_| since.elapsed() < FINISH_WITHIN);
+        in_time.for_each(|file| file.write(&self.store));
+    }
+}

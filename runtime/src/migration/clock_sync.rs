@@ -1,0 +1,85 @@
+//! Measures [home's clocks](super::home_clocks) before a body is made.
+
+use std::time::{Duration, Instant};
+
+use image::process_state::clocks::Clocks;
+use protocol::LaneError;
+use sys::thread::lock;
+
+use crate::forwarding::client::Link;
+use crate::forwarding::round_trip;
+use crate::supervisor::Supervisor;
+
+/// Uncertainty that is good enough, beyond the link's round trip.
+const DOUBT_MAX: Duration = Duration::from_micros(300);
+/// Longest time for measuring better while a process is stopped.
+const WORTH_MAX: Duration = Duration::from_secs(2);
+
+/// Sends the request that follows the measurement.
+type Next<'a> = &'a dyn Fn(&mut Link) -> Result<(), LaneError>;
+
+impl Supervisor {
+    /// Asks home for the time of its clocks, on a lane bound to thread `tid`, and has the `next` request sent. Returns the
+    /// lane and the time. `patience`: for how long more answers are worth their time.
+    ///
+    /// # Errors
+    /// Home cannot be asked. A body must not be made then: its clocks would be wrong by any time.
+    pub(crate) fn compare_clocks(
+        &self,
+        tid: i32,
+        patience: Duration,
+        next: Next<'_>,
+    ) -> Result<(Link, Clocks), LaneError> {
+        let ask = || {
+            let mut link = self.link(tid)?;
+            let seen = self.clocks_by(&mut link, patience, next)?;
+            Ok((link, seen))
+        };
+        ask().or_else(|error: LaneError| {
+            // A lane can be lost though home is not.
+            tracing::debug!("ask for home's clocks: {error}");
+            ask()
+        })
+    }
+
+    /// Asks until the answers are precise enough, or have taken too long. If earlier ones still are, one more suffices, and
+    /// the `next` request does not wait for it.
+    fn clocks_by(
+        &self,
+        link: &mut Link,
+        patience: Duration,
+        next: Next<'_>,
+    ) -> Result<Clocks, LaneError> {
+        let fault = protocol::fault_injection::point("clocks");
+        fault.map_err(|source| LaneError::Io {
+            doing: "asking home for the time",
+            source,
+        })?;
+        let doubt = || {
+            lock(&self.clocks)
+                .doubt(Clocks::now())
+                .unwrap_or(Duration::MAX)
+        };
+        // No answer can be more precise than the link's round trip.
+        let is_precise =
+            |link: &Link| doubt() < DOUBT_MAX + round_trip::of(link.sender.stream()) * 5 / 4;
+        let ask = |link: &mut Link, behind: Next<'_>| {
+            let trip = link.clocks(behind)?;
+            lock(&self.clocks).learn(&trip);
+            Ok::<_, LaneError>(trip.home)
+        };
+        if is_precise(link) {
+            return ask(link, next);
+        }
+        let since = Instant::now();
+        loop {
+            let seen = ask(link, &|_| Ok(()))?;
+            // On a busy node an answer may take a second. A clock that is wrong by half of that is worse than a
+            // longer pause.
+            let worth = doubt().saturating_mul(4).min(WORTH_MAX).max(patience);
+            if is_precise(link) || since.elapsed() > worth {
+                return next(link).map(|()| seen);
+            }
+        }
+    }
+}
