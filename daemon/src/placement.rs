@@ -9,7 +9,7 @@ use cluster::explanation::{Action, Decision};
 use cluster::link::Links;
 use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
-use cluster::placement::{Job, Start, place as decide};
+use cluster::placement::{Job, Start, place as decide, prefetch};
 use cluster::program::{Need, Program};
 use cluster::random::Random;
 use cluster::settings::Settings;
@@ -127,6 +127,7 @@ pub(crate) fn place(
         return Reply::Place {
             node: None,
             why: "this node's load has not been measured yet".to_owned(),
+            prefetch: None,
         };
     };
     let at_home = at_home(daemon, context);
@@ -150,7 +151,7 @@ pub(crate) fn place(
             .map(|(node, _)| *node),
     );
     let hosts = Vec::from_iter(hosts.iter().map(|(node, _)| *node));
-    let lacking = lacking(daemon, &known);
+    let lacking = lacking(daemon, &known, context);
     let start = Start {
         need: &need,
         job: Job {
@@ -172,9 +173,12 @@ pub(crate) fn place(
         now: daemon.began.elapsed(),
     };
     let decision = decide(&start, &settings, &mut *lock(&daemon.random));
-    let place = match decision.action {
-        Action::Stay => own.node,
-        Action::Go(id) => id,
+    let (place, prefetch) = match decision.action {
+        Action::Stay => (
+            own.node,
+            prefetch(&start, &settings, &mut *lock(&daemon.random)),
+        ),
+        Action::Go(id) => (id, None),
     };
     if let Some(pid) = context.pid.filter(|pid| *pid > 0) {
         let demand = Demand {
@@ -196,6 +200,7 @@ pub(crate) fn place(
     Reply::Place {
         node: (place != own.node).then(|| name(daemon, place)).flatten(),
         why,
+        prefetch: prefetch.and_then(|node| name(daemon, node)),
     }
 }
 
@@ -209,11 +214,20 @@ fn hosts(daemon: &Daemon, context: &StartContext, count: usize) -> Vec<(NodeId, 
 }
 
 /// Returns the nodes that lack only a share of a program's files, with that share.
-fn lacking(daemon: &Daemon, known: &[Known]) -> Vec<(NodeId, f64)> {
+fn lacking(daemon: &Daemon, known: &[Known], context: &StartContext) -> Vec<(NodeId, f64)> {
+    let prefetched: Vec<NodeId> = {
+        let members = lock(&daemon.members);
+        let named = context.prefetched.iter().take(known.len());
+        named
+            .filter_map(|name| Some(members.by_name(name)?.key.node_id()))
+            .collect()
+    };
     let links = lock(&daemon.links);
-    let shares = known
-        .iter()
-        .map(|known| (known.load.node, links.lacks(known.load.node)));
+    let share = |node| match prefetched.contains(&node) {
+        true => (node, 0.0),
+        false => (node, links.lacks(node)),
+    };
+    let shares = known.iter().map(|known| share(known.load.node));
     shares.filter(|(_, share)| *share < 1.0).collect()
 }
 

@@ -122,6 +122,7 @@ fn need(run: &Run, own: f64, speed: impl Fn(&str) -> f64) -> Need {
             false => Basis::Measurement,
         },
         features: Features::default(),
+        untried: if run.away.is_empty() { cpu } else { 0.0 },
     }
 }
 

@@ -77,7 +77,7 @@ fn typical_work_takes_few_round_trips() {
         ("true", 20),
         ("sha256sum large", 60),
         ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
-        ("gcc -c small.c", 400),
+        ("gcc -c small.c", 200),
     ] {
         let count = round_trips(&pair, command);
         eprintln!("{command}: {count} round trips");
@@ -115,6 +115,34 @@ fn the_report_counts_the_waits_of_children() {
         .split_once(" umask ")
         .and_then(|(_, rest)| rest.split_once(" s (")?.0.parse::<f64>().ok());
     assert!(seconds.is_some_and(|seconds| seconds >= 1.1), "{report}");
+}
+
+/// Copying the compiler would take half a minute, which no young job invests. The prefetch shows that the host has it.
+#[test]
+fn a_build_finds_out_that_a_host_behind_a_narrow_link_has_its_compiler() {
+    let Some(pair) = pair(Shape::new(2.0, 10.0), false) else {
+        return;
+    };
+    let script = r#"for n in $(seq 300); do echo "int f$n(int x) { while (x > $n) x = x * x % 97; return x; }"; done > a.c
+        round='for n in 1 2 3 4; do gcc -O2 -S -o $n.s a.c & done; wait'
+        mosexec --best -v -- sh -c "for r in \$(seq 10); do $round; ! grep -q 'placed on far' said || break; done" 2> said
+        cat said"#;
+    let said = sh(&pair, script);
+    assert!(said.contains("is placed on far"), "{said}");
+}
+
+#[test]
+fn headers_are_prefetched_in_a_directory_that_changes() {
+    let Some(pair) = pair(Shape::new(20.0, 1000.0), false) else {
+        return;
+    };
+    sh(
+        &pair,
+        "for n in $(seq 60); do echo $n > $n.h; done; sleep 1.1",
+    );
+    let reads = r#"perl -e 'for (1 .. 60) { open F, ">$_.o" if $_ % 10 == 1; open F, "$_.h" }'"#;
+    let more = round_trips(&pair, reads).saturating_sub(round_trips(&pair, "perl -e 1"));
+    assert!(more < 55, "{more} round trips more than for the start");
 }
 
 #[test]

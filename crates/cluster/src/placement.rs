@@ -51,15 +51,18 @@ impl Job<'_> {
         if !self.hosts.contains(&node) {
             invested += route.starting_runtime();
         }
-        // Where caches fill too slowly, a program that needs them is fetched home.
-        let risked = match route.cold_round_trips() {
-            Some(_) => 0.0,
-            None => {
-                settings.trial + distance::moving(need.memory.min(EARLY_MEMORY), Some(*route), None)
+        // Where caches fill too slowly, a program that needs them is fetched home. Once it has run on a host, home has its
+        // history, and fills them in one go.
+        let trial = match route.cold_round_trips() {
+            None if need.basis != Basis::Measurement => {
+                // Pages of files do not move.
+                let memory = need.memory.saturating_sub(need.files).min(EARLY_MEMORY);
+                settings.trial + distance::moving(memory, Some(*route), None)
             }
+            _ => 0.0,
         };
-        (invested - settings.investment * self.age).max(0.0)
-            + (risked - settings.risk * self.age).max(0.0)
+        let granted = (settings.risk * self.age).max(settings.investment * need.untried);
+        (invested - settings.investment * self.age).max(0.0) + (trial - granted).max(0.0)
     }
 
     /// Seconds by which a program may be done later elsewhere. While the job keeps home's cores busy without it, its
@@ -199,6 +202,23 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     }
 }
 
+/// For a program that stays at home: returns a node on which its next runs would start if the job's runtime and the
+/// program's files were there. Sending those makes no program wait, so it only has to be worth home's CPU time.
+pub fn prefetch(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> Option<NodeId> {
+    let job = start.job;
+    (distance::prefetching(start.need.files) <= settings.investment * job.age).then_some(())?;
+    let warm = &Vec::from_iter(start.known.iter().map(|known| known.load.node));
+    let prepared = Start {
+        job: Job { warm, ..job },
+        ..*start
+    };
+    let Action::Go(node) = place(&prepared, settings, random).action else {
+        return None;
+    };
+    let is_prepared = job.hosts.contains(&node) && job.lacking.contains(&(node, 0.0));
+    (!is_prepared && !job.warm.contains(&node)).then_some(node)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -281,6 +301,11 @@ mod tests {
 
     /// Decides for a program whose job has `at_home` others on home's only core, with an idle node behind `link`.
     fn over(link: Link, need: &Need, job: Job<'_>) -> Why {
+        both(link, need, job).0
+    }
+
+    /// The same, with the node to which its files are prefetched.
+    fn both(link: Link, need: &Need, job: Job<'_>) -> (Why, Option<NodeId>) {
         let start = Start {
             need,
             job,
@@ -292,7 +317,11 @@ mod tests {
             nodes: 2,
             now: NOW,
         };
-        place(&start, &Settings::default(), &mut Random::new(1)).why
+        let (settings, random) = (&Settings::default(), &mut Random::new(1));
+        (
+            place(&start, settings, random).why,
+            prefetch(&start, settings, random),
+        )
     }
 
     fn aged(age: f64) -> Job<'static> {
@@ -369,6 +398,33 @@ mod tests {
             ),
             Why::Sooner
         );
+    }
+
+    #[test]
+    fn a_build_reaches_a_host_behind_a_wan_by_a_prefetch_and_one_trial() {
+        let (wan, node) = (Link::new(20.0, 100.0), NodeId(2));
+        let mut need = Need {
+            cpu: 0.2,
+            traffic: Traffic::of_round_trips(50.0),
+            memory: 46 * MIB,
+            files: 45 * MIB,
+            ..cc1()
+        };
+        assert_eq!(both(wan, &need, aged(0.1)), (Why::TooFar, None));
+        assert_eq!(both(wan, &need, aged(1.0)), (Why::TooFar, Some(node)));
+        let prepared = Job {
+            hosts: &[node],
+            lacking: &[(node, 0.0)],
+            ..aged(1.0)
+        };
+        assert_eq!(both(wan, &need, prepared), (Why::TooFar, None));
+        need.untried = 6.0;
+        assert_eq!(over(wan, &need, prepared), Why::Sooner);
+        (need.untried, need.basis) = (0.0, Basis::Measurement);
+        assert_eq!(over(wan, &need, prepared), Why::Sooner);
+        // Nothing is sent for a program that would lose there anyway.
+        need.traffic = Traffic::of_round_trips(800.0);
+        assert_eq!(both(wan, &need, aged(60.0)), (Why::TooFar, None));
     }
 
     #[test]

@@ -107,6 +107,8 @@ pub struct Need {
     pub features: Features,
     /// Source of these figures.
     pub basis: Basis,
+    /// CPU time in seconds that its runs have used at home since one was on a host. It is not stored.
+    pub untried: f64,
 }
 
 impl Need {
@@ -147,6 +149,10 @@ impl Need {
                 .max(self.memory - self.memory / 8 + run.memory / 8),
             traffic,
             basis: self.basis.max(run.basis),
+            untried: match run.untried > 0.0 {
+                true => self.untried + run.untried,
+                false => 0.0,
+            },
             ..run
         }
     }
@@ -268,7 +274,7 @@ impl Learned {
                 },
                 files: entry.files,
                 basis: entry.basis,
-                features: Features::default(),
+                ..Need::default()
             };
             if need.is_sane() {
                 learned.runs += 1;

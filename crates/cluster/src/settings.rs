@@ -17,7 +17,7 @@ pub struct Settings {
     /// one that ends later there but lets the job's others end sooner.
     pub risk: f64,
     /// Share of that time that may be invested in a host: in starting the job's runtime, and in copying a program's
-    /// files. Later programs gain by it.
+    /// files. Later programs gain by it. The same share of a program's CPU time at home may go into its first trial.
     pub investment: f64,
     /// Seconds that a program loses before a wrong placement is noticed and undone.
     pub trial: f64,

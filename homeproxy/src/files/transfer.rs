@@ -34,13 +34,24 @@ pub(crate) struct FilesAhead(Mutex<HashMap<u64, Ahead>>);
 struct Ahead {
     to: Arc<Host>,
     files: Vec<(FileIdentity, Arc<File>)>,
-    /// Notified of every request; closed when the host has all.
-    news: mpsc::Sender<()>,
+    news: mpsc::Sender<Progress>,
+}
+
+enum Progress {
+    /// The host has asked for a part.
+    Part,
+    /// It has all files, of which it has copied so many bytes.
+    Done(u64),
 }
 
 impl FilesAhead {
-    /// Sends `files` to `to`, and waits until it has them.
-    pub(crate) fn send(&self, number: u64, files: Vec<(FileIdentity, Arc<File>)>, to: &Arc<Host>) {
+    /// Sends `files` to `to`, and waits until it has them. Returns the bytes that it has lacked; `None` after a failure.
+    pub(crate) fn send(
+        &self,
+        number: u64,
+        files: Vec<(FileIdentity, Arc<File>)>,
+        to: &Arc<Host>,
+    ) -> Option<u64> {
         let (news, heard) = mpsc::channel();
         let ahead = Ahead {
             to: Arc::clone(to),
@@ -50,15 +61,17 @@ impl FilesAhead {
         lock(&self.0).insert(number, ahead);
         to.tell(&ToHost::Files { number });
         let mut last = Instant::now();
-        loop {
+        let copied = loop {
             match heard.recv_timeout(LOOK_INTERVAL) {
-                Ok(()) => last = Instant::now(),
+                Ok(Progress::Part) => last = Instant::now(),
+                Ok(Progress::Done(bytes)) => break Some(bytes),
                 Err(RecvTimeoutError::Timeout)
                     if last.elapsed() < SILENCE_MAX && to.check().is_ok() => {}
-                Err(_) => break,
+                Err(_) => break None,
             }
-        }
+        };
         lock(&self.0).remove(&number);
+        copied
     }
 
     /// Serves the lane that `host` has opened by `request` for the files with this number, until it
@@ -99,6 +112,7 @@ impl FilesAhead {
                         "{count} files have gone ahead to node {}, {fetched} parts of them copied",
                         host.name
                     );
+                    let _ = news.send(Progress::Done(fetched * u64::from(PART_BYTES_MAX)));
                     return Ok(());
                 }
                 frame => frame?,
@@ -109,7 +123,7 @@ impl FilesAhead {
             };
             parts::send(&frame, find, &mut sender)?;
             // Fails if the caller does not wait any more.
-            let _ = news.send(());
+            let _ = news.send(Progress::Part);
         }
         Err(PagesError::Malformed("more parts of files than there are"))
     }

@@ -122,6 +122,9 @@ impl Server<'_> {
         let wire = joined(&mut parts, frame.payload);
         let call = WireCall::parse(wire)?;
         let ask = self.ask.take();
+        if ask.is_some_and(|ask| ask.updates) {
+            thread.deputy.traffic.add_miss();
+        }
         thread.deputy.call_counts.add(call.nr);
         self.meter.call(&call, thread.tid);
         if let Some(result) = getppid::answer(&thread.deputy, &call) {

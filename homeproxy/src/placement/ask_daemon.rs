@@ -13,6 +13,7 @@ use sys::thread::lock;
 use crate::hosts::nodes::Nodes;
 use crate::hosts::{Host, launch};
 use crate::job::Job;
+use crate::placement::prefetch;
 
 /// Longest wait for the daemon: the job is stopped meanwhile.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -39,7 +40,15 @@ pub(crate) fn host(job: &Arc<Job>, pid: i32) -> Result<Arc<Host>, String> {
         pid: Some(pid),
         ..context(job, &executable)
     };
-    let (name, why) = ask(&executable, arguments, &job.setup, context)?;
+    let (name, why) = ask(&executable, arguments, &job.setup, context).map_err(|stays| {
+        if let Some(node) = stays
+            .prefetch
+            .and_then(|name| job.hosts.nodes.find(&name).ok())
+        {
+            prefetch::start(job, node, &executable);
+        }
+        stays.why
+    })?;
     let host = launch::ready_within(job, job.hosts.nodes.find(&name)?, START_TIMEOUT)?;
     job.narrator
         .say_of(pid, || format!("is placed on {name}: {why}"));
@@ -65,6 +74,12 @@ fn context(job: &Job, executable: &Path) -> StartContext {
                 )
             })
             .collect(),
+        prefetched: Vec::from_iter(
+            job.prefetches
+                .done(executable)
+                .into_iter()
+                .map(|node| job.hosts.nodes.name(node)),
+        ),
     }
 }
 
@@ -82,7 +97,8 @@ pub(crate) fn best(job: &Job, pid: i32) -> u32 {
         context(job, &executable),
     );
     place
-        .and_then(|(name, _)| job.hosts.nodes.find(&name))
+        .ok()
+        .and_then(|(name, _)| job.hosts.nodes.find(&name).ok())
         .unwrap_or(HOME_NODE)
 }
 
@@ -98,6 +114,7 @@ pub(crate) fn first(job_setup: &Setup, nodes: &Nodes) -> (u32, String) {
         ..StartContext::default()
     };
     let place = ask(&executable(name), arguments, job_setup, context);
+    let place = place.map_err(|stays| stays.why);
     let place = place.and_then(|(name, why)| Ok((nodes.find(&name)?, why)));
     place.unwrap_or_else(|why| (HOME_NODE, why))
 }
@@ -121,13 +138,20 @@ fn executable(name: &str) -> PathBuf {
     fs::canonicalize(&file).unwrap_or(file)
 }
 
-/// The name of the node and the reason for it; the reason alone if that is home.
+/// The decision for home.
+struct Stays {
+    why: String,
+    /// Name of a node to which the program's files are to be sent.
+    prefetch: Option<String>,
+}
+
+/// Returns the name of the node and the reason for it.
 fn ask(
     executable: &Path,
     arguments: Vec<String>,
     setup: &Setup,
     context: StartContext,
-) -> Result<(String, String), String> {
+) -> Result<(String, String), Stays> {
     let request = Request::Place {
         executable: executable.to_string_lossy().into_owned(),
         arguments,
@@ -136,15 +160,17 @@ fn ask(
         context,
     };
     let reply = Client::connect().and_then(|client| client.within(ANSWER_TIMEOUT)?.ask(&request));
-    match reply {
+    let (why, prefetch) = match reply {
         Ok(Reply::Place {
             node: Some(name),
             why,
-        }) => Ok((name, why)),
-        Ok(Reply::Place { node: None, why }) => Err(why),
-        Ok(_) => Err("unexpected reply from the node daemon".to_owned()),
-        Err(error) => Err(format!("{error:#}")),
-    }
+            ..
+        }) => return Ok((name, why)),
+        Ok(Reply::Place { why, prefetch, .. }) => (why, prefetch),
+        Ok(_) => ("unexpected reply from the node daemon".to_owned(), None),
+        Err(error) => (format!("{error:#}"), None),
+    };
+    Err(Stays { why, prefetch })
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::deputy::Deputy;
 use crate::placement::ask_daemon;
+use crate::placement::prefetch::Prefetches;
 
 /// Most runs that wait to be reported. Further ones are dropped, and the daemon does not learn of
 /// them.
@@ -60,6 +61,8 @@ pub(crate) struct End<'a> {
     pub(crate) deputy: Option<&'a Deputy>,
     /// Size of its mapped files in bytes.
     pub(crate) files: u64,
+    /// Files that were sent to hosts before their programs.
+    pub(crate) prefetches: &'a Prefetches,
     /// Names of nodes.
     pub(crate) name: &'a dyn Fn(u32) -> String,
 }
@@ -179,9 +182,12 @@ impl Needs {
                 .map(|(node, ns)| ((end.name)(*node), seconds(*ns)))
                 .collect(),
             memory: peak_bytes.max(run.peak_bytes),
-            traffic: run.estimate + run.traffic + last.traffic,
+            traffic: run.estimate + run.traffic + last.recurring(),
             files: end.files,
-            copied: end.deputy.is_some_and(is_first).then_some(last.copied),
+            copied: end
+                .deputy
+                .filter(|deputy| is_first(deputy))
+                .map(|deputy| last.copied + end.prefetches.lacked(&executable, deputy.host.node)),
             ended_at: end.deputy.map(|deputy| (end.name)(deputy.host.node)),
         });
     }

@@ -10,6 +10,8 @@ use sys::thread::lock;
 
 /// Requests after which a lane's bytes are counted, which takes a system call. Young lanes are counted each time.
 const COUNT_EVERY: u64 = 16;
+/// Most misses that are taken for those of a cold cache. A program with more may look up other paths each time.
+const SPARED_MAX: u32 = 200;
 
 /// Traffic of one program on one host.
 #[derive(Debug, Default)]
@@ -21,6 +23,19 @@ pub(crate) struct Totals {
     pub(crate) traffic: Traffic,
     /// Bytes of mapped files that the host has copied.
     pub(crate) copied: u64,
+    /// Round trips for lookups that the host's cache has missed.
+    misses: u32,
+}
+
+impl Totals {
+    /// Returns the traffic that is to be expected of the next run, whose history spares it the first misses.
+    pub(crate) fn recurring(&self) -> Traffic {
+        Traffic {
+            round_trips: (self.traffic.round_trips - f64::from(self.misses.min(SPARED_MAX)))
+                .max(0.0),
+            ..self.traffic
+        }
+    }
 }
 
 impl GuestTraffic {
@@ -29,6 +44,12 @@ impl GuestTraffic {
         let traffic = &mut lock(&self.0).traffic;
         traffic.outbound += outbound as f64;
         traffic.inbound += inbound as f64;
+    }
+
+    /// Counts a lookup that has asked for delegations.
+    pub(crate) fn add_miss(&self) {
+        let misses = &mut lock(&self.0).misses;
+        *misses = misses.saturating_add(1);
     }
 
     pub(crate) fn totals(&self) -> Totals {

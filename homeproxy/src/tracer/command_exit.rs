@@ -80,9 +80,11 @@ impl Tracer {
             pid,
             deputy: None,
             files: mapped_bytes(pid),
+            prefetches: &self.job.prefetches,
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ends_here(&end, cpu, peak_bytes);
+        self.job.prefetches.note(pid, cpu);
     }
 
     /// Keeps the killed command stopped, and notifies its body of the signal.

@@ -152,6 +152,7 @@ impl Tracer {
             pid,
             deputy: deputy.map(|thread| &*thread.deputy),
             files: mapped.map(|(file, _)| file.bytes).sum(),
+            prefetches: &self.job.prefetches,
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ended_away(&end);

@@ -285,7 +285,7 @@ impl Tracer {
         let old = &returned.deputy;
         self.job.journal.computed(old.host.node, image.spent);
         old.proc_files.continue_at_home(old.pidfd.as_fd());
-        let traffic = old.traffic.totals().traffic;
+        let traffic = old.traffic.totals().recurring();
         self.needs.left(pid, old.host.node, image.spent, traffic);
         let before_bytes = page_runs::bytes(&image.before);
         let bytes = returned.pages.len() as u64 + image.later_bytes() + before_bytes;

@@ -70,7 +70,7 @@ impl Tracer {
         if let (Ok(limits), Ok(right)) = (rlimits::of(pid), Right::of_process(pid)) {
             (image.limits, image.lock_right) = (limits, right);
         }
-        let traffic = old.traffic.totals().traffic;
+        let traffic = old.traffic.totals().recurring();
         self.needs.left(pid, old.host.node, image.spent, traffic);
         self.job.journal.computed(old.host.node, image.spent);
         self.job.accounts.passes_on(&mut image);

@@ -137,6 +137,7 @@ impl Habit {
             home: home as u32,
             program: self.program,
             need: Need {
+                untried: 0.0,
                 cpu: (self.cpu * random.around_one(0.5)).clamp(0.002, 1000.0),
                 memory: (self.memory * random.random_range(0.7..1.3)) as u64,
                 traffic: Traffic::of_round_trips(self.calls),

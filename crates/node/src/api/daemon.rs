@@ -142,6 +142,9 @@ pub struct StartContext {
     pub age: f64,
     /// Names of the nodes on which the job's runtime has been started, each with whether it has this executable's files.
     pub hosts: Vec<(String, bool)>,
+    /// Those of them to which the files have been prefetched.
+    #[serde(default)]
+    pub prefetched: Vec<String>,
 }
 
 /// A run of a program, which has ended.
@@ -185,6 +188,9 @@ pub enum Reply {
         node: Option<String>,
         /// The reason and the figures that led to it.
         why: String,
+        /// Name of a node to which the program's files are to be sent, for its next runs.
+        #[serde(default)]
+        prefetch: Option<String>,
     },
     /// To [`Request::Why`]: the decision in words; `None`: nothing is known of the process.
     Why(Option<String>),

@@ -6,8 +6,9 @@ use cluster::link::Traffic;
 /// Mean size from which reads are taken to be sequential, in bytes, and how many of those share a round trip.
 const SEQUENTIAL_BYTES: f64 = 4096.0;
 const READ_AHEAD: f64 = 16.0;
-/// Reads that are not taken to be sequential whatever their size: those of a program's start.
-const FIRST_READS: f64 = 200.0;
+/// Reads and writes of a program's start are mostly for files, which its host caches: so many, and their round trips.
+const FIRST_CALLS: f64 = 200.0;
+const FIRST_ROUND_TRIPS: f64 = 10.0;
 /// Descriptors below this one are examined for files that are being read.
 const STREAMS_END: u32 = 8;
 /// Calls that the kernel serves in a clock tick of system time, such as stat and open.
@@ -56,10 +57,11 @@ fn counted(io: &str, streamed: f64) -> Traffic {
     let (outbound, mut reads) = (count("rchar:"), count("syscr:"));
     if outbound >= reads * SEQUENTIAL_BYTES {
         let others = reads * (1.0 - streamed / outbound.max(1.0)).max(0.0);
-        reads = reads.min(others.min(FIRST_READS) + reads / READ_AHEAD);
+        reads = reads.min(others.min(FIRST_CALLS) + reads / READ_AHEAD);
     }
+    let calls = reads + count("syscw:");
     Traffic {
-        round_trips: reads + count("syscw:"),
+        round_trips: calls.min(FIRST_ROUND_TRIPS) + (calls - FIRST_CALLS).max(0.0),
         outbound,
         inbound: count("wchar:"),
     }
@@ -94,12 +96,12 @@ mod tests {
         };
         assert_eq!(
             (io(1600, 0.0).round_trips, io(1600, 0.0).inbound),
-            (1604.0, 20.0)
+            (1414.0, 20.0)
         );
-        assert_eq!(io(1600 * 8192, 0.0).round_trips, 304.0);
+        assert_eq!(io(1600 * 8192, 0.0).round_trips, 114.0);
         let streamed =
             read_of("pos:\t13107200\nflags:\t0104000\n") + read_of("pos:\t9\nflags:\t0100001\n");
-        assert_eq!(io(1600 * 8192, streamed).round_trips, 104.0);
+        assert_eq!(io(1600 * 8192, streamed).round_trips, 10.0);
         assert_eq!(counted("syscr: x", 0.0), Traffic::default());
     }
 
