@@ -32,7 +32,7 @@ use crate::migration::postcopy_in::Arrivals;
 use crate::migration::precopy_in::Approaches;
 use crate::migration::precopy_out::Precopies;
 use crate::pending_signals::SignalWatch;
-use crate::placement::prefetch::Prefetches;
+use crate::placement::program_files::ProgramFiles;
 use crate::procfs::Procfs;
 use crate::tracer::debuggers;
 
@@ -79,8 +79,8 @@ pub(crate) struct Job {
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
     /// Mapped files that are copied to a host before their process.
     pub(crate) files_ahead: FilesAhead,
-    /// The same for programs that are yet to start.
-    pub(crate) prefetches: Prefetches,
+    /// Files that its programs have mapped, for hosts on which they are yet to start.
+    pub(crate) program_files: ProgramFiles,
 
     /// Number of the last migration to a host.
     placements: AtomicU64,
@@ -148,7 +148,7 @@ impl Job {
             cache,
             confined,
             files_ahead: FilesAhead::default(),
-            prefetches: Prefetches::default(),
+            program_files: ProgramFiles::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
             inherited: Inherited::of(setup.target),

@@ -2,6 +2,7 @@
 
 pub(crate) mod ask_daemon;
 pub(crate) mod prefetch;
+pub(crate) mod program_files;
 pub(crate) mod program_usage;
 pub(crate) mod sharing;
 pub(crate) mod traffic;

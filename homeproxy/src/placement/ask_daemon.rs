@@ -75,7 +75,7 @@ fn context(job: &Job, executable: &Path) -> StartContext {
             })
             .collect(),
         prefetched: Vec::from_iter(
-            job.prefetches
+            job.program_files
                 .done(executable)
                 .into_iter()
                 .map(|node| job.hosts.nodes.name(node)),

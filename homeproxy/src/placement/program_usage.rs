@@ -17,7 +17,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::deputy::Deputy;
 use crate::placement::ask_daemon;
-use crate::placement::prefetch::Prefetches;
+use crate::placement::program_files::ProgramFiles;
 
 /// Most runs that wait to be reported. Further ones are dropped, and the daemon does not learn of
 /// them.
@@ -62,7 +62,7 @@ pub(crate) struct End<'a> {
     /// Size of its mapped files in bytes.
     pub(crate) files: u64,
     /// Files that were sent to hosts before their programs.
-    pub(crate) prefetches: &'a Prefetches,
+    pub(crate) program_files: &'a ProgramFiles,
     /// Names of nodes.
     pub(crate) name: &'a dyn Fn(u32) -> String,
 }
@@ -184,10 +184,9 @@ impl Needs {
             memory: peak_bytes.max(run.peak_bytes),
             traffic: run.estimate + run.traffic + last.recurring(),
             files: end.files,
-            copied: end
-                .deputy
-                .filter(|deputy| is_first(deputy))
-                .map(|deputy| last.copied + end.prefetches.lacked(&executable, deputy.host.node)),
+            copied: end.deputy.filter(|deputy| is_first(deputy)).map(|deputy| {
+                last.copied + end.program_files.lacked(&executable, deputy.host.node)
+            }),
             ended_at: end.deputy.map(|deputy| (end.name)(deputy.host.node)),
         });
     }

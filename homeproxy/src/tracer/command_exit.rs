@@ -80,11 +80,11 @@ impl Tracer {
             pid,
             deputy: None,
             files: mapped_bytes(pid),
-            prefetches: &self.job.prefetches,
+            program_files: &self.job.program_files,
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ends_here(&end, cpu, peak_bytes);
-        self.job.prefetches.note(pid, cpu);
+        self.job.program_files.note(pid, cpu);
     }
 
     /// Keeps the killed command stopped, and notifies its body of the signal.

@@ -152,7 +152,7 @@ impl Tracer {
             pid,
             deputy: deputy.map(|thread| &*thread.deputy),
             files: mapped.map(|(file, _)| file.bytes).sum(),
-            prefetches: &self.job.prefetches,
+            program_files: &self.job.program_files,
             name: &|node| self.job.hosts.nodes.name(node),
         };
         self.needs.ended_away(&end);
