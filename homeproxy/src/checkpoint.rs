@@ -1,9 +1,9 @@
 //! Checkpoints: a process and its descendants are written to a file, wherever they run.
 //!
-//! Those on a host migrate home for it, and back. Each kind of open file has a module that saves it and
-//! makes it again.
+//! Each kind of open file has a module that saves it and makes it again.
 
 pub(crate) mod descriptors;
+pub(crate) mod guests;
 mod home_state;
 pub(crate) mod origin;
 pub(crate) mod periodic;
@@ -11,6 +11,7 @@ mod pipes;
 mod regular_files;
 pub(crate) mod reopen;
 mod sockets;
+pub(crate) mod spool;
 pub(crate) mod take;
 mod write;
 

@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
 use crate::accounting::call_counts::CallCounts;
+use crate::checkpoint::spool::Intake;
 use crate::delegations::replay::Replay;
 use crate::delegations::write_errors::WriteErrors;
 use crate::hosts::host::Host;
@@ -94,6 +95,8 @@ pub(crate) struct Deputy {
     pub(crate) image: Mutex<Option<Arc<Captured>>>,
     /// What it continues from if its host is lost.
     pub(crate) recovery: Recovery,
+    /// Where the pages of its next image go, while it is recalled for a checkpoint.
+    pub(crate) intake: Mutex<Weak<Intake>>,
     /// Memory retained until the body has all of it.
     pub(crate) kept: Kept,
     /// Whether it has been forked and its host has bound no lane to it yet: its body may not exist.
@@ -182,6 +185,7 @@ impl Deputy {
             parent: 0.into(),
             image: Mutex::default(),
             recovery: Recovery::default(),
+            intake: Mutex::default(),
             kept: Kept::default(),
             lacks_body: false.into(),
             has_begun: false.into(),

@@ -40,6 +40,7 @@ mod recall;
 mod recover;
 mod refused_instructions;
 mod restart;
+mod saved_guests;
 mod send_back;
 mod signal_delivery;
 mod snapshots;

@@ -168,18 +168,25 @@ impl Accounts {
         account.tell(image);
     }
 
-    /// Adds the time used elsewhere to the image of a process at home, for a checkpoint. Returns that of the children
+    /// Adds the time used on other nodes to the image of a process, for a checkpoint. Returns that of the children
     /// that it has waited for.
-    pub(crate) fn saved(&self, image: &mut Image) -> CpuTime {
+    pub(crate) fn saved(&self, image: &mut Image, is_guest: bool) -> CpuTime {
         let mut of = lock(&self.of);
         settle(&mut of, image.pid);
         let Some(account) = of.get(&image.pid) else {
             return CpuTime::default();
         };
-        image.spent = image.spent.plus(account.own.elsewhere);
+        let missing = |share: Share| {
+            if is_guest {
+                share.all()
+            } else {
+                share.elsewhere
+            }
+        };
+        image.spent = image.spent.plus(missing(account.own));
         for thread in &mut image.threads {
             let share = account.threads.get(&thread.tid).copied();
-            thread.spent = thread.spent.plus(share.unwrap_or_default().elsewhere);
+            thread.spent = thread.spent.plus(missing(share.unwrap_or_default()));
         }
         account.children
     }

@@ -131,7 +131,7 @@ pub(super) fn credentials(pid: i32) -> io::Result<[String; 2]> {
 ///
 /// # Errors
 /// The state that a restart could not restore, in words.
-pub(super) fn of(image: Image, kin: Kin, stat: &Stat) -> anyhow::Result<Process> {
+pub(super) fn of(image: Image, timers: Timers, kin: Kin, stat: &Stat) -> anyhow::Result<Process> {
     let pid = kin.pid;
     let text = |name: &str| sys::proc_text::read(format!("/proc/{pid}/{name}"));
     let status = text("status")?;
@@ -174,7 +174,7 @@ pub(super) fn of(image: Image, kin: Kin, stat: &Stat) -> anyhow::Result<Process>
         personality: u32::from_str_radix(text("personality")?.trim(), 16)?,
         no_new_privileges: status_field(&status, "NoNewPrivs:") == Some("1"),
         limits: limits.collect::<io::Result<_>>()?,
-        timers: Timers::of(pid)?,
+        timers,
         children_spent: stat.children_spent,
         names: names.collect::<io::Result<_>>()?,
         descriptors: Vec::new(),

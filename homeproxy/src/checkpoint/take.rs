@@ -1,4 +1,4 @@
-//! Writes processes, all of which are stopped at home, into the file of a checkpoint.
+//! Writes processes, all of which are stopped, into the file of a checkpoint.
 //!
 //! Their memory goes there piece by piece: the home proxy holds no copy of it.
 
@@ -11,7 +11,7 @@ use image::capture::maps::{self, Line};
 use image::capture::{self, Behind, StoppedThread, Surroundings, Unidentified};
 use image::checkpoint::file::Writer;
 use image::checkpoint::read::kernel;
-use image::checkpoint::schema::{Checkpoint, Process, Zombie};
+use image::checkpoint::schema::{Checkpoint, Process, Timers, Zombie};
 use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::{self, Place};
 use image::process_state::protection_keys::Keys;
@@ -20,10 +20,12 @@ use image::process_state::vdso::Vdso;
 use image::schema::FIRST_AT_HOME;
 
 use super::descriptors::OpenFiles;
+use super::guests::{Guest, Numbers};
 use super::home_state::{self, Outer, Stat};
 use super::link_to;
 use super::origin::Origin;
 use super::regular_files::Use;
+use super::spool::Spool;
 use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
 
@@ -31,10 +33,17 @@ use crate::job::Job;
 pub(crate) struct Members {
     /// The process that was asked for.
     pub(crate) first: i32,
-    /// The threads of each, its leader first.
-    pub(crate) threads: BTreeMap<i32, Vec<StoppedThread>>,
+    /// All of them, by pid.
+    pub(crate) stopped: BTreeMap<i32, Stopped>,
     /// Further processes of the job.
     pub(crate) others: Vec<i32>,
+}
+
+/// A process of a checkpoint.
+pub(crate) enum Stopped {
+    /// Its threads, the leader first.
+    AtHome(Vec<StoppedThread>),
+    Guest(Box<Guest>),
 }
 
 /// What is collected from all processes.
@@ -49,9 +58,10 @@ struct Taking<'a> {
     shared: Group,
     /// Devices of that memory, by its inodes, which images use as its numbers.
     devices: HashMap<u64, (u32, u32)>,
+    numbers: Numbers,
 }
 
-/// Writes a checkpoint of `members` into the empty `file`. Returns the files that they write.
+/// Writes a checkpoint of `members` into the file of `spool`, which has the pages of guests. Returns the files that they write.
 ///
 /// # Errors
 /// Why there is none. An [`image::ImageError`] in it may be the end of a thread, which is not reported again.
@@ -59,7 +69,7 @@ pub(crate) fn take(
     job: &Job,
     origin: &Origin,
     members: &Members,
-    file: &File,
+    spool: &Spool,
 ) -> anyhow::Result<Vec<File>> {
     let clocks = Clocks::now();
     let order = in_order(members)?;
@@ -72,6 +82,7 @@ pub(crate) fn take(
         zombies: Vec::new(),
         shared: Group::default(),
         devices: HashMap::new(),
+        numbers: Numbers::default(),
     };
     let mut processes = Vec::new();
     for (pid, stat) in &order {
@@ -82,14 +93,17 @@ pub(crate) fn take(
         });
     }
     let Taking { open, zombies, .. } = taking;
-    let (mut writer, mut outputs) = (Writer::new(file)?, Vec::new());
+    let (mut writer, mut outputs) = (Writer::after(&spool.file, spool.close())?, Vec::new());
     let pipes = open.pipes.save(&mut writer)?;
     let sockets = open.sockets.save(&mut writer)?;
     let files = open.files.save(&mut writer, &mut outputs)?;
     for process in &mut processes {
-        process.pages = writer
-            .append_pages(&mut process.image)
-            .context("write its memory")?;
+        process.pages = match &members.stopped[&process.kin.pid] {
+            Stopped::Guest(guest) => guest.pages,
+            Stopped::AtHome(_) => writer
+                .append_pages(&mut process.image)
+                .context("write its memory")?,
+        };
     }
     writer.finish(&Checkpoint {
         features: sys::processor::features(),
@@ -111,14 +125,14 @@ pub(crate) fn take(
 fn in_order(members: &Members) -> anyhow::Result<Vec<(i32, Stat)>> {
     let stat = |pid: &i32| Ok((*pid, Stat::of(*pid)?));
     let mut rest: Vec<(i32, Stat)> = members
-        .threads
+        .stopped
         .keys()
         .map(stat)
         .collect::<anyhow::Result<_>>()?;
     let mut order: Vec<_> = rest
         .extract_if(.., |(pid, _)| *pid == members.first)
         .collect();
-    order.extend(rest.extract_if(.., |(_, stat)| !members.threads.contains_key(&stat.parent)));
+    order.extend(rest.extract_if(.., |(_, stat)| !members.stopped.contains_key(&stat.parent)));
     let mut next = 0;
     while let Some((parent, _)) = order.get(next).copied() {
         order.extend(rest.extract_if(.., |(_, stat)| stat.parent == parent));
@@ -129,8 +143,8 @@ fn in_order(members: &Members) -> anyhow::Result<Vec<(i32, Stat)>> {
 
 impl Taking<'_> {
     fn process(&mut self, pid: i32, stat: &Stat) -> anyhow::Result<Process> {
-        let Members { first, threads, .. } = self.members;
-        let has_parent = pid != *first && threads.contains_key(&stat.parent);
+        let Members { first, stopped, .. } = self.members;
+        let has_parent = pid != *first && stopped.contains_key(&stat.parent);
         ensure!(
             home_state::credentials(pid)? == home_state::credentials(*first)?,
             "it runs as another user or group than process {first}"
@@ -141,12 +155,10 @@ impl Taking<'_> {
         );
         self.add_zombies(pid)?;
         let descriptors = self.open.add(pid, self.origin)?;
-        let mut image = self.capture(pid).map_err(|error| match error {
-            image::ImageError::Stays { reason, .. } => anyhow::Error::msg(reason),
-            other => other.into(),
-        })?;
-        let elsewhere = self.job.accounts.saved(&mut image);
-        let process = home_state::of(image, self.outer.kin(pid, stat, has_parent), stat)?;
+        let (mut image, timers) = self.image(pid)?;
+        let is_guest = matches!(stopped[&pid], Stopped::Guest(_));
+        let elsewhere = self.job.accounts.saved(&mut image, is_guest);
+        let process = home_state::of(image, timers, self.outer.kin(pid, stat, has_parent), stat)?;
         Ok(Process {
             descriptors,
             children_spent: process.children_spent.plus(elsewhere),
@@ -156,7 +168,7 @@ impl Taking<'_> {
 
     fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {
         for child in home_state::children(parent)? {
-            if self.members.threads.contains_key(&child) {
+            if self.members.stopped.contains_key(&child) {
                 continue;
             }
             let stat = Stat::of(child)?;
@@ -172,10 +184,32 @@ impl Taking<'_> {
         Ok(())
     }
 
-    fn capture(&mut self, pid: i32) -> Result<Image, image::ImageError> {
+    fn image(&mut self, pid: i32) -> anyhow::Result<(Image, Timers)> {
+        let in_words = |error| match error {
+            image::ImageError::Stays { reason, .. } => anyhow::Error::msg(reason),
+            other => other.into(),
+        };
+        capture::may_leave(pid, self.job.accounts.counts(pid)).map_err(in_words)?;
+        let stopped = &self.members.stopped;
+        let (mut image, timers) = match &stopped[&pid] {
+            Stopped::Guest(guest) => {
+                guest.complete(|pid| stopped.contains_key(&pid), &mut self.numbers)?
+            }
+            Stopped::AtHome(threads) => {
+                // Timers before signals: otherwise one that expires in between would be in neither.
+                let timers = Timers::of(pid).map_err(in_words)?;
+                (self.capture(pid, threads).map_err(in_words)?, timers)
+            }
+        };
+        // The file has a digest.
+        image.sums.clear();
+        image.group = vec![pid];
+        Ok((image, timers))
+    }
+
+    fn capture(&mut self, pid: i32, threads: &[StoppedThread]) -> Result<Image, image::ImageError> {
         let Taking { job, members, .. } = *self;
-        capture::may_leave(pid, job.accounts.counts(pid))?;
-        let pids: Vec<i32> = members.threads.keys().copied().collect();
+        let pids: Vec<i32> = members.stopped.keys().copied().collect();
         let mut behind = |line: &Line| {
             let source = match shared_memory::is_anonymous(line) {
                 true => Source::Memory,
@@ -212,12 +246,9 @@ impl Taking<'_> {
             group: Some(&mut self.shared),
             watched: &[],
         };
-        let mut image = capture::running(&members.threads[&pid], &mut surroundings)?;
+        let mut image = capture::running(threads, &mut surroundings)?;
         capture::leave_sequences(&image)
             .map_err(image::ImageError::step("let go of a thread", pid))?;
-        // The file has a digest.
-        image.sums.clear();
-        image.group = vec![pid];
         memory_policy::capture(pid, &mut image, Place::Home)?;
         image.keys = Keys::of(pid)?;
         Ok(image)

@@ -34,7 +34,7 @@ impl Draft {
         // Of an earlier process with our pid, which was killed.
         let _ = fs::remove_file(&name);
         let mut options = File::options();
-        options.write(true).mode(0o600);
+        options.read(true).write(true).mode(0o600);
         let (file, is_named) = match options
             .clone()
             .custom_flags(libc::O_TMPFILE)

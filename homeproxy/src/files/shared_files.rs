@@ -163,6 +163,15 @@ impl SharedFiles {
         self.is_used() && lock(&self.state).find(meta).is_some()
     }
 
+    /// Whether guest `pid` may have any object mapped.
+    pub(crate) fn is_mapped_by(&self, pid: i32) -> bool {
+        let state = lock(&self.state);
+        state
+            .objects
+            .values()
+            .any(|object| object.by.contains(&pid))
+    }
+
     /// Whether any file has ever been shared.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)

@@ -1,8 +1,12 @@
 //! The image of a process that migrates home, as it arrives in parts.
 
+use std::sync::Arc;
+
 use image::Image;
 use image::process_state::clocks::Clocks;
 use image::schema::{IMAGE_BYTES_MAX, PAGES_BYTES_MAX};
+
+use crate::checkpoint::spool::Intake;
 
 /// Most bytes for which room is made beforehand.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
@@ -10,6 +14,7 @@ const RESERVED_BYTES_MAX: u64 = 1 << 30;
 /// A process that has come.
 pub(crate) struct Come {
     pub(crate) image: Image,
+    /// Empty if they were [diverted](Coming::divert).
     pub(crate) pages: Vec<u8>,
     /// Clocks of the host when the process stopped.
     pub(crate) seen: Clocks,
@@ -23,9 +28,19 @@ pub(crate) struct Coming {
     seen: Clocks,
     encoded: Vec<u8>,
     pages: Vec<u8>,
+    /// Bytes of pages so far.
+    got: u64,
+    intake: Option<Arc<Intake>>,
 }
 
 impl Coming {
+    /// Has the pages of an image that begins with the next part written into a checkpoint, if `intake` returns one.
+    pub(crate) fn divert(&mut self, intake: impl FnOnce() -> Option<Arc<Intake>>) {
+        if self.lengths.is_none() {
+            self.intake = intake();
+        }
+    }
+
     /// One more part. Returns the process with the last one; then another may come.
     ///
     /// # Errors
@@ -47,19 +62,26 @@ impl Coming {
                 return Err("an image larger than allowed");
             }
             self.lengths = Some(lengths);
-            // Only address space, until it is filled.
-            self.pages
-                .reserve(lengths[1].min(RESERVED_BYTES_MAX) as usize);
+            self.intake.take_if(|intake| !intake.reserve(lengths[1]));
+            if self.intake.is_none() {
+                // Only address space, until it is filled.
+                self.pages
+                    .reserve(lengths[1].min(RESERVED_BYTES_MAX) as usize);
+            }
             return Ok(None);
         };
         let missing = (image_bytes - self.encoded.len() as u64) as usize;
         let (image_part, page_part) = part.split_at(part.len().min(missing));
         self.encoded.extend_from_slice(image_part);
-        self.pages.extend_from_slice(page_part);
-        let got = self.pages.len() as u64;
+        let got = self.got + page_part.len() as u64;
         if part.is_empty() || got > page_bytes {
             return Err("an image of another length than announced");
         }
+        match &self.intake {
+            Some(intake) => intake.write(self.got, page_part),
+            None => self.pages.extend_from_slice(page_part),
+        }
+        self.got = got;
         if (self.encoded.len() as u64) < image_bytes || got < page_bytes {
             return Ok(None);
         }

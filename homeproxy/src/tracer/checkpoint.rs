@@ -1,7 +1,7 @@
 //! Checkpoints: a process and its descendants, or all processes of the job if it is the command.
 //!
-//! 1. Those on hosts migrate home. The others run meanwhile, but none leaves.
-//! 2. All are stopped. They fork, execute programs and end until the last one is.
+//! 1. Migrations end, and guests that cannot be saved on their hosts migrate home. No process leaves home.
+//! 2. All are stopped, guests [where they are](super::saved_guests). They fork, execute programs and end until the last one is.
 //! 3. They are written, and resume.
 
 use std::collections::{HashMap, HashSet};
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use image::{ImageError, capture};
 use node::api::job::MOVE_TIMEOUT;
+use protocol::messages::control::SNAPSHOT;
 
 use super::detach::parent_of;
 use super::migrate_out::twin;
@@ -19,7 +20,8 @@ use super::phases::Goal;
 use super::process::Process;
 use super::{Tracer, thread_reaper};
 use crate::checkpoint::descriptors::check_kinds;
-use crate::checkpoint::take::{Members, take};
+use crate::checkpoint::spool::Spool;
+use crate::checkpoint::take::{Members, Stopped, take};
 use crate::hosts::Host;
 use crate::inbox::{Destination, Done, Movers, Taken};
 
@@ -36,24 +38,28 @@ const INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Saving {
     /// The process that was named.
     first: i32,
-    file: File,
+    pub(super) spool: Arc<Spool>,
     done: Sender<Taken>,
-    /// Beginning of the present step.
+    /// Beginning of the present step, or its last progress.
     since: Instant,
-    /// Whether all processes are at home, and are being stopped.
+    /// Most processes so far that were being stopped at home, or held on hosts.
+    most_held: usize,
+    /// Whether the processes are being stopped.
     is_stopping: bool,
-    /// Time of the next check whether they are at home.
+    /// Earliest time at which guests are recalled again.
     next: Instant,
     /// The processes that the job had at the beginning.
     known: HashSet<i32>,
-    /// Hosts of the processes that have been recalled.
+    /// Guests whose images have shown that they have to be captured at home.
+    pub(super) come_home: HashSet<i32>,
+    /// Hosts of the processes that have been guests meanwhile.
     hosts: HashMap<i32, Arc<Host>>,
-    /// Outcomes of those recalls.
+    /// Outcomes of recalls home.
     outcomes: Receiver<(i32, Result<(), String>)>,
     /// Their sender.
     recalled: Done,
-    /// The last reason why a process has stayed on its host.
-    refusal: Option<String>,
+    /// The last guest that its host has not sent, and why.
+    refusal: Option<(i32, String)>,
 }
 
 impl Saving {
@@ -72,12 +78,14 @@ impl Tracer {
         let (recalled, outcomes) = mpsc::channel();
         let saving = Saving {
             first,
-            file,
+            spool: Spool::new(file),
             done,
             since: Instant::now(),
+            most_held: 0,
             is_stopping: false,
             next: Instant::now(),
             known: self.processes.pids().collect(),
+            come_home: HashSet::new(),
             hosts: HashMap::new(),
             outcomes,
             recalled,
@@ -128,8 +136,8 @@ impl Tracer {
         match self.bring_to_rest(&mut saving) {
             Ok(None) => self.saving = Some(saving),
             Ok(Some(members)) => {
-                let pids = Vec::from_iter(members.threads.keys().copied());
-                let write = || take(&self.job, &self.origin, &members, &saving.file);
+                let pids = Vec::from_iter(members.stopped.keys().copied());
+                let write = || take(&self.job, &self.origin, &members, &saving.spool);
                 let (taken, mut ends) = thread_reaper::during(&pids, write);
                 if let Err(error) = &taken
                     && let Some(ImageError::Ended { pid, change }) = error.downcast_ref()
@@ -159,12 +167,18 @@ impl Tracer {
         {
             return Err(saving.about(stopped.pid, "it is stopped"));
         }
+        let is_due = saving.next <= Instant::now();
+        if is_due {
+            saving.next = Instant::now() + INTERVAL;
+            self.recall_guests(saving, &pids);
+        }
         if !saving.is_stopping {
-            if !self.gather_at_home(saving, &pids)? {
-                saving.next = Instant::now() + INTERVAL;
-                return Ok(None);
+            let waits_for = |pid: &i32| Some((*pid, self.obstacle_to_begin(saving, *pid)?));
+            if let Some((pid, why)) = pids.iter().find_map(waits_for) {
+                return self.wait_for(saving, &pids, saving.about(pid, why), GATHER_TIMEOUT);
             }
             (saving.is_stopping, saving.since) = (true, Instant::now());
+            self.recall_guests(saving, &pids);
         }
         for pid in &pids {
             let is_at_rest = self
@@ -175,34 +189,84 @@ impl Tracer {
                 self.stop_all(*pid, Goal::Save);
             }
         }
-        let is_held = |pid: &i32| self.is_held_for_checkpoint(*pid) && self.is_stopped(*pid);
-        match pids.iter().find(|pid| !is_held(pid)) {
-            Some(pid) if saving.since.elapsed() > STOP_TIMEOUT => {
-                let why = self.obstacle_to_stop(*pid);
-                return Err(saving.about(*pid, why.unwrap_or("one of its threads does not stop")));
-            }
-            Some(_) => return Ok(None),
-            None => {}
+        let counts = |pid: &&i32| self.is_guest_held(**pid) || self.is_held_for_checkpoint(**pid);
+        let count = pids.iter().filter(counts).count();
+        if count > saving.most_held {
+            (saving.most_held, saving.since) = (count, Instant::now());
         }
-        let threads = |pid: &i32| {
-            let stopping = self.processes.stopping(*pid)?;
-            Some((
-                *pid,
-                stopping.threads(*pid, &self.processes.threads_of(*pid)),
-            ))
+        let is_held = |pid: i32| {
+            self.is_guest_held(pid) || self.is_held_for_checkpoint(pid) && self.is_stopped(pid)
         };
+        if let Some(pid) = pids.iter().copied().find(|pid| !is_held(*pid)) {
+            let why = self.obstacle_to_stop(pid);
+            let why = saving.about(pid, why.unwrap_or("one of its threads does not stop"));
+            return self.wait_for(saving, &pids, why, STOP_TIMEOUT);
+        }
         // An orphan whose birth has not been reported is adopted soon.
-        Ok(
-            (self.early.is_empty() || saving.since.elapsed() > STOP_TIMEOUT).then(|| Members {
-                first,
-                threads: pids.iter().filter_map(threads).collect(),
-                others: self
-                    .processes
-                    .pids()
-                    .filter(|pid| !pids.contains(pid))
-                    .collect(),
-            }),
-        )
+        if !self.early.is_empty() && saving.since.elapsed() <= STOP_TIMEOUT {
+            return Ok(None);
+        }
+        let stopped = |pid: i32| match self.processes.stopping(pid) {
+            Some(stopping) => {
+                let threads = stopping.threads(pid, &self.processes.threads_of(pid));
+                Ok((pid, Stopped::AtHome(threads)))
+            }
+            None => match self.held_guest(pid, &saving.spool) {
+                Ok(guest) => Ok((pid, Stopped::Guest(Box::new(guest)))),
+                Err(why) => Err(saving.about(pid, &why)),
+            },
+        };
+        let others = self.processes.pids().filter(|pid| !pids.contains(pid));
+        Ok(Some(Members {
+            first,
+            stopped: pids
+                .iter()
+                .copied()
+                .map(stopped)
+                .collect::<Result<_, _>>()?,
+            others: others.collect(),
+        }))
+    }
+
+    /// Gives up for the reason `why`, or that of a host, if the present step has taken longer than `timeout`. Memory
+    /// in transit may take longer.
+    fn wait_for(
+        &self,
+        saving: &Saving,
+        pids: &[i32],
+        why: String,
+        timeout: Duration,
+    ) -> Result<Option<Members>, String> {
+        let is_in_transit = |pid: &i32| {
+            self.processes.get(*pid).is_some_and(Process::is_busy)
+                && !self.is_held_for_checkpoint(*pid)
+                && !self.is_guest_held(*pid)
+        };
+        let timeout = match pids.iter().any(is_in_transit) {
+            true => MOVE_TIMEOUT,
+            false => timeout,
+        };
+        if saving.since.elapsed() <= timeout {
+            return Ok(None);
+        }
+        let stays = |(pid, _): &&(i32, String)| self.is_deputy(*pid) && !self.is_guest_held(*pid);
+        let refusal = saving.refusal.as_ref().filter(stays);
+        Err(refusal.map_or(why, |(pid, why)| saving.about(*pid, why)))
+    }
+
+    /// Returns why process `pid` keeps all processes from being stopped now.
+    fn obstacle_to_begin(&self, saving: &Saving, pid: i32) -> Option<&'static str> {
+        let process = self.processes.get(pid)?;
+        match () {
+            () if process.is_busy() && !process.is_in_snapshot() => Some("it is in transit"),
+            () if !process.is_away() => self.obstacle_to_stop(pid),
+            () => self.has_to_come(saving, pid).then_some("it is in transit"),
+        }
+    }
+
+    /// Returns whether guest `pid` has to be captured at home.
+    fn has_to_come(&self, saving: &Saving, pid: i32) -> bool {
+        saving.come_home.contains(&pid) || self.job.mapped.shared.is_mapped_by(pid)
     }
 
     /// Returns why process `pid`, which runs at home, is not to be stopped now.
@@ -223,50 +287,42 @@ impl Tracer {
         }
     }
 
-    /// Recalls the guests among `pids`. Returns whether all are at home, and can be stopped.
-    fn gather_at_home(&mut self, saving: &mut Saving, pids: &[i32]) -> Result<bool, String> {
+    /// Recalls those guests among `pids` that have to come home. Has the others stopped, if that is due.
+    fn recall_guests(&mut self, saving: &mut Saving, pids: &[i32]) {
         while let Ok((pid, outcome)) = saving.outcomes.try_recv() {
             if let Err(why) = outcome {
-                saving.refusal =
-                    Some(saving.about(pid, &format!("it has to come home for that: {why}")));
+                saving.refusal = Some((pid, format!("it has to come home for that: {why}")));
             }
         }
-        let is_busy =
-            |tracer: &Tracer, pid: &i32| tracer.processes.get(*pid).is_some_and(Process::is_busy);
-        let is_in_transit = pids.iter().any(|pid| is_busy(self, pid));
-        let mut waits_for = is_in_transit.then(|| "it is in transit".to_owned());
-        for pid in pids {
-            let leader = self
-                .tracees
-                .get(pid)
-                .and_then(|leader| leader.thread.as_ref());
-            let Some(host) = leader.map(|leader| Arc::clone(&leader.deputy.host)) else {
-                waits_for =
-                    waits_for.or_else(|| Some(saving.about(*pid, self.obstacle_to_stop(*pid)?)));
+        for pid in pids.iter().copied() {
+            let Some(deputy) = self.job.deputies.deputy(pid) else {
                 continue;
             };
-            saving.hosts.insert(*pid, host);
-            if !is_busy(self, pid) {
-                self.move_asked(Movers::with(*pid), &Destination::Home, &saving.recalled);
+            // It may come home with another guest.
+            saving.hosts.insert(pid, Arc::clone(&deputy.host));
+            if self.processes.get(pid).is_none_or(Process::is_busy) {
+                continue;
             }
-            waits_for = saving
-                .refusal
-                .clone()
-                .or_else(|| Some("it is in transit".to_owned()));
+            if self.has_to_come(saving, pid) {
+                self.move_asked(Movers::with(pid), &Destination::Home, &saving.recalled);
+            } else if saving.is_stopping && self.can_be_recalled(pid) {
+                // ESRCH: it has ended.
+                let _ = self.recall_for_checkpoint(pid, &saving.spool);
+            }
         }
-        let timeout = if is_in_transit {
-            MOVE_TIMEOUT
-        } else {
-            GATHER_TIMEOUT
-        };
-        match waits_for {
-            Some(why) if saving.since.elapsed() > timeout => Err(why),
-            waits_for => Ok(waits_for.is_none()),
+    }
+
+    /// Notes why the host of guest `pid` has not stopped it for the checkpoint.
+    pub(super) fn note_refusal(&mut self, pid: i32, why: &str) {
+        if let Some(saving) = self.saving.as_mut().filter(|_| why != SNAPSHOT) {
+            saving.refusal = Some((pid, why.to_owned()));
         }
     }
 
     /// Resumes the processes of a checkpoint, and answers.
     fn finish_saving(&mut self, saving: Saving, outputs: Result<Vec<File>, String>) {
+        saving.spool.close();
+        self.release_guests();
         for pid in self.processes.pids().collect::<Vec<_>>() {
             if self.is_held_for_checkpoint(pid) {
                 self.cancel_stop(pid, "the checkpoint is over");

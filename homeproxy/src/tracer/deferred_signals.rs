@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use image::restore::at_home::HELD_SIGNALS;
-use protocol::messages::control::{Apart, Follow, ToHost};
+use protocol::messages::control::{Apart, Before, Follow, ToHost};
 use sys::ptrace;
 
 use super::tracee::Signals;
@@ -99,7 +99,9 @@ impl Tracer {
                 // Copy all memory before a process that has to stay at home: it may have come to
                 // trace, to be traced, or to watch its memory. If the next host fails, home needs
                 // the pages.
+                let is_saved = recall.intake.is_some();
                 let takes_later = match &recall.to {
+                    _ if is_saved => false,
                     Some(host) => host.takes_pages_later(),
                     None => !recall.binds && !self.job.debuggers.checks_leaks(pid),
                 };
@@ -114,7 +116,10 @@ impl Tracer {
                         number: offer.number,
                         bytes_min: self.job.later_bytes_min,
                     });
-                    let before = self.precopy_in_for(pid, &deputy);
+                    let before = match is_saved {
+                        true => Before::None,
+                        false => self.precopy_in_for(pid, &deputy),
+                    };
                     let apart = Apart { later, before };
                     deputy.host.tell(&ToHost::CallHome { pid, apart });
                 }

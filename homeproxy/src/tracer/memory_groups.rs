@@ -234,6 +234,7 @@ impl Tracer {
             return Ok(());
         };
         let (to, is_snapshot) = (recall.to.clone(), recall.snapshot.is_some());
+        let spool = recall.intake.as_ref().map(|of| Arc::clone(&of.spool));
         let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
         if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
             let reason = GROUP_STOPPED.to_owned();
@@ -242,6 +243,9 @@ impl Tracer {
                 .host
                 .tell(&ToHost::Remain { pid: with, reason });
             return self.stay_on_host(with, GROUP_STOPPED);
+        }
+        if let Some(spool) = spool {
+            return self.recall_for_checkpoint(pid, &spool);
         }
         if is_snapshot {
             return self.begin_snapshot(pid);

@@ -74,6 +74,9 @@ impl Tracer {
             tracing::debug!("limit of CPU time of process {pid}: {error}");
         }
         let mut all = self.gather(returned)?;
+        if all.iter().any(|returned| self.is_for_checkpoint(returned)) {
+            return self.hold_for_checkpoint(all);
+        }
         if self.job.setup.survive && !all.is_empty() {
             all = self.store_images(all)?;
             let waits = |r: &Returned| self.has_other_threads(r) && r.since.elapsed() < LET_GO_MAX;

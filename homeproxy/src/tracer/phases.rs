@@ -11,6 +11,7 @@ use image::interrupted_calls::wait_start::Seen;
 use image::process_state::resend_signals::STOPS;
 use sys::ptrace::Change;
 
+use crate::checkpoint::spool::Intake;
 use crate::hosts::Host;
 use crate::inbox::Returned;
 use crate::migration::postcopy_in::{Arrival, Offer};
@@ -110,8 +111,10 @@ pub(super) struct Recall {
     pub(super) precopy: Option<Arc<Approach>>,
     /// For its memory that follows the image, if it may.
     pub(super) offer: Option<Arc<Offer>>,
-    /// Image of the process, while those of the processes that share its memory are missing.
+    /// Image of the process, while those of the processes that share its memory are missing, or a checkpoint holds it.
     pub(super) returned: Option<Box<Returned>>,
+    /// Where its pages go instead of into memory, if a checkpoint has asked for the image.
+    pub(super) intake: Option<Arc<Intake>>,
     /// Deferred signals that no mask blocks.
     pub(super) stops: Vec<i32>,
 }
@@ -129,6 +132,7 @@ impl Recall {
             precopy: None,
             offer: None,
             returned: None,
+            intake: None,
             stops: Vec::new(),
         }
     }

@@ -120,7 +120,10 @@ impl Tracer {
             return Ok(());
         };
         if recall.snapshot.is_some() {
-            self.end_snapshot(pid, reason);
+            match recall.intake {
+                Some(_) => self.note_refusal(pid, reason),
+                None => self.end_snapshot(pid, reason),
+            }
             let stops = self.cancel_recall(pid, recall, reason);
             return self.resume_on_host(pid, &stops);
         }

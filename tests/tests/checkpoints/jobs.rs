@@ -86,6 +86,65 @@ fn a_tree_of_guests_continues_as_guests() {
     );
 }
 
+/// The fault makes any migration home fail.
+#[test]
+fn guests_stay_on_their_host_and_home_keeps_no_copy_of_their_memory() {
+    passes(
+        r#"
+        cat > large.py <<'END'
+import mmap, os, signal, time
+def wait():
+    while not os.path.exists('over'): time.sleep(0.02)
+shared, (reader, writer) = mmap.mmap(-1, 4096), os.pipe()
+if os.fork() == 0:
+    shared[:2] = b'ab'
+    os.write(writer, b'xyz')
+    wait()
+    shared[2:3] = b'c'
+    os._exit(7)
+os.read(reader, 1)
+large = bytes(range(256)) * (400 << 10)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGALRM])
+os.kill(os.getpid(), signal.SIGUSR1)
+signal.setitimer(signal.ITIMER_REAL, 900)
+signal.setitimer(signal.ITIMER_VIRTUAL, 800)
+spent = time.process_time()
+print('ready', flush=True)
+wait()
+print(os.wait()[1] >> 8, shared[:3], os.read(reader, 9), large.count(b'\xfe\xff\x00'), *map(int, signal.sigpending()))
+print(*(round(signal.getitimer(which)[0], -2) for which in (0, 1)), time.process_time() >= spent)
+END
+        start env HOMENODE_FAULT=restore mosexec --embedded 2 --on 2 -- python3 large.py
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        for pid in $job $(sed -n 's/^TracerPid:.//p' /proc/$job/status); do
+            [ $(awk '/^VmHWM/ { print $2 }' /proc/$pid/status) -lt 80000 ]
+        done
+        touch over
+        wait $job
+        [ "$(echo $(cat out))" = "ready 7 b'abc' b'yz' 409599 10 900.0 800.0 True" ]
+        cp out original
+        mosexec --restart saved >> out
+        cmp out original"#,
+    );
+}
+
+#[test]
+fn a_guest_whose_library_is_deleted_comes_home_for_it() {
+    passes(
+        r#"
+        cp "$(ldd /bin/sh | grep -o '/[^ ]*/libc.so.6')" .
+        start mosexec --embedded 2 --on 2 -- env LD_LIBRARY_PATH=$PWD sh -c 'echo ready; until [ -e over ]; do :; done; echo end'
+        await 'grep -qs ready out'
+        rm libc.so.6
+        migrate $job checkpoint saved
+        crash
+        touch over
+        mosexec --restart saved >> out
+        [ "$(echo $(cat out))" = "ready end" ]"#,
+    );
+}
+
 #[test]
 fn an_ordinary_user_keeps_ids_and_gains_no_capability() {
     let script = r#"
@@ -143,7 +202,7 @@ fn a_tree_continues_under_another_kernel_and_moves() {
     *saved.vdso.last_mut().expect("a vDSO") ^= 1;
     // It keeps its permissions.
     let file = File::create(path("saved")).expect("an own file");
-    let mut writer = Writer::new(&file).expect("room");
+    let mut writer = Writer::after(&file, 0).expect("room");
     writer.append(&bytes[PREFIX_BYTES..]).expect("room");
     writer.finish(&saved).expect("room");
     fs::rename(path("saved"), path("other")).expect("an own file");
@@ -189,6 +248,11 @@ fn a_shell_script_writes_each_line_once() {
 #[test]
 fn a_shell_script_of_guests_writes_each_line_once() {
     survives_crashes("--embedded 2 --on 2", SCRIPT, "sh script");
+}
+
+#[test]
+fn campaign_a_shell_script_of_guests_that_have_snapshots_writes_each_line_once() {
+    survives_crashes("--survive --embedded 2 --on 2", SCRIPT, "sh script");
 }
 
 #[test]

@@ -137,7 +137,6 @@ fn the_original_goes_on_where_it_was() {
         assert_eq!(checkpoint(running.pid(), &file), (Some(0), String::new()));
         await_lines(&running.work(), 10);
     }
-    // As it is there already, it has gone back.
     let done = Command::new(mosexec().with_file_name("migrate"))
         .args([&running.pid().to_string(), "2"])
         .output()

@@ -52,7 +52,7 @@ fn damaged(how: impl std::fmt::Display) -> CheckpointError {
     CheckpointError::Refused(format!("it is damaged: {how}"))
 }
 
-/// Writes a checkpoint into an empty file.
+/// Writes a checkpoint.
 pub struct Writer<W: Write> {
     out: BufWriter<W>,
     hasher: Hasher,
@@ -61,17 +61,25 @@ pub struct Writer<W: Write> {
 }
 
 impl<W: Write + Seek> Writer<W> {
-    /// Begins with room for the prefix: until [`Writer::finish`] the file is no checkpoint.
+    /// Continues a file that has contents from [`PREFIX_BYTES`] up to `end` already, or none. Until
+    /// [`Writer::finish`] it is no checkpoint.
     ///
     /// # Errors
     /// Those of `out`, as for all methods.
-    pub fn new(out: W) -> io::Result<Writer<W>> {
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        out.write_all(&[0; PREFIX_BYTES])?;
+    pub fn after(mut out: W, end: u64) -> io::Result<Writer<W>>
+    where
+        W: Read,
+    {
+        let mut hasher = Hasher::new();
+        out.seek(SeekFrom::Start(PREFIX_BYTES as u64))?;
+        let bytes = end.saturating_sub(PREFIX_BYTES as u64);
+        hasher.update_reader((&mut out).take(bytes))?;
+        // The last contents may be incomplete: the rest becomes a hole.
+        io::copy(&mut io::repeat(0).take(bytes - hasher.count()), &mut hasher)?;
         Ok(Writer {
-            out,
-            hasher: Hasher::new(),
-            offset: PREFIX_BYTES as u64,
+            offset: out.seek(SeekFrom::Start(PREFIX_BYTES as u64 + bytes))?,
+            out: BufWriter::with_capacity(BUFFER_BYTES, out),
+            hasher,
         })
     }
 
@@ -260,7 +268,7 @@ mod tests {
     /// A process with a page, a pipe, a deleted file and a zombie, as `change` leaves it.
     fn written(change: impl FnOnce(&mut Checkpoint)) -> Result<Vec<u8>, CheckpointError> {
         let mut bytes = Cursor::new(Vec::new());
-        let mut writer = Writer::new(&mut bytes)?;
+        let mut writer = Writer::after(&mut bytes, 0)?;
         let kin = |pid, parent| Kin {
             pid,
             parent,

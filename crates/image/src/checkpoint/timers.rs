@@ -2,12 +2,16 @@
 
 use std::io;
 
+use sys::window::Slot;
+
 use crate::ImageError;
 use crate::capture::maps;
 use crate::checkpoint::schema::{PosixTimer, Timers};
+use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, Loan};
 use crate::proc_files::{proc_file, status_field};
+use crate::schema::Image;
 
 impl Timers {
     /// Reads the timers of stopped process `pid`.
@@ -16,13 +20,7 @@ impl Timers {
     /// The process has ended, or has no room for injected calls.
     pub fn of(pid: i32) -> Result<Timers, ImageError> {
         let step = |doing| ImageError::step(doing, pid);
-        let listed = proc_file(pid, "timers").map_err(step("list the timers"))?;
-        let posix = parse(&String::from_utf8_lossy(&listed))
-            .ok_or_else(|| step("list the timers")(io::ErrorKind::InvalidData.into()))?;
-        let mut timers = Timers {
-            posix,
-            ..Timers::default()
-        };
+        let mut timers = Timers::listed(pid)?;
         let lines = maps::read(pid).map_err(step("read the mappings"))?;
         let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?)
             .map_err(step("take over the main thread"))?;
@@ -35,14 +33,38 @@ impl Timers {
         asked.map(|()| timers)
     }
 
+    /// Reads the timers of a guest with this `image`. The leader of its deputy is idle in `slot` of the window at
+    /// `place`.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn of_deputy(image: &Image, place: u64, slot: &mut Slot) -> Result<Timers, ImageError> {
+        let mut timers = Timers::listed(image.pid)?;
+        let mut leader = Maker::new(image.pid, place, slot);
+        let mut words = |nr, of: u64| leader.ask(|batch| batch.words(nr, &[of], 1));
+        let [virtual_time, profiling] = image.cpu_timers.0;
+        let real = words(libc::SYS_getitimer, libc::ITIMER_REAL as u64)?;
+        timers.interval = [real, virtual_time, profiling].map(running);
+        for timer in &mut timers.posix {
+            timer.setting = words(libc::SYS_timer_gettime, timer.id as u64)?;
+        }
+        Ok(timers)
+    }
+
+    /// The timers of process `pid`, without their settings.
+    fn listed(pid: i32) -> Result<Timers, ImageError> {
+        let step = || ImageError::step("list the timers", pid);
+        let listed = proc_file(pid, "timers").map_err(step())?;
+        let posix = parse(&String::from_utf8_lossy(&listed));
+        Ok(Timers {
+            posix: posix.ok_or_else(|| step()(io::ErrorKind::InvalidData.into()))?,
+            ..Timers::default()
+        })
+    }
+
     fn ask(&mut self, leader: &mut Injector) -> io::Result<()> {
         for (which, timer) in (0..).zip(&mut self.interval) {
-            *timer = leader.words(libc::SYS_getitimer, &[which], 1)?;
-            // A timer whose signal is pending is stopped until the signal is taken, and continues with its
-            // interval then.
-            if timer[2..] == [0, 0] {
-                timer.copy_within(0..2, 2);
-            }
+            *timer = running(leader.words(libc::SYS_getitimer, &[which], 1)?);
         }
         for timer in &mut self.posix {
             timer.setting = leader.words(libc::SYS_timer_gettime, &[timer.id as u64], 1)?;
@@ -87,6 +109,15 @@ impl Timers {
         }
         leader.run()
     }
+}
+
+/// An interval timer whose signal is pending is stopped until the signal is taken, and continues with its interval
+/// then. Returns it as it is set for that.
+fn running(mut timer: [u64; 4]) -> [u64; 4] {
+    if timer[2..] == [0, 0] {
+        timer.copy_within(0..2, 2);
+    }
+    timer
 }
 
 /// Parses proc_pid_timers(5). The timers are sorted by id, and lack their settings.

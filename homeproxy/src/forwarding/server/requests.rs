@@ -244,6 +244,7 @@ impl Server<'_> {
     /// Receives a part of the image of a process that migrates home. After the last part the tracer
     /// takes over; the answer contains the reason if the process cannot resume here.
     fn come_home(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
+        self.coming.divert(|| lock(&thread.deputy.intake).upgrade());
         let come = self.coming.add(frame.payload).map_err(End::Malformed)?;
         let Some(Come { image, pages, seen }) = come else {
             return Ok(());

@@ -1,0 +1,104 @@
+//! Guests in a checkpoint: the image that a host has sent, and what the deputy has besides.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use image::Image;
+use image::checkpoint::schema::{Extent, Timers};
+use image::process_state::mapped_files::{self, Digests, FileIdentity};
+use image::restore::remove_window;
+use image::schema::{FIRST_AT_HOME, PendingSignal};
+use sys::ptrace;
+
+use crate::deputy::DeputyThread;
+
+/// Lowest number that a checkpoint gives to shared memory of guests: above all inodes, which number that at home.
+const FIRST_NUMBER: u64 = 1 << 59;
+
+/// A guest that is stopped on its host.
+pub(crate) struct Guest {
+    pub(crate) image: Image,
+    /// Place of its pages in the checkpoint.
+    pub(crate) pages: Extent,
+    /// The threads of its deputy, in the order of the image.
+    pub(crate) threads: Vec<Arc<DeputyThread>>,
+}
+
+/// Numbers in a checkpoint of the shared memory of guests, by host and number there.
+#[derive(Default)]
+pub(super) struct Numbers(HashMap<(u64, u64), u64>);
+
+/// Whether a restart finds all that an image refers to. If not, the guest has to be captured at home.
+pub(crate) fn is_self_contained(image: &Image, digests: &Digests) -> bool {
+    let is_there = |wanted: &FileIdentity| {
+        let found = mapped_files::open(&wanted.path).and_then(|file| digests.of(&file));
+        found.is_ok_and(|found| found == (wanted.digest, wanted.bytes))
+    };
+    image.later.is_empty()
+        && image.before.is_empty()
+        && image.shared.iter().all(|number| *number < FIRST_AT_HOME)
+        && image.files.iter().all(is_there)
+}
+
+impl Guest {
+    /// Returns its image as if it had been captured at home, and its timers.
+    ///
+    /// # Errors
+    /// The state that a restart could not restore, in words.
+    pub(super) fn complete(
+        &self,
+        is_saved: impl Fn(i32) -> bool,
+        numbers: &mut Numbers,
+    ) -> anyhow::Result<(Image, Timers)> {
+        let mut image = self.image.clone();
+        let leader = self.threads.first().context("it has no thread")?;
+        if let Some(other) = image.group.iter().find(|pid| !is_saved(**pid)) {
+            bail!("it shares memory with process {other}, which is not saved");
+        }
+        ensure!(
+            image.filters.is_empty(),
+            "it runs under a seccomp filter of its own"
+        );
+        ensure!(
+            !leader.deputy.write_errors.has_any(),
+            "one of its writes has failed, and it has not learned that yet"
+        );
+        for number in &mut image.shared {
+            let next = FIRST_NUMBER + numbers.0.len() as u64;
+            let key = (leader.deputy.host.number, *number);
+            *number = *numbers.0.entry(key).or_insert(next);
+        }
+        let mut slot = leader
+            .slot
+            .try_lock()
+            .context("its main thread is in a call")?;
+        // Timers before signals: otherwise one that expires in between would be in neither.
+        let timers = Timers::of_deputy(&image, leader.place.address, &mut slot)?;
+        add_pending(&mut image)?;
+        Ok((image, timers))
+    }
+}
+
+/// Adds the signals that are pending in the deputy to `image`. They stay there.
+fn add_pending(image: &mut Image) -> Result<(), image::ImageError> {
+    let (pid, mut stops) = (image.pid, Vec::new());
+    let step = |doing| image::ImageError::step(doing, pid);
+    for tid in image.threads.iter().map(|thread| thread.tid) {
+        remove_window::stop(tid, &mut stops)?;
+        let pending = |of_process: bool| {
+            let tid = if of_process { 0 } else { tid };
+            move |info| PendingSignal { tid, info }
+        };
+        let queues = [false, true].into_iter().filter(|all| !all || tid == pid);
+        let read: Vec<_> = queues
+            .map(|all| (all, ptrace::pending_signals(tid, all)))
+            .collect();
+        ptrace::resume(tid, 0).map_err(step("resume a thread"))?;
+        for (all, infos) in read {
+            let infos = infos.map_err(step("read the pending signals"))?;
+            image.pending.extend(infos.into_iter().map(pending(all)));
+        }
+    }
+    image::process_state::resend_signals::resend(pid, &stops).map_err(step("send a signal again"))
+}
