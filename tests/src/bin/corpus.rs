@@ -5,16 +5,17 @@ use std::process::ExitCode;
 use std::{fs, io};
 
 use homenode_tests::Way;
-use homenode_tests::corpus::{FILES, LISTS, Program};
+use homenode_tests::corpus::{Compared, FILES, LISTS, Program};
 
 const SCRIPTS: &str = "corpus-jobs";
 const USAGE: &str = "usage: corpus [OPTION] [WORD...]
 Runs the programs in whose name a WORD occurs natively and on node 2.
-  --jobs      only the jobs that compute; each runs a third time, moved every second
-  --both      runs them with all early answers of the host, and with those turned off
-  --shuffle   moves the programs every 250 ms
-  --packages  prints the Debian packages that the jobs need
-  --scripts   writes the jobs into the directory corpus-jobs, for homenode-bench-cable";
+  --jobs        only the jobs that compute; each runs a third time, moved every second
+  --checkpoint  only those jobs; each is saved halfway, killed and restarted
+  --both        runs them with all early answers of the host, and with those turned off
+  --shuffle     moves the programs every 250 ms
+  --packages    prints the Debian packages that the jobs need
+  --scripts     writes the jobs into the directory corpus-jobs, for homenode-bench-cable";
 
 fn main() -> ExitCode {
     let (options, words): (Vec<String>, Vec<String>) = std::env::args()
@@ -25,13 +26,18 @@ fn main() -> ExitCode {
             words.is_empty() || words.iter().any(|word| program.name.contains(word))
         });
     match options.join(" ").as_str() {
-        "" => compare(named, &[Way::Elsewhere]),
-        "--jobs" => compare(
+        "" => compare(named, |program| program.compare(&[Way::Elsewhere])),
+        "--jobs" => compare(named.filter(|program| program.is_job()), |job| {
+            job.compare(&[Way::Elsewhere, Way::EverySecond])
+        }),
+        "--checkpoint" => compare(
             named.filter(|program| program.is_job()),
-            &[Way::Elsewhere, Way::EverySecond],
+            Program::compare_restarted,
         ),
-        "--both" => compare(named, &[Way::Elsewhere, Way::Plain]),
-        "--shuffle" => compare(named, &[Way::Stirred]),
+        "--both" => compare(named, |program| {
+            program.compare(&[Way::Elsewhere, Way::Plain])
+        }),
+        "--shuffle" => compare(named, |program| program.compare(&[Way::Stirred])),
         "--packages" => {
             let all: BTreeSet<_> = named
                 .flat_map(|program| program.packages.split_whitespace())
@@ -66,10 +72,13 @@ fn write_scripts(jobs: impl Iterator<Item = &'static Program>) -> io::Result<()>
     Ok(())
 }
 
-fn compare(programs: impl Iterator<Item = &'static Program>, ways: &[Way]) -> ExitCode {
+fn compare(
+    programs: impl Iterator<Item = &'static Program>,
+    run: impl Fn(&Program) -> Result<Compared, String>,
+) -> ExitCode {
     let (mut same, mut known, mut different, mut skipped) = (0, 0, 0, 0);
     for program @ Program { name, gap, .. } in programs {
-        match program.compare(ways) {
+        match run(program) {
             Err(reason) => {
                 skipped += 1;
                 println!("{name} | NOT RUN: {reason}");

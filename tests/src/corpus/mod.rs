@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::{Case, Outcome, Running, Way, tool};
+use crate::{Case, Outcome, Running, Way, mosexec, tool};
 
 /// All programs.
 pub const LISTS: &[&[Program]] = &[
@@ -99,11 +99,8 @@ impl Program {
         !self.packages.is_empty()
     }
 
-    /// Runs it natively, and in each of `ways`.
-    ///
-    /// # Errors
-    /// The reason why it cannot be run here.
-    pub fn compare(&self, ways: &[Way]) -> Result<Compared, String> {
+    /// Runs it natively. Returns its case, that run and its seconds.
+    fn run_natively(&self) -> Result<(Case, Outcome, f64), String> {
         let lacks_tool = self.tools.iter().copied().find(|name| tool(name).is_none());
         let lacks_package = || {
             self.packages
@@ -128,6 +125,33 @@ impl Program {
                 last_line(&native.stderr)
             ));
         }
+        Ok((case, native, native_seconds))
+    }
+
+    /// Runs it natively; and as a guest that is saved after half of that time, killed, and restarted.
+    ///
+    /// # Errors
+    /// The reason why it cannot be run here.
+    pub fn compare_restarted(&self) -> Result<Compared, String> {
+        let (case, native, native_seconds) = self.run_natively()?;
+        let case = case
+            .env("PROGRAMS", &mosexec().with_file_name("").to_string_lossy())
+            .env("HALF", &format!("{:.2}", native_seconds / 2.0))
+            .around(include_str!("../../corpus/restart.sh"));
+        let (restarted, seconds) = run(&case, Way::Native);
+        let ratio = seconds / native_seconds;
+        Ok(Compared {
+            summary: format!("| native {native_seconds:.1} s | restarted {ratio:.2}"),
+            differences: differences(&native, &restarted),
+        })
+    }
+
+    /// Runs it natively, and in each of `ways`.
+    ///
+    /// # Errors
+    /// The reason why it cannot be run here.
+    pub fn compare(&self, ways: &[Way]) -> Result<Compared, String> {
+        let (case, native, native_seconds) = self.run_natively()?;
         let mut compared = Compared {
             summary: format!(
                 "({}) | native {native_seconds:.1} s",
