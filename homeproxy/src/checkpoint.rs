@@ -3,6 +3,7 @@
 //! Each kind of open file has a module that saves it and makes it again.
 
 pub(crate) mod descriptors;
+mod events;
 pub(crate) mod guests;
 mod home_state;
 pub(crate) mod origin;

@@ -48,9 +48,9 @@ int main(void) {
     int twin = dup(numbers), log = open("log", O_CREAT | O_TRUNC | O_WRONLY | O_APPEND | O_CLOEXEC, 0644);
     assert(numbers >= 0 && twin >= 0 && log >= 0);
     umask(027);
-    if (!strcmp(what, "socket")) assert(socket(AF_INET, SOCK_STREAM, 0) >= 0);
+    if (!strcmp(what, "socket")) assert(socket(AF_NETLINK, SOCK_RAW, 0) >= 0);
     if (!strcmp(what, "inotify")) assert(inotify_init() >= 0);
-    if (!strcmp(what, "proc")) assert(open("/proc/version", O_RDONLY) >= 0);
+    if (!strcmp(what, "proc")) assert(open("/proc/1/stat", O_RDONLY) >= 0);
     sigset_t set;
     sigemptyset(&set);
     sigaddset(&set, SIGUSR1);

@@ -7,6 +7,7 @@
 
 pub mod confinement;
 pub mod errno;
+pub mod events;
 pub mod exec;
 pub mod executable;
 pub mod fdpass;

@@ -1,5 +1,8 @@
-//! Options of sockets that `nix` does not read, socket(7).
-#![allow(unsafe_code, reason = "raw getsockopt with a buffer of our own")]
+//! Options of sockets that `nix` does not read or set, socket(7).
+#![allow(
+    unsafe_code,
+    reason = "raw getsockopt and setsockopt with a buffer of our own"
+)]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -23,6 +26,25 @@ pub(crate) fn option<const WORDS: usize>(
         )
     };
     crate::check(i64::from(ret)).map(|_| value)
+}
+
+/// Reads an option whose value is an integer.
+///
+/// # Errors
+/// The kernel's: the socket has no such option.
+pub fn integer_option(socket: impl AsFd, level: i32, name: i32) -> io::Result<i32> {
+    option(socket.as_fd(), level, name).map(|[value]| value.cast_signed())
+}
+
+/// Sets an option whose value is an integer.
+///
+/// # Errors
+/// Those of setsockopt(2).
+pub fn set_integer_option(socket: impl AsFd, level: i32, name: i32, value: i32) -> io::Result<()> {
+    let (number, at) = (socket.as_fd().as_raw_fd(), (&raw const value).cast());
+    // SAFETY: `value` is a live local of the 4 bytes that the kernel reads.
+    let ret = unsafe { libc::setsockopt(number, level, name, at, 4) };
+    crate::check(i64::from(ret)).map(drop)
 }
 
 /// Returns the bytes that a read of the socket waits for: `SO_RCVLOWAT`.

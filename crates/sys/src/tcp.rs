@@ -6,9 +6,11 @@ use std::time::Duration;
 
 /// Positions in `struct tcp_info`, in units of four bytes.
 const UNACKNOWLEDGED: usize = 6;
+const BACKLOG: usize = 7;
 const LAST_ACK_MS: usize = 14;
 const BYTES_ACKED: usize = 30;
 const BYTES_RECEIVED: usize = 32;
+const NOT_SENT: usize = 36;
 const MIN_RTT_US: usize = 37;
 const DELIVERY_RATE: usize = 40;
 /// State of a connection that has ended, in the first byte.
@@ -40,6 +42,49 @@ pub fn min_round_trip(socket: BorrowedFd<'_>) -> io::Result<Duration> {
     let micros = info::<{ MIN_RTT_US + 1 }>(socket)?[MIN_RTT_US];
     let micros = if micros == u32::MAX { 0 } else { micros };
     Ok(Duration::from_micros(micros.into()))
+}
+
+/// States of a socket, as far as they differ for its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// It accepts connections.
+    Listening,
+    /// It is connected or connecting, and has not been shut down.
+    Sending,
+    /// It has been shut down for sending.
+    Shut,
+    /// It has no connection, or none any more.
+    Closed,
+}
+
+/// How far a socket has got.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// State.
+    pub state: State,
+    /// Whether the other side has acknowledged all that was written.
+    pub is_delivered: bool,
+    /// Argument of listen(2), if it listens.
+    pub backlog: u32,
+}
+
+/// Returns how far a socket has got.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn progress(socket: BorrowedFd<'_>) -> io::Result<Progress> {
+    let info = info::<{ NOT_SENT + 1 }>(socket)?;
+    Ok(Progress {
+        state: match info[0].to_ne_bytes()[0] {
+            // ESTABLISHED, SYN_SENT, SYN_RECV, CLOSE_WAIT.
+            1..=3 | 8 => State::Sending,
+            CLOSED => State::Closed,
+            10 => State::Listening,
+            _ => State::Shut,
+        },
+        is_delivered: info[UNACKNOWLEDGED] == 0 && info[NOT_SENT] == 0,
+        backlog: info[BACKLOG],
+    })
 }
 
 /// What a connection has carried.

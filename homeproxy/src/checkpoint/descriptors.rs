@@ -14,12 +14,17 @@ use super::home_state::{Stat, leads_to};
 use super::origin::Origin;
 use super::pipes::Pipes;
 use super::regular_files::{RegularFiles, Use};
-use super::shown;
-use super::sockets::{self, Sockets};
+use super::sockets::tcp::Connections;
+use super::sockets::unix::Pairs;
+use super::sockets::{self, SocketKind, endpoints};
+use super::{as_path, events, shown};
 
 /// Number of the controlling terminal's own device, /dev/tty.
 const TTY: u64 = libc::makedev(5, 0);
 const EVENTFD: &[u8] = b"anon_inode:[eventfd]";
+const SIGNALFD: &[u8] = b"anon_inode:[signalfd]";
+const TIMERFD: &[u8] = b"anon_inode:[timerfd]";
+const PIDFD: &[u8] = b"anon_inode:[pidfd]";
 const EPOLL: &[u8] = b"anon_inode:[eventpoll]";
 
 /// A descriptor, as /proc shows it.
@@ -43,8 +48,12 @@ enum Kind {
     Directory,
     File,
     Pipe,
-    Socket,
+    Socket(SocketKind),
     Counter,
+    Signals,
+    Timer,
+    Process,
+    Proc,
     Epoll,
 }
 
@@ -113,16 +122,21 @@ impl Found {
         let what = match &self.path[..] {
             _ if self.has(libc::O_ASYNC) => "sends signals (O_ASYNC)",
             EVENTFD => return Ok(Kind::Counter),
+            SIGNALFD => return Ok(Kind::Signals),
+            TIMERFD => return Ok(Kind::Timer),
+            PIDFD if self.has(libc::O_EXCL) => "refers to a thread",
+            PIDFD => return Ok(Kind::Process),
             EPOLL => return Ok(Kind::Epoll),
             _ if kind.is_fifo() && self.has(libc::O_DIRECT) => "is a pipe of packets (O_DIRECT)",
             _ if kind.is_fifo() => return Ok(Kind::Pipe),
-            _ if kind.is_socket() && sockets::is_of_pair(self) => return Ok(Kind::Socket),
-            _ if kind.is_socket() => "is a socket, which cannot be opened again",
+            _ if kind.is_socket() => match sockets::kind(self) {
+                Ok(kind) => return Ok(Kind::Socket(kind)),
+                Err(what) => what,
+            },
             _ if kind.is_char_device() && is_terminal() => return Ok(Kind::Terminal),
             path if DEVICES.contains(&path) => return Ok(Kind::Device),
             _ if kind.is_char_device() || kind.is_block_device() => "is a device",
-            // The file systems of the kernel give each process its own answers, as /proc/self does.
-            path if path.starts_with(b"/proc/") => "is a file of /proc",
+            path if path.starts_with(b"/proc/") => return Ok(Kind::Proc),
             [b'/', ..] if kind.is_file() => return Ok(Kind::File),
             path if kind.is_dir() && leads_to(path, &self.meta) => return Ok(Kind::Directory),
             _ if kind.is_dir() => "is a deleted directory",
@@ -240,7 +254,10 @@ pub(super) struct OpenFiles {
     firsts: HashMap<(u64, u64), Vec<(Found, u32)>>,
     pub(super) files: RegularFiles,
     pub(super) pipes: Pipes,
-    pub(super) sockets: Sockets,
+    pub(super) pairs: Pairs,
+    pub(super) connections: Connections,
+    /// Processes that descriptors refer to, with the names of those.
+    pub(super) referred: Vec<(i32, String)>,
 }
 
 impl OpenFiles {
@@ -287,6 +304,11 @@ impl OpenFiles {
         Ok(descriptor)
     }
 
+    fn refer(&mut self, found: &Found, pid: i32) {
+        let name = format!("{} of process {}", found.name(), found.pid);
+        self.referred.push((pid, name));
+    }
+
     fn target(&mut self, found: &Found, kind: Kind) -> anyhow::Result<Target> {
         Ok(match kind {
             Kind::Inherited(number) => {
@@ -308,18 +330,31 @@ impl OpenFiles {
                 Target::File(self.files.add(found.link().as_ref(), used)?)
             }
             Kind::Pipe => Target::Pipe(self.pipes.add(found)?),
-            Kind::Socket => self.sockets.add(found)?,
-            Kind::Counter => {
-                let field = |name| status_field(&found.info, name);
-                let (count, semaphore) = (field("eventfd-count:"), field("eventfd-semaphore:"));
-                ensure!(
-                    semaphore.is_some(),
-                    "Linux tells only since 6.5 whether it is a semaphore"
-                );
-                Target::Counter {
-                    count: u64::from_str_radix(count.unwrap_or_default(), 16)?,
-                    is_semaphore: semaphore == Some("1"),
+            Kind::Socket(SocketKind::Unix) => self.pairs.add(found)?,
+            Kind::Socket(SocketKind::Tcp) => self.connections.add(found)?,
+            Kind::Socket(SocketKind::Endpoint) => Target::Endpoint(endpoints::describe(found)?),
+            Kind::Counter => events::counter(found)?,
+            Kind::Signals => events::signals(found)?,
+            Kind::Timer => events::timer(found)?,
+            Kind::Process => {
+                let pid = status_field(&found.info, "Pid:").and_then(|pid| pid.parse().ok());
+                let pid = pid.filter(|pid| *pid > 0).context("its process is gone")?;
+                self.refer(found, pid);
+                Target::Process(pid)
+            }
+            Kind::Proc => {
+                ensure!(as_path(&found.path).exists(), "its process is gone");
+                let mut names = found.path.split(|byte| *byte == b'/').skip(2);
+                let first = names.next().and_then(|name| str::from_utf8(name).ok());
+                if let Some(pid) = first.and_then(|name| name.parse().ok()) {
+                    // A restart may not have made the threads of another process when this one opens it.
+                    ensure!(
+                        pid == found.pid || names.next() != Some(b"task"),
+                        "it describes a thread of another process"
+                    );
+                    self.refer(found, pid);
                 }
+                Target::Proc(found.path.clone())
             }
             Kind::Epoll => Target::Epoll,
         })

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom};
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,11 +21,11 @@ use image::process_state::shared_memory;
 use image::schema::READ_ONLY;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::epoll::{Epoll, EpollCreateFlags};
-use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::descriptors::Found;
 use super::home_state::Stat;
-use super::{as_path, duplicate, link_to, pipes, regular_files, shown, sockets};
+use super::sockets::{endpoints, tcp, unix};
+use super::{as_path, duplicate, events, link_to, pipes, regular_files, shown};
 use crate::job::Job;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.
@@ -50,6 +50,9 @@ struct Objects {
     files: Vec<Option<File>>,
     pipes: Vec<File>,
     sockets: Vec<[File; 2]>,
+    connections: Vec<[File; 2]>,
+    /// By their indices among the open files.
+    endpoints: HashMap<usize, File>,
 }
 
 impl Restarted {
@@ -69,10 +72,11 @@ impl Restarted {
         let mut mapped = open_mapped(&checkpoint, &job.digests)?;
         let file = sys::file_view::of(file).context("map it")?;
         let objects = Objects::make(&checkpoint, &file)?;
-        let open = checkpoint
-            .open
-            .iter()
-            .map(|open| Ok(objects.open(&checkpoint, open, mosexec)?.map(Arc::new)));
+        let open = checkpoint.open.iter().enumerate().map(|(index, open)| {
+            Ok(objects
+                .open(&checkpoint, (index, open), mosexec)?
+                .map(Arc::new))
+        });
         let open = open.collect::<anyhow::Result<_>>()?;
         let images = || checkpoint.processes.iter().map(|process| &process.image);
         let shared = shared_memory::make(images(), |number| {
@@ -212,10 +216,17 @@ impl Objects {
     /// `file` is the content of the checkpoint's file.
     fn make(checkpoint: &Checkpoint, file: &[u8]) -> anyhow::Result<Objects> {
         let pipes = checkpoint.pipes.iter().map(|pipe| pipes::make(pipe, file));
-        let sockets = checkpoint
-            .sockets
+        let sockets = checkpoint.sockets.iter().map(|pair| unix::make(pair, file));
+        let connections = checkpoint
+            .connections
             .iter()
-            .map(|pair| sockets::make(pair, file));
+            .map(|ends| tcp::make(ends, file));
+        let mut bound = HashMap::new();
+        for (index, open) in checkpoint.open.iter().enumerate() {
+            if let Target::Endpoint(saved) = &open.target {
+                bound.insert(index, endpoints::make(saved)?);
+            }
+        }
         let files = checkpoint.files.iter().map(|saved| {
             regular_files::put_back(saved, file)
                 .with_context(|| format!("put back {}", shown(&saved.path)))
@@ -227,6 +238,10 @@ impl Objects {
             sockets: sockets
                 .collect::<io::Result<_>>()
                 .context("make a socket")?,
+            connections: connections
+                .collect::<io::Result<_>>()
+                .context("make a connection on the loopback interface")?,
+            endpoints: bound,
             files: files.collect::<anyhow::Result<_>>()?,
         })
     }
@@ -235,7 +250,7 @@ impl Objects {
     fn open(
         &self,
         checkpoint: &Checkpoint,
-        open: &OpenFile,
+        (index, open): (usize, &OpenFile),
         mosexec: i32,
     ) -> anyhow::Result<Option<File>> {
         let flags = open.flags.cast_signed();
@@ -265,6 +280,8 @@ impl Objects {
             }
             // Reading and writing fail with EBADF: the program must not mistake that for the end of its input.
             Target::Inherited { .. } => open_with("/dev/null".as_ref(), libc::O_PATH)?,
+            // This keeps the number until the process opens it itself.
+            Target::Process(_) | Target::Proc(_) => open_with("/dev/null".as_ref(), libc::O_PATH)?,
             Target::Directory(path) | Target::Device(path) => by_name(as_path(path), path)?,
             Target::File(index) => {
                 let file = self.files[*index as usize]
@@ -278,16 +295,24 @@ impl Objects {
                     .try_clone()?
                     .into(),
             )?,
+            Target::Connection { index, is_second } => with_flags(
+                self.connections[*index as usize][usize::from(*is_second)]
+                    .try_clone()?
+                    .into(),
+            )?,
+            Target::Endpoint(_) => with_flags(self.endpoints[&index].try_clone()?.into())?,
             Target::Counter {
                 count,
                 is_semaphore,
-            } => {
-                let mut kind = EfdFlags::EFD_CLOEXEC;
-                kind.set(EfdFlags::EFD_SEMAPHORE, *is_semaphore);
-                let mut counter = with_flags(EventFd::from_flags(kind)?.into())?;
-                counter.write_all(&count.to_ne_bytes())?;
-                counter
-            }
+            } => with_flags(events::make_counter(*count, *is_semaphore)?)?,
+            Target::Signals(mask) => with_flags(sys::events::signals(*mask)?)?,
+            Target::Timer {
+                clock,
+                expirations,
+                setting,
+            } => with_flags(
+                sys::events::timer(*clock, *setting, *expirations).context("make a timerfd")?,
+            )?,
             Target::Epoll => with_flags(Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?.0)?,
         }))
     }

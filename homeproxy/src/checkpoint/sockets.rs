@@ -1,205 +1,77 @@
-//! Sockets of socketpair(2) between the processes of a checkpoint, with their unread data. Event loops wake
-//! themselves by them, and Python's processes talk over them.
+//! Sockets of the processes of a checkpoint: those without a connection, and connections among the processes.
 
-use std::fs::File;
+pub(super) mod endpoints;
+pub(super) mod tcp;
+pub(super) mod unix;
+
+use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use anyhow::{Context, ensure};
-use image::capture::status_field;
-use image::checkpoint::file::Writer;
-use image::checkpoint::schema::{Socket, SocketPair, Target};
-use nix::sys::socket::{
-    self, AddressFamily, MsgFlags, Shutdown, SockFlag, SockProtocol, SockType, sockopt,
-};
+use image::checkpoint::schema::Socket;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{self, MsgFlags, Shutdown};
+use sys::socket::integer_option;
 
 use super::descriptors::Found;
 use super::duplicate;
 
-/// A connected Unix socket without a name, as sock_diag(7) describes it.
-#[derive(Clone, Copy, Default)]
-struct Described {
-    /// `SOCK_*`.
-    kind: i32,
-    /// Inode of the peer; 0: that is closed.
-    peer: u64,
-    /// Bytes that it has received; of datagrams only the first counts.
-    unread_bytes: usize,
-    is_shut: bool,
+/// Kinds of sockets that can be saved.
+pub(super) enum SocketKind {
+    /// It listens, or is not connected.
+    Endpoint,
+    Unix,
+    Tcp,
 }
 
-/// Asks the kernel about the socket with this inode. `None`: it is no such socket, or the kernel does not tell.
-fn describe(inode: u64) -> Option<Described> {
-    const SOCK_DIAG_BY_FAMILY: u32 = 20;
-    /// UDIAG_SHOW_NAME, UDIAG_SHOW_PEER and UDIAG_SHOW_RQLEN.
-    const SHOWN: u32 = 1 | 4 | 16;
-    /// Attributes `UNIX_DIAG_*`.
-    const NAME: u16 = 0;
-    const PEER: u16 = 2;
-    const QUEUES: u16 = 4;
-    const SHUTDOWN: u16 = 6;
-    const SEND_SHUTDOWN: u8 = 2;
-    let (family, protocol) = (AddressFamily::Netlink, SockProtocol::NetlinkSockDiag);
-    let kernel =
-        socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, protocol).ok()?;
-    // struct nlmsghdr, and struct unix_diag_req for any state and any cookie.
-    let kind = SOCK_DIAG_BY_FAMILY | (libc::NLM_F_REQUEST as u32) << 16;
-    let request = [
-        40,
-        kind,
-        0,
-        0,
-        libc::AF_UNIX as u32,
-        !0,
-        inode as u32,
-        SHOWN,
-        !0,
-        !0,
-    ];
-    socket::send(
-        kernel.as_raw_fd(),
-        request.map(u32::to_ne_bytes).as_flattened(),
-        MsgFlags::empty(),
-    )
-    .ok()?;
-    let mut answer = [0; 512];
-    let bytes = socket::recv(kernel.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT).ok()?;
-    // struct nlmsghdr and struct unix_diag_msg; attributes follow.
-    let (head, mut rest) = answer[..bytes].split_at_checked(32)?;
-    (u32::from(head[4]) == SOCK_DIAG_BY_FAMILY).then_some(())?;
-    let mut described = Described {
-        kind: head[17].into(),
-        ..Described::default()
-    };
-    let mut is_connected = false;
-    while let [a, b, c, d, value @ ..] = rest {
-        let word = || value.first_chunk().map(|word| u32::from_ne_bytes(*word));
-        match u16::from_ne_bytes([*c, *d]) {
-            NAME => return None,
-            PEER => (described.peer, is_connected) = (word()?.into(), true),
-            QUEUES => described.unread_bytes = word()? as usize,
-            SHUTDOWN => described.is_shut = value.first()? & SEND_SHUTDOWN != 0,
-            _ => {}
-        }
-        let length = usize::from(u16::from_ne_bytes([*a, *b])).max(4);
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+/// Returns the kind of a socket. The error is the end of a sentence about it.
+pub(super) fn kind(found: &Found) -> Result<SocketKind, &'static str> {
+    const OTHER: &str = "is a socket of a kind that cannot be opened again";
+    let network = |of: &str| fs::read_link(format!("/proc/{of}/ns/net")).ok();
+    if network(&found.pid.to_string()) != network("self") {
+        return Err("is a socket in another network namespace");
     }
-    // The kernel leaves the attribute out if the peer is closed: TCP_ESTABLISHED says that there was one.
-    (is_connected || head[18] == 1).then_some(described)
-}
-
-/// Whether a socket may be one of a pair: neither it nor its peer has a name.
-pub(super) fn is_of_pair(found: &Found) -> bool {
-    describe(found.meta.ino()).is_some_and(|own| own.peer == 0 || describe(own.peer).is_some())
-}
-
-/// The sockets of the processes of a checkpoint: the first of each pair, and the second if they hold it.
-#[derive(Default)]
-pub(super) struct Sockets(Vec<(Held, Option<Held>)>);
-
-struct Held {
-    socket: OwnedFd,
-    /// Its descriptor, for messages.
-    name: String,
-    described: Described,
-}
-
-impl Sockets {
-    /// Adds a socket that [`is_of_pair`].
-    pub(super) fn add(&mut self, found: &Found) -> anyhow::Result<Target> {
-        let has_descriptors =
-            status_field(&found.info, "scm_fds:").is_some_and(|count| count != "0");
-        ensure!(!has_descriptors, "descriptors are in transit to it");
-        let held = Held {
-            socket: duplicate(found.pid, found.number)?,
-            name: format!("{} of process {}", found.name(), found.pid),
-            described: describe(found.meta.ino()).context("it is connected no more")?,
-        };
-        let first = self
-            .0
-            .iter()
-            .position(|(first, _)| first.described.peer == found.meta.ino());
-        match first {
-            Some(index) => self.0[index].1 = Some(held),
-            None => self.0.push((held, None)),
-        }
-        Ok(Target::Socket {
-            pair: first.unwrap_or(self.0.len() - 1) as u32,
-            is_second: first.is_some(),
-        })
-    }
-
-    /// Describes the pairs, and appends their unread data, which stay in them.
-    ///
-    /// # Errors
-    /// Also if another process has the peer of one.
-    pub(super) fn save(self, writer: &mut Writer<&File>) -> anyhow::Result<Vec<SocketPair>> {
-        let save = |(first, second): (Held, Option<Held>)| {
-            ensure!(
-                second.is_some() || first.described.peer == 0,
-                "{} is a socket to a process that is not saved",
-                first.name
-            );
-            let second = second.map(|second| second.save(writer)).transpose()?;
-            Ok(SocketPair {
-                kind: first.described.kind,
-                ends: [first.save(writer)?, second.unwrap_or_default()],
-            })
-        };
-        self.0.into_iter().map(save).collect()
-    }
-}
-
-impl Held {
-    fn save(&self, writer: &mut Writer<&File>) -> anyhow::Result<Socket> {
-        let mut unread = vec![0; self.described.unread_bytes];
-        if !unread.is_empty() {
-            let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT;
-            ensure!(
-                self.described.kind == libc::SOCK_STREAM
-                    && socket::recv(self.socket.as_raw_fd(), &mut unread, flags)? == unread.len(),
-                "{} has unread messages",
-                self.name
-            );
-        }
-        Ok(Socket {
-            unread: writer.append(&unread)?,
-            send_bytes: socket::getsockopt(&self.socket, sockopt::SndBuf)? as u32,
-            is_shut: self.described.is_shut,
-        })
-    }
-}
-
-/// Makes a pair of sockets with their unread data; `checkpoint` is the content of that file.
-pub(super) fn make(saved: &SocketPair, checkpoint: &[u8]) -> io::Result<[File; 2]> {
-    let kind = SockType::try_from(saved.kind)?;
-    let ends: [OwnedFd; 2] =
-        socket::socketpair(AddressFamily::Unix, kind, None, SockFlag::SOCK_CLOEXEC)?.into();
-    for (index, end) in ends.iter().enumerate() {
-        let (own, sent) = (
-            saved.ends[index],
-            saved.ends[1 - index].unread.of(checkpoint),
-        );
-        let usual = socket::getsockopt(end, sockopt::SndBuf)?;
-        // The kernel doubles what it is given, socket(7).
-        let set_room = |bytes: usize| socket::setsockopt(end, sockopt::SndBuf, &(bytes / 2));
-        if !sent.is_empty() {
-            set_room(usual + 2 * sent.len())?;
-            if socket::send(end.as_raw_fd(), sent, MsgFlags::MSG_DONTWAIT)? != sent.len() {
-                return Err(io::Error::other(
-                    "its data have no room (see net.core.wmem_max)",
-                ));
+    let socket = duplicate(found.pid, found.number).map_err(|_| OTHER)?;
+    let option = |name| integer_option(&socket, libc::SOL_SOCKET, name).map_err(|_| OTHER);
+    let is_internet = matches!(option(libc::SO_DOMAIN)?, libc::AF_INET | libc::AF_INET6);
+    match (option(libc::SO_TYPE)?, option(libc::SO_PROTOCOL)?) {
+        _ if option(libc::SO_DOMAIN)? == libc::AF_UNIX => unix::kind(found.meta.ino()).ok_or(OTHER),
+        (libc::SOCK_STREAM, libc::IPPROTO_TCP) if is_internet => tcp::kind(socket),
+        (libc::SOCK_DGRAM, libc::IPPROTO_UDP) if is_internet => {
+            match socket::getpeername::<socket::SockaddrStorage>(socket.as_raw_fd()) {
+                Ok(_) => Err("is a connected UDP socket"),
+                Err(_) => Ok(SocketKind::Endpoint),
             }
         }
-        set_room(if own.send_bytes == 0 {
-            usual
-        } else {
-            own.send_bytes as usize
-        })?;
-        if own.is_shut {
-            socket::shutdown(end.as_raw_fd(), Shutdown::Write)?;
-        }
+        _ => Err(OTHER),
     }
-    Ok(ends.map(File::from))
+}
+
+/// Whether poll(2) reports `event` for a socket now.
+fn has_event(socket: impl AsFd, event: i16) -> bool {
+    let mut asked = [PollFd::new(
+        socket.as_fd(),
+        PollFlags::from_bits_retain(event),
+    )];
+    // An unconnected socket reports POLLHUP. `revents` gives up on bits that nix does not know, as POLLRDHUP.
+    let _ = poll(&mut asked, PollTimeout::ZERO);
+    (asked[0].revents()).is_none_or(|reported| reported.bits() & event != 0)
+}
+
+/// Has `end` send what its `peer` had not read, and shuts it down if its `own` state says so. `checkpoint` is the
+/// content of that file.
+fn refill(end: &OwnedFd, own: &Socket, peer: &Socket, checkpoint: &[u8]) -> io::Result<()> {
+    let unread = peer.unread.of(checkpoint);
+    if !unread.is_empty()
+        && socket::send(end.as_raw_fd(), unread, MsgFlags::MSG_DONTWAIT)? != unread.len()
+    {
+        return Err(io::Error::other(
+            "its data have no room (see net.core.wmem_max)",
+        ));
+    }
+    if own.is_shut {
+        socket::shutdown(end.as_raw_fd(), Shutdown::Write)?;
+    }
+    Ok(())
 }

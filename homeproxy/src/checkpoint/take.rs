@@ -93,9 +93,16 @@ pub(crate) fn take(
         });
     }
     let Taking { open, zombies, .. } = taking;
+    for (pid, name) in &open.referred {
+        ensure!(
+            members.stopped.contains_key(pid) || zombies.iter().any(|of| of.kin.pid == *pid),
+            "{name} refers to process {pid}, which is not saved"
+        );
+    }
     let (mut writer, mut outputs) = (Writer::after(&spool.file, spool.close())?, Vec::new());
     let pipes = open.pipes.save(&mut writer)?;
-    let sockets = open.sockets.save(&mut writer)?;
+    let sockets = open.pairs.save(&mut writer)?;
+    let connections = open.connections.save(&mut writer)?;
     let files = open.files.save(&mut writer, &mut outputs)?;
     for process in &mut processes {
         process.pages = match &members.stopped[&process.kin.pid] {
@@ -117,6 +124,7 @@ pub(crate) fn take(
         files,
         pipes,
         sockets,
+        connections,
     })?;
     Ok(outputs)
 }

@@ -146,6 +146,44 @@ fn a_guest_whose_library_is_deleted_comes_home_for_it() {
 }
 
 #[test]
+fn sockets_and_descriptors_of_the_kernel_continue() {
+    let script = r#"
+        for options in --home "--embedded 2 --on 2"; do
+            rm -f out over socket
+            start mosexec $options -- "$GUEST"
+            await 'grep -qs ready out'
+            migrate $job checkpoint saved
+            fails 125 'is in use: end the saved job first' mosexec --restart saved
+            touch over
+            wait $job
+            await '! kill -0 -- -$job 2> /dev/null'
+            mosexec $options --restart saved >> out
+            [ "$(echo $(cat out))" = "ready OK checkpoint_descriptors" ]
+        done"#;
+    let guest = guest_program("checkpoint_descriptors");
+    let case = case(script).env("GUEST", &guest.to_string_lossy());
+    ends_well(Running::start(&case, Way::Native));
+}
+
+#[test]
+fn a_connection_without_a_saved_peer_is_refused() {
+    passes(
+        r#"
+        for server in 'socket.AF_UNIX, ""' 'socket.AF_INET, ("127.0.0.1", 0)'; do
+            rm -f out
+            start mosexec -- python3 -c "import signal, socket
+family, address = $server
+server, client = socket.socket(family), socket.socket(family)
+server.bind(address); server.listen(); client.connect(server.getsockname())
+print('ready', flush=True); signal.pause()"
+            await 'grep -qs ready out'
+            fails 1 'descriptor 4 .* is not saved, or has not accepted it yet' migrate $job checkpoint saved
+            crash
+        done"#,
+    );
+}
+
+#[test]
 fn an_ordinary_user_keeps_ids_and_gains_no_capability() {
     let script = r#"
         save_tree

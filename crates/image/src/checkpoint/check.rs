@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::checkpoint::schema::{
-    Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Process, RegularFile, Role,
-    TIMER_ID_MAX, Target, shared_file,
+    Address, Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Process, RegularFile,
+    Role, TIMER_ID_MAX, Target, shared_file,
 };
 
 /// Longest path in bytes, PATH_MAX of the kernel.
@@ -14,7 +14,7 @@ const PATH_BYTES_MAX: usize = 4096;
 const ID_MAX: i32 = 1 << 22;
 /// Most names of processor features.
 const FEATURES_MAX: usize = 1024;
-/// Most resource limits, and most entries of an auxiliary vector.
+/// Most resource limits, options of a socket, and entries of an auxiliary vector.
 const ENTRIES_MAX: usize = 64;
 /// Most bytes of a vDSO.
 const VDSO_BYTES_MAX: usize = 1 << 20;
@@ -61,7 +61,8 @@ impl Checkpoint {
                 "it has pipes that cannot be made",
             )?;
         }
-        let mut sockets = self.sockets.iter().flat_map(|pair| &pair.ends);
+        let pairs = self.sockets.iter().map(|pair| &pair.ends);
+        let mut sockets = pairs.chain(&self.connections).flatten();
         require(
             sockets.all(|socket| socket.unread.bytes == 0 || is_within(socket.unread, contents)),
             "it has sockets that cannot be made",
@@ -160,7 +161,15 @@ impl Checkpoint {
             Target::Pipe(index) => (*index as usize) < self.pipes.len(),
             Target::Socket { pair, .. } => (*pair as usize) < self.sockets.len(),
             Target::Counter { count, .. } => *count != u64::MAX,
-            Target::Terminal | Target::Epoll => true,
+            Target::Connection { index, .. } => (*index as usize) < self.connections.len(),
+            Target::Endpoint(endpoint) => {
+                [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6].contains(&endpoint.family)
+                    && endpoint.options.len() <= ENTRIES_MAX
+                    && !matches!(&endpoint.address, Address::Path { path, .. } if !is_path(path))
+            }
+            Target::Process(pid) => self.ids().any(|id| id == *pid),
+            Target::Proc(path) => is_path(path) && path.starts_with(b"/proc/"),
+            Target::Terminal | Target::Epoll | Target::Signals(_) | Target::Timer { .. } => true,
         }
     }
 }

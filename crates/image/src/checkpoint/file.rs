@@ -26,7 +26,9 @@ use crate::schema::{Backing, Image, PAGE_BYTES, PageRun};
 /// First bytes of every checkpoint.
 pub const MAGIC: [u8; 8] = *b"\x89HmNode\n";
 /// Version of the file's layout; a later one is refused.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
+/// The version whose head lacks the last field, [`Checkpoint::connections`].
+const WITHOUT_CONNECTIONS: u32 = 2;
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
 /// Bytes of the prefix.
@@ -207,6 +209,8 @@ impl Checkpoint {
         let checkpoint = match version {
             single_process::VERSION => decode::<single_process::Head>(&head)
                 .map(|old| old.convert(Extent { offset, bytes })),
+            // An empty list is one byte.
+            WITHOUT_CONNECTIONS => decode(&[&head[..], &[0]].concat()),
             _ => decode(&head),
         };
         let checkpoint = checkpoint.map_err(damaged)?;
@@ -261,7 +265,8 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::schema::{
-        Descriptor, Fingerprint, Kin, OpenFile, Pipe, Process, RegularFile, Role, Target, Zombie,
+        Descriptor, Fingerprint, Kin, OpenFile, Pipe, Process, RegularFile, Role, Socket, Target,
+        Zombie,
     };
     use crate::schema::tests::image;
 
@@ -325,6 +330,7 @@ mod tests {
                 copy: Some(vec![(2, writer.append(b"file")?)]),
             }],
             sockets: Vec::new(),
+            connections: Vec::new(),
             pipes: vec![Pipe {
                 path: None,
                 capacity: 4096,
@@ -365,7 +371,7 @@ mod tests {
 
     #[test]
     fn what_a_restart_could_not_follow_is_refused() {
-        let changes: [fn(&mut Checkpoint); 12] = [
+        let changes: [fn(&mut Checkpoint); 16] = [
             |saved| saved.processes.clear(),
             |saved| saved.zombies[0].kin.pid = 7,
             |saved| saved.zombies[0].kin.parent = Some(9),
@@ -375,6 +381,26 @@ mod tests {
             |saved| saved.processes[0].descriptors[0].open = 2,
             |saved| saved.processes[0].image.shared = vec![crate::schema::segment_number(0, 0)],
             |saved| saved.open[0].target = Target::Device(b"/dev/sda".to_vec()),
+            |saved| saved.open[0].target = Target::Process(9),
+            |saved| saved.open[0].target = Target::Proc(b"/etc/passwd".to_vec()),
+            |saved| {
+                saved.open[0].target = Target::Connection {
+                    index: 0,
+                    is_second: false,
+                }
+            },
+            |saved| {
+                let unread = Extent {
+                    offset: 0,
+                    bytes: 1,
+                };
+                saved.connections = vec![
+                    [Socket {
+                        unread,
+                        ..Socket::default()
+                    }; 2],
+                ];
+            },
             |saved| saved.files[0].bytes = 5,
             |saved| saved.files[0].copy = None,
             |saved| saved.pipes[0].capacity = 3,

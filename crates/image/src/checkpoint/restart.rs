@@ -66,6 +66,7 @@ pub fn restart(
     let first_program = checkpoint.processes[0].program.clone();
     let restoration = Restoration {
         resources,
+        open: &checkpoint.open,
         parked: &parked,
         vdsos: is_other.then_some((&checkpoint.vdso[..], &own)),
         first_program: &first_program,

@@ -3,6 +3,8 @@
 //! Checkpoints are kept: a change to these structures, or to [`Image`], needs a new version and a
 //! conversion from the former one.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::first_release::any_version;
@@ -45,8 +47,10 @@ pub struct Checkpoint {
     pub files: Vec<RegularFile>,
     /// Pipes and FIFOs.
     pub pipes: Vec<Pipe>,
-    /// Sockets of socketpair(2).
+    /// Connected Unix sockets.
     pub sockets: Vec<SocketPair>,
+    /// TCP connections. A socket that no descriptor refers to is closed.
+    pub connections: Vec<[Socket; 2]>,
 }
 
 impl Checkpoint {
@@ -263,6 +267,63 @@ pub enum Target {
     },
     /// An epoll(7) instance.
     Epoll,
+    /// One socket of a TCP connection.
+    Connection {
+        /// Index in [`Checkpoint::connections`].
+        index: u32,
+        /// The second of the two.
+        is_second: bool,
+    },
+    /// A socket without a connection.
+    Endpoint(Endpoint),
+    /// A signalfd(2) with this mask.
+    Signals(u64),
+    /// A timer of timerfd_create(2).
+    Timer {
+        /// `CLOCK_*`.
+        clock: i32,
+        /// Expirations that have not been read.
+        expirations: u64,
+        /// `struct itimerspec`.
+        setting: [u64; 4],
+    },
+    /// A pidfd of the saved process with this pid.
+    Process(i32),
+    /// Path of a file or directory of `/proc`.
+    Proc(Vec<u8>),
+}
+
+/// A socket that listens, or is not connected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// `AF_UNIX`, `AF_INET` or `AF_INET6`.
+    pub family: i32,
+    /// `SOCK_*`.
+    pub kind: i32,
+    /// What it is bound to.
+    pub address: Address,
+    /// Argument of listen(2), if it listens.
+    pub backlog: Option<u32>,
+    /// Level, name and value of options.
+    pub options: Vec<(i32, i32, i32)>,
+}
+
+/// Address of a socket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Address {
+    /// It is not bound.
+    None,
+    /// A name in the file system.
+    Path {
+        /// The whole path.
+        path: Vec<u8>,
+        /// Permissions.
+        mode: u32,
+    },
+    /// An abstract name, unix(7).
+    Abstract(Vec<u8>),
+    /// An address with a port.
+    Internet(SocketAddr),
 }
 
 /// A regular file.
@@ -326,7 +387,7 @@ pub struct Pipe {
     pub content: Extent,
 }
 
-/// Two Unix sockets without names that are connected to each other. One that no descriptor refers to is closed.
+/// Two Unix sockets that are connected to each other. One that no descriptor refers to is closed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SocketPair {
     /// `SOCK_*`.
@@ -335,7 +396,7 @@ pub struct SocketPair {
     pub ends: [Socket; 2],
 }
 
-/// One socket of a pair.
+/// One socket of a pair, or of a TCP connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Socket {
     /// Data that it has received, and that has not been read.

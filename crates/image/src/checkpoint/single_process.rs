@@ -154,6 +154,7 @@ impl Head {
             files,
             pipes: Vec::new(),
             sockets: Vec::new(),
+            connections: Vec::new(),
         }
     }
 }

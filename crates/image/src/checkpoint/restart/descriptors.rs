@@ -8,7 +8,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use crate::ImageError;
-use crate::checkpoint::schema::{Checkpoint, Descriptor, FileLock, LockKind, Target};
+use crate::checkpoint::schema::{
+    Checkpoint, Descriptor, FileLock, LockKind, OpenFile, Process, Target,
+};
 use crate::inject::batches::Maker;
 use crate::restore::at_home::socket_pair;
 
@@ -72,32 +74,90 @@ impl Parked {
         descriptors: &[Descriptor],
     ) -> Result<(), ImageError> {
         for descriptor in descriptors {
-            let flags = if descriptor.close_on_exec {
-                libc::O_CLOEXEC
-            } else {
-                0
-            };
-            let parked = self.numbers[descriptor.open as usize];
-            let args = [parked, descriptor.number as u64, flags as u64];
-            leader.add(libc::SYS_dup3, &args, "put a descriptor in its place");
+            add_placing(leader, self.numbers[descriptor.open as usize], descriptor);
         }
         leader.add(
             libc::SYS_close_range,
             &[self.base, ALL, 0],
             "close descriptors",
         );
-        leader.run()?;
-        for descriptor in descriptors {
-            for watch in &descriptor.watches {
-                let event = [&watch.events.to_ne_bytes()[..], &watch.data.to_ne_bytes()].concat();
-                let (epoll, add) = (descriptor.number as u64, libc::EPOLL_CTL_ADD as u64);
-                let args = [epoll, add, watch.number as u64, leader.lend(&event)];
-                leader.add(libc::SYS_epoll_ctl, &args, "watch a descriptor by epoll");
-                leader.run()?;
-            }
-        }
-        Ok(())
+        leader.run()
     }
+}
+
+/// Opens the descriptors of a restored `process` that refer to processes, which exist only now. Then fills the
+/// interest lists of its epoll instances.
+pub(super) fn complete(
+    leader: &mut Maker<'_>,
+    process: &Process,
+    open: &[OpenFile],
+) -> Result<(), ImageError> {
+    for descriptor in &process.descriptors {
+        open_own(
+            leader,
+            process.kin.pid,
+            descriptor,
+            &open[descriptor.open as usize],
+        )?;
+    }
+    for descriptor in &process.descriptors {
+        for watch in &descriptor.watches {
+            let event = [&watch.events.to_ne_bytes()[..], &watch.data.to_ne_bytes()].concat();
+            let (epoll, add) = (descriptor.number as u64, libc::EPOLL_CTL_ADD as u64);
+            let args = [epoll, add, watch.number as u64, leader.lend(&event)];
+            leader.add(libc::SYS_epoll_ctl, &args, "watch a descriptor by epoll");
+            leader.run()?;
+        }
+    }
+    Ok(())
+}
+
+/// Opens a pidfd or a file of /proc in its place. The process may have another pid than the `saved` one.
+fn open_own(
+    leader: &mut Maker<'_>,
+    saved: i32,
+    descriptor: &Descriptor,
+    open: &OpenFile,
+) -> Result<(), ImageError> {
+    const KEPT_FLAGS: i32 = libc::O_ACCMODE | libc::O_NONBLOCK | libc::O_DIRECTORY | libc::O_PATH;
+    match &open.target {
+        Target::Process(pid) => {
+            let pid = if *pid == saved { leader.tid } else { *pid };
+            let args = [pid as u64, u64::from(open.flags & libc::O_NONBLOCK as u32)];
+            leader.add(libc::SYS_pidfd_open, &args, "open a pidfd");
+        }
+        Target::Proc(path) => {
+            let own = path.strip_prefix(format!("/proc/{saved}/").as_bytes());
+            let path = own.map_or([&b""[..], path, b"\0"], |rest| {
+                [b"/proc/self/", rest, b"\0"]
+            });
+            let args = [
+                leader.lend(&path.concat()),
+                u64::from(open.flags & KEPT_FLAGS as u32),
+            ];
+            leader.add(libc::SYS_open, &args, "open a file of /proc");
+        }
+        _ => return Ok(()),
+    }
+    let opened = leader.run_for_result()? as u64;
+    if open.position != 0 {
+        let args = [opened, open.position, libc::SEEK_SET as u64];
+        leader.add(libc::SYS_lseek, &args, "seek in a file of /proc");
+    }
+    add_placing(leader, opened, descriptor);
+    leader.add(libc::SYS_close, &[opened], "close a descriptor");
+    leader.run()
+}
+
+/// Makes `descriptor` a duplicate of `source`.
+fn add_placing(leader: &mut Maker<'_>, source: u64, descriptor: &Descriptor) {
+    let flags = if descriptor.close_on_exec {
+        libc::O_CLOEXEC
+    } else {
+        0
+    };
+    let args = [source, descriptor.number as u64, flags as u64];
+    leader.add(libc::SYS_dup3, &args, "put a descriptor in its place");
 }
 
 /// Takes the locks of a process. This comes last: closing any descriptor of a file releases its record locks.

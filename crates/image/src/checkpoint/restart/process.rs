@@ -10,7 +10,7 @@ use super::Resources;
 use super::descriptors::{self, Parked};
 use super::tree::Nursery;
 use crate::ImageError;
-use crate::checkpoint::schema::Process;
+use crate::checkpoint::schema::{OpenFile, Process};
 use crate::deputy::{GEOMETRY, Standing, WINDOW_STRIDE};
 use crate::inject::batches::Maker;
 use crate::precopy::Came;
@@ -26,6 +26,7 @@ const LOWEST_PLACE: u64 = 0x8_0000_0000;
 /// What all processes of a job are restored with.
 pub(super) struct Restoration<'a> {
     pub(super) resources: &'a Resources<'a>,
+    pub(super) open: &'a [OpenFile],
     pub(super) parked: &'a Parked,
     /// The saved vDSO and that of this kernel, if they differ.
     pub(super) vdsos: Option<(&'a [u8], &'a Vdso)>,
@@ -83,6 +84,7 @@ impl Restoration<'_> {
         replace_own_ids(image, &saved_ids);
         let first = &mut returning.threads[0];
         let mut leader = Maker::new(pid, first.place, first.slot);
+        descriptors::complete(&mut leader, process, self.open)?;
         descriptors::lock(&mut leader, &process.descriptors)?;
         process.timers.set(&mut leader, id_of)?;
         for (thread, name) in returning.threads.iter_mut().zip(&process.names) {

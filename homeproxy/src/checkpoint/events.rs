@@ -1,0 +1,53 @@
+//! Descriptors by which the kernel reports events: eventfd(2), signalfd(2), timerfd_create(2).
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+
+use anyhow::{Context, ensure};
+use image::capture::status_field;
+use image::checkpoint::schema::Target;
+use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use super::descriptors::Found;
+use super::duplicate;
+
+fn number(info: &str, name: &str, radix: u32) -> anyhow::Result<u64> {
+    let text = status_field(info, name).with_context(|| format!("Linux does not tell {name}"))?;
+    Ok(u64::from_str_radix(text, radix)?)
+}
+
+pub(super) fn counter(found: &Found) -> anyhow::Result<Target> {
+    let semaphore = status_field(&found.info, "eventfd-semaphore:");
+    ensure!(
+        semaphore.is_some(),
+        "Linux tells only since 6.5 whether it is a semaphore"
+    );
+    Ok(Target::Counter {
+        count: number(&found.info, "eventfd-count:", 16)?,
+        is_semaphore: semaphore == Some("1"),
+    })
+}
+
+pub(super) fn make_counter(count: u64, is_semaphore: bool) -> io::Result<OwnedFd> {
+    let mut kind = EfdFlags::EFD_CLOEXEC;
+    kind.set(EfdFlags::EFD_SEMAPHORE, is_semaphore);
+    let mut counter = File::from(OwnedFd::from(EventFd::from_flags(kind)?));
+    counter.write_all(&count.to_ne_bytes())?;
+    Ok(counter.into())
+}
+
+pub(super) fn signals(found: &Found) -> anyhow::Result<Target> {
+    Ok(Target::Signals(number(&found.info, "sigmask:", 16)?))
+}
+
+pub(super) fn timer(found: &Found) -> anyhow::Result<Target> {
+    // Asking counts the expirations of a periodic timer, and starts it again: so fdinfo is read afterwards.
+    let setting = sys::events::timer_setting(duplicate(found.pid, found.number)?.as_fd())?;
+    let info = Found::read(found.pid, found.number)?.info;
+    Ok(Target::Timer {
+        clock: number(&info, "clockid:", 10)? as i32,
+        expirations: number(&info, "ticks:", 10)?,
+        setting,
+    })
+}
