@@ -1,6 +1,7 @@
 //! `mosmigrate`: moves a running process of a mosexec job.
 #![forbid(unsafe_code)]
 
+use std::os::fd::AsFd;
 use std::path::{self, PathBuf};
 use std::process::ExitCode;
 
@@ -13,7 +14,7 @@ use node::api::job::{self, Client};
 #[command(name = "mosmigrate", display_name = "migrate", version, long_about = None, allow_missing_positional = true)]
 #[command(
     override_usage = "migrate [--job|--alone] PID NODE|home|best\n       migrate --all NODE|home|best\n       \
-                            migrate PID checkpoint FILE"
+                            migrate PID checkpoint FILE [--kill]"
 )]
 #[command(
     after_help = "Exit status: 0 if it moved; 1 if not, with the reason on standard error;\n2 for wrong usage.\n\nmigrate and mosmigrate are the same command."
@@ -37,7 +38,7 @@ pub(crate) struct Args {
 }
 
 /// Writes a checkpoint of process PID, which was started by mosexec, and of its descendants to FILE, from which
-/// mosexec --restart continues it. The process keeps running.
+/// mosexec --restart continues it. Without --kill the processes keep running.
 #[derive(Debug, Parser)]
 #[command(name = "mosmigrate", version, long_about = None)]
 struct Saving {
@@ -49,6 +50,9 @@ struct Saving {
     checkpoint: String,
     /// File of the checkpoint: replaced as a whole, or not at all
     file: PathBuf,
+    /// Kill the processes once FILE is on disk, so that they change no file after the checkpoint
+    #[arg(long)]
+    kill: bool,
 }
 
 /// Second word of a command that moves nothing.
@@ -74,7 +78,14 @@ pub(crate) fn main() -> ExitCode {
 fn save(args: &Saving) -> anyhow::Result<()> {
     let file = path::absolute(&args.file).with_context(|| format!("{}", args.file.display()))?;
     let file = file.to_str().context("the name of the file is not UTF-8")?;
-    Client::of_process(args.pid)?.checkpoint(args.pid, file)
+    let client = Client::of_process(args.pid)?;
+    let process =
+        sys::pidfd::open(args.pid).with_context(|| format!("find process {}", args.pid))?;
+    client.checkpoint(args.pid, file, args.kill)?;
+    if args.kill {
+        sys::pidfd::await_end(&[process.as_fd()]);
+    }
+    Ok(())
 }
 
 fn run(args: &Args) -> anyhow::Result<()> {

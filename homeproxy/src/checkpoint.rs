@@ -29,14 +29,24 @@ use sys::pidfd;
 use sys::thread::lock;
 
 use crate::hosts::Host;
-use crate::inbox::{Destination, Movers, Order};
+use crate::inbox::{Destination, Movers, Order, Taken};
 use crate::job::Job;
 
-/// Takes a checkpoint of process `pid` and writes it to `path`.
+/// Processes that stay stopped after their checkpoint. They resume when this is dropped.
+pub(crate) struct Held(mpsc::Sender<()>);
+
+impl Held {
+    pub(crate) fn kill(self) {
+        // Fails if the job has ended.
+        let _ = self.0.send(());
+    }
+}
+
+/// Takes a checkpoint of process `pid` and writes it to `path`. Returns the processes if it is to `hold` them.
 ///
 /// # Errors
 /// In words. The processes resume, and the file at `path` is unchanged.
-pub(crate) fn save(job: &Job, pid: i32, path: &Path) -> Result<(), String> {
+pub(crate) fn save(job: &Job, pid: i32, path: &Path, hold: bool) -> Result<Option<Held>, String> {
     // One at a time. The end of the job waits for it.
     let _turn = lock(&job.saving);
     let unwritten = |error: anyhow::Error| format!("write {}: {error:#}", path.display());
@@ -47,20 +57,40 @@ pub(crate) fn save(job: &Job, pid: i32, path: &Path) -> Result<(), String> {
         .context("keep it open")
         .map_err(unwritten)?;
     let (done, answer) = mpsc::channel();
-    job.inbox.order(Order::Save { pid, file, done });
-    let taken = answer.recv().map_err(|_| "it has ended")?;
-    send_back(job, taken.guests);
-    for output in taken.outputs? {
-        // After a power cut a file must not be shorter than the checkpoint says.
-        match output.sync_data() {
-            // EINVAL: its file system keeps nothing.
-            Err(error) if error.raw_os_error() != Some(libc::EINVAL) => {
-                return Err(format!("flush a file that it writes: {error}"));
-            }
-            _ => {}
-        }
+    let (held, kill) = hold.then(mpsc::channel).unzip();
+    job.inbox.order(Order::Save {
+        pid,
+        file,
+        done,
+        kill,
+    });
+    let Taken {
+        outputs,
+        mut guests,
+    } = answer.recv().map_err(|_| "it has ended")?;
+    if !hold {
+        send_back(job, std::mem::take(&mut guests));
     }
-    draft.replace(path).map_err(unwritten)
+    let written = outputs.and_then(|outputs| {
+        outputs.iter().try_for_each(flush)?;
+        draft.replace(path).map_err(unwritten)
+    });
+    let held = written.map(|()| held.map(Held));
+    if held.is_err() {
+        send_back(job, guests);
+    }
+    held
+}
+
+/// Flushes a file that the job writes: after a power cut it must not be shorter than the checkpoint says.
+fn flush(output: &File) -> Result<(), String> {
+    match output.sync_data() {
+        // EINVAL: its file system keeps nothing.
+        Err(error) if error.raw_os_error() != Some(libc::EINVAL) => {
+            Err(format!("flush a file that it writes: {error}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Migrates processes to their hosts, and waits for the outcome.

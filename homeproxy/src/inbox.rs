@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -55,6 +55,8 @@ pub(crate) enum Order {
         pid: i32,
         file: File,
         done: Sender<Taken>,
+        /// If there is one, the saved processes stay stopped. A message has them killed; its end resumes them.
+        kill: Option<Receiver<()>>,
     },
     /// List all processes.
     List { done: Sender<Vec<Seen>> },

@@ -90,6 +90,7 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
     // Seen from a user namespace all users outside of it are nobody, user_namespaces(7).
     let is_unknown = job.setup.keeps_ids && peer.pid() == 0 && peer.uid() == NOBODY;
     let is_stranger = peer.uid() != own && peer.uid() != 0 || is_unknown;
+    let mut held = None;
     let answer: Result<Reply, String> = match serde_json::from_str(&line) {
         Ok(Request::List | Request::Describe { .. }) if is_stranger => Err(format!(
             "user {} may not see processes of user {own}",
@@ -107,8 +108,11 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
             sharers,
         }) => migrate(job, Movers { pid, all, sharers }, &to, why.as_deref()).map(Reply::Migrated),
         Ok(Request::Checkpoint { .. }) if job.confined.is_some() => Err("a confined job has no checkpoints: a restart would run unconfined what its hosts have written".to_owned()),
-        Ok(Request::Checkpoint { pid, file }) => match checkpoint::save(job, pid, file.as_ref()) {
-            Ok(()) => Ok(Reply::Saved),
+        Ok(Request::Checkpoint { pid, file, kill }) => match checkpoint::save(job, pid, file.as_ref(), kill) {
+            Ok(saved) => {
+                held = saved;
+                Ok(Reply::Saved)
+            }
             Err(why) => Err(format!("no checkpoint of process {pid}: {why}")),
         },
         Ok(Request::Revoke { home, nodes }) => {
@@ -131,5 +135,10 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
     let mut line = serde_json::to_vec(&answer)?;
     line.push(b'\n');
     debug_assert!(line.len() as u64 <= LINE_BYTES_MAX, "a listing is bounded");
-    Ok(stream.write_all(&line)?)
+    let answered = stream.write_all(&line);
+    // The answer before the kill: that of a restarted job passes mosexec, which ends with the command.
+    if let Some(held) = held {
+        held.kill();
+    }
+    Ok(answered?)
 }

@@ -41,8 +41,8 @@ fn repeat(job: &Job, interval: Duration, file: &Path) {
         if !is_ours(pid) {
             return;
         }
-        match super::save(job, pid, file) {
-            Ok(()) => has_said = false,
+        match super::save(job, pid, file, false) {
+            Ok(_) => has_said = false,
             Err(why) if has_said => tracing::debug!("no checkpoint of process {pid}: {why}"),
             Err(why) => {
                 has_said = true;

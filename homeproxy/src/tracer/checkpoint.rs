@@ -2,7 +2,7 @@
 //!
 //! 1. Migrations end, and guests that cannot be saved on their hosts migrate home. No process leaves home.
 //! 2. All are stopped, guests [where they are](super::saved_guests). They fork, execute programs and end until the last one is.
-//! 3. They are written, and resume.
+//! 3. They are written, and resume or are killed.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use image::{ImageError, capture};
 use node::api::job::MOVE_TIMEOUT;
 use protocol::messages::control::SNAPSHOT;
+use sys::ptrace;
 
 use super::detach::parent_of;
 use super::migrate_out::twin;
@@ -40,6 +41,8 @@ pub(super) struct Saving {
     first: i32,
     pub(super) spool: Arc<Spool>,
     done: Sender<Taken>,
+    /// See [`Order::Save`](crate::inbox::Order::Save).
+    kill: Option<Receiver<()>>,
     /// Beginning of the present step, or its last progress.
     since: Instant,
     /// Most processes so far that were being stopped at home, or held on hosts.
@@ -74,12 +77,19 @@ impl Saving {
 
 impl Tracer {
     /// Begins a checkpoint of process `first`, into `file`.
-    pub(super) fn save(&mut self, first: i32, file: File, done: Sender<Taken>) {
+    pub(super) fn save(
+        &mut self,
+        first: i32,
+        file: File,
+        done: Sender<Taken>,
+        kill: Option<Receiver<()>>,
+    ) {
         let (recalled, outcomes) = mpsc::channel();
         let saving = Saving {
             first,
             spool: Spool::new(file),
             done,
+            kill,
             since: Instant::now(),
             most_held: 0,
             is_stopping: false,
@@ -319,15 +329,9 @@ impl Tracer {
         }
     }
 
-    /// Resumes the processes of a checkpoint, and answers.
+    /// Answers, and resumes or kills the processes of a checkpoint.
     fn finish_saving(&mut self, saving: Saving, outputs: Result<Vec<File>, String>) {
         saving.spool.close();
-        self.release_guests();
-        for pid in self.processes.pids().collect::<Vec<_>>() {
-            if self.is_held_for_checkpoint(pid) {
-                self.cancel_stop(pid, "the checkpoint is over");
-            }
-        }
         // A process that was born at home meanwhile belongs where its parent was.
         let with_host = |pid: i32| {
             let is_placed =
@@ -343,5 +347,18 @@ impl Tracer {
         let guests = at_home.filter_map(|(pid, _)| with_host(pid)).collect();
         // Fails if the caller is gone.
         let _ = saving.done.send(Taken { outputs, guests });
+        if saving.kill.is_some_and(|kill| kill.recv().is_ok()) {
+            for pid in self.members(saving.first) {
+                // ESRCH: it has ended.
+                let _ = ptrace::kill(pid, libc::SIGKILL);
+            }
+            return;
+        }
+        self.release_guests();
+        for pid in self.processes.pids().collect::<Vec<_>>() {
+            if self.is_held_for_checkpoint(pid) {
+                self.cancel_stop(pid, "the checkpoint is over");
+            }
+        }
     }
 }

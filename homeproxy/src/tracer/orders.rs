@@ -29,8 +29,13 @@ impl Tracer {
                 Ok(())
             }
             Order::Snapshot { tid, request } => self.snapshot_for(tid, request),
-            Order::Save { pid, file, done } => {
-                self.save(pid, file, done);
+            Order::Save {
+                pid,
+                file,
+                done,
+                kill,
+            } => {
+                self.save(pid, file, done, kill);
                 Ok(())
             }
             Order::List { done } => {

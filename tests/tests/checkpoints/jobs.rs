@@ -390,6 +390,39 @@ fn files_that_have_changed_are_refused_before_any_is_cut_back() {
 }
 
 #[test]
+fn a_job_that_is_killed_with_its_checkpoint_has_changed_no_file_since() {
+    passes(
+        r#"
+        cat > counts.py <<'END'
+import os
+counter, count = os.open('counter', os.O_RDWR | os.O_CREAT), 0
+os.fork() or os.read(os.pipe()[0], 1)
+print('ready', flush=True)
+while not os.path.exists('over'):
+    assert int(os.pread(counter, 20, 0) or 0) == count
+    count += 1
+    os.pwrite(counter, b'%d' % count, 0)
+os.kill(int(open(f'/proc/self/task/{os.getpid()}/children').read()), 9)
+print('end')
+END
+        killed() { local status=0; wait $job || status=$?; [ $status = 137 ]; }
+        start mosexec --embedded 2 --on 2 -- python3 counts.py
+        await 'grep -qs ready out'
+        fails 1 'No such file' migrate $job checkpoint missing/saved --kill
+        migrate $job checkpoint saved --kill
+        killed
+        cp counter former
+        start mosexec --restart saved
+        await '! cmp -s counter former'
+        migrate $job checkpoint saved --kill
+        killed
+        touch over
+        mosexec --restart saved >> out
+        [ "$(echo $(cat out))" = "ready end" ]"#,
+    );
+}
+
+#[test]
 fn the_former_checkpoint_is_kept_if_another_fails() {
     passes(
         r#"

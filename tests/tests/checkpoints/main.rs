@@ -166,7 +166,10 @@ fn is_refused(what: &str, why: &str) {
 
 #[test]
 fn state_that_cannot_be_restored_is_named() {
-    is_refused("socket", "is a socket of a kind that cannot be opened again");
+    is_refused(
+        "socket",
+        "is a socket of a kind that cannot be opened again",
+    );
     is_refused("inotify", "inotify) is no file");
     is_refused("proc", "refers to process 1, which is not saved");
 }

@@ -87,6 +87,9 @@ pub enum Request {
         pid: i32,
         /// The file, by its whole path.
         file: String,
+        /// The saved processes are killed instead of resumed.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        kill: bool,
     },
     /// Treat these nodes as lost.
     Revoke {
@@ -525,13 +528,14 @@ impl Client {
         }
     }
 
-    /// Writes a checkpoint of process `pid` to `file`, a whole path.
+    /// Writes a checkpoint of process `pid` to `file`, a whole path. `kill`: the saved processes do not resume,
+    /// and are killed right after the answer.
     ///
     /// # Errors
     /// The job refuses, or has ended meanwhile.
-    pub fn checkpoint(self, pid: i32, file: &str) -> anyhow::Result<()> {
+    pub fn checkpoint(self, pid: i32, file: &str, kill: bool) -> anyhow::Result<()> {
         let file = file.to_owned();
-        match self.ask(&Request::Checkpoint { pid, file })? {
+        match self.ask(&Request::Checkpoint { pid, file, kill })? {
             Reply::Saved => Ok(()),
             _ => anyhow::bail!("unexpected reply from the job"),
         }
