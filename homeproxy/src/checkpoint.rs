@@ -11,6 +11,7 @@ pub(crate) mod periodic;
 mod pipes;
 mod regular_files;
 pub(crate) mod reopen;
+mod segments;
 mod sockets;
 pub(crate) mod spool;
 pub(crate) mod take;

@@ -1,5 +1,8 @@
 //! System V shared memory: `shmat(2)`, `shmctl(2)`.
-#![allow(unsafe_code, reason = "raw shmat, shmdt and shmctl system calls")]
+#![allow(
+    unsafe_code,
+    reason = "raw shmget, shmat, shmdt and shmctl system calls"
+)]
 
 use std::io;
 
@@ -24,6 +27,11 @@ impl Attached {
         let at = unsafe { libc::syscall(libc::SYS_shmat, id, 0, flags) };
         let at = crate::check(at)? as u64;
         Ok(Attached { id, at, bytes })
+    }
+
+    /// Identifier.
+    pub fn id(&self) -> i32 {
+        self.id
     }
 
     /// Address of its first byte.
@@ -115,6 +123,26 @@ impl Drop for Attached {
     }
 }
 
+/// Creates a segment with these permissions. Returns its identifier.
+///
+/// # Errors
+/// Those of shmget(2). `EEXIST`: another has the key.
+pub fn create(key: i32, bytes: u64, mode: u32) -> io::Result<i32> {
+    let flags = libc::IPC_CREAT | libc::IPC_EXCL | (mode & 0o777) as i32;
+    // SAFETY: no pointer is passed.
+    let id = unsafe { libc::syscall(libc::SYS_shmget, key, bytes, flags) };
+    crate::check(id).map(|id| id as i32)
+}
+
+/// Has a segment destroyed as soon as nobody has it attached.
+///
+/// # Errors
+/// Those of shmctl(2).
+pub fn remove(id: i32) -> io::Result<()> {
+    // SAFETY: the command takes no pointer.
+    crate::check(unsafe { libc::syscall(libc::SYS_shmctl, id, libc::IPC_RMID, 0) }).map(drop)
+}
+
 /// Whether any segment has pages in swap space; also if that is not known.
 fn is_any_swapped() -> bool {
     /// `struct shm_info`: the fourth word is the number of pages in swap space.
@@ -156,21 +184,12 @@ fn describe(id: i32) -> io::Result<Description> {
 mod tests {
     use super::*;
 
-    /// A private segment of 5000 bytes.
-    fn make() -> i32 {
-        let flags = libc::IPC_CREAT | 0o600;
-        // SAFETY: no pointer is passed.
-        let id = unsafe { libc::syscall(libc::SYS_shmget, libc::IPC_PRIVATE, 5000, flags) };
-        crate::check(id).unwrap() as i32
-    }
-
     #[test]
     fn a_segment_is_read_and_written_within_its_length() {
-        let id = make();
+        let id = create(libc::IPC_PRIVATE, 5000, 0o600).unwrap();
         let both = Attached::new(id, false).unwrap();
         let reader = Attached::new(id, true).unwrap();
-        // SAFETY: no pointer is passed. The segment goes with its last user.
-        unsafe { libc::syscall(libc::SYS_shmctl, id, libc::IPC_RMID, 0) };
+        remove(id).unwrap();
         assert_eq!((both.bytes(), both.count().unwrap()), (5000, 2));
         assert_eq!(both.next_written(0), None);
         both.write_all_at(b"end", 4997).unwrap();

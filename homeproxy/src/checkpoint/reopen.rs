@@ -18,14 +18,15 @@ use image::checkpoint::schema::{
 };
 use image::process_state::mapped_files::{self, Digests, FileIdentity};
 use image::process_state::shared_memory;
-use image::schema::READ_ONLY;
+use image::schema::{READ_ONLY, segment_number, segment_of};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::epoll::{Epoll, EpollCreateFlags};
+use sys::segments::Attached;
 
 use super::descriptors::Found;
 use super::home_state::Stat;
 use super::sockets::{endpoints, tcp, unix};
-use super::{as_path, duplicate, events, link_to, pipes, regular_files, shown};
+use super::{as_path, duplicate, events, link_to, pipes, regular_files, segments, shown};
 use crate::job::Job;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.
@@ -43,6 +44,8 @@ pub(crate) struct Restarted {
     pub(crate) file: Box<dyn Deref<Target = [u8]>>,
     pub(crate) open: Vec<Option<Arc<File>>>,
     pub(crate) mapped: Vec<Vec<Arc<File>>>,
+    /// Keeps segments that are marked for removal until the processes have attached them.
+    _segments: Vec<Attached>,
 }
 
 /// The objects behind the open files of a checkpoint, by their indices there.
@@ -66,11 +69,12 @@ impl Restarted {
             .with_context(|| format!("restart from {}", path.display()))
     }
 
-    fn open(checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
+    fn open(mut checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
         let mosexec = job.setup.target;
         check(&checkpoint, mosexec)?;
         let mut mapped = open_mapped(&checkpoint, &job.digests)?;
         let file = sys::file_view::of(file).context("map it")?;
+        let segments = put_back_segments(&mut checkpoint, &file)?;
         let objects = Objects::make(&checkpoint, &file)?;
         let open = checkpoint.open.iter().enumerate().map(|(index, open)| {
             Ok(objects
@@ -80,6 +84,10 @@ impl Restarted {
         let open = open.collect::<anyhow::Result<_>>()?;
         let images = || checkpoint.processes.iter().map(|process| &process.image);
         let shared = shared_memory::make(images(), |number| {
+            if segment_of(number).is_some() {
+                // The process attaches it by its id.
+                return File::open("/dev/null").ok().map(Arc::new);
+            }
             let access = if number & READ_ONLY == 0 {
                 libc::O_RDWR
             } else {
@@ -97,8 +105,28 @@ impl Restarted {
             file: Box::new(file),
             open,
             mapped,
+            _segments: segments,
         })
     }
+}
+
+/// Puts the segments back, and gives the images their present ids. `file` is the content of the checkpoint's file.
+fn put_back_segments(checkpoint: &mut Checkpoint, file: &[u8]) -> anyhow::Result<Vec<Attached>> {
+    let (mut all, mut ids) = (Vec::new(), HashMap::new());
+    for saved in &checkpoint.segments {
+        let segment = segments::put_back(saved, file)
+            .with_context(|| format!("put back System V segment {}", saved.id))?;
+        ids.insert(saved.id, segment.id());
+        all.push(segment);
+    }
+    for process in &mut checkpoint.processes {
+        for number in &mut process.image.shared {
+            if let Some(id) = segment_of(*number).and_then(|saved| ids.get(&saved)) {
+                *number = segment_number(*id, 0) | *number & READ_ONLY;
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// Whether process `mosexec` has been started with descriptor `number`.
@@ -119,6 +147,9 @@ fn check(checkpoint: &Checkpoint, mosexec: i32) -> anyhow::Result<()> {
         Ok(())
     };
     checkpoint.files.iter().try_for_each(regular_files::check)?;
+    for segment in &checkpoint.segments {
+        segments::is_there(segment)?;
+    }
     for open in &checkpoint.open {
         match &open.target {
             Target::Inherited {

@@ -2,7 +2,7 @@
 //!
 //! Their memory goes there piece by piece: the home proxy holds no copy of it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 
 use anyhow::{Context, ensure};
@@ -17,15 +17,15 @@ use image::process_state::memory_policy::{self, Place};
 use image::process_state::protection_keys::Keys;
 use image::process_state::shared_memory::{self, Group};
 use image::process_state::vdso::Vdso;
-use image::schema::FIRST_AT_HOME;
+use image::schema::{FIRST_AT_HOME, segment_number, segment_of};
 
 use super::descriptors::OpenFiles;
 use super::guests::{Guest, Numbers};
 use super::home_state::{self, Outer, Stat};
-use super::link_to;
 use super::origin::Origin;
 use super::regular_files::Use;
 use super::spool::Spool;
+use super::{link_to, segments};
 use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
 
@@ -104,6 +104,10 @@ pub(crate) fn take(
     let sockets = open.pairs.save(&mut writer)?;
     let connections = open.connections.save(&mut writer)?;
     let files = open.files.save(&mut writer, &mut outputs)?;
+    let shared = processes.iter().flat_map(|process| &process.image.shared);
+    let ids = BTreeSet::from_iter(shared.copied().filter_map(segment_of));
+    let segments = ids.into_iter().map(|id| segments::save(id, &mut writer));
+    let segments = segments.collect::<anyhow::Result<_>>()?;
     for process in &mut processes {
         process.pages = match &members.stopped[&process.kin.pid] {
             Stopped::Guest(guest) => guest.pages,
@@ -125,6 +129,7 @@ pub(crate) fn take(
         pipes,
         sockets,
         connections,
+        segments,
     })?;
     Ok(outputs)
 }
@@ -230,7 +235,7 @@ impl Taking<'_> {
                     Ok(Behind::Memory)
                 }
                 Source::Memory => Err("other shared memory has the same inode number".to_owned()),
-                Source::Segment(_) => Err("it is a System V segment".to_owned()),
+                Source::Segment(id) => Ok(Behind::Home(segment_number(id, 0))),
                 Source::File(file) => match self.open.files.add(&link_to(&file), Use::Map) {
                     Ok(index) => Ok(Behind::Home(FIRST_AT_HOME | u64::from(index))),
                     Err(error) => Err(error.to_string()),

@@ -166,6 +166,40 @@ fn sockets_and_descriptors_of_the_kernel_continue() {
 }
 
 #[test]
+fn system_v_segments_get_their_content_back() {
+    passes(
+        r#"
+        cat > segments.py <<'END'
+import ctypes, os, time
+libc = ctypes.CDLL(None)
+libc.shmat.restype = ctypes.c_void_p
+ids = [libc.shmget(0, 3 << 20, 0o600) for _ in range(2)]
+both = [(ctypes.c_char * (3 << 20)).from_address(libc.shmat(id, None, 0)) for id in ids]
+libc.shmctl(ids[1], 0, None)
+for one in both: one[2 << 20] = b'a'
+print(ids[0], flush=True)
+while not os.path.exists('over'): time.sleep(0.02)
+print(*(one.raw.replace(bytes(1), b'') for one in both))
+for one in both: one[0] = b'b'
+END
+        start mosexec --embedded 2 --on 2 -- python3 segments.py
+        await '[ -s out ]'
+        id=$(cat out)
+        trap 'ipcrm -m $id 2> /dev/null || true' EXIT
+        migrate $job checkpoint saved
+        fails 125 "segment $id is in use" mosexec --restart saved
+        touch over
+        wait $job
+        await "[ \$(awk '\$2 == $id { print \$7 }' /proc/sysvipc/shm) = 0 ]"
+        [ "$(mosexec --restart saved)" = "b'a' b'a'" ]
+        ipcrm -m $id
+        if [ -w /proc/sys/kernel/shm_next_id ] && [ $UID = 0 ]; then
+            [ "$(unshare --ipc mosexec --restart saved)" = "b'a' b'a'" ]
+        fi"#,
+    );
+}
+
+#[test]
 fn a_connection_without_a_saved_peer_is_refused() {
     passes(
         r#"

@@ -7,6 +7,7 @@ use crate::checkpoint::schema::{
     Address, Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Process, RegularFile,
     Role, TIMER_ID_MAX, Target, shared_file,
 };
+use crate::schema::segment_of;
 
 /// Longest path in bytes, PATH_MAX of the kernel.
 const PATH_BYTES_MAX: usize = 4096;
@@ -67,6 +68,10 @@ impl Checkpoint {
             sockets.all(|socket| socket.unread.bytes == 0 || is_within(socket.unread, contents)),
             "it has sockets that cannot be made",
         )?;
+        require(
+            (self.segments.iter()).all(|segment| fit(&segment.content, segment.bytes, contents)),
+            "it has segments that cannot be made",
+        )?;
         let can_open = |target, position| self.can_open(target) && position <= i64::MAX as u64;
         require(
             (self.open.iter()).all(|open| can_open(&open.target, open.position)),
@@ -110,13 +115,13 @@ impl Checkpoint {
                 && image.sums.is_empty(),
             "its pages are not those of its image",
         )?;
-        let mut files = image
-            .shared
-            .iter()
-            .filter_map(|number| shared_file(*number));
+        let is_known = |number: &u64| {
+            shared_file(*number).is_none_or(|index| index < self.files.len())
+                && segment_of(*number).is_none_or(|id| self.segments.iter().any(|of| of.id == id))
+        };
         require(
-            files.all(|index| index < self.files.len()),
-            "it has mapped an unknown file",
+            image.shared.iter().all(is_known),
+            "it has mapped an unknown file or segment",
         )?;
         require(
             process.names.len() == image.threads.len(),
@@ -174,13 +179,17 @@ impl Checkpoint {
     }
 }
 
-fn is_usable(file: &RegularFile, contents: &Range<u64>) -> bool {
-    let fits = |(offset, data): &(u64, Extent)| {
+/// Whether the `parts` of a file or segment lie within its `bytes`.
+fn fit(parts: &[(u64, Extent)], bytes: u64, contents: &Range<u64>) -> bool {
+    parts.iter().all(|(offset, data)| {
         let end = offset.checked_add(data.bytes);
-        is_within(*data, contents) && end.is_some_and(|end| end <= file.bytes)
-    };
+        is_within(*data, contents) && end.is_some_and(|end| end <= bytes)
+    })
+}
+
+fn is_usable(file: &RegularFile, contents: &Range<u64>) -> bool {
     let has_content = match &file.copy {
-        Some(parts) => parts.iter().all(fits),
+        Some(parts) => fit(parts, file.bytes, contents),
         None => !matches!(file.role, Role::Mapped | Role::Deleted),
     };
     let is_beyond =

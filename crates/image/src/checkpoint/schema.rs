@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::first_release::any_version;
-use crate::schema::{CpuTime, FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY};
+use crate::schema::{CpuTime, FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY, segment_of};
 
 /// Highest descriptor number.
 pub const DESCRIPTOR_MAX: i32 = 1 << 20;
@@ -51,6 +51,8 @@ pub struct Checkpoint {
     pub sockets: Vec<SocketPair>,
     /// TCP connections. A socket that no descriptor refers to is closed.
     pub connections: Vec<[Socket; 2]>,
+    /// System V segments that are attached.
+    pub segments: Vec<Segment>,
 }
 
 impl Checkpoint {
@@ -130,7 +132,8 @@ pub struct Process {
     pub names: Vec<Vec<u8>>,
     /// Descriptors, by number.
     pub descriptors: Vec<Descriptor>,
-    /// The image. Numbers of its shared memory from [`FIRST_AT_HOME`] on are [files](shared_file).
+    /// The image. Numbers of its shared memory from [`FIRST_AT_HOME`] on are [files](shared_file), or
+    /// [segments](segment_of).
     #[serde(with = "any_version")]
     pub image: Image,
     /// Contents of the image's pages.
@@ -139,7 +142,23 @@ pub struct Process {
 
 /// Index in [`Checkpoint::files`] of the shared memory with this number, if that is a file.
 pub fn shared_file(number: u64) -> Option<usize> {
-    (number >= FIRST_AT_HOME).then_some((number & !(FIRST_AT_HOME | READ_ONLY)) as usize)
+    (number >= FIRST_AT_HOME && segment_of(number).is_none())
+        .then_some((number & !(FIRST_AT_HOME | READ_ONLY)) as usize)
+}
+
+/// A segment of System V shared memory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Segment {
+    /// Identifier.
+    pub id: i32,
+    /// Key; `None`: it is marked for removal.
+    pub key: Option<i32>,
+    /// Permissions.
+    pub mode: u32,
+    /// Length.
+    pub bytes: u64,
+    /// The parts that may not be zeros: offsets in the segment, and data.
+    pub content: Vec<(u64, Extent)>,
 }
 
 /// Timers of a process.

@@ -155,6 +155,7 @@ impl Head {
             pipes: Vec::new(),
             sockets: Vec::new(),
             connections: Vec::new(),
+            segments: Vec::new(),
         }
     }
 }

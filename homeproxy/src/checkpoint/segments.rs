@@ -1,0 +1,126 @@
+//! System V shared memory that the processes of a checkpoint have attached, sysvipc(7).
+
+use std::fs::{self, File};
+use std::io;
+
+use anyhow::{Context, ensure};
+use image::checkpoint::file::Writer;
+use image::checkpoint::schema::Segment;
+use sys::segments::{self, Attached};
+
+/// Bytes copied at once.
+const PIECE_BYTES: usize = 1 << 20;
+/// Bit of the mode: the segment is destroyed when the last process detaches it.
+const SHM_DEST: u32 = 0o1000;
+
+/// A line of `/proc/sysvipc/shm`.
+struct Listed {
+    key: i32,
+    mode: u32,
+    bytes: u64,
+    attachments: u64,
+    owner: u32,
+}
+
+fn listed(id: i32) -> Option<Listed> {
+    let table = sys::proc_text::read("/proc/sysvipc/shm").ok()?;
+    let parse = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+        [key, own, mode, bytes, _, _, attachments, owner, ..] if own.parse() == Ok(id) => {
+            Some(Listed {
+                key: key.parse().ok()?,
+                mode: u32::from_str_radix(mode, 8).ok()?,
+                bytes: bytes.parse().ok()?,
+                attachments: attachments.parse().ok()?,
+                owner: owner.parse().ok()?,
+            })
+        }
+        _ => None,
+    };
+    table.lines().find_map(parse)
+}
+
+/// Calls `each` with the offset and the content of every piece of a segment that may have been written.
+fn written(
+    segment: &Attached,
+    mut each: impl FnMut(u64, &mut [u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut at, mut piece) = (0, vec![0; PIECE_BYTES]);
+    while let Some(offset) = segment.next_written(at) {
+        let bytes = segment.read_at(&mut piece, offset)?;
+        each(offset, &mut piece[..bytes])?;
+        at = offset + PIECE_BYTES as u64;
+    }
+    Ok(())
+}
+
+/// Describes segment `id`, and appends its content.
+pub(super) fn save(id: i32, writer: &mut Writer<&File>) -> anyhow::Result<Segment> {
+    let name = || format!("read System V segment {id}");
+    let found = listed(id).with_context(name)?;
+    let (segment, mut content) = (Attached::new(id, true).with_context(name)?, Vec::new());
+    written(&segment, |offset, piece| {
+        content.push((offset, writer.append(piece)?));
+        Ok(())
+    })
+    .with_context(name)?;
+    Ok(Segment {
+        id,
+        key: (found.mode & SHM_DEST == 0).then_some(found.key),
+        mode: found.mode & 0o777,
+        bytes: found.bytes,
+        content,
+    })
+}
+
+/// Returns whether a segment has outlived its job.
+///
+/// # Errors
+/// It has, and is in use.
+pub(super) fn is_there(saved: &Segment) -> anyhow::Result<bool> {
+    let is_same = |found: &Listed| {
+        (Some(found.key), found.bytes, found.mode) == (saved.key, saved.bytes, saved.mode)
+            && found.owner == sys::process::ids().uid
+    };
+    let found = listed(saved.id).filter(is_same);
+    ensure!(
+        found.as_ref().is_none_or(|found| found.attachments == 0),
+        "System V segment {} is in use: end the saved job first, if it still runs",
+        saved.id
+    );
+    Ok(found.is_some())
+}
+
+/// Gives a segment its saved content, and makes it if it is gone; `checkpoint` is the content of that file. One that
+/// was marked for removal gets a new id, and lasts as long as it is attached.
+pub(super) fn put_back(saved: &Segment, checkpoint: &[u8]) -> anyhow::Result<Attached> {
+    let segment = match is_there(saved)? {
+        true => Attached::new(saved.id, false)?,
+        false => make(saved)?,
+    };
+    written(&segment, |offset, piece| {
+        piece.fill(0);
+        segment.write_all_at(piece, offset)
+    })?;
+    for (offset, data) in &saved.content {
+        segment.write_all_at(data.of(checkpoint), *offset)?;
+    }
+    Ok(segment)
+}
+
+fn make(saved: &Segment) -> anyhow::Result<Attached> {
+    if saved.key.is_some() {
+        fs::write("/proc/sys/kernel/shm_next_id", saved.id.to_string())
+            .context("it is gone, and only root can make one with its id")?;
+    }
+    let key = saved.key.unwrap_or(libc::IPC_PRIVATE);
+    let id = segments::create(key, saved.bytes, saved.mode)?;
+    let segment = Attached::new(id, false);
+    if saved.key.is_none() || id != saved.id || segment.is_err() {
+        segments::remove(id)?;
+    }
+    ensure!(
+        saved.key.is_none() || id == saved.id,
+        "another segment has its id now: remove that (ipcrm -m)"
+    );
+    Ok(segment?)
+}
