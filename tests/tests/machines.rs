@@ -1,6 +1,7 @@
 //! A cluster of two virtual machines, which differ in what namespaces share: kernel, processor, and the
 //! time since boot. `machines/run` boots them.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -38,13 +39,39 @@ fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
     run_scenario(&["losses"], &[], &machines);
 }
 
+/// The first checkpoint is taken of guests on a host with the newer kernel.
+#[test]
+fn campaign_a_checkpoint_continues_under_a_newer_kernel_and_an_older_one() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let [disk, last] = ["disk", "last"].map(|name| directory.path().join(name));
+    let boot = |kernels, files: &[&Path]| {
+        let files = files.iter().map(|file| file.to_str().expect("UTF-8"));
+        let files = Vec::from_iter(["reboots"].into_iter().chain(files));
+        let machines = [
+            ("KERNELS", kernels),
+            ("CPUS", "max max"),
+            ("PATIENCE", "900"),
+        ];
+        run_scenario(&files, &[], &machines)
+    };
+    let Some(saved) = boot("6.1 6.12", &[]) else {
+        return;
+    };
+    fs::write(&disk, saved).expect("room");
+    let saved = boot("6.12", &[&disk]).expect("a machine");
+    fs::write(&disk, saved).expect("room");
+    fs::write(&last, "").expect("room");
+    let ended = boot("6.1", &[&disk, &last]);
+    assert_eq!(ended.as_deref(), Some("each line once\n"));
+}
+
 /// Runs the scenario `moves`, which moves Python and whichever of its guest programs it is given.
 fn run(guests: &[&str]) {
     run_scenario(&["moves", "jumps", "clocks.py"], guests, &[]);
 }
 
-/// `files`: the scenario, and what else of `machines/` it needs.
-fn run_scenario(files: &[&str], guests: &[&str], environment: &[(&str, &str)]) {
+/// `files`: the scenario, and what else of `machines/` it needs. Returns its output; `None`: there can be no machines.
+fn run_scenario(files: &[&str], guests: &[&str], environment: &[(&str, &str)]) -> Option<String> {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("machines");
     let programs = mosexec();
     let done = Command::new(scripts.join("run"))
@@ -59,8 +86,9 @@ fn run_scenario(files: &[&str], guests: &[&str], environment: &[(&str, &str)]) {
     let said = said.join("\n");
     if done.status.code() == Some(UNTRIED) && std::env::var_os("CI").is_none() {
         eprintln!("NOT RUN: {said}");
-        return;
+        return None;
     }
-    println!("{said}");
+    println!("{said:.20000}");
     assert!(done.status.success(), "{said}");
+    Some(String::from_utf8_lossy(&done.stdout).into_owned())
 }
