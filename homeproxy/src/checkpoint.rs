@@ -9,6 +9,7 @@ mod home_state;
 pub(crate) mod origin;
 pub(crate) mod periodic;
 mod pipes;
+mod pseudo_terminals;
 mod regular_files;
 pub(crate) mod reopen;
 mod segments;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use sys::pidfd;
 use sys::thread::lock;
 
@@ -125,6 +127,17 @@ fn shown(path: &[u8]) -> String {
 /// The path by which `file` is opened again, even if it has no name.
 fn link_to(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Whether poll(2) reports `event` for an open file now.
+fn has_event(file: impl AsFd, event: i16) -> bool {
+    let mut asked = [PollFd::new(
+        file.as_fd(),
+        PollFlags::from_bits_retain(event),
+    )];
+    // `revents` gives up on bits that nix does not know, as POLLRDHUP.
+    let _ = poll(&mut asked, PollTimeout::ZERO);
+    (asked[0].revents()).is_none_or(|reported| reported.bits() & event != 0)
 }
 
 /// Duplicates descriptor `number` of process `pid`.

@@ -7,6 +7,7 @@
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/signalfd.h>
@@ -16,6 +17,7 @@
 #include <sys/timerfd.h>
 #include <sys/un.h>
 #include <sys/wait.h>
+#include <termios.h>
 #include <unistd.h>
 
 struct server {
@@ -98,10 +100,24 @@ int main(void) {
     assert(epoll_ctl(waits, EPOLL_CTL_ADD, process, &event) == 0);
     int system = open("/proc/sys/kernel/ostype", O_RDONLY), own = open("/proc/self/comm", O_RDONLY | O_CLOEXEC);
     hear(system, "Li");
+    int nameless = open(".", O_TMPFILE | O_RDWR, 0600);
+    assert(pwrite(nameless, "kept", 4, 0) == 4);
+    int master = posix_openpt(O_RDWR | O_NOCTTY);
+    assert(unlockpt(master) == 0);
+    int slave = open(ptsname(master), O_RDWR | O_NOCTTY);
+    struct termios settings;
+    assert(tcgetattr(slave, &settings) == 0);
+    cfmakeraw(&settings);
+    assert(tcsetattr(slave, TCSANOW, &settings) == 0);
 
     say(1, "ready\n");
     while (access("over", F_OK) != 0) usleep(5000);
 
+    hear(nameless, "kept");
+    say(master, "in");
+    hear(slave, "in");
+    say(slave, "out\n");
+    hear(master, "out\n");
     hear(system, "nux\n");
     hear(own, "checkpoint_");
     assert(fcntl(own, F_GETFD) == FD_CLOEXEC && fcntl(system, F_GETFD) == 0);

@@ -13,6 +13,7 @@ use image::checkpoint::schema::{DEVICES, Descriptor, FileLock, LockKind, OpenFil
 use super::home_state::{Stat, leads_to};
 use super::origin::Origin;
 use super::pipes::Pipes;
+use super::pseudo_terminals::{self, PseudoTerminals};
 use super::regular_files::{RegularFiles, Use};
 use super::sockets::tcp::Connections;
 use super::sockets::unix::Pairs;
@@ -44,6 +45,7 @@ pub(super) struct Found {
 enum Kind {
     Inherited(i32),
     Terminal,
+    PseudoTerminal,
     Device,
     Directory,
     File,
@@ -134,6 +136,9 @@ impl Found {
                 Err(what) => what,
             },
             _ if kind.is_char_device() && is_terminal() => return Ok(Kind::Terminal),
+            _ if kind.is_char_device() && pseudo_terminals::is_end(device) => {
+                return Ok(Kind::PseudoTerminal);
+            }
             path if DEVICES.contains(&path) => return Ok(Kind::Device),
             _ if kind.is_char_device() || kind.is_block_device() => "is a device",
             path if path.starts_with(b"/proc/") => return Ok(Kind::Proc),
@@ -254,6 +259,7 @@ pub(super) struct OpenFiles {
     firsts: HashMap<(u64, u64), Vec<(Found, u32)>>,
     pub(super) files: RegularFiles,
     pub(super) pipes: Pipes,
+    pub(super) terminals: PseudoTerminals,
     pub(super) pairs: Pairs,
     pub(super) connections: Connections,
     /// Processes that descriptors refer to, with the names of those.
@@ -318,6 +324,7 @@ impl OpenFiles {
                 Target::Inherited { number, file }
             }
             Kind::Terminal => Target::Terminal,
+            Kind::PseudoTerminal => self.terminals.add(found)?,
             Kind::Device => Target::Device(found.path.clone()),
             Kind::Directory => Target::Directory(found.path.clone()),
             Kind::File => {

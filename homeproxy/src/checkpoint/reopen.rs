@@ -26,7 +26,9 @@ use sys::segments::Attached;
 use super::descriptors::Found;
 use super::home_state::Stat;
 use super::sockets::{endpoints, tcp, unix};
-use super::{as_path, duplicate, events, link_to, pipes, regular_files, segments, shown};
+use super::{
+    as_path, duplicate, events, link_to, pipes, pseudo_terminals, regular_files, segments, shown,
+};
 use crate::job::Job;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.
@@ -54,6 +56,7 @@ struct Objects {
     pipes: Vec<File>,
     sockets: Vec<[File; 2]>,
     connections: Vec<[File; 2]>,
+    terminals: Vec<[File; 2]>,
     /// By their indices among the open files.
     endpoints: HashMap<usize, File>,
 }
@@ -273,6 +276,12 @@ impl Objects {
                 .collect::<io::Result<_>>()
                 .context("make a connection on the loopback interface")?,
             endpoints: bound,
+            terminals: checkpoint
+                .terminals
+                .iter()
+                .map(pseudo_terminals::make)
+                .collect::<anyhow::Result<_>>()
+                .context("make a pseudo-terminal")?,
             files: files.collect::<anyhow::Result<_>>()?,
         })
     }
@@ -284,7 +293,11 @@ impl Objects {
         (index, open): (usize, &OpenFile),
         mosexec: i32,
     ) -> anyhow::Result<Option<File>> {
-        let flags = open.flags.cast_signed();
+        let flags = match open.flags.cast_signed() {
+            // O_TMPFILE includes O_DIRECTORY, but the file is none.
+            flags if flags & libc::O_TMPFILE == libc::O_TMPFILE => flags & !libc::O_TMPFILE,
+            flags => flags,
+        };
         let by_name = |path: &Path, name: &[u8]| {
             let opened = open_with(path, flags).and_then(|mut file| match open.position {
                 0 => Ok(file),
@@ -331,6 +344,10 @@ impl Objects {
                     .try_clone()?
                     .into(),
             )?,
+            Target::PseudoTerminal { index, is_master } => match &self.terminals[*index as usize] {
+                [_, master] if *is_master => with_flags(master.try_clone()?.into())?,
+                [slave, _] => by_name(&link_to(slave), b"a pseudo-terminal")?,
+            },
             Target::Endpoint(_) => with_flags(self.endpoints[&index].try_clone()?.into())?,
             Target::Counter {
                 count,

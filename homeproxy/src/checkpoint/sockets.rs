@@ -6,11 +6,10 @@ pub(super) mod unix;
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
 use image::checkpoint::schema::Socket;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, MsgFlags, Shutdown};
 use sys::socket::integer_option;
 
@@ -46,17 +45,6 @@ pub(super) fn kind(found: &Found) -> Result<SocketKind, &'static str> {
         }
         _ => Err(OTHER),
     }
-}
-
-/// Whether poll(2) reports `event` for a socket now.
-fn has_event(socket: impl AsFd, event: i16) -> bool {
-    let mut asked = [PollFd::new(
-        socket.as_fd(),
-        PollFlags::from_bits_retain(event),
-    )];
-    // An unconnected socket reports POLLHUP. `revents` gives up on bits that nix does not know, as POLLRDHUP.
-    let _ = poll(&mut asked, PollTimeout::ZERO);
-    (asked[0].revents()).is_none_or(|reported| reported.bits() & event != 0)
 }
 
 /// Has `end` send what its `peer` had not read, and shuts it down if its `own` state says so. `checkpoint` is the

@@ -99,6 +99,8 @@ pub(crate) fn take(
             "{name} refers to process {pid}, which is not saved"
         );
     }
+    let controlling = Vec::from_iter(order.iter().filter_map(|(_, stat)| stat.terminal));
+    let terminals = open.terminals.save(&controlling)?;
     let (mut writer, mut outputs) = (Writer::after(&spool.file, spool.close())?, Vec::new());
     let pipes = open.pipes.save(&mut writer)?;
     let sockets = open.pairs.save(&mut writer)?;
@@ -130,6 +132,7 @@ pub(crate) fn take(
         sockets,
         connections,
         segments,
+        terminals,
     })?;
     Ok(outputs)
 }

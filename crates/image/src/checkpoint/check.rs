@@ -167,6 +167,7 @@ impl Checkpoint {
             Target::Socket { pair, .. } => (*pair as usize) < self.sockets.len(),
             Target::Counter { count, .. } => *count != u64::MAX,
             Target::Connection { index, .. } => (*index as usize) < self.connections.len(),
+            Target::PseudoTerminal { index, .. } => (*index as usize) < self.terminals.len(),
             Target::Endpoint(endpoint) => {
                 [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6].contains(&endpoint.family)
                     && endpoint.options.len() <= ENTRIES_MAX

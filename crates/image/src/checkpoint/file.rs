@@ -27,7 +27,7 @@ use crate::schema::{Backing, Image, PAGE_BYTES, PageRun};
 pub const MAGIC: [u8; 8] = *b"\x89HmNode\n";
 /// Version of the file's layout; a later one is refused.
 pub const VERSION: u32 = 3;
-/// The version whose head lacks the last two fields, [`Checkpoint::connections`] and [`Checkpoint::segments`].
+/// The version whose head lacks the last three lists, from [`Checkpoint::connections`] on.
 const WITHOUT_CONNECTIONS: u32 = 2;
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
@@ -210,7 +210,7 @@ impl Checkpoint {
             single_process::VERSION => decode::<single_process::Head>(&head)
                 .map(|old| old.convert(Extent { offset, bytes })),
             // An empty list is one byte.
-            WITHOUT_CONNECTIONS => decode(&[&head[..], &[0, 0]].concat()),
+            WITHOUT_CONNECTIONS => decode(&[&head[..], &[0; 3]].concat()),
             _ => decode(&head),
         };
         let checkpoint = checkpoint.map_err(damaged)?;
@@ -332,6 +332,7 @@ mod tests {
             sockets: Vec::new(),
             connections: Vec::new(),
             segments: Vec::new(),
+            terminals: Vec::new(),
             pipes: vec![Pipe {
                 path: None,
                 capacity: 4096,

@@ -53,6 +53,8 @@ pub struct Checkpoint {
     pub connections: Vec<[Socket; 2]>,
     /// System V segments that are attached.
     pub segments: Vec<Segment>,
+    /// Pseudo-terminals whose masters the job has.
+    pub terminals: Vec<PseudoTerminal>,
 }
 
 impl Checkpoint {
@@ -310,6 +312,22 @@ pub enum Target {
     Process(i32),
     /// Path of a file or directory of `/proc`.
     Proc(Vec<u8>),
+    /// One end of a pseudo-terminal.
+    PseudoTerminal {
+        /// Index in [`Checkpoint::terminals`].
+        index: u32,
+        /// The master.
+        is_master: bool,
+    },
+}
+
+/// Settings of a pseudo-terminal, termios(3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PseudoTerminal {
+    /// Input, output, control and local modes.
+    pub modes: [u32; 4],
+    /// Special characters.
+    pub characters: [u8; 32],
 }
 
 /// A socket that listens, or is not connected.

@@ -156,6 +156,7 @@ impl Head {
             sockets: Vec::new(),
             connections: Vec::new(),
             segments: Vec::new(),
+            terminals: Vec::new(),
         }
     }
 }

@@ -17,9 +17,9 @@ use nix::sys::socket::{
 };
 use sys::socket::{integer_option, set_integer_option};
 
-use super::{has_event, tcp, unix};
+use super::{tcp, unix};
 use crate::checkpoint::descriptors::Found;
-use crate::checkpoint::{as_path, duplicate, shown};
+use crate::checkpoint::{as_path, duplicate, has_event, shown};
 
 /// Options that are saved, by level and name. Accepted sockets inherit them.
 const OPTIONS: [(i32, i32); 8] = [

@@ -14,9 +14,9 @@ use nix::errno::Errno;
 use nix::sys::socket::{self, MsgFlags};
 use sys::tcp::{State, progress};
 
-use super::{SocketKind, has_event, refill};
+use super::{SocketKind, refill};
 use crate::checkpoint::descriptors::Found;
-use crate::checkpoint::duplicate;
+use crate::checkpoint::{duplicate, has_event};
 
 /// Most unread bytes of a socket: a new connection has room for them.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
