@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -102,6 +103,9 @@ int main(void) {
     hear(system, "Li");
     int nameless = open(".", O_TMPFILE | O_RDWR, 0600);
     assert(pwrite(nameless, "kept", 4, 0) == 4);
+    unlink("fifo");
+    assert(mkfifo("fifo", 0600) == 0);
+    struct pollfd fifo = {open("fifo", O_RDONLY | O_NONBLOCK), POLLIN, 0};
     int master = posix_openpt(O_RDWR | O_NOCTTY);
     assert(unlockpt(master) == 0);
     int slave = open(ptsname(master), O_RDWR | O_NOCTTY);
@@ -114,6 +118,9 @@ int main(void) {
     while (access("over", F_OK) != 0) usleep(5000);
 
     hear(nameless, "kept");
+    assert(poll(&fifo, 1, 0) == 0);
+    say(open("fifo", O_WRONLY), "first");
+    hear(fifo.fd, "first");
     say(master, "in");
     hear(slave, "in");
     say(slave, "out\n");

@@ -336,7 +336,7 @@ impl OpenFiles {
                 };
                 Target::File(self.files.add(found.link().as_ref(), used)?)
             }
-            Kind::Pipe => Target::Pipe(self.pipes.add(found)?),
+            Kind::Pipe => self.pipes.add(found)?,
             Kind::Socket(SocketKind::Unix) => self.pairs.add(found)?,
             Kind::Socket(SocketKind::Tcp) => self.connections.add(found)?,
             Kind::Socket(SocketKind::Endpoint) => Target::Endpoint(endpoints::describe(found)?),

@@ -9,14 +9,13 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use image::checkpoint::file::Writer;
-use image::checkpoint::schema::Pipe;
+use image::checkpoint::schema::{Pipe, Target};
 use nix::fcntl::{FcntlArg, fcntl};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::Mode;
 
 use super::descriptors::Found;
 use super::home_state::leads_to;
-use super::{as_path, duplicate, link_to, shown};
+use super::{as_path, duplicate, has_event, link_to, shown};
 
 /// The pipes of the processes of a checkpoint.
 #[derive(Default)]
@@ -37,14 +36,18 @@ struct Held {
 }
 
 impl Pipes {
-    /// Adds an end of a pipe. Returns the index of the pipe.
-    pub(super) fn add(&mut self, found: &Found) -> io::Result<u32> {
+    /// Adds an end of a pipe.
+    pub(super) fn add(&mut self, found: &Found) -> io::Result<Target> {
+        let is_named = found.path.starts_with(b"/") && leads_to(&found.path, &found.meta);
+        let end = File::from(duplicate(found.pid, found.number)?);
+        if is_named && !found.is_written() && awaits_writer(&end)? {
+            return Ok(Target::Fifo(found.path.clone()));
+        }
         let next = self.all.len() as u32;
         let index = *self.by_inode.entry(found.inode()).or_insert(next);
         if index == next {
-            let is_named = found.path.starts_with(b"/") && leads_to(&found.path, &found.meta);
             self.all.push(Held {
-                end: duplicate(found.pid, found.number)?.into(),
+                end,
                 name: format!("{} of process {}", found.name(), found.pid),
                 path: is_named.then(|| found.path.clone()),
                 is_read: false,
@@ -54,7 +57,7 @@ impl Pipes {
         let held = &mut self.all[index as usize];
         held.is_read |= found.is_read();
         held.is_written |= found.is_written();
-        Ok(index)
+        Ok(Target::Pipe(index))
     }
 
     /// Describes the pipes, and appends their contents, which stay in them.
@@ -64,7 +67,7 @@ impl Pipes {
     pub(super) fn save(self, writer: &mut Writer<&File>) -> anyhow::Result<Vec<Pipe>> {
         let save = |held: Held| {
             ensure!(
-                held.is_read && held.is_written || is_widowed(&held.end)?,
+                held.is_read && held.is_written || is_widowed(&held.end),
                 "{} is a pipe to a process that is not saved",
                 held.name
             );
@@ -84,20 +87,37 @@ impl Pipes {
 }
 
 /// Whether nobody has the other end of a pipe.
-fn is_widowed(end: &File) -> io::Result<bool> {
-    // POLLHUP and POLLERR are always reported.
-    Ok(poll(
-        &mut [PollFd::new(end.as_fd(), PollFlags::empty())],
-        PollTimeout::ZERO,
-    )? == 1)
+fn is_widowed(end: &File) -> bool {
+    has_event(end, libc::POLLHUP | libc::POLLERR)
+}
+
+/// Whether no writer has opened a FIFO since this reading `end` was opened. It reports no POLLHUP then, pipe(7).
+fn awaits_writer(end: &File) -> io::Result<bool> {
+    let (_reader, into) = io::pipe()?;
+    // An empty pipe that has a writer gives EAGAIN.
+    Ok(!is_widowed(end) && matches!(sys::tee::copy(end.as_fd(), into.as_fd(), 1), Ok(0)))
+}
+
+/// Makes the FIFO `name` if it is missing, and opens it without waiting; for writing, too, if `is_written`.
+pub(super) fn open_fifo(name: &[u8], is_written: bool) -> anyhow::Result<File> {
+    let path = as_path(name);
+    if !fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_fifo()) {
+        nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR).with_context(|| shown(name))?;
+    }
+    open(path, is_written).with_context(|| shown(name))
+}
+
+fn open(path: &Path, is_written: bool) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .write(is_written)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(path)
 }
 
 /// Returns the content of a pipe without consuming it, tee(2).
 fn peek(end: &File, capacity: i32) -> io::Result<Vec<u8>> {
-    let source = File::options()
-        .read(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open(link_to(end))?;
+    let source = open(&link_to(end), false)?;
     let (mut copy, into) = io::pipe()?;
     fcntl(&into, FcntlArg::F_SETPIPE_SZ(capacity))?;
     match sys::tee::copy(source.as_fd(), into.as_fd(), capacity as usize) {
@@ -111,27 +131,12 @@ fn peek(end: &File, capacity: i32) -> io::Result<Vec<u8>> {
 /// Makes a pipe with its content; `checkpoint` is the content of that file. Returns a descriptor for both ends, by
 /// which they can be opened.
 pub(super) fn make(saved: &Pipe, checkpoint: &[u8]) -> anyhow::Result<File> {
-    let open = |path: &Path| {
-        File::options()
-            .read(true)
-            .write(true)
-            .custom_flags(libc::O_NONBLOCK)
-            .open(path)
-    };
     let mut both = match &saved.path {
         None => {
             let (end, _) = io::pipe()?;
-            open(&link_to(&OwnedFd::from(end).into()))?
+            open(&link_to(&OwnedFd::from(end).into()), true)?
         }
-        Some(name) => {
-            let path = as_path(name);
-            let is_there = fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_fifo());
-            if !is_there {
-                nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)
-                    .with_context(|| shown(name))?;
-            }
-            open(path).with_context(|| shown(name))?
-        }
+        Some(name) => open_fifo(name, true)?,
     };
     fcntl(&both, FcntlArg::F_SETPIPE_SZ(saved.capacity)).with_context(|| {
         format!(

@@ -348,6 +348,7 @@ impl Objects {
                 [_, master] if *is_master => with_flags(master.try_clone()?.into())?,
                 [slave, _] => by_name(&link_to(slave), b"a pseudo-terminal")?,
             },
+            Target::Fifo(path) => with_flags(pipes::open_fifo(path, false)?.into())?,
             Target::Endpoint(_) => with_flags(self.endpoints[&index].try_clone()?.into())?,
             Target::Counter {
                 count,

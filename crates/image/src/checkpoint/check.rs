@@ -161,7 +161,7 @@ impl Checkpoint {
                 (0..=DESCRIPTOR_MAX).contains(number) && file.is_none_or(is_file)
             }
             Target::File(index) => is_file(*index),
-            Target::Directory(path) => is_path(path),
+            Target::Directory(path) | Target::Fifo(path) => is_path(path),
             Target::Device(path) => DEVICES.contains(&path.as_slice()),
             Target::Pipe(index) => (*index as usize) < self.pipes.len(),
             Target::Socket { pair, .. } => (*pair as usize) < self.sockets.len(),

@@ -319,6 +319,8 @@ pub enum Target {
         /// The master.
         is_master: bool,
     },
+    /// Path of a FIFO that is open for reading, and waits for a writer.
+    Fifo(Vec<u8>),
 }
 
 /// Settings of a pseudo-terminal, termios(3).
