@@ -67,6 +67,10 @@ int main(void) {
         serve(SOCK_STREAM, &named, sizeof(sa_family_t)),
     };
     struct server datagrams = serve(SOCK_DGRAM, &loopback, sizeof loopback);
+    struct server mailbox = serve(SOCK_DGRAM, &named, sizeof(sa_family_t));
+    int unnamed = socket(AF_UNIX, SOCK_DGRAM, 0);
+    assert(sendto(unnamed, "one", 3, 0, (void *)&mailbox.address, mailbox.length) == 3);
+    assert(sendto(mailbox.socket, "two", 3, 0, (void *)&mailbox.address, mailbox.length) == 3);
     assert(chmod("socket", 0751) == 0);
     int fresh = socket(AF_INET, SOCK_DGRAM, 0), both[3][2], shut[3][2], closed[3][2];
     for (int at = 0; at < 3; at++) {
@@ -157,6 +161,13 @@ int main(void) {
     assert(stat("socket", &meta) == 0 && (meta.st_mode & 0777) == 0751);
     assert(sendto(fresh, "one", 3, 0, (void *)&datagrams.address, datagrams.length) == 3);
     hear(datagrams.socket, "one");
+    char text[9];
+    struct sockaddr_storage from;
+    length = sizeof from;
+    assert(recv(mailbox.socket, text, 9, MSG_PEEK) == 3 && recv(mailbox.socket, text, 9, MSG_PEEK) == 3 && text[0] == 'o');
+    hear(mailbox.socket, "one");
+    assert(recvfrom(mailbox.socket, text, 9, 0, (void *)&from, &length) == 3 && !memcmp(text, "two", 3));
+    assert(length == mailbox.length && !memcmp(&from, &mailbox.address, length));
     say(1, "OK checkpoint_descriptors\n");
     return 0;
 }

@@ -25,7 +25,7 @@ use sys::segments::Attached;
 
 use super::descriptors::Found;
 use super::home_state::Stat;
-use super::sockets::{endpoints, tcp, unix};
+use super::sockets::{datagrams, endpoints, tcp, unix};
 use super::{
     as_path, duplicate, events, link_to, pipes, pseudo_terminals, regular_files, segments, shown,
 };
@@ -258,8 +258,12 @@ impl Objects {
         let mut bound = HashMap::new();
         for (index, open) in checkpoint.open.iter().enumerate() {
             if let Target::Endpoint(saved) = &open.target {
-                bound.insert(index, endpoints::make(saved)?);
+                bound.insert(index, (saved, endpoints::make(saved)?));
             }
+        }
+        let all = bound.values().map(|(saved, socket)| (*saved, socket));
+        for (saved, socket) in all.clone() {
+            datagrams::refill(socket, saved, all.clone())?;
         }
         let files = checkpoint.files.iter().map(|saved| {
             regular_files::put_back(saved, file)
@@ -275,7 +279,10 @@ impl Objects {
             connections: connections
                 .collect::<io::Result<_>>()
                 .context("make a connection on the loopback interface")?,
-            endpoints: bound,
+            endpoints: bound
+                .into_iter()
+                .map(|(index, (_, socket))| (index, socket))
+                .collect(),
             terminals: checkpoint
                 .terminals
                 .iter()

@@ -1,5 +1,6 @@
 //! Sockets of the processes of a checkpoint: those without a connection, and connections among the processes.
 
+pub(super) mod datagrams;
 pub(super) mod endpoints;
 pub(super) mod tcp;
 pub(super) mod unix;

@@ -170,6 +170,7 @@ impl Checkpoint {
             Target::PseudoTerminal { index, .. } => (*index as usize) < self.terminals.len(),
             Target::Endpoint(endpoint) => {
                 [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6].contains(&endpoint.family)
+                    && (endpoint.family == libc::AF_UNIX || endpoint.unread.is_empty())
                     && endpoint.options.len() <= ENTRIES_MAX
                     && !matches!(&endpoint.address, Address::Path { path, .. } if !is_path(path))
             }

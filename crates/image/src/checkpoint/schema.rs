@@ -345,6 +345,17 @@ pub struct Endpoint {
     pub backlog: Option<u32>,
     /// Level, name and value of options.
     pub options: Vec<(i32, i32, i32)>,
+    /// What a Unix socket has received, and has not been read.
+    pub unread: Vec<Datagram>,
+}
+
+/// A datagram of a Unix socket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Datagram {
+    /// `sun_path` of the sender; empty: it has no name.
+    pub from: Vec<u8>,
+    /// Data.
+    pub content: Vec<u8>,
 }
 
 /// Address of a socket.

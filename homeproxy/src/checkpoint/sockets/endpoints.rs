@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use image::checkpoint::schema::{Address, Endpoint};
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -17,7 +17,7 @@ use nix::sys::socket::{
 };
 use sys::socket::{integer_option, set_integer_option};
 
-use super::{tcp, unix};
+use super::{datagrams, tcp, unix};
 use crate::checkpoint::descriptors::Found;
 use crate::checkpoint::{as_path, duplicate, has_event, shown};
 
@@ -40,10 +40,11 @@ pub(in crate::checkpoint) fn describe(found: &Found) -> anyhow::Result<Endpoint>
     let socket = duplicate(found.pid, found.number)?;
     let option = |name| integer_option(&socket, libc::SOL_SOCKET, name);
     let (family, kind) = (option(libc::SO_DOMAIN)?, option(libc::SO_TYPE)?);
-    ensure!(
-        kind != libc::SOCK_DGRAM || !has_event(&socket, libc::POLLIN),
-        "it has unread messages"
-    );
+    let unread = match kind == libc::SOCK_DGRAM && has_event(&socket, libc::POLLIN) {
+        true if family == libc::AF_UNIX => datagrams::peek(&socket, found)?,
+        true => bail!("it has unread datagrams: try again later"),
+        false => Vec::new(),
+    };
     let backlog = match (option(libc::SO_ACCEPTCONN)?, family) {
         (0, _) => None,
         (_, libc::AF_UNIX) => unix::backlog(found.meta.ino()),
@@ -54,6 +55,7 @@ pub(in crate::checkpoint) fn describe(found: &Found) -> anyhow::Result<Endpoint>
         family,
         kind,
         backlog,
+        unread,
         options: OPTIONS.into_iter().filter_map(value).collect(),
         address: match family {
             libc::AF_UNIX => unix_address(&socket, found.pid)?,
