@@ -33,8 +33,8 @@ fn campaign_threads_that_compress() {
 }
 
 #[test]
-fn campaign_a_pool_and_a_database_continue_from_a_checkpoint() {
-    for name in ["multiprocessing", "sqlite"] {
+fn campaign_a_pool_and_a_server_continue_from_a_checkpoint() {
+    for name in ["multiprocessing", "redis"] {
         check_by(name, Program::compare_restarted);
     }
 }

@@ -139,6 +139,9 @@ impl Program {
             .env("HALF", &format!("{:.2}", native_seconds / 2.0))
             .around(include_str!("../../corpus/restart.sh"));
         let (restarted, seconds) = run(&case, Way::Native);
+        if restarted.status == crate::Status::Exited(77) {
+            return Err("it has ended before half of its native time".to_owned());
+        }
         let ratio = seconds / native_seconds;
         Ok(Compared {
             summary: format!("| native {native_seconds:.1} s | restarted {ratio:.2}"),
