@@ -128,7 +128,12 @@ impl Job {
                     .collect(),
             );
         }
-        let shared = Arc::new(SharedFiles::new(&deputies, &inbox, &delegations));
+        let shared = Arc::new(SharedFiles::new(
+            &deputies,
+            &inbox,
+            &delegations,
+            setup.survive,
+        ));
         let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
         let lease_breaks = Arc::new(LeaseBreaks::new(&mapped));
         delegations.meet(&shared, &lease_breaks);

@@ -18,7 +18,7 @@
 //! [`object`] has the files themselves, [`company`] who else uses them, [`calls`] what guests do to them by
 //! calls, [`admission`] who may map them, [`attachers`] who does so at home, [`segments`] what is different
 //! for segments. [`paged`] and [`paged_calls`] have what is different where guests of several hosts share an
-//! object.
+//! object, [`rollback`] what a recovery takes back.
 
 mod admission;
 pub(crate) mod attachers;
@@ -27,6 +27,7 @@ mod company;
 mod object;
 pub(crate) mod paged;
 mod paged_calls;
+mod rollback;
 mod segments;
 
 use std::fs::{File, Metadata};
@@ -52,7 +53,7 @@ use crate::hosts::host::Host;
 use crate::inbox::Inbox;
 use crate::lock_order::{ADDING, TELLING};
 use crate::user_message;
-use object::{Object, State};
+use object::{Object, Reach, State};
 
 /// Most bytes of all that is shared: there are three copies of it.
 const BYTES_MAX: u64 = COPY_BYTES_MAX as u64;
@@ -106,6 +107,8 @@ impl Wanted<'_> {
 pub(crate) struct SharedFiles {
     /// Whether there has been any: spares other jobs all of this.
     is_used: AtomicBool,
+    /// Whether the job has `--survive`.
+    survives: bool,
     /// Has a second owner while processes at home have objects mapped and do not run: they become guests, or
     /// wait for guests. Meanwhile they would count as company.
     pub(crate) settling: Arc<()>,
@@ -138,9 +141,11 @@ impl SharedFiles {
         deputies: &Arc<Deputies>,
         inbox: &Arc<Inbox>,
         delegations: &Arc<Delegations>,
+        survives: bool,
     ) -> SharedFiles {
         SharedFiles {
             is_used: false.into(),
+            survives,
             settling: Arc::default(),
             attaching: Arc::default(),
             adding: Ranked::new(&ADDING, ()),
@@ -214,12 +219,17 @@ impl SharedFiles {
 
     /// Handles a message of `host`, in the order in which they were sent.
     pub(crate) fn hear(&self, host: &Arc<Host>, number: u64, news: &FromHost) {
+        let may_close = !matches!(news, FromHost::Unused { .. }) || self.may_close(host, number);
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
         let mut report = None;
         match (news, object.filter(|object| object.is_at(host))) {
-            (FromHost::Written(changes), Some(object)) => {
-                if let Err(error) = object.copy.take_over(changes, |_| false)
+            (FromHost::Written(changes), Some(object)) if !object.rollback.is_applied => {
+                let noted = match self.survives && object.is_written && !object.by.is_empty() {
+                    true => object.rollback.note(object.copy.contents(), changes),
+                    false => Ok(()),
+                };
+                if let Err(error) = noted.and_then(|()| object.copy.take_over(changes, |_| false))
                     && !std::mem::replace(&mut object.is_reported, true)
                 {
                     report = Some((
@@ -230,7 +240,9 @@ impl SharedFiles {
                 }
             }
             (FromHost::Current, Some(object)) => object.open_up(),
-            (FromHost::Unused { heard }, Some(object)) if *heard >= object.shared_at => {
+            (FromHost::Unused { heard }, Some(object))
+                if may_close && *heard >= object.shared_at =>
+            {
                 state.remove(number);
             }
             _ => {}
@@ -254,6 +266,15 @@ impl SharedFiles {
                 None => tracing::error!("{text}"),
             }
         }
+    }
+
+    /// Exposes the guests whose snapshots may need an object that they have unmapped. Returns `false` if they are being recovered.
+    fn may_close(&self, host: &Arc<Host>, number: u64) -> bool {
+        let state = lock(&self.state);
+        let object = state.objects.get(&number).filter(|o| o.is_at(host));
+        let users = object.map(|object| object.by.clone()).unwrap_or_default();
+        drop(state);
+        !self.survives || self.expose(users, "it has unmapped a shared file")
     }
 
     /// Returns the file of an object of `host`, to be mapped at home as its number in an image says. A
@@ -280,7 +301,7 @@ impl SharedFiles {
         }
         for object in lock(&self.state).objects.values_mut() {
             if object.by.contains(&parent) {
-                object.by.insert(child);
+                object.add_user(child);
             }
         }
     }
@@ -301,11 +322,13 @@ impl SharedFiles {
         for (number, object) in &mut state.objects {
             if is_meant(*number) && object.by.remove(&pid) && object.by.is_empty() {
                 object.open_up();
+                let is_stale = std::mem::take(&mut object.rollback).is_applied
+                    || object.host().is_some_and(|host| host.is_lost());
                 if std::mem::take(&mut object.has_company) {
                     wake_sleepers(object.copy.contents());
                 }
                 // Others at home can count who has a segment attached.
-                let ends = object.copy.file().is_none() || object.paged().is_some();
+                let ends = is_stale || object.copy.file().is_none() || object.paged().is_some();
                 detached.extend(ends.then_some(*number));
             }
         }
@@ -337,7 +360,7 @@ impl SharedFiles {
     }
 
     /// Forgets the copies on a host that is lost. Returns the names of files that may lack what guests
-    /// there have written last.
+    /// there have written last. Under `--survive` an object stays until its users are recovered or have ended.
     pub(crate) fn host_lost(&self, host: &Arc<Host>) -> Vec<String> {
         let mut state = lock(&self.state);
         let objects = state.objects.values();
@@ -345,13 +368,15 @@ impl SharedFiles {
             .filter(|object| object.is_at(host) && object.may_lack_writes())
             .map(|object| object.origin.path.clone())
             .collect();
-        let on_it = |(_, object): &(&u64, &Object)| object.is_at(host);
-        let lost: Vec<u64> = state
-            .objects
-            .iter()
-            .filter(on_it)
-            .map(|(n, _)| *n)
-            .collect();
+        let mut lost = Vec::new();
+        for (number, object) in state.objects.iter_mut().filter(|(_, o)| o.is_at(host)) {
+            if !self.survives || object.by.is_empty() {
+                lost.push(*number);
+            } else if object.reach != Reach::Leased && !object.has_company {
+                // A call of a guest may wait for the host's answer.
+                object.open_up();
+            }
+        }
         lost.into_iter().for_each(|number| state.remove(number));
         state.unused.retain(|(of, _)| !Arc::ptr_eq(of, host));
         drop(state);
@@ -413,7 +438,12 @@ mod tests {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
         let deputies = Arc::new(Deputies::new());
         let delegations = Delegations::new(&Arc::default(), None);
-        Arc::new(SharedFiles::new(&deputies, &inbox, &delegations.into()))
+        Arc::new(SharedFiles::new(
+            &deputies,
+            &inbox,
+            &delegations.into(),
+            true,
+        ))
     }
 
     fn host(number: u64) -> Arc<Host> {
@@ -450,6 +480,28 @@ mod tests {
             assert!(files.file(&host, number).is_some());
             assert!(files.file(&other, number).is_none());
         }
+    }
+
+    #[test]
+    fn only_all_users_of_a_file_take_their_writes_back() {
+        let (files, host) = (shared_files(), host(1));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "abcd").unwrap();
+        let (wanted, first) = (Wanted::File(file.as_file()), mapper(&host));
+        let number = files.share(wanted, true, &first, &[]).unwrap();
+        files.tell_changes(&host);
+        files.inherit(first.pid, -1);
+        let written = FromHost::Written(Changes::between(0, b"abcd", b"Xbcd").unwrap());
+        files.hear(&host, number, &written);
+        files.release_of(-1);
+        assert!(!files.belong_to(&[first.pid]) && files.roll_back(&[first.pid]).is_err());
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), "Xbcd");
+        files.host_lost(&host);
+        files.roll_back(&[first.pid, -1]).unwrap();
+        files.hear(&host, number, &written);
+        assert_eq!(fs::read_to_string(file.path()).unwrap(), "abcd");
+        files.release_of(first.pid);
+        assert!(files.file(&host, number).is_none());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use image::Image;
 use image::page_runs;
 use image::postcopy::source::Source;
-use image::schema::{CpuTime, FIRST_AT_HOME, PageRun, Thread};
+use image::schema::{CpuTime, PageRun, Thread};
 use sys::maps::MappedInode;
 
 use super::page_store::{self, PageStore};
@@ -106,8 +106,8 @@ fn forget_cpu_time(image: &mut Image) {
 
 /// Returns `image` with the pages that came before it among its own. Runs stay apart: each must lie within one mapping.
 fn whole(image: &Image) -> Result<Image, String> {
-    if image.shared.iter().any(|number| *number >= FIRST_AT_HOME) {
-        return Err("it has mapped a shared file or System V segment that can be written".into());
+    if image.paged_objects().next().is_some() {
+        return Err("it shares memory with processes on other nodes".into());
     }
     if !image.later.is_empty() {
         return Err("its memory is still in transit".into());

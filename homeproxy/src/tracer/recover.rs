@@ -130,6 +130,13 @@ impl Tracer {
     ) -> Result<(), ImageError> {
         let (answer, answers) = mpsc::channel();
         let (mut all, mut news) = (Vec::new(), Vec::new());
+        let pids = Vec::from_iter(group.iter().map(|deputy| deputy.pid));
+        let first = pids.first().copied().unwrap_or(0);
+        let rolled_back = self.job.mapped.shared.roll_back(&pids);
+        rolled_back.map_err(ImageError::step(
+            "take back its writes to shared memory",
+            first,
+        ))?;
         for ((deputy, threads), slots) in group.iter().zip(threads).zip(&mut slots) {
             let pid = deputy.pid;
             let step = |doing| ImageError::step(doing, pid);
@@ -152,11 +159,10 @@ impl Tracer {
                 answer: answer.clone(),
             });
         }
-        let pid = all.first().map_or(0, |returned| returned.pid);
         self.restore_all(all, threads, slots)
-            .map_err(ImageError::step("restore it", pid))?;
+            .map_err(ImageError::step("restore it", first))?;
         if let Some(reason) = answers.try_iter().find_map(Result::err) {
-            return Err(ImageError::Stays { pid, reason });
+            return Err(ImageError::Stays { pid: first, reason });
         }
         for (deputy, starts_again, lost) in news {
             self.announce(deputy, starts_again, lost, loss);

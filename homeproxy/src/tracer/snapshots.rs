@@ -48,7 +48,7 @@ impl Tracer {
             if !self.has_image(deputy.pid) && self.stopped_with(&deputy).is_none() {
                 deputy
                     .recovery
-                    .expose("a process that shared its memory has ended");
+                    .expose("the processes that share its memory have changed");
             }
             self.release_unneeded(&deputy);
             if deputy.recovery.is_due(now) && self.can_be_recalled(deputy.pid) {
@@ -58,13 +58,18 @@ impl Tracer {
         }
     }
 
-    /// Returns the processes whose snapshots belong to that of `deputy`, itself included. `None`: one lacks its own.
+    /// Returns the processes whose snapshots belong to that of `deputy`, itself included. `None`: one lacks its own,
+    /// or another process has mapped a file of theirs since.
     pub(super) fn stopped_with(&self, deputy: &Arc<Deputy>) -> Option<Vec<Arc<Deputy>>> {
         let read = |snapshot: &Snapshot| (snapshot.image().group.clone(), snapshot.round());
         let (group, round) = deputy.recovery.with_snapshot(read)?;
+        let shared = &self.job.mapped.shared;
         if group.is_empty() {
-            return Some(vec![Arc::clone(deputy)]);
+            return shared
+                .belong_to(&[deputy.pid])
+                .then(|| vec![Arc::clone(deputy)]);
         }
+        shared.belong_to(&group).then_some(())?;
         let member = |pid: &i32| {
             let other = self.job.deputies.deputy_at(&deputy.host, *pid)?;
             (other.recovery.with_snapshot(Snapshot::round) == Some(round)).then_some(other)
@@ -118,6 +123,10 @@ impl Tracer {
             stored.is_some_and(|stored| self.job.keep_snapshot(&returned.deputy, stored))
         };
         let is_stored = (began.is_some() || is_partial) && all.iter().all(store);
+        if is_stored {
+            let images = Vec::from_iter(all.iter().map(|returned| (returned.pid, &returned.image)));
+            self.job.mapped.shared.commit(&images);
+        }
         if let Some(began) = began {
             for (returned, began) in all.into_iter().zip(began) {
                 let (deputy, bytes) = (Arc::clone(&returned.deputy), returned.pages.len());

@@ -98,7 +98,10 @@ impl Tracer {
         self.supervisor.objects.end_watch(outer);
         // What it has written must be at home before its end is known there.
         self.supervisor.objects.tell_changes(&self.supervisor.home);
-        self.supervisor.tell_unused_objects();
+        // A guest that this host has killed continues at home, with its objects.
+        if !self.supervisor.survive || wait_status != libc::SIGKILL {
+            self.supervisor.tell_unused_objects();
+        }
         self.frozen.remove(&process.pid);
         self.end_preceding(process.pid);
         self.baselines.remove(&process.pid);

@@ -40,7 +40,8 @@ impl SharedFiles {
         if let Some(number) = known
             && let Some(object) = state.objects.get_mut(&number)
         {
-            if object.is_at(by.host) && !(by.is_apart && object.by.is_empty()) {
+            let is_current = object.is_at(by.host) && !object.rollback.is_applied;
+            if is_current && !(by.is_apart && object.by.is_empty()) {
                 if object.bytes() > BYTES_MAX {
                     return Err(GROWN.to_owned());
                 }
@@ -49,7 +50,7 @@ impl SharedFiles {
                     object.is_written = true;
                 }
                 // Keep the object if its last user leaves before the host is notified.
-                object.by.insert(by.pid);
+                object.add_user(by.pid);
                 object.shared_at = u64::MAX;
                 drop(state);
                 self.admit(number, by);
@@ -176,7 +177,7 @@ impl SharedFiles {
         let Some(object) = state.objects.get_mut(&number) else {
             return;
         };
-        object.by.insert(by.pid);
+        object.add_user(by.pid);
         // Processes at home may have written the file since.
         object.open_up();
         object.is_to_settle = true;

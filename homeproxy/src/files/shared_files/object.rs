@@ -16,6 +16,7 @@ use sys::lease;
 
 use super::company::{CHECKS, Watch};
 use super::paged::Paged;
+use super::rollback::Rollback;
 use super::{BUSY, BYTES_MAX, GROWN, Wanted};
 use crate::files::writers::Identity;
 use crate::hosts::host::Host;
@@ -41,6 +42,7 @@ pub(super) struct Object {
     pub(super) keeper: Keeper,
     /// Processes that may have it mapped.
     pub(super) by: BTreeSet<i32>,
+    pub(super) rollback: Rollback,
     /// Number of the last message by which a guest was allowed to map it.
     pub(super) shared_at: u64,
     pub(super) reach: Reach,
@@ -172,8 +174,9 @@ impl State {
         if let Some(mut object) = self.objects.remove(&number) {
             tracing::debug!("{} is not shared any more: {number:x}", object.origin.path);
             object.open_up();
+            let host = object.host().filter(|host| !host.is_lost());
             self.unused
-                .extend(object.host().map(|host| (Arc::clone(host), number)));
+                .extend(host.map(|host| (Arc::clone(host), number)));
         }
     }
 
@@ -281,6 +284,7 @@ impl Object {
             origin,
             keeper,
             by: BTreeSet::new(),
+            rollback: Rollback::default(),
             shared_at: 0,
             reach: Reach::Open,
             is_to_settle: false,
@@ -292,6 +296,12 @@ impl Object {
             has_company: false,
             is_reported: false,
         }
+    }
+
+    /// Notes that process `pid` may have it mapped.
+    pub(super) fn add_user(&mut self, pid: i32) {
+        self.by.insert(pid);
+        self.rollback.writers.insert(pid);
     }
 
     /// The host that has a copy of it; `None`: it is paged.

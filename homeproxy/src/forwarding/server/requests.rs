@@ -282,7 +282,7 @@ impl Server<'_> {
         let [a, b, c, d, flags] = *<&[u8; 5]>::try_from(frame.payload).map_err(|_| malformed)?;
         let described =
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
-        if matches!(described, Ok(Mappable::Shared { .. })) {
+        if matches!(described, Ok(Mappable::Shared { .. })) && !self.job.setup.survive {
             // If it is too late, no host receives the answer.
             thread.deputy.recovery.expose("it has mapped a shared file");
         }
