@@ -38,8 +38,11 @@ impl Deputies {
     /// Removes thread `tid`: it has ended, or is no deputy's any more.
     pub(crate) fn remove(&self, tid: i32) {
         let leader = self.thread(tid).filter(|thread| thread.deputy.pid == tid);
-        // Lanes may keep the deputy for long, and its journal has files open.
-        leader.inspect(|leader| drop(leader.deputy.recovery.take()));
+        if let Some(leader) = leader {
+            leader.deputy.recovery.end();
+            // Lanes may keep the deputy for long, and its journal has files open.
+            drop(leader.deputy.recovery.take());
+        }
         lock(&self.threads).remove(tid);
     }
 

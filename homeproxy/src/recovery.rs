@@ -2,12 +2,15 @@
 //!
 //! A process is *covered* while home has a [`Snapshot`] of it and a [`Journal`] of all that it has done since. Each call is
 //! admitted first, and [`effects`] says what it adds to the journal. One that cannot be undone needs a snapshot that shows
-//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host.
+//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. Output
+//! that comes too soon after a snapshot is [held](held_output) until the next one.
 //!
 //! Without `--survive` the only snapshot is the image of a program's execve.
 
 mod effects;
+mod held_output;
 pub(crate) mod journal;
+pub(crate) mod outlet;
 mod outputs;
 pub(crate) mod pace;
 mod page_store;
@@ -28,12 +31,17 @@ use vfs::messages::DeputyCall;
 use crate::deputy::{Captured, Deputy};
 use crate::files::mapped_files::Mapped;
 use journal::{Journal, Undoable};
+use outlet::Outlet;
 use pace::Pace;
 use receipts::Expected;
 use snapshot::{Snapshot, Stored};
 
 /// Most snapshots for one call. One may find the thread in a signal handler; but if the host changes the call, none ever shows it.
 const SNAPSHOTS_PER_CALL: usize = 5;
+/// Reason of an exposure.
+const OUTPUT_RELEASED: &str = "its output could not wait for a snapshot";
+/// Longest time that the tracer waits for the last output of a process. Mostly that is written at once.
+const LAST_OUTPUT_WAIT: Duration = Duration::from_millis(20);
 
 /// The recovery of one program on one host.
 #[derive(Default)]
@@ -54,6 +62,12 @@ struct State {
     is_frozen: bool,
     /// For each thread whose call waits for a snapshot: the numbers of those that did not show the call.
     missed: HashMap<i32, Vec<u64>>,
+    /// For each thread whose call waits for held output: the number of the snapshot at that time.
+    flushing: HashMap<i32, u64>,
+    /// `None`: no output was ever held.
+    outlet: Option<Arc<Outlet>>,
+    /// A write from the log is under way.
+    is_writing: bool,
     postponed: Postponed,
     pace: Pace,
 }
@@ -73,6 +87,8 @@ pub(crate) struct Request<'a> {
     pub(crate) wire: &'a [u8],
     /// Whether it may wait for a snapshot.
     pub(crate) may_wait: bool,
+    /// Whether it may return before its data are written.
+    pub(crate) may_hold: bool,
 }
 
 /// Whether a call may be executed.
@@ -80,6 +96,10 @@ pub(crate) enum Admission {
     /// Yes. Its result must be [recorded](Recovery::record) before its slot is released.
     Now(Option<Pending>),
     AfterSnapshot,
+    /// When this has written the earlier output.
+    AfterOutput(Arc<Outlet>),
+    /// No: its data are held, and this is its result.
+    Held(i64),
     /// Its host is lost.
     Never,
 }
@@ -94,8 +114,12 @@ pub(crate) enum Pending {
 
 impl State {
     fn expose(&mut self, why: impl Display) {
-        if self.journal.take().is_some() {
+        if let Some(journal) = self.journal.take() {
             self.why = why.to_string();
+            if !journal.held.is_empty() {
+                let outlet = self.outlet.get_or_insert_default();
+                outlet.release(journal.held.into_pieces());
+            }
         }
         self.snapshot
             .take_if(|snapshot| snapshot.stored().is_none());
@@ -117,13 +141,66 @@ impl State {
         self.journal.as_ref().and(self.snapshot.as_ref()?.stored())
     }
 
-    fn admit_effect(&mut self, request: &Request<'_>, files: &Mapped) -> Admission {
+    fn holds_output(&self) -> bool {
+        self.journal.as_ref().is_some_and(|of| !of.held.is_empty())
+    }
+
+    /// The outlet, while it has output to write.
+    fn busy_outlet(&self) -> Option<Arc<Outlet>> {
+        let outlet = self.outlet.as_ref();
+        outlet.filter(|of| !of.wait(Duration::ZERO)).cloned()
+    }
+
+    /// Returns what a call has to wait for that must not overtake the output before it.
+    fn order_behind_output(&mut self, request: &Request<'_>) -> Option<Admission> {
+        let number = self.snapshot.as_ref().map_or(0, Snapshot::number);
+        // What is held after that snapshot is from other threads, which could keep this one waiting for ever.
+        let is_flushed = self
+            .flushing
+            .remove(&request.tid)
+            .is_some_and(|then| then != number);
+        let is_needed = |journal: &Journal| journal.held.is_needed_by(request.call);
+        if !is_flushed && self.journal.as_ref().is_some_and(is_needed) {
+            if request.may_wait && self.pace.allows(Instant::now()) {
+                self.flushing.insert(request.tid, number);
+                return Some(Admission::AfterSnapshot);
+            }
+            self.expose(OUTPUT_RELEASED);
+        }
+        self.busy_outlet().map(Admission::AfterOutput)
+    }
+
+    /// Holds a write that comes too soon after a snapshot. Through shared memory others could overtake it.
+    fn hold(&mut self, deputy: &Deputy, request: &Request<'_>) -> Option<i64> {
+        let (now, image) = (Instant::now(), &self.covering()?.image);
+        let is_alone = image.group.is_empty() && image.shared.is_empty();
+        let is_early = self.pace.allows(now) && !self.pace.can_afford(now);
+        (request.may_hold && is_alone && is_early && !deputy.shares_descriptors).then_some(())?;
+        let result = self
+            .journal
+            .as_mut()?
+            .hold(deputy, request.tid, request.call)?;
+        self.missed.remove(&request.tid);
+        Some(result)
+    }
+
+    fn admit_effect(
+        &mut self,
+        deputy: &Deputy,
+        request: &Request<'_>,
+        files: &Mapped,
+    ) -> Admission {
         let (tid, call) = (request.tid, request.call);
         let is_next = |journal: &Journal| journal.allows_receipt(tid, call);
         let shown = self
             .covering()
             .filter(|_| self.journal.as_ref().is_some_and(is_next));
         let expected = shown.and_then(|stored| Expected::of(stored, request, files));
+        if expected.is_none()
+            && let Some(result) = self.hold(deputy, request)
+        {
+            return Admission::Held(result);
+        }
         if expected.is_none()
             && request.may_wait
             && receipts::can_have_one(call)
@@ -136,6 +213,12 @@ impl State {
             }
             if missed.len() <= SNAPSHOTS_PER_CALL {
                 return Admission::AfterSnapshot;
+            }
+        }
+        if expected.is_none() && self.holds_output() {
+            self.expose(OUTPUT_RELEASED);
+            if let Some(outlet) = self.busy_outlet() {
+                return Admission::AfterOutput(outlet);
             }
         }
         self.missed.remove(&tid);
@@ -163,6 +246,31 @@ impl Recovery {
         self.unfrozen().map(|mut state| state.expose(why)).is_some()
     }
 
+    /// Admits a mapping of a shared file, through which other processes could overtake held output.
+    pub(crate) fn share_memory(&self) {
+        if let Some(mut state) = self.unfrozen() {
+            state.note(OUTPUT_RELEASED, Journal::forbid_holding);
+        }
+    }
+
+    /// Exposes a process that has ended: what it has written must stay. Returns the outlet if some of that has yet to be written.
+    pub(crate) fn end(&self) -> Option<Arc<Outlet>> {
+        self.expose("it has ended");
+        let outlet = lock(&self.state).outlet.clone();
+        outlet.filter(|outlet| !outlet.wait(LAST_OUTPUT_WAIT))
+    }
+
+    /// Whether it holds output that the next snapshot releases.
+    pub(crate) fn holds_output(&self) -> bool {
+        lock(&self.state).holds_output()
+    }
+
+    /// Whether home is still making writes that the process has been told are done.
+    pub(crate) fn is_writing(&self) -> bool {
+        let state = lock(&self.state);
+        state.is_writing || state.busy_outlet().is_some()
+    }
+
     /// Admits a call of `deputy`, whose slot the caller holds.
     pub(crate) fn admit(
         &self,
@@ -173,6 +281,9 @@ impl Recovery {
         let Some(mut state) = self.unfrozen() else {
             return Admission::Never;
         };
+        if let Some(later) = state.order_behind_output(request) {
+            return later;
+        }
         if state.journal.is_none() && !request.may_wait {
             return Admission::Now(None);
         }
@@ -183,7 +294,7 @@ impl Recovery {
         let journal = state.journal.as_mut();
         match journal.and_then(|journal| journal.begin(deputy, effect, request.call)) {
             Some(undoable) => Admission::Now(Some(Pending::Undoable(undoable))),
-            None => state.admit_effect(request, files),
+            None => state.admit_effect(deputy, request, files),
         }
     }
 
@@ -222,7 +333,12 @@ impl Recovery {
         const WHY: &str = "it wrote over a file's content, or others write that file too";
         if let Some(mut state) = self.unfrozen() {
             state.note(WHY, |journal| journal.begin_write(deputy, fd, at));
+            // The tracer must not wait for a slow disk.
+            state.is_writing = true;
+            drop(state);
             write();
+            let mut state = lock(&self.state);
+            state.is_writing = false;
             state.note(WHY, |journal| journal.end_write(deputy, fd));
         }
     }
@@ -304,6 +420,9 @@ impl Recovery {
         let mut state = lock(&self.state);
         if let Some(stored) = snapshot.stored() {
             state.missed.retain(|tid, _| stored.thread(*tid).is_some());
+            state
+                .flushing
+                .retain(|tid, _| stored.thread(*tid).is_some());
             // It has mapped them again.
             state.postponed.files.retain(|file| !stored.maps(*file));
         }
@@ -312,7 +431,11 @@ impl Recovery {
 
     /// Notes that no snapshot can be taken for now. Returns whether the reason is new.
     fn fail(&self, why: &str) -> bool {
-        let pace = &mut lock(&self.state).pace;
+        let mut state = lock(&self.state);
+        if state.holds_output() && !state.is_frozen {
+            state.expose(why);
+        }
+        let pace = &mut state.pace;
         let is_new = pace.failure() != Some(why);
         pace.fail(Instant::now(), why);
         self.changed.notify_all();
@@ -337,7 +460,8 @@ impl Recovery {
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         let state = lock(&self.state);
         let is_urgent = state.journal.is_none() || !state.postponed.threads.is_empty();
-        !state.is_frozen && state.pace.is_due(now, is_urgent)
+        let may_print = state.holds_output() && state.pace.can_afford(now);
+        !state.is_frozen && (may_print || state.pace.is_due(now, is_urgent))
     }
 
     /// Waits at most `timeout` until `is_over`, or until snapshots fail. Returns whether they may still succeed.

@@ -15,7 +15,7 @@ pub(crate) struct WriteErrors(Mutex<BTreeMap<i32, i32>>);
 
 impl WriteErrors {
     /// Records an error. Returns whether it is the descriptor's first.
-    pub(super) fn add(&self, fd: i32, errno: i32) -> bool {
+    pub(crate) fn add(&self, fd: i32, errno: i32) -> bool {
         lock(&self.0).insert(fd, errno).is_none()
     }
 

@@ -37,6 +37,9 @@ const REPEATABLE: &str = "getpid getppid gettid getpgrp getpgid getsid getgroups
 const USING: &str = "read readv getdents64 lseek close";
 const WRITING: &str = "write writev pwrite64 ftruncate";
 
+/// Repeatable calls before which held output has to be written: they may wait for an answer to it, or end the journal.
+const FOLLOWING: &str = "poll ppoll select pselect6 execve";
+
 /// Errors after which a call has changed nothing.
 const REFUSALS: [i32; 12] = {
     use libc::*;
@@ -49,6 +52,11 @@ const TAKING: &str = "wait4 epoll_wait epoll_pwait epoll_pwait2";
 
 fn is_among(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
+}
+
+/// Whether call `nr` is among the [`FOLLOWING`].
+pub(super) fn follows_output(nr: u32) -> bool {
+    syscalls::row(nr).is_some_and(|row| is_among(FOLLOWING, row.name))
 }
 
 /// Whether call `nr` has had no effect, by its `result`.
@@ -111,7 +119,7 @@ mod tests {
     #[test]
     fn every_name_is_a_call() {
         let names = Vec::from_iter((0..600).filter_map(syscalls::row).map(|row| row.name));
-        for name in [REPEATABLE, USING, WRITING, TAKING]
+        for name in [REPEATABLE, USING, WRITING, FOLLOWING, TAKING]
             .iter()
             .flat_map(|names| names.split(' '))
         {

@@ -17,6 +17,7 @@ use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
 
 use super::effects::Effect;
+use super::held_output::{self, HeldOutput};
 use super::outputs::{self, Before, Outputs};
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
@@ -32,6 +33,9 @@ pub(crate) struct Journal {
     /// Descriptors of the snapshot that its host has moved, changed or closed, each with its former offset. In that order.
     touched: Vec<(Former, u64)>,
     outputs: Outputs,
+    pub(super) held: HeldOutput,
+    /// It has mapped a shared file.
+    shares_memory: bool,
     /// Limits as they were before it set them.
     limits: BTreeMap<Resource, Limit>,
     signals: Vec<PendingSignal>,
@@ -191,6 +195,23 @@ impl Journal {
         Some(&mut self.touched[index].0)
     }
 
+    /// Holds a write of thread `tid` to standard output or error. Returns its result; `None`: it has to be executed.
+    pub(super) fn hold(&mut self, deputy: &Deputy, tid: i32, call: &WireCall<'_>) -> Option<i64> {
+        let is_touched = |fd| self.owns(fd) || self.touched.iter().any(|(of, _)| of.fd == fd);
+        let fd =
+            held_output::printed_to(call).filter(|fd| !self.shares_memory && !is_touched(*fd))?;
+        let result = self.held.hold(deputy, fd, call)?;
+        // No later call of this thread is the one of the snapshot, even if it has the same bytes.
+        self.attempts.insert(tid, u64::MAX);
+        Some(result)
+    }
+
+    /// Holds no further output. Returns whether none is held.
+    pub(super) fn forbid_holding(&mut self) -> bool {
+        self.shares_memory = true;
+        self.held.is_empty()
+    }
+
     /// Always returns `true`, as the other entries do that can be undone.
     pub(super) fn keep_signal(&mut self, signal: PendingSignal) -> bool {
         self.signals.push(signal);
@@ -220,6 +241,7 @@ impl Journal {
     /// Returns `false` if another thread has done what forbids the receipt while `call` waited.
     pub(super) fn keep_receipt(&mut self, tid: i32, call: &WireCall<'_>, receipt: Receipt) -> bool {
         self.attempts.remove(&tid);
+        self.held.forget_descriptors();
         self.allows_receipt(tid, call) && self.receipts.insert(tid, receipt).is_none()
     }
 

@@ -52,6 +52,12 @@ impl Pace {
         self.allows(now) && end + interval.min(INTERVAL_MAX) <= now
     }
 
+    /// Whether the process has run long enough since its last pause to make up for it.
+    pub(super) fn can_afford(&self, now: Instant) -> bool {
+        let (end, pause) = self.last;
+        end + (pause * INTERVAL_PAUSES).min(INTERVAL_MAX) <= now
+    }
+
     pub(super) fn fail(&mut self, now: Instant, why: &str) {
         let retry = self.failure.as_ref().map(|(.., retry)| *retry * 2);
         let retry = retry.unwrap_or(RETRY_MIN).min(INTERVAL_MAX);
@@ -96,6 +102,9 @@ mod tests {
             let due = now + Duration::from_secs(seconds);
             assert!(pace.is_due(due, false) && !pace.is_due(due - MS, false));
             assert!(pace.is_due(now + MS * pause * 4, true));
+            assert!(
+                pace.can_afford(now + MS * pause * 33) && !pace.can_afford(now + MS * pause * 4)
+            );
         }
     }
 

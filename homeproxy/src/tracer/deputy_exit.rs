@@ -1,8 +1,12 @@
 //! The end of a body: its deputy ends in the same way.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use protocol::messages::control::ENDED;
 use sys::ptrace;
 use sys::stub;
+use sys::thread::SMALL_STACK_BYTES;
 use sys::window::{Call, Slot};
 
 use super::tracee::Ending;
@@ -10,8 +14,33 @@ use super::{Result, Tracer};
 use crate::delegations::write_errors;
 use crate::deputy::{DeputyThread, GONE};
 use crate::inbox::Order;
+use crate::recovery::outlet::Outlet;
+
+/// Longest time that a process which a signal has ended waits for its held output.
+const KILLED_WAIT: Duration = Duration::from_secs(1);
 
 impl Tracer {
+    /// Ends a deputy when `outlet` has written its last output.
+    pub(super) fn end_after_output(
+        &mut self,
+        pid: i32,
+        wait_status: i32,
+        outlet: Arc<Outlet>,
+    ) -> Result<()> {
+        let (job, leader) = (Arc::clone(&self.job), self.job.deputies.thread(pid));
+        let wait = move || {
+            let is_there = || leader.as_ref().is_some_and(|of| !job.deputies.is_gone(of));
+            while !outlet.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
+            if is_there() {
+                job.inbox.order(Order::End { pid, wait_status });
+            }
+        };
+        match sys::thread::spawn("last-output", SMALL_STACK_BYTES, wait) {
+            Ok(_) => Ok(()),
+            Err(_) => self.end(pid, wait_status),
+        }
+    }
+
     /// Ends a deputy in the same way as its body.
     pub(super) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&pid) else {

@@ -62,14 +62,14 @@ impl Tracer {
                 Ok(())
             }
             ToHome::BodyExited { pid, wait_status } if self.leads_at(pid, host) => {
-                // What it has written must stay, also if its host is lost next.
-                self.job
-                    .deputies
-                    .deputy(pid)
-                    .inspect(|deputy| _ = deputy.recovery.expose("it has ended"));
+                let deputy = self.job.deputies.deputy(pid);
+                let outlet = deputy.and_then(|deputy| deputy.recovery.end());
                 self.ended_away(pid);
                 self.tell_command_over(pid);
-                self.end(pid, wait_status)
+                match outlet {
+                    Some(outlet) => self.end_after_output(pid, wait_status, outlet),
+                    None => self.end(pid, wait_status),
+                }
             }
             ToHome::Cannot { pid, reason } if self.leads_at(pid, host) => {
                 self.tell_command_over(pid);

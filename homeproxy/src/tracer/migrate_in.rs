@@ -79,10 +79,18 @@ impl Tracer {
         }
         if self.job.setup.survive && !all.is_empty() {
             all = self.store_images(all)?;
-            let waits = |r: &Returned| self.has_other_threads(r) && r.since.elapsed() < LET_GO_MAX;
-            if all.iter().any(waits) {
+            let is_writing = |r: &Returned| r.deputy.recovery.is_writing();
+            let is_busy = |r: &Returned| self.has_other_threads(r) || is_writing(r);
+            if all
+                .iter()
+                .any(|r| is_busy(r) && r.since.elapsed() < LET_GO_MAX)
+            {
                 thread::sleep(LET_GO_LOOK);
                 return self.retry(all);
+            }
+            if all.iter().any(is_writing) {
+                let why = "its output is still being written".to_owned();
+                return self.refuse_all(all, ImageError::Refused(why));
             }
         }
         if all.is_empty() {

@@ -25,7 +25,7 @@ pub(super) enum Progress {
     Done,
     /// A deputy is still in a call, or has a thread too many.
     Busy,
-    /// A deputy can do nothing until it is continued.
+    /// A deputy can do nothing until it is continued, or until its earlier writes are made.
     Stopped,
 }
 
@@ -44,6 +44,9 @@ impl Tracer {
             .iter()
             .flat_map(|of| self.processes.threads_of(of.pid));
         if tids.any(|tid| self.tracees.get(&tid).is_some_and(|tracee| tracee.stopped)) {
+            return Ok(Progress::Stopped);
+        }
+        if group.iter().any(|deputy| deputy.recovery.is_writing()) {
             return Ok(Progress::Stopped);
         }
         let threads = Vec::from_iter(group.iter().map(|deputy| self.quiesce(deputy)));

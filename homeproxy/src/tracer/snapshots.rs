@@ -122,7 +122,8 @@ impl Tracer {
             let stored = base.map(|base| Stored::of_guest(base, sent, round));
             stored.is_some_and(|stored| self.job.keep_snapshot(&returned.deputy, stored))
         };
-        let is_stored = (began.is_some() || is_partial) && all.iter().all(store);
+        let holds_output = all.iter().any(|of| of.deputy.recovery.holds_output());
+        let is_stored = (began.is_some() || is_partial || holds_output) && all.iter().all(store);
         if is_stored {
             let images = Vec::from_iter(all.iter().map(|returned| (returned.pid, &returned.image)));
             self.job.mapped.shared.commit(&images);

@@ -14,6 +14,8 @@ use crate::recovery::{Admission, Pending, Request};
 
 /// Interval at which a call that waits for a snapshot orders it again: its process may have been unable to stop.
 const ORDER_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which a call that waits for earlier output checks whether it has been interrupted.
+const OUTPUT_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Server<'_> {
     /// Locks the slot of `thread` for request `number`. An error is the result of a call that is not executed now.
@@ -29,10 +31,11 @@ impl Server<'_> {
             if thread.is_over.load(SeqCst) {
                 return (slot, Err(GONE));
             }
-            match deputy.recovery.admit(deputy, request, &self.job.mapped) {
+            let outlet = match deputy.recovery.admit(deputy, request, &self.job.mapped) {
                 Admission::Now(pending) => return (slot, Ok(pending)),
                 Admission::Never => return (slot, Err(GONE)),
-                Admission::AfterSnapshot if thread.interrupt.load(SeqCst) == number => {
+                Admission::Held(result) => return (slot, Err(result)),
+                _ if thread.interrupt.load(SeqCst) == number => {
                     // The answer has the call's buffers as they came.
                     if !request.call.wants_own_mapping() {
                         let base = thread.place.address + slot.data_offset();
@@ -40,10 +43,18 @@ impl Server<'_> {
                     }
                     return (slot, Err(ERESTARTNOINTR));
                 }
-                Admission::AfterSnapshot => {}
-            }
+                Admission::AfterSnapshot => None,
+                Admission::AfterOutput(outlet) => Some(outlet),
+            };
             drop(slot);
-            request.may_wait = self.await_interruption(thread, number);
+            match outlet {
+                Some(outlet) if outlet.wait(OUTPUT_INTERVAL) => {}
+                Some(_) if self.job.deputies.is_gone(thread) => {
+                    return (thread.own_slot(), Err(GONE));
+                }
+                Some(_) => {}
+                None => request.may_wait = self.await_interruption(thread, number),
+            }
         }
     }
 

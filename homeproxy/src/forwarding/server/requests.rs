@@ -282,9 +282,12 @@ impl Server<'_> {
         let [a, b, c, d, flags] = *<&[u8; 5]>::try_from(frame.payload).map_err(|_| malformed)?;
         let described =
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
-        if matches!(described, Ok(Mappable::Shared { .. })) && !self.job.setup.survive {
+        if matches!(described, Ok(Mappable::Shared { .. })) {
             // If it is too late, no host receives the answer.
-            thread.deputy.recovery.expose("it has mapped a shared file");
+            match self.job.setup.survive {
+                true => thread.deputy.recovery.share_memory(),
+                false => _ = thread.deputy.recovery.expose("it has mapped a shared file"),
+            }
         }
         self.put_after_changes()?;
         let out = self.sender.begin();

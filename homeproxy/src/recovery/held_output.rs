@@ -1,0 +1,141 @@
+//! Standard output and error of a process that prints more often than it can afford a snapshot.
+//!
+//! Such a write returns at once, and home holds its data. They are [released](super::outlet) with the next snapshot, or when
+//! the process becomes exposed. A recovery drops them: the process writes them again, or others.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
+use sys::pidfd;
+use syscalls::row::Arg;
+use syscalls::wire::WireCall;
+
+use super::effects;
+use super::outlet::{Piece, Stream};
+use crate::deputy::Deputy;
+use crate::files::file_systems::is_local_at;
+
+/// Most bytes that are held for a file or a terminal. A pipe gets only what it has room for.
+const BYTES_MAX: usize = 4 << 20;
+/// Most writes that are held.
+const PIECES_MAX: usize = 64 << 10;
+
+/// The writes of one process since its snapshot, in order.
+#[derive(Default)]
+pub(super) struct HeldOutput {
+    pieces: Vec<Piece>,
+    bytes: usize,
+    /// Whether one is for a regular file.
+    has_file: bool,
+    /// By descriptor, each with the most bytes that may be held when it is written.
+    streams: HashMap<i32, (Arc<Stream>, usize)>,
+}
+
+/// Returns the descriptor of a call that writes to standard output or error.
+pub(super) fn printed_to(call: &WireCall<'_>) -> Option<i32> {
+    let is_write = [libc::SYS_write, libc::SYS_writev].contains(&call.nr.into());
+    Some(call.args[0] as i32).filter(|fd| is_write && (1..=2).contains(fd))
+}
+
+/// Returns the data of such a call. `None`: the kernel would not take all of them.
+fn data_of(call: &WireCall<'_>) -> Option<Vec<u8>> {
+    /// Pointers that the host has not resolved lie below this.
+    const BASE: u64 = 1 << 62;
+    (!call.wants_own_mapping() && !call.is_internal()).then_some(())?;
+    let mut space = vec![0; call.space_bytes()];
+    let [_, at, count, ..] = call.place(&mut space, BASE);
+    let input = |at: u64, bytes: u64| {
+        let from = at.checked_sub(BASE)?;
+        space[..call.input_bytes()].get(from as usize..from.checked_add(bytes)? as usize)
+    };
+    if i64::from(call.nr) == libc::SYS_write {
+        return input(at, count).map(<[u8]>::to_vec);
+    }
+    (count <= libc::UIO_MAXIOV as u64).then_some(())?;
+    let mut data = Vec::new();
+    for [at, bytes] in input(at, count * 16)?.as_chunks().0.as_chunks().0 {
+        let (at, bytes) = (u64::from_ne_bytes(*at), u64::from_ne_bytes(*bytes));
+        if bytes > 0 {
+            data.extend_from_slice(input(at, bytes).filter(|_| data.len() <= BYTES_MAX)?);
+        }
+    }
+    Some(data)
+}
+
+/// Opens descriptor `fd` of `deputy`, and returns how much may be held for it. `None`: only its own write would do the same.
+fn open(deputy: &Deputy, fd: i32) -> Option<(Arc<Stream>, usize)> {
+    let link = format!("/proc/{}/fd/{fd}", deputy.pid);
+    let meta = std::fs::metadata(&link).ok()?;
+    let is_unlimited = |pid| limits::get(pid, RLIMIT_FSIZE).is_ok_and(|of| of.soft == UNLIMITED);
+    // A file without a name may be a memfd, which can be sealed.
+    let is_plain = || meta.nlink() > 0 && is_unlimited(deputy.pid) && is_unlimited(0);
+    (!meta.is_file() || is_local_at(link.as_ref()) && is_plain()).then_some(())?;
+    let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
+    let flags = fcntl(&file, FcntlArg::F_GETFL).ok()?;
+    let is_special = flags & (libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC) != 0;
+    (flags & libc::O_ACCMODE != libc::O_RDONLY && !is_special).then_some(())?;
+    let room = match meta.mode() & libc::S_IFMT {
+        libc::S_IFREG => BYTES_MAX,
+        libc::S_IFIFO => sys::room::of(&file).ok()?,
+        libc::S_IFCHR if sys::room::of(&file).ok()? > 0 => BYTES_MAX,
+        _ => return None,
+    };
+    let stream = Stream {
+        pid: deputy.pid,
+        fd,
+        file,
+        is_file: meta.is_file(),
+        errors: Arc::clone(&deputy.write_errors),
+    };
+    Some((Arc::new(stream), room))
+}
+
+impl HeldOutput {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
+    /// Holds a write to descriptor `fd`. Returns its result; `None`: it has to be executed.
+    pub(super) fn hold(&mut self, deputy: &Deputy, fd: i32, call: &WireCall<'_>) -> Option<i64> {
+        (self.pieces.len() < PIECES_MAX && !deputy.write_errors.has_any()).then_some(())?;
+        let (stream, room) = match self.streams.get(&fd) {
+            Some(known) => known.clone(),
+            None => open(deputy, fd)?,
+        };
+        let data = data_of(call).filter(|data| !data.is_empty())?;
+        let bytes = data.len();
+        (self.bytes + bytes <= room).then_some(())?;
+        self.streams.insert(fd, (Arc::clone(&stream), room));
+        self.bytes += bytes;
+        self.has_file |= stream.is_file;
+        self.pieces.push(Piece { stream, data });
+        Some(bytes as i64)
+    }
+
+    /// Forgets what the descriptors are: a call may have replaced them.
+    pub(super) fn forget_descriptors(&mut self) {
+        self.streams.clear();
+    }
+
+    /// Whether `call` could miss the output, or may wait for an answer to it.
+    pub(super) fn is_needed_by(&self, call: &WireCall<'_>) -> bool {
+        let names_file = || {
+            syscalls::row(call.nr).is_none_or(|row| {
+                let mut named = syscalls::descriptor_use::named(row, &call.args);
+                row.args.contains(&Arg::Path) || named.next().is_some()
+            })
+        };
+        !self.is_empty()
+            && printed_to(call).is_none()
+            && (effects::follows_output(call.nr) || self.has_file && names_file())
+    }
+
+    pub(super) fn into_pieces(self) -> Vec<Piece> {
+        self.pieces
+    }
+}
