@@ -17,6 +17,7 @@ use crate::hosts::host::Host;
 use crate::migration::postcopy_in::Arrival;
 use crate::migration::precopy_out::Precopy;
 use crate::recovery::journal::Patches;
+use crate::recovery::snapshot::Snapshot;
 
 /// Orders to the tracer that it has not taken yet.
 pub(crate) struct Inbox {
@@ -78,6 +79,8 @@ pub(crate) enum Order {
     WatchAttachers { done: Sender<()> },
     /// A host is lost: recover its guests, or end them.
     HostLost { host: Arc<Host>, reason: String },
+    /// This host takes the place of the job's node, which is lost.
+    Replacement { host: Arc<Host> },
 }
 
 /// A process that has left its host, as the host has sent it.
@@ -87,6 +90,8 @@ pub(crate) struct Returned {
     pub(crate) deputy: Arc<Deputy>,
     pub(crate) image: Image,
     pub(crate) pages: Vec<u8>,
+    /// The snapshot of a recovery, which has the pages instead.
+    pub(crate) snapshot: Option<Snapshot>,
     /// What calls have written since the image was captured.
     pub(crate) patches: Patches,
     /// When the whole image had arrived.

@@ -39,6 +39,7 @@ pub(crate) mod process_list;
 mod recall;
 mod recover;
 mod refused_instructions;
+mod replacement;
 mod restart;
 mod saved_guests;
 mod send_back;
@@ -47,7 +48,7 @@ mod snapshots;
 mod thread_reaper;
 mod tracee;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -115,6 +116,10 @@ pub(crate) struct Tracer {
     evacuations: Vec<evacuation::Evacuation>,
     /// Hosts that are lost, and have guests left.
     losses: Vec<host_loss::Loss>,
+    /// The node of the job: the one of its setup, until that is replaced.
+    node: u32,
+    /// Under `--survive`: the nodes that it has lost.
+    lost_nodes: BTreeSet<u32>,
     /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
     snapshots_until: Option<Instant>,
     /// When the processes that run apart were last looked at; `None`: there are none.
@@ -159,6 +164,8 @@ impl Tracer {
             attachers: attachers::Attachers::default(),
             evacuations: Vec::new(),
             losses: Vec::new(),
+            node: setup.node,
+            lost_nodes: BTreeSet::new(),
             snapshots_until: setup.survive.then(Instant::now),
             apart_look: None,
         };

@@ -4,6 +4,7 @@ pub mod at_home;
 pub mod body;
 pub mod descriptors;
 pub mod init;
+pub mod pages;
 pub mod precopy_target;
 pub mod remove_window;
 pub(crate) mod state;

@@ -132,7 +132,7 @@ impl<'a> Memory<'a> {
         match mapping.backing {
             Backing::Shared { .. } | Backing::Vdso | Backing::Vvar => None,
             _ if image.pages.get(run).is_some_and(|run| run.start <= at) => {
-                self.stored.store.read(at, into).ok()
+                self.stored.read(at, into).ok()
             }
             Backing::Anonymous => Some(()),
             Backing::File { file, offset } => {

@@ -1,7 +1,7 @@
 //! A process as it was at one moment, from which it can continue.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use image::Image;
 use image::page_runs;
@@ -23,7 +23,7 @@ pub(crate) enum Snapshot {
 /// The image of a running process, with all its pages on disk.
 pub(crate) struct Stored {
     pub(super) image: Image,
-    pub(super) store: PageStore,
+    store: PageStore,
     /// The same for the processes that share memory and were stopped together.
     round: u64,
 }
@@ -36,7 +36,7 @@ impl Snapshot {
         }
     }
 
-    pub(super) fn stored(&self) -> Option<&Stored> {
+    pub(crate) fn stored(&self) -> Option<&Stored> {
         match self {
             Snapshot::Execve(_) => None,
             Snapshot::Stored(stored) => Some(stored),
@@ -70,29 +70,17 @@ impl Snapshot {
                 .all(|thread| thread.mask >> (signal - 1) & 1 == 1)
     }
 
-    /// Returns it as a host would send it home: an image with all pages, and their contents.
-    pub(crate) fn load(&self) -> io::Result<(Image, Vec<u8>)> {
+    /// Returns its image for a restore at home, and the contents of its pages unless those are [`stored`](Self::stored).
+    pub(crate) fn for_restore(&self) -> io::Result<(Image, Vec<u8>)> {
         let mut image = self.image().clone();
-        let pages = match self {
-            Snapshot::Execve(start) => {
-                forget_cpu_time(&mut image);
-                match &start.contents {
-                    Contents::Bytes(pages) => pages.clone(),
-                    Contents::Kept => return Err(io::ErrorKind::NotFound.into()),
-                }
-            }
-            Snapshot::Stored(stored) => {
-                let mut pages = Vec::new();
-                pages.try_reserve_exact(image.page_bytes() as usize)?;
-                for run in &image.pages {
-                    let done = pages.len();
-                    pages.resize(done + run.bytes() as usize, 0);
-                    stored.store.read(run.start, &mut pages[done..])?;
-                }
-                pages
-            }
+        let Snapshot::Execve(start) = self else {
+            return Ok((image, Vec::new()));
         };
-        Ok((image, pages))
+        forget_cpu_time(&mut image);
+        match &start.contents {
+            Contents::Bytes(pages) => Ok((image, pages.clone())),
+            Contents::Kept => Err(io::ErrorKind::NotFound.into()),
+        }
     }
 }
 
@@ -105,7 +93,7 @@ fn forget_cpu_time(image: &mut Image) {
 }
 
 /// Returns `image` with the pages that came before it among its own. Runs stay apart: each must lie within one mapping.
-fn whole(image: &Image) -> Result<Image, String> {
+fn whole(image: &Image) -> Result<Image, NoSnapshot> {
     if image.paged_objects().next().is_some() {
         return Err("it shares memory with processes on other nodes".into());
     }
@@ -118,31 +106,52 @@ fn whole(image: &Image) -> Result<Image, String> {
     Ok(image)
 }
 
-fn cannot_write(error: io::Error) -> String {
-    let directory = page_store::directory();
-    format!(
-        "{CANNOT_WRITE} {}: {error}; make room there, or set TMPDIR",
-        directory.display()
-    )
+/// Why a process has no snapshot.
+pub(crate) enum NoSnapshot {
+    /// Home's disk is to blame.
+    Disk(io::Error),
+    /// In words.
+    Process(String),
 }
 
-/// Beginning of the reason why there is no snapshot, if home's disk is to blame.
-const CANNOT_WRITE: &str = "its snapshot cannot be written in";
+impl From<io::Error> for NoSnapshot {
+    fn from(error: io::Error) -> NoSnapshot {
+        NoSnapshot::Disk(error)
+    }
+}
+
+impl From<&str> for NoSnapshot {
+    fn from(why: &str) -> NoSnapshot {
+        NoSnapshot::Process(why.to_owned())
+    }
+}
+
+impl fmt::Display for NoSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NoSnapshot::Disk(error) => write!(
+                f,
+                "its snapshot cannot be written in {}: {error}; make room there, or set TMPDIR",
+                page_store::directory().display()
+            ),
+            NoSnapshot::Process(why) => f.write_str(why),
+        }
+    }
+}
 
 impl Stored {
     /// Stores a process that is on its way to a host.
     ///
     /// # Errors
     /// Why it cannot have a snapshot, for the user.
-    pub(crate) fn of_departure(captured: &Captured) -> Result<Stored, String> {
+    pub(crate) fn of_departure(captured: &Captured) -> Result<Stored, NoSnapshot> {
         let mut image = whole(&captured.image)?;
         forget_cpu_time(&mut image);
-        let mut store = PageStore::new().map_err(cannot_write)?;
-        let written = match &captured.contents {
-            Contents::Bytes(pages) => write(&mut store, &image.pages, pages),
-            Contents::Kept => copy(&mut store, image.pid, &image.pages),
-        };
-        written.map_err(cannot_write)?;
+        let mut store = PageStore::new()?;
+        match &captured.contents {
+            Contents::Bytes(pages) => write(&mut store, &image.pages, pages)?,
+            Contents::Kept => copy(&mut store, image.pid, &image.pages)?,
+        }
         Ok(Stored {
             round: image.departure,
             image,
@@ -158,21 +167,37 @@ impl Stored {
         base: Option<Stored>,
         (sent, pages): (&Image, &[u8]),
         round: u64,
-    ) -> Result<Stored, String> {
+    ) -> Result<Stored, NoSnapshot> {
         let known = base.as_ref().map_or(&[][..], |base| &base.image.pages);
         if !page_runs::without(&sent.before, known).is_empty() {
             return Err("its host has left out pages that home lacks".into());
         }
         let image = whole(sent)?;
-        let store = base.map_or_else(PageStore::new, |base| Ok(base.store));
-        let mut store = store.map_err(cannot_write)?;
+        let mut store = base.map_or_else(PageStore::new, |base| Ok(base.store))?;
         store.retain(&image.pages);
-        write(&mut store, &sent.pages, pages).map_err(cannot_write)?;
+        write(&mut store, &sent.pages, pages)?;
         Ok(Stored {
             image,
             store,
             round,
         })
+    }
+
+    /// Reads what the process has at address `at`, within one of its runs.
+    pub(crate) fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
+        self.store.read(at, into)
+    }
+
+    /// Returns it as a host would send it home: an image with all pages, and their contents.
+    pub(crate) fn load(&self) -> io::Result<(Image, Vec<u8>)> {
+        let mut pages = Vec::new();
+        pages.try_reserve_exact(self.image.page_bytes() as usize)?;
+        for run in &self.image.pages {
+            let done = pages.len();
+            pages.resize(done + run.bytes() as usize, 0);
+            self.read(run.start, &mut pages[done..])?;
+        }
+        Ok((self.image.clone(), pages))
     }
 
     pub(super) fn thread(&self, tid: i32) -> Option<&Thread> {
@@ -208,7 +233,11 @@ fn copy(store: &mut PageStore, pid: i32, runs: &[PageRun]) -> io::Result<()> {
 
 impl Job {
     /// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
-    pub(crate) fn keep_snapshot(&self, deputy: &Deputy, stored: Result<Stored, String>) -> bool {
+    pub(crate) fn keep_snapshot(
+        &self,
+        deputy: &Deputy,
+        stored: Result<Stored, NoSnapshot>,
+    ) -> bool {
         let why = match stored {
             Ok(stored) => {
                 deputy.recovery.cover(Snapshot::Stored(Box::new(stored)));
@@ -220,10 +249,10 @@ impl Job {
             "process {} would end with node {}: {why}",
             deputy.pid, deputy.host.name
         );
-        let is_new = deputy.recovery.fail(&why);
-        match why.starts_with(CANNOT_WRITE) {
-            true if is_new => drop(user_message::write(deputy.pid, &text)),
-            false if is_new => self.narrator.say(|| text),
+        let is_new = deputy.recovery.fail(&why.to_string());
+        match why {
+            NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
+            NoSnapshot::Process(_) if is_new => self.narrator.say(|| text),
             _ => {}
         }
         false

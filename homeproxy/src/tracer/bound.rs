@@ -54,6 +54,19 @@ impl Bound {
         }
     }
 
+    /// Returns that of a process that has come home for `reason`, and may leave at once.
+    pub(super) fn over(reason: String) -> Bound {
+        Bound {
+            until: Some(Instant::now()),
+            ..Bound::now(reason, None)
+        }
+    }
+
+    /// Has it sent back as soon as it may leave.
+    pub(super) fn retry_now(&mut self) {
+        (self.retry, self.pause) = (self.until.unwrap_or(self.retry), STAY_MIN);
+    }
+
     /// Returns whether it has to stay.
     pub(crate) fn holds(&self) -> bool {
         self.until.is_none_or(|until| Instant::now() < until)

@@ -149,7 +149,7 @@ impl Tracer {
         self.job.deputies.check_room(1)?;
         // The command was placed before it started.
         let is_first = !std::mem::replace(&mut self.has_placed, true);
-        match self.job.setup.node {
+        match self.node {
             _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
             _ if self.job.setup.best && !is_first => ask_daemon::host(&self.job, pid),
             HOME_NODE => Err(self.job.hosts.refusal().unwrap_or(HOME_REASON).to_owned()),

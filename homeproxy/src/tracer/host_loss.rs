@@ -42,6 +42,7 @@ impl Tracer {
         let what = format!("node {} is lost ({reason})", host.name);
         tracing::info!("{what}");
         self.cancel_precopies_to(host, &what);
+        self.replace(host);
         self.begin_loss(host, None, what, incomplete);
     }
 
@@ -137,10 +138,16 @@ impl Tracer {
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");
             }
+            self.send_on(pid, &loss.what);
             return None;
         }
         let why = match self.recover(pid, &loss.what) {
-            Ok(Progress::Done) => return None,
+            // A host that is still there would kill it again.
+            Ok(Progress::Done) if loss.only.is_some() => return None,
+            Ok(Progress::Done) => {
+                self.send_on(pid, &loss.what);
+                return None;
+            }
             Ok(Progress::Stopped) => {
                 loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
                 return Some(STOPPED_INTERVAL);

@@ -20,6 +20,7 @@ use image::precopy::Came;
 use image::process_state::resend_signals::resend;
 use image::process_state::shared_memory;
 use image::restore::at_home::{self, HELD_SIGNALS, Returning};
+use image::restore::pages::Pages;
 use image::restore::remove_window;
 use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHost};
@@ -39,6 +40,7 @@ use super::{Result, Tracer, home_options};
 use crate::deputy::{Contents, DeputyThread};
 use crate::inbox::{Order, Returned};
 use crate::migration::postcopy_in::{self, Arrival, Offer};
+use crate::recovery::snapshot::Snapshot;
 
 pub(super) const IN_A_CALL: &str = "one of its threads is in a call";
 /// Longest time that a lane may hold a slot of a process whose image has arrived.
@@ -50,7 +52,7 @@ const LET_GO_LOOK: Duration = Duration::from_micros(50);
 #[derive(Clone, Copy)]
 enum Memory<'a> {
     /// Sent by its host: the contents of the image's pages, and what was copied ahead.
-    Sent(&'a [u8], &'a Came),
+    Sent(Pages<'a>, &'a Came),
     /// Still in the deputy.
     Kept,
 }
@@ -214,7 +216,12 @@ impl Tracer {
         let mut deputies: Vec<_> = deputies.map(|(own, slots)| returning(own, slots)).collect();
         let mut userfaults = Vec::new();
         for (returned, deputy) in all.iter().zip(&mut deputies) {
-            let (image, pages) = (&returned.image, &returned.pages);
+            let image = &returned.image;
+            let stored = returned.snapshot.as_ref().and_then(Snapshot::stored);
+            let read = stored.map(|stored| |at, into: &mut [u8]| stored.read(at, into));
+            let pages = read
+                .as_ref()
+                .map_or(Pages::Bytes(&returned.pages), |read| Pages::Stored(read));
             let came = self.take_precopied(image);
             let memory = Memory::Sent(pages, &came);
             match self.prepare(image, memory, &shared.of(image), deputy) {
@@ -299,7 +306,7 @@ impl Tracer {
         let traffic = old.traffic.totals().recurring();
         self.needs.left(pid, old.host.node, image.spent, traffic);
         let before_bytes = page_runs::bytes(&image.before);
-        let bytes = returned.pages.len() as u64 + image.later_bytes() + before_bytes;
+        let bytes = image.page_bytes() + image.later_bytes() + before_bytes;
         self.resume_restored(pid, image, bytes, (threads, stops), arrival);
     }
 
@@ -459,12 +466,12 @@ impl Tracer {
         let made = threads.and_then(|threads| {
             let shared = self.gather_pages_now(image, &thread.deputy.host)?;
             let memory = match &captured.contents {
-                Contents::Bytes(pages) => Memory::Sent(pages, &none_came),
+                Contents::Bytes(pages) => Memory::Sent(pages.into(), &none_came),
                 Contents::Kept if shared.is_empty() => Memory::Kept,
                 // Paged objects have replaced the shared memory that the deputy has kept.
                 Contents::Kept => {
                     image::capture::pages(image, pid, &mut read)?;
-                    Memory::Sent(&read, &none_came)
+                    Memory::Sent(Pages::Bytes(&read), &none_came)
                 }
             };
             let slots = take_slots(&threads);

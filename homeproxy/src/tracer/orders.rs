@@ -61,6 +61,10 @@ impl Tracer {
                 let _ = done.send(());
                 Ok(())
             }
+            Order::Replacement { host } => {
+                self.replaced(&host);
+                Ok(())
+            }
             Order::HostLost { host, reason } => {
                 self.host_lost(&host, &reason);
                 Ok(())

@@ -145,7 +145,7 @@ impl Tracer {
             let step = |doing| ImageError::step(doing, pid);
             let taken = deputy.recovery.take();
             let (snapshot, journal) = taken.ok_or(ImageError::Refused("no snapshot".into()))?;
-            let (mut image, pages) = snapshot.load().map_err(step("read its snapshot"))?;
+            let (mut image, pages) = snapshot.for_restore().map_err(step("read its snapshot"))?;
             let lost = deputy.recovery.with_pace(|pace| pace.age(Instant::now()));
             news.push((deputy, matches!(snapshot, Snapshot::Execve(_)), lost));
             self.recall_without_host(pid, loss, loss.to_owned())
@@ -157,6 +157,7 @@ impl Tracer {
                 deputy: Arc::clone(deputy),
                 image,
                 pages,
+                snapshot: Some(snapshot),
                 patches,
                 since: Instant::now(),
                 answer: answer.clone(),

@@ -1,4 +1,4 @@
-//! Processes that have come home for a call are sent back to the node of their job.
+//! Processes that have come home for a call, or from a lost host, are sent back to the node of their job.
 
 use std::time::Instant;
 
@@ -32,6 +32,26 @@ impl Tracer {
         free.map(|(_, bound)| bound.retry).min()
     }
 
+    /// Has process `pid`, which has just come home because of the `loss` of its host, sent to the node of the job.
+    pub(super) fn send_on(&mut self, pid: i32, loss: &str) {
+        let is_wanted = self.job.setup.survive && self.sends_back();
+        if let Some(process) = self.processes.get_mut(pid).filter(|_| is_wanted) {
+            process
+                .bound
+                .get_or_insert_with(|| Bound::over(loss.to_owned()))
+                .retry_now();
+        }
+    }
+
+    /// Does not wait any longer with those for which the job had no node.
+    pub(super) fn send_back_soon(&mut self) {
+        for pid in Vec::from_iter(self.bound().map(|(pid, _)| pid)) {
+            if let Some(bound) = self.processes.get_mut(pid).and_then(|p| p.bound.as_mut()) {
+                bound.retry_now();
+            }
+        }
+    }
+
     /// Sends processes that may leave again to the node of the job.
     pub(super) fn send_back(&mut self) {
         if !self.sends_back() {
@@ -47,7 +67,7 @@ impl Tracer {
                 bound.pause = (bound.pause * 2).min(STAY_MAX);
                 bound.retry = now + bound.pause;
             }
-            let host = self.job.hosts.ready(self.job.setup.node);
+            let host = self.job.hosts.ready(self.node);
             let sent = host.and_then(|host| self.start_move(pid, &Destination::Host(host)));
             if let Err(why) = &sent {
                 self.job.journal.refused(pid, why);

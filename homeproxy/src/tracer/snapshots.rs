@@ -106,7 +106,7 @@ impl Tracer {
             .deputy(pid)
             .filter(|_| !PASSING.contains(&reason))
         {
-            self.job.keep_snapshot(&deputy, Err(reason.to_owned()));
+            self.job.keep_snapshot(&deputy, Err(reason.into()));
         }
     }
 
@@ -143,8 +143,8 @@ impl Tracer {
             return Ok(Vec::new());
         }
         let load = |returned: &mut Returned| {
-            let loaded = returned.deputy.recovery.with_snapshot(Snapshot::load);
-            let loaded = loaded.and_then(std::io::Result::ok);
+            let load = |snapshot: &Snapshot| snapshot.stored()?.load().ok();
+            let loaded = returned.deputy.recovery.with_snapshot(load).flatten();
             loaded
                 .map(|whole| (returned.image, returned.pages) = whole)
                 .is_some()

@@ -22,6 +22,7 @@ use crate::process_state::memory_policy::Place;
 use crate::process_state::own_filters;
 use crate::process_state::pending_signals::{forgotten, queue, take_all};
 use crate::process_state::record_locks;
+use crate::restore::pages::Pages;
 use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outside};
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, PendingSignal, SignalAction};
@@ -81,7 +82,7 @@ impl Returning<'_> {
     fn check(
         &self,
         image: &Image,
-        pages: &[u8],
+        pages: Pages<'_>,
         files: &[Arc<File>],
         came: &Came,
     ) -> Result<(), ImageError> {
@@ -92,9 +93,7 @@ impl Returning<'_> {
                 "its threads are not those of the process".into(),
             ));
         }
-        if pages.len() as u64 != image.page_bytes()
-            || files.len() != image.files.len() + image.shared.len()
-        {
+        if !pages.fit(image.page_bytes()) || files.len() != image.files.len() + image.shared.len() {
             return Err(ImageError::Refused(
                 "pages or files do not match the image".into(),
             ));
@@ -124,14 +123,15 @@ impl Returning<'_> {
     ///
     /// # Errors
     /// The process is still a deputy, but `ps` does not show its arguments any more.
-    pub fn prepare(
+    pub fn prepare<'p>(
         &mut self,
         image: &Image,
-        pages: &[u8],
+        pages: impl Into<Pages<'p>>,
         files: &[Arc<File>],
         userfaults: Option<&Arc<File>>,
         came: &Came,
     ) -> Result<Option<Userfault>, ImageError> {
+        let pages = pages.into();
         self.check(image, pages, files, came)?;
         if userfaults.is_none() && !image.later.is_empty() {
             return Err(ImageError::Refused(
@@ -204,7 +204,7 @@ impl Returning<'_> {
     fn make(
         &mut self,
         image: &Image,
-        pages: &[u8],
+        pages: Pages<'_>,
         files: &[Arc<File>],
         userfaults: Option<&Arc<File>>,
         came: &Came,

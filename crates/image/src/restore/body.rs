@@ -214,7 +214,8 @@ impl Builder {
             number: *number,
             tells_forks: false,
         });
-        let userfault = leader.make_memory(image, pages, &numbers, device, kept, Place::Host)?;
+        let userfault =
+            leader.make_memory(image, pages.into(), &numbers, device, kept, Place::Host)?;
         if image.has_locks() {
             leader.run()?;
             // The final limit is set at the end.

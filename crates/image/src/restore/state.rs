@@ -20,6 +20,7 @@ use crate::precopy;
 use crate::process_state::extended_registers;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::registers::from_words;
+use crate::restore::pages::Pages;
 use crate::schema::{
     Backing, Image, LOWEST_ADDRESS, Mapping, NO_RESERVE, PAGE_BYTES, PIECE_BYTES, PageRun,
     READ_ONLY, SignalAction, TASK_END, Thread, segment_of,
@@ -141,7 +142,7 @@ impl Maker<'_> {
     pub(crate) fn make_memory(
         &mut self,
         image: &Image,
-        pages: &[u8],
+        pages: Pages<'_>,
         numbers: &[u64],
         device: Option<Device>,
         kept: &[PageRun],
@@ -304,10 +305,10 @@ impl Maker<'_> {
     fn fill(
         &self,
         image: &Image,
-        pages: &[u8],
+        pages: Pages<'_>,
         userfault: Option<&Userfault>,
     ) -> Result<(), ImageError> {
-        let mut from = 0;
+        let (mut from, mut buffer) = (0, Vec::new());
         let mut mappings = image.mappings.iter().peekable();
         for run in &image.pages {
             let bytes = (run.count * PAGE_BYTES) as usize;
@@ -315,8 +316,9 @@ impl Maker<'_> {
             let watched = userfault.filter(|_| mappings.peek().is_some_and(|m| image.has_later(m)));
             let mut done = 0;
             while done < bytes {
-                let chunk = &pages[from + done..from + bytes];
                 let at = run.start + done as u64;
+                let chunk = pages.piece((at, from + done), bytes - done, &mut buffer);
+                let chunk = chunk.map_err(ImageError::step("read its pages", self.tid))?;
                 let written = match watched {
                     Some(userfault) => match userfault.copy(at, chunk) {
                         // Listing processes reads their arguments, which puts zeros there.

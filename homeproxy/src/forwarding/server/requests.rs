@@ -259,6 +259,7 @@ impl Server<'_> {
             deputy: Arc::clone(&thread.deputy),
             image,
             pages,
+            snapshot: None,
             patches: Vec::new(),
             since: Instant::now(),
             answer,
