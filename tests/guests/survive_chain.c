@@ -1,7 +1,8 @@
 /*
  * Chains of random numbers, in which a gap, a repetition or work that was taken back shows. Each link names the number
  * before it. Two threads of a writer send theirs through a pipe or a socket and by a signal to a reader, and put them into a
- * file and into the name of a directory. Children of the first process chain theirs through a file that all append to.
+ * file and into the name of a directory. The pipe is its standard output, and the reader adds the links up in a
+ * shared file. Children of the first process chain theirs through a file that all append to.
  * Argument: the links of each chain.
  */
 #include "guest.h"
@@ -16,6 +17,7 @@ struct link {
 
 static uint64_t links;
 static pid_t reader;
+static volatile uint64_t *mapped_sums;
 static atomic_ulong signals[CHAINS], signalled[CHAINS];
 
 static struct link after(struct link last)
@@ -39,8 +41,12 @@ static struct link follow(int fd, long named, unsigned long *sum)
     while (read_all(fd, &next, sizeof next) == sizeof next) {
         EQUAL(next.number, last.number + 1);
         EQUAL(next.before, last.own);
-        if (named >= 0)
+        if (named >= 0) {
+            mapped_sums[named] += (uint16_t)next.own;
+            /* A forwarded call takes that home. */
+            FAILS(access(name_of(name, CHAINS, next), F_OK), ENOENT);
             OKAY(rmdir(name_of(name, named, next)));
+        }
         *sum += (uint16_t)next.own;
         last = next;
     }
@@ -53,6 +59,7 @@ static void *write_chain(void *argument)
     long chain = (long)argument;
     char name[64] = {'0' + chain};
     int file = OKAY(open(name, O_WRONLY | O_CREAT | O_EXCL, 0600));
+    int end = chain == 0 ? STDOUT_FILENO : FIRST_END + chain;
     uint64_t *memory = calloc(WORDS, sizeof *memory), sum = 0;
     for (struct link link = after((struct link){0}); link.number <= links; link = after(link)) {
         /* Snapshots leave out most of these pages. */
@@ -60,14 +67,14 @@ static void *write_chain(void *argument)
         write_all(file, &link, sizeof link);
         OKAY(mkdir(name_of(name, chain, link), 0700));
         OKAY(sigqueue(reader, SIGRTMIN + chain, (union sigval){.sival_int = (uint16_t)link.own}));
-        write_all(FIRST_END + chain, &link, sizeof link);
+        write_all(end, &link, sizeof link);
         usleep(link.own % 20000);
     }
     for (size_t at = 0; at < WORDS; at++)
         sum -= memory[at];
     ZERO(sum);
     OKAY(close(file));
-    OKAY(close(FIRST_END + chain));
+    OKAY(close(end));
     return NULL;
 }
 
@@ -90,6 +97,7 @@ static void *read_chain(void *argument)
         usleep(1000);
     EQUAL(signals[chain], links);
     EQUAL(signalled[chain], sent);
+    EQUAL(mapped_sums[chain], sent);
     return NULL;
 }
 
@@ -133,13 +141,20 @@ int main(int count, char **arguments)
     sigemptyset(&set), sigaddset(&set, SIGRTMIN), sigaddset(&set, SIGRTMIN + 1);
     if (count == 4 && strcmp(arguments[2], "child") == 0)
         return append_link();
-    if (count == 4 && strcmp(arguments[2], "writer") == 0)
+    if (count == 4 && strcmp(arguments[2], "writer") == 0) {
+        OKAY(dup2(FIRST_END, STDOUT_FILENO));
+        OKAY(close(FIRST_END));
         return reader = atoi(arguments[3]), run_threads(write_chain);
+    }
     if (count == 4) {
         struct sigaction action = {.sa_sigaction = count_signal, .sa_flags = SA_SIGINFO | SA_RESTART};
         for (int chain = 0; chain < CHAINS; chain++)
             OKAY(sigaction(SIGRTMIN + chain, &action, NULL));
         OKAY(sigprocmask(SIG_UNBLOCK, &set, NULL));
+        int sums = OKAY(open("sums", O_RDWR | O_CREAT | O_EXCL, 0600));
+        OKAY(ftruncate(sums, CHAINS * sizeof *mapped_sums));
+        mapped_sums = mmap(NULL, CHAINS * sizeof *mapped_sums, PROT_READ | PROT_WRITE, MAP_SHARED, sums, 0);
+        CHECK(mapped_sums != MAP_FAILED);
         return run_threads(read_chain);
     }
     OKAY(sigprocmask(SIG_BLOCK, &set, NULL));
@@ -160,5 +175,6 @@ int main(int count, char **arguments)
     OKAY(unlink("children"));
     EXITS(writer, 0);
     EXITS(reader, 0);
+    OKAY(unlink("sums"));
     return ok("survive_chain");
 }

@@ -1,34 +1,39 @@
-//! Kills the hosts of a private cluster at random moments, for [`Way::Dying`](crate::Way::Dying).
+//! Kills the hosts of a private cluster at random moments, for [`Way::Dying`] and [`Way::DyingOften`].
 
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::Random;
 use crate::processes::{self, Process};
-
-/// Longest time between two attempts.
-const INTERVAL_MAX_US: u64 = 400_000;
+use crate::{Random, Way};
 
 pub(crate) struct PowerCuts {
     next: Instant,
+    /// Longest time between two attempts.
+    interval_max_us: u64,
     random: Random,
 }
 
 impl PowerCuts {
     /// The moments differ with `seed`; which work they meet depends on the machine's speed in any case.
-    pub(crate) fn new(seed: u64) -> PowerCuts {
+    pub(crate) fn of(way: Way, seed: u64) -> Option<PowerCuts> {
+        let interval_max_us = match way {
+            Way::Dying => 400_000,
+            Way::DyingOften => 80_000,
+            _ => return None,
+        };
         let mut cuts = PowerCuts {
             next: Instant::now(),
+            interval_max_us,
             random: Random::new(seed),
         };
         cuts.plan();
-        cuts
+        Some(cuts)
     }
 
     fn plan(&mut self) {
-        let interval = self.random.below(INTERVAL_MAX_US);
+        let interval = self.random.below(self.interval_max_us);
         self.next = Instant::now() + Duration::from_micros(interval);
     }
 

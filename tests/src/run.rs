@@ -197,7 +197,7 @@ impl Running {
             terminal = None;
         }
         Running {
-            power_cuts: (way == Way::Dying).then(|| PowerCuts::new(child.id().into())),
+            power_cuts: PowerCuts::of(way, child.id().into()),
             child,
             status: None,
             directory,

@@ -30,6 +30,10 @@ pub enum Way {
     Wandering,
     /// Under `--survive` among four nodes, and moved now and then. One host after another is killed while it has guests.
     Dying,
+    /// Under `--survive`, on the second of 64 nodes. Each that is lost is replaced by the next.
+    AmongMany,
+    /// As [`Way::AmongMany`], and each host is killed soon after it has got guests.
+    DyingOften,
 }
 
 impl Way {
@@ -81,6 +85,9 @@ impl Way {
                 "--shuffle",
                 "150",
             ]),
+            Way::AmongMany | Way::DyingOften => {
+                Some(&["--survive", "--embedded", "64", "--on", "2"])
+            }
             Way::AmongThree => Some(&["--embedded", "3", "--on", "2"]),
             Way::Wandering => Some(&[
                 "--embedded",

@@ -6,45 +6,70 @@ use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Outcome, Running, Way, guest};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use protocol::fault_injection::CRASHES;
 
-/// Runs chains of so many `links`, which must stay whole. Returns the number of hosts that were lost.
-fn run_chains(links: &str, fault: &str, way: Way, options: &[&str]) -> usize {
-    let case = guest("survive_chain")
-        .argument(links)
-        .env("HOMENODE_FAULT", fault);
-    let options = ["--verbose", "--lock"].iter().chain(options);
-    let case = options.fold(case, |case, option| case.option(option));
-    let outcome = Running::start(&case, way).finish();
-    let said = String::from_utf8_lossy(&outcome.stderr);
-    assert!(
-        outcome.status.as_shell() == 0 && outcome.files.is_empty() && outcome.problems.is_empty(),
-        "{fault} {:?} {:?} {:?}\n{said}",
-        outcome.status,
-        outcome.files,
-        outcome.problems
-    );
-    (2..=4)
-        .filter(|node| said.contains(&format!("node {node} is lost")))
-        .count()
+/// What runs of chains have outlived.
+#[derive(Debug, Default)]
+struct Outlived {
+    runs: usize,
+    /// Hosts that were lost while they had guests, or were about to get them.
+    losses: usize,
+    recoveries: usize,
 }
 
-/// Runs chains until hosts have been lost so many times.
-fn chains(losses_min: usize) {
-    let (mut losses, mut runs) = (0, 0);
-    while losses < losses_min {
-        losses += run_chains("25", "", Way::Dying, &[]);
-        runs += 1;
-        assert!(runs < 10 * losses_min, "hosts are not lost");
+impl Outlived {
+    /// Runs chains of so many `links`, which must stay whole. Returns the number of hosts that were lost.
+    fn run_chains(&mut self, links: &str, fault: &str, way: Way, options: &[&str]) -> usize {
+        let case = guest("survive_chain")
+            .argument(links)
+            .env("HOMENODE_FAULT", fault);
+        let options = ["--verbose", "--lock"].iter().chain(options);
+        let case = options.fold(case, |case, option| case.option(option));
+        let outcome = Running::start(&case, way).finish();
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert!(
+            outcome.status.as_shell() == 0
+                && outcome.files.is_empty()
+                && outcome.problems.is_empty(),
+            "{fault} {:?} {:?} {:?} after {self:?}\n{said}",
+            outcome.status,
+            outcome.files,
+            outcome.problems
+        );
+        let is_lost = |node: &u32| said.contains(&format!("node {node} is lost"));
+        let losses = (2..=64).filter(is_lost).count();
+        self.runs += 1;
+        self.losses += losses;
+        self.recoveries += ["from its snapshot", "starts again"]
+            .map(|text| said.matches(text).count())
+            .iter()
+            .sum::<usize>();
+        losses
     }
-    println!("{losses} losses in {runs} runs");
+}
+
+/// Has `run` run chains until hosts have been lost so many times.
+fn until_lost(losses_min: usize, run: impl Fn(&mut Outlived) -> usize) {
+    let mut outlived = Outlived::default();
+    while outlived.losses < losses_min {
+        run(&mut outlived);
+        assert!(outlived.runs < 10 * losses_min, "hosts are not lost");
+        println!("{outlived:?}");
+    }
+}
+
+/// Returns the number in this variable of the environment.
+fn count(variable: &str) -> Option<usize> {
+    std::env::var(variable).ok()?.parse().ok()
 }
 
 /// Loses each host at each moment of a move and a snapshot, when that comes for the Nth time.
 fn crashes(times: impl Iterator<Item = u32>) {
     for time in times {
-        for moment in protocol::fault_injection::CRASHES {
+        for moment in CRASHES {
             let fault = format!("{moment}:{time}");
-            let losses = run_chains("6", &fault, Way::Wandering, &["--survive"]);
+            let losses =
+                Outlived::default().run_chains("6", &fault, Way::Wandering, &["--survive"]);
             assert!(losses > 0 || time > 2, "{fault} has not come");
         }
     }
@@ -62,16 +87,41 @@ fn campaign_of_moments() {
 
 #[test]
 fn chains_stay_whole() {
-    chains(6);
+    until_lost(6, |outlived| outlived.run_chains("25", "", Way::Dying, &[]));
 }
 
 /// `$LOSSES` replaces their number.
 #[test]
 fn campaign_of_chains() {
-    let losses = std::env::var("LOSSES")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    chains(losses.unwrap_or(200));
+    until_lost(count("LOSSES").unwrap_or(500), |outlived| {
+        match outlived.runs % 4 {
+            0 => outlived.run_chains("25", "", Way::Dying, &[]),
+            _ => outlived.run_chains("40", "", Way::DyingOften, &[]),
+        }
+    });
+}
+
+/// Each host is lost at the same step of a move or a snapshot. `$FAULTS` replaces their number.
+#[test]
+fn campaign_of_faulty_moves() {
+    let moments = Vec::from_iter(CRASHES.into_iter().filter(|moment| *moment != "result"));
+    until_lost(count("FAULTS").unwrap_or(500), |outlived| {
+        let (moment, round) = (
+            moments[outlived.runs % moments.len()],
+            outlived.runs / moments.len(),
+        );
+        let fault = format!("{moment}:{}", 1 + round % 5);
+        outlived.run_chains("40", &fault, Way::AmongMany, &["--shuffle=10"])
+    });
+}
+
+/// The node that replaces the first is lost while it gets the guests.
+#[test]
+fn the_second_host_dies_during_the_recovery() {
+    for fault in ["fetched:1", "running:1"] {
+        let losses = Outlived::default().run_chains("20", fault, Way::AmongThree, &["--survive"]);
+        assert_eq!(losses, 2, "{fault}");
+    }
 }
 
 /// A Python program whose host is to be lost between `before` and `after`. Its standard input is the file `full`.
@@ -80,16 +130,47 @@ fn python(before: &str, after: &str) -> Case {
         "import os, signal, time\n{before}\nos.close(os.open('ready', os.O_WRONLY | os.O_CREAT))\n\
          while not os.path.exists('over'): time.sleep(0.01)\n{after}"
     );
-    Case::new(["python3", "-BS", "-c", &program])
-        .option("--survive")
-        .option("--lock")
-        .option("--verbose")
-        .around(r#"printf 0123456789 > full; exec "$@" < full"#)
+    surviving(["python3", "-BS", "-c", &program]).around(WITH_FULL)
+}
+
+/// Starts a command with the file `full` as its standard input.
+const WITH_FULL: &str = r#"printf 0123456789 > full; exec "$@" < full"#;
+
+fn surviving<const N: usize>(command: [&str; N]) -> Case {
+    let case = Case::new(command).option("--survive");
+    case.option("--lock").option("--verbose")
+}
+
+/// Returns what `mosps --why` says of a process.
+fn why(pid: i32) -> String {
+    let mosps = homenode_tests::mosexec().with_file_name("mosps");
+    let shown = std::process::Command::new(mosps)
+        .args(["--why", &pid.to_string()])
+        .output();
+    String::from_utf8_lossy(&shown.expect("mosps").stdout).into_owned()
+}
+
+/// Waits until a process runs on `node`, and would outlive it.
+fn await_covered(pid: i32, node: u32) {
+    let is_covered = |shown: &str| {
+        shown.contains(&format!("on node {node}"))
+            && !shown.contains("exposed")
+            && !shown.contains("transit")
+    };
+    wait_for(|| is_covered(&why(pid)), || why(pid));
 }
 
 /// Loses the host, with `meanwhile` just before. Returns the status, the output, and what mosexec has said.
 fn lose_host(case: &Case, meanwhile: impl Fn(&Running, &dyn Fn())) -> (i32, String, String) {
-    let running = Running::start(case, Way::Elsewhere);
+    lose_host_in(Way::Elsewhere, case, meanwhile)
+}
+
+fn lose_host_in(
+    way: Way,
+    case: &Case,
+    meanwhile: impl Fn(&Running, &dyn Fn()),
+) -> (i32, String, String) {
+    let running = Running::start(case, way);
     let runtime = running.await_processes("homenode-runtime")[0].pid;
     let has_failed = || !fs::exists(format!("/proc/{runtime}/exe")).unwrap_or(false);
     wait_for(
@@ -198,24 +279,150 @@ fn a_stopped_process_continues_when_it_is_told_to() {
 
 #[test]
 fn what_cannot_be_covered_ends_and_says_why() {
-    let mapped = "import mmap; file = open('full', 'r+b'); memory = mmap.mmap(file.fileno(), 0); print('once', flush=True)";
     let no_room = python("print('once', flush=True)", "").env("HOMENODE_FAULT", "store");
-    for (case, why) in [
-        (python(mapped, ""), "shared file"),
-        (no_room, "cannot be written"),
+    let (status, output, said) = lose_host(&no_room, |running, cut| {
+        let shown = why(running.pid());
+        assert!(
+            shown.contains("exposed") && shown.contains("cannot be written"),
+            "{shown}"
+        );
+        cut();
+    });
+    assert_eq!((status, output.as_str()), (137, "once\n"));
+    assert!(said.contains("make room there") && said.contains("since it was exposed"));
+}
+
+#[test]
+fn a_process_is_covered_again_when_there_is_room() {
+    let case = python("print('once', flush=True)", "print('end')")
+        .around(r#"export TMPDIR=$PWD/later; exec "$@""#);
+    let output = continued(&case, |running, cut| {
+        let shown = why(running.pid());
+        assert!(shown.contains("cannot be written"), "{shown}");
+        fs::create_dir(running.work().join("later")).expect("a directory of our own");
+        await_covered(running.pid(), 2);
+        cut();
+    });
+    assert_eq!(output, "once\nend\n");
+}
+
+#[test]
+fn a_job_goes_on_to_another_node() {
+    let case = python("print('once', flush=True)", "print('end')");
+    let (status, output, _) = lose_host_in(Way::AmongThree, &case, |running, cut| {
+        cut();
+        await_covered(running.pid(), 3);
+    });
+    assert_eq!((status, output.as_str()), (0, "once\nend\n"));
+}
+
+/// The counter in the file is ahead of the snapshot when the host is lost.
+#[test]
+fn writes_to_a_shared_file_are_taken_back() {
+    let program = "\
+import mmap, os, time
+file = open('full', 'r+b')
+counter, own = memoryview(mmap.mmap(file.fileno(), 8)).cast('Q'), 0
+counter[0] = 0
+os.mkdir('ready')
+while not os.path.exists('over'):
+    counter[0] += 1
+    own += 1
+    os.getpgid(0)
+    time.sleep(0.01)
+print(counter[0] == own)";
+    let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
+    let output = continued(&case, |running, cut| {
+        let file = || fs::read(running.work().join("full")).expect("its file");
+        wait_for(|| file()[0] >= 3, || format!("{:?}", file()));
+        cut();
+    });
+    assert_eq!(output, "True\n");
+}
+
+#[test]
+fn both_ends_of_a_pipe_are_lost_at_once() {
+    let writer = "\
+import os, time
+last = 0
+while not os.path.exists('over'):
+    own = os.urandom(4).hex()
+    print(last, own, flush=True)
+    last = own
+    time.sleep(0.01)
+print(last, 'end')";
+    let reader = "\
+import os, sys
+last = '0'
+for number, line in enumerate(sys.stdin):
+    before, own = line.split()
+    assert before == last
+    last = own
+    if number == 10: os.mkdir('ready')
+print(last)";
+    let script = r#"python3 -BS -c "$0" | python3 -BS -c "$1""#;
+    let (status, output, said) = lose_host(
+        &surviving(["sh", "-c", script, writer, reader]),
+        |_, cut| cut(),
+    );
+    assert_eq!((status, output.as_str()), (0, "end\n"));
+    assert!(said.matches("from its snapshot").count() >= 2);
+}
+
+/// Each line names the random number of the one before it, and each snapshot has 4 MiB.
+#[test]
+fn output_is_held_and_written_once() {
+    let program = "\
+import os
+last, memory = b'0', bytearray(4 << 20)
+def line(write):
+    global last
+    memory[::4096] = os.urandom(1024)
+    own = os.urandom(2).hex().encode()
+    write([last + b' ', own + b'\\n'])
+    last = own
+for _ in range(200): line(lambda parts: os.write(1, b''.join(parts)))
+os.mkdir('ready')
+while not os.path.exists('over'): line(lambda parts: os.writev(1, parts))
+os.write(1, last + b' end\\n')";
+    for output in [r#"exec "$@""#, r#""$@" > out; cat out"#] {
+        let case = surviving(["python3", "-BS", "-c", program]).around(output);
+        let (status, output, said) = lose_host(&case.env("HOMENODE_LOG", "info"), |_, cut| cut());
+        let mut last = "0";
+        for (before, own) in output.lines().filter_map(|line| line.split_once(' ')) {
+            assert_eq!(before, std::mem::replace(&mut last, own));
+        }
+        assert!(status == 0 && last == "end" && said.contains("from its snapshot"));
+        assert!((1..100).contains(&said.matches("snapshot of process").count()));
+    }
+}
+
+/// Each write follows a snapshot, so it is held.
+#[test]
+fn held_output_precedes_what_follows_it() {
+    let program = "\
+import os, sys
+memory = bytearray(4 << 20)
+def held(text):
+    memory[::4096] = os.urandom(1024)
+    os.chdir('.')
+    os.write(1, text)
+held(b'seek\\n')
+assert os.lseek(1, 0, os.SEEK_CUR) == 5
+held(b'read\\n')
+assert open('out').read() == 'seek\\nread\\n'
+held(b'last\\n')
+exec(sys.argv[1])";
+    for end in [
+        "os._exit(0)",
+        "os.abort()",
+        "os.execl('/bin/true', 'true')",
+        "os.system('')",
     ] {
-        let (status, output, said) = lose_host(&case, |running, cut| {
-            let pid = running.pid().to_string();
-            let mosps = homenode_tests::mosexec().with_file_name("mosps");
-            let shown = std::process::Command::new(mosps)
-                .args(["--why", &pid])
-                .output();
-            let shown = String::from_utf8_lossy(&shown.expect("mosps").stdout).into_owned();
-            assert!(shown.contains("exposed") && shown.contains(why), "{shown}");
-            cut();
-        });
-        assert_eq!((status, output.as_str()), (137, "once\n"));
-        assert!(said.contains("since it was exposed"));
+        let case = surviving(["python3", "-BS", "-c", program, end]);
+        let case = case.around(r#"ulimit -c 0; { "$@"; echo next; } > out; cat out"#);
+        let outcome = Running::start(&case, Way::Elsewhere).finish();
+        assert_eq!(outcome.stdout, b"seek\nread\nlast\nnext\n", "{outcome:?}");
     }
 }
 
@@ -233,50 +440,33 @@ fn a_process_that_needs_many_snapshots_goes_home() {
     );
 }
 
-/// Spawned workers share named semaphores, which no snapshot holds.
-#[test]
-fn a_pool_that_can_have_no_snapshot_runs_to_its_end() {
+/// Runs a pool whose workers start by `method`, and loses its host.
+fn pool(method: &str) {
     let program = "\
-import multiprocessing, time
-with multiprocessing.get_context('spawn').Pool(2) as pool:
-    print(len(pool.map(time.sleep, [0.2] * 50, 1)))";
-    let case = Case::new(["python3", "-BS", "-c", program]);
-    let case = case.says("50").option("--survive").option("--lock");
-    homenode_tests::check(Way::Elsewhere, &case);
+import multiprocessing, os, sys, time
+with multiprocessing.get_context(sys.argv[1]).Pool(2) as pool:
+    rounds = 0
+    while not os.path.exists('over') or rounds < 2:
+        assert pool.map(abs, range(-4, 0), 1) == [4, 3, 2, 1]
+        pool.map(time.sleep, [0.05] * 2, 1)
+        rounds += os.path.exists('over')
+        os.close(os.open('ready', os.O_WRONLY | os.O_CREAT))
+print('end')";
+    let case = surviving(["python3", "-BS", "-c", program, method]);
+    let output = continued(&case, |running, cut| {
+        await_covered(running.pid(), 2);
+        cut();
+    });
+    assert_eq!(output, "end\n");
 }
 
 #[test]
 fn a_pool_continues_together() {
-    let program = "\
-import multiprocessing, os, time
-def work(n):
-    time.sleep(0.05)
-    return n * n
-with multiprocessing.Pool(2) as pool:
-    rounds = 0
-    while not os.path.exists('over') or rounds < 2:
-        assert pool.map(work, range(4), 1) == [0, 1, 4, 9]
-        rounds += os.path.exists('over')
-        os.close(os.open('ready', os.O_WRONLY | os.O_CREAT))
-print('end')";
-    let case = Case::new(["python3", "-BS", "-c", program])
-        .option("--survive")
-        .option("--lock")
-        .option("--verbose");
-    let output = continued(&case, |running, cut| {
-        let mosps = homenode_tests::mosexec().with_file_name("mosps");
-        let is_covered_guest = || {
-            let pid = running.pid().to_string();
-            let shown = std::process::Command::new(&mosps)
-                .args(["--why", &pid])
-                .output();
-            let shown = String::from_utf8_lossy(&shown.expect("mosps").stdout).into_owned();
-            shown.contains("node 2") && !shown.contains("exposed") && !shown.contains("transit")
-        };
-        wait_for(is_covered_guest, || {
-            "the pool does not leave home".to_owned()
-        });
-        cut();
-    });
-    assert_eq!(output, "end\n");
+    pool("fork");
+}
+
+/// They share named semaphores.
+#[test]
+fn a_pool_of_spawned_workers_continues_together() {
+    pool("spawn");
 }

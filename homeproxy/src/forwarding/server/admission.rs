@@ -53,7 +53,15 @@ impl Server<'_> {
                     return (thread.own_slot(), Err(GONE));
                 }
                 Some(_) => {}
-                None => request.may_wait = self.await_interruption(thread, number),
+                None => {
+                    let (call, tid) = (request.call, thread.tid);
+                    let name = syscalls::row(call.nr).map_or("a call", |row| row.name);
+                    tracing::debug!(
+                        "{name}({:#x}) of thread {tid} waits for a snapshot",
+                        call.args[0]
+                    );
+                    request.may_wait = self.await_interruption(thread, number);
+                }
             }
         }
     }
