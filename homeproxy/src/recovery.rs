@@ -2,8 +2,8 @@
 //!
 //! A process is *covered* while home has a [`Snapshot`] of it and a [`Journal`] of all that it has done since. Each call is
 //! admitted first, and [`effects`] says what it adds to the journal. One that cannot be undone needs a snapshot that shows
-//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. Output
-//! that comes too soon after a snapshot is [held](held_output) until the next one.
+//! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. Standard
+//! output is [held](held_output) until the next one.
 //!
 //! Without `--survive` the only snapshot is the image of a program's execve.
 
@@ -116,9 +116,9 @@ impl State {
     fn expose(&mut self, why: impl Display) {
         if let Some(journal) = self.journal.take() {
             self.why = why.to_string();
-            if !journal.held.is_empty() {
-                let outlet = self.outlet.get_or_insert_default();
-                outlet.release(journal.held.into_pieces());
+            let pieces = journal.held.into_pieces();
+            if !pieces.is_empty() {
+                self.outlet.get_or_insert_default().release(pieces);
             }
         }
         self.snapshot
@@ -161,7 +161,8 @@ impl State {
             .is_some_and(|then| then != number);
         let is_needed = |journal: &Journal| journal.held.is_needed_by(request.call);
         if !is_flushed && self.journal.as_ref().is_some_and(is_needed) {
-            if request.may_wait && self.pace.allows(Instant::now()) {
+            let may_wait = request.may_wait && receipts::can_have_one(request.call);
+            if may_wait && self.pace.allows(Instant::now()) {
                 self.flushing.insert(request.tid, number);
                 return Some(Admission::AfterSnapshot);
             }
@@ -170,18 +171,13 @@ impl State {
         self.busy_outlet().map(Admission::AfterOutput)
     }
 
-    /// Holds a write that comes too soon after a snapshot. Through shared memory others could overtake it.
-    fn hold(&mut self, deputy: &Deputy, request: &Request<'_>) -> Option<i64> {
-        let (now, image) = (Instant::now(), &self.covering()?.image);
-        let is_alone = image.group.is_empty() && image.shared.is_empty();
-        let is_early = self.pace.allows(now) && !self.pace.can_afford(now);
-        (request.may_hold && is_alone && is_early && !deputy.shares_descriptors).then_some(())?;
-        let result = self
-            .journal
-            .as_mut()?
-            .hold(deputy, request.tid, request.call)?;
-        self.missed.remove(&request.tid);
-        Some(result)
+    /// Whether an effect may wait for the next snapshot. Through shared memory others could overtake it.
+    fn may_hold(&self, deputy: &Deputy, request: &Request<'_>) -> bool {
+        let is_alone = |of: &Snapshot| of.image().group.is_empty() && of.image().shared.is_empty();
+        request.may_hold
+            && !deputy.shares_descriptors
+            && self.snapshot.as_ref().is_some_and(is_alone)
+            && self.pace.allows(Instant::now())
     }
 
     fn admit_effect(
@@ -197,9 +193,14 @@ impl State {
             .filter(|_| self.journal.as_ref().is_some_and(is_next));
         let expected = shown.and_then(|stored| Expected::of(stored, request, files));
         if expected.is_none()
-            && let Some(result) = self.hold(deputy, request)
+            && self.may_hold(deputy, request)
+            && let Some(held) = self
+                .journal
+                .as_mut()
+                .and_then(|journal| journal.hold(deputy, tid, call))
         {
-            return Admission::Held(result);
+            self.missed.remove(&tid);
+            return held;
         }
         if expected.is_none()
             && request.may_wait
@@ -456,12 +457,12 @@ impl Recovery {
         change(&mut lock(&self.state).pace)
     }
 
-    /// Whether a snapshot is due that no call waits for.
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
-        let state = lock(&self.state);
+    /// Returns for how many bytes at most a snapshot is due that no call waits for, if one is.
+    pub(crate) fn due(&self, now: Instant) -> Option<u64> {
+        let state = self.unfrozen()?;
         let is_urgent = state.journal.is_none() || !state.postponed.threads.is_empty();
-        let may_print = state.holds_output() && state.pace.can_afford(now);
-        !state.is_frozen && (may_print || state.pace.is_due(now, is_urgent))
+        let held = state.journal.as_ref().and_then(|of| of.held.since());
+        state.pace.due(now, is_urgent, held)
     }
 
     /// Waits at most `timeout` until `is_over`, or until snapshots fail. Returns whether they may still succeed.

@@ -231,7 +231,10 @@ impl Image {
         })?;
         self.check_runs(&self.guards, |m| !m.shared)?;
         self.check_runs(&self.later, Mapping::may_arrive_later)?;
-        self.check_runs(&self.before, Mapping::may_arrive_before)?;
+        // Those of a snapshot may be of any mapping. A restore checks that they have arrived.
+        self.check_runs(&self.before, |m| {
+            !matches!(m.backing, Backing::Vdso | Backing::Vvar)
+        })?;
         let before_bytes: u64 = self.before.iter().map(PageRun::bytes).sum();
         let apart_bytes = self.later_bytes() + before_bytes;
         if self.page_bytes() + apart_bytes > PAGES_BYTES_MAX {

@@ -140,7 +140,7 @@ impl Server<'_> {
             call: &call,
             wire,
             may_wait: self.job.setup.survive,
-            may_hold: self.job.setup.write_behind,
+            may_hold: self.job.setup.survive && self.job.setup.write_behind,
         };
         let (mut slot, admitted) = self.admit(&mut request, thread, frame.request);
         let pending = match admitted {

@@ -33,6 +33,23 @@ const REPEATABLE: &str = "getpid getppid gettid getpgrp getpgid getsid getgroups
     times uname sched_getaffinity sched_getparam sched_getscheduler statfs fstatfs clock_gettime getitimer timer_gettime \
     timerfd_gettime capget getsockname getpeername getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr pread64 \
     poll ppoll select pselect6 clock_nanosleep fadvise64 fsync fdatasync execve rt_sigaction rt_sigprocmask rt_sigpending";
+/// Commands of prctl(2) that only ask.
+const ASKING_PRCTLS: [i32; 11] = {
+    use libc::*;
+    [
+        PR_GET_PDEATHSIG,
+        PR_GET_DUMPABLE,
+        PR_GET_KEEPCAPS,
+        PR_GET_NAME,
+        PR_GET_SECCOMP,
+        PR_CAPBSET_READ,
+        PR_GET_SECUREBITS,
+        PR_GET_TIMERSLACK,
+        PR_GET_CHILD_SUBREAPER,
+        PR_GET_NO_NEW_PRIVS,
+        PR_GET_THP_DISABLE,
+    ]
+};
 /// Calls whose first argument is the descriptor that they use, and those that write its file.
 const USING: &str = "read readv getdents64 lseek close";
 const WRITING: &str = "write writev pwrite64 ftruncate";
@@ -86,6 +103,7 @@ fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
         {
             Effect::None
         }
+        "prctl" if ASKING_PRCTLS.contains(&first) => Effect::None,
         name if is_among(USING, name) => Effect::Uses(first),
         name if is_among(WRITING, name) => Effect::Writes(first),
         "fcntl" if second == libc::F_SETFD => Effect::SetsCloexec(first, third != 0),

@@ -1,6 +1,6 @@
-//! Standard output and error of a process that prints more often than it can afford a snapshot.
+//! Standard output and error since the last snapshot.
 //!
-//! Such a write returns at once, and home holds its data. They are [released](super::outlet) with the next snapshot, or when
+//! A write there returns at once, and home holds its data. They are [released](super::outlet) with the next snapshot, or when
 //! the process becomes exposed. A recovery drops them: the process writes them again, or others.
 
 use std::collections::HashMap;
@@ -8,6 +8,7 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
@@ -29,6 +30,8 @@ const PIECES_MAX: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct HeldOutput {
     pieces: Vec<Piece>,
+    /// Time of the first write, or of the first close that others are waiting to notice.
+    since: Option<Instant>,
     bytes: usize,
     /// Whether one is for a regular file.
     has_file: bool,
@@ -42,7 +45,17 @@ pub(super) fn printed_to(call: &WireCall<'_>) -> Option<i32> {
     Some(call.args[0] as i32).filter(|fd| is_write && (1..=2).contains(fd))
 }
 
-/// Returns the data of such a call. `None`: the kernel would not take all of them.
+/// Whether the effect of closing descriptor `fd` of process `pid` may be held: it is a local file, or where the process prints.
+pub(super) fn may_close(pid: i32, fd: i32) -> bool {
+    let link = format!("/proc/{pid}/fd/{fd}");
+    std::fs::metadata(&link).is_ok_and(|meta| match meta.mode() & libc::S_IFMT {
+        libc::S_IFREG => is_local_at(link.as_ref()),
+        libc::S_IFIFO | libc::S_IFCHR => (1..=2).contains(&fd),
+        _ => false,
+    })
+}
+
+/// Returns the data of a write or writev. `None`: the kernel would not take all of them.
 fn data_of(call: &WireCall<'_>) -> Option<Vec<u8>> {
     /// Pointers that the host has not resolved lie below this.
     const BASE: u64 = 1 << 62;
@@ -97,7 +110,16 @@ fn open(deputy: &Deputy, fd: i32) -> Option<(Arc<Stream>, usize)> {
 
 impl HeldOutput {
     pub(super) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.since.is_none()
+    }
+
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.since
+    }
+
+    /// Notes that something is held, from now on at the latest.
+    pub(super) fn begin(&mut self) {
+        self.since.get_or_insert_with(Instant::now);
     }
 
     /// Holds a write to descriptor `fd`. Returns its result; `None`: it has to be executed.
@@ -111,6 +133,7 @@ impl HeldOutput {
         let bytes = data.len();
         (self.bytes + bytes <= room).then_some(())?;
         self.streams.insert(fd, (Arc::clone(&stream), room));
+        self.begin();
         self.bytes += bytes;
         self.has_file |= stream.is_file;
         self.pieces.push(Piece { stream, data });
@@ -130,8 +153,11 @@ impl HeldOutput {
                 row.args.contains(&Arg::Path) || named.next().is_some()
             })
         };
+        // The host's own calls ask about a descriptor, or have an effect and so release all.
         !self.is_empty()
+            && !call.is_internal()
             && printed_to(call).is_none()
+            && i64::from(call.nr) != libc::SYS_close
             && (effects::follows_output(call.nr) || self.has_file && names_file())
     }
 

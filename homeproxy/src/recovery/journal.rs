@@ -1,7 +1,7 @@
 //! What a process has done since its snapshot, and how each of it is undone or given to it again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use super::held_output::{self, HeldOutput};
 use super::outputs::{self, Before, Outputs};
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
+use super::{Admission, Pending};
 use crate::deputy::Deputy;
 
 /// Most descriptors, files or signals in a journal.
@@ -30,8 +31,9 @@ const ENTRIES_MAX: usize = 256;
 pub(crate) struct Journal {
     /// Numbers of the descriptors that it has opened, whether or not they are still open.
     opened: BTreeSet<i32>,
-    /// Descriptors of the snapshot that its host has moved, changed or closed, each with its former offset. In that order.
-    touched: Vec<(Former, u64)>,
+    /// Descriptors of the snapshot that have been moved, changed or closed, in that order. Each has its former offset, unless
+    /// it is only closed: then others may move it.
+    touched: Vec<(Former, Option<u64>)>,
     outputs: Outputs,
     pub(super) held: HeldOutput,
     /// It has mapped a shared file.
@@ -60,6 +62,17 @@ fn flags_of(deputy: &Deputy, fd: i32) -> Option<(i32, String)> {
     let info = sys::proc_text::read(format!("/proc/{}/fdinfo/{fd}", deputy.pid)).ok()?;
     let flags = i32::from_str_radix(status_field(&info, "flags:")?, 8).ok()?;
     Some((flags, info))
+}
+
+/// Whether the process may hold a record lock. A close of any descriptor of that file releases it, fcntl(2).
+fn has_locks(deputy: &Deputy) -> bool {
+    let Ok(mut all) = fs::read_dir(format!("/proc/{}/fdinfo", deputy.pid)) else {
+        return true;
+    };
+    all.any(|entry| {
+        let info = entry.and_then(|entry| sys::proc_text::read(entry.path()));
+        info.is_ok_and(|info| info.contains("\nlock:"))
+    })
 }
 
 impl Journal {
@@ -175,35 +188,66 @@ impl Journal {
         former.map(|former| former.is_closed |= is_closed).is_some()
     }
 
-    /// Saves descriptor `fd` of the snapshot before its first change. `None`: it is no plain file, or it
-    /// has a lock, which our copy would keep.
+    /// As [`save`](Self::save). `None`: it is no plain file.
     fn touch(&mut self, deputy: &Deputy, fd: i32) -> Option<&mut Former> {
+        let is_known = self.touched.iter().any(|(former, _)| former.fd == fd);
+        (is_known || outputs::is_repeatable(deputy.pid, fd)).then_some(())?;
+        let (former, offset) = self.save(deputy, fd)?;
+        if offset.is_none() {
+            *offset = Some((&*former.file).stream_position().ok()?);
+        }
+        Some(former)
+    }
+
+    /// Saves descriptor `fd` of the snapshot before its first change. `None`: it has a lock, which our copy would keep.
+    fn save(&mut self, deputy: &Deputy, fd: i32) -> Option<&mut (Former, Option<u64>)> {
         let known = self.touched.iter().position(|(former, _)| former.fd == fd);
         if known.is_none() {
             let (flags, info) = flags_of(deputy, fd)?;
-            (outputs::is_repeatable(deputy.pid, fd) && !info.contains("\nlock:")).then_some(())?;
+            (!info.contains("\nlock:")).then_some(())?;
             let former = Former {
                 fd,
                 file: Arc::new(File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?)),
                 is_cloexec: flags & libc::O_CLOEXEC != 0,
                 is_closed: false,
             };
-            let offset = status_field(&info, "pos:")?.parse().ok()?;
-            self.touched.push((former, offset));
+            self.touched.push((former, None));
         }
         let index = known.unwrap_or(self.touched.len() - 1);
-        Some(&mut self.touched[index].0)
+        self.touched.get_mut(index)
     }
 
-    /// Holds a write of thread `tid` to standard output or error. Returns its result; `None`: it has to be executed.
-    pub(super) fn hold(&mut self, deputy: &Deputy, tid: i32, call: &WireCall<'_>) -> Option<i64> {
-        let is_touched = |fd| self.owns(fd) || self.touched.iter().any(|(of, _)| of.fd == fd);
-        let fd =
-            held_output::printed_to(call).filter(|fd| !self.shares_memory && !is_touched(*fd))?;
-        let result = self.held.hold(deputy, fd, call)?;
+    /// Holds a write of thread `tid` to standard output or error, or the effect of a close. `None`: it cannot be held.
+    pub(super) fn hold(
+        &mut self,
+        deputy: &Deputy,
+        tid: i32,
+        call: &WireCall<'_>,
+    ) -> Option<Admission> {
+        (!self.shares_memory).then_some(())?;
+        let admission = if i64::from(call.nr) == libc::SYS_close {
+            let fd = call.args[0] as i32;
+            self.hold_close(deputy, fd)?;
+            Admission::Now(Some(Pending::Undoable(Undoable(Effect::Uses(fd), None))))
+        } else {
+            let is_touched = |fd| self.owns(fd) || self.touched.iter().any(|(of, _)| of.fd == fd);
+            let fd = held_output::printed_to(call).filter(|fd| !is_touched(*fd))?;
+            Admission::Held(self.held.hold(deputy, fd, call)?)
+        };
         // No later call of this thread is the one of the snapshot, even if it has the same bytes.
         self.attempts.insert(tid, u64::MAX);
-        Some(result)
+        Some(admission)
+    }
+
+    /// Keeps the open file of `fd`, which the deputy is about to close: others notice nothing until the journal ends.
+    fn hold_close(&mut self, deputy: &Deputy, fd: i32) -> Option<()> {
+        (held_output::may_close(deputy.pid, fd) && !has_locks(deputy)).then_some(())?;
+        let is_read = flags_of(deputy, fd)?.0 & libc::O_ACCMODE == libc::O_RDONLY;
+        self.save(deputy, fd)?.0.is_closed = true;
+        if !is_read {
+            self.held.begin();
+        }
+        Some(())
     }
 
     /// Holds no further output. Returns whether none is held.
@@ -226,7 +270,7 @@ impl Journal {
 
     /// Whether `call` may count as the first one of thread `tid` after the snapshot, whatever is undone.
     pub(super) fn allows_receipt(&self, tid: i32, call: &WireCall<'_>) -> bool {
-        let is_named = |(former, _): &(Former, u64)| former.fd == call.args[0] as i32;
+        let is_named = |(former, _): &(Former, _)| former.fd == call.args[0] as i32;
         let has_other_descriptors =
             !self.opened.is_empty() || self.touched.iter().any(|(former, _)| former.is_closed);
         !(self.receipts.contains_key(&tid)
@@ -259,8 +303,8 @@ impl Journal {
             limits::set(pid, resource, limit).map_err(step("restore a limit"))?;
         }
         for (former, offset) in self.touched.iter().rev() {
-            let moved = (&*former.file).seek(SeekFrom::Start(*offset));
-            moved.map_err(step("restore an offset"))?;
+            let moved = offset.map(|offset| (&*former.file).seek(SeekFrom::Start(offset)));
+            moved.transpose().map_err(step("restore an offset"))?;
         }
         let touched = Vec::from_iter(self.touched.into_iter().map(|(former, _)| former));
         deputy.restore_descriptors(&Vec::from_iter(self.opened), &touched)?;

@@ -8,6 +8,13 @@ const INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// That time as a multiple of the last pause, for 3 % of overhead; and the same for a process that is exposed.
 const INTERVAL_PAUSES: u32 = 33;
 const URGENT_PAUSES: u32 = 4;
+/// The last pause tells nothing of what a process has written since. So such a snapshot may have only so many bytes, and
+/// for each second since the last one what 1 Gbit/s carries in 3 % of it.
+const FREE_BYTES: u64 = 16 << 20;
+const BYTES_PER_SECOND: u64 = 4 << 20;
+/// Bounds of the time for which output is held. A process that ends within the first needs no snapshot for its last words.
+const HELD_MIN: Duration = Duration::from_millis(200);
+const HELD_MAX: Duration = Duration::from_secs(30);
 /// Time after the first failure in a row; it doubles.
 const RETRY_MIN: Duration = Duration::from_millis(500);
 /// Least snapshots and time by which a process is judged.
@@ -19,6 +26,8 @@ const PAUSED_PARTS: u32 = 4;
 pub(crate) struct Pace {
     /// End of the last snapshot, and for how long that paused the process.
     last: (Instant, Duration),
+    /// Least time from then until the next attempt, if one has been too large.
+    age_min: Duration,
     /// Why the last attempt has failed, when, and the time until the next.
     failure: Option<(String, Instant, Duration)>,
     /// Start of the present sample, and its pauses: their sum and number.
@@ -30,6 +39,7 @@ impl Default for Pace {
         let now = Instant::now();
         Pace {
             last: (now, Duration::ZERO),
+            age_min: Duration::ZERO,
             failure: None,
             sample: (now, Duration::ZERO, 0),
         }
@@ -43,19 +53,22 @@ impl Pace {
         failure.is_none_or(|(_, at, retry)| *at + *retry <= now)
     }
 
-    pub(super) fn is_due(&self, now: Instant, is_urgent: bool) -> bool {
-        let (end, pause) = self.last;
-        let interval = match is_urgent {
-            true => pause * URGENT_PAUSES,
-            false => (pause * INTERVAL_PAUSES).max(INTERVAL_MIN),
-        };
-        self.allows(now) && end + interval.min(INTERVAL_MAX) <= now
+    /// Returns for how many bytes at most a snapshot is due, if one is. `held`: since when output waits for it.
+    pub(super) fn due(&self, now: Instant, is_urgent: bool, held: Option<Instant>) -> Option<u64> {
+        let (age, pause) = (self.age(now), self.last.1);
+        let held = held.map_or(Duration::ZERO, |since| now - since);
+        self.allows(now).then_some(())?;
+        if age >= INTERVAL_MAX || held >= HELD_MAX || is_urgent && age >= pause * URGENT_PAUSES {
+            return Some(u64::MAX);
+        }
+        let is_wanted = age >= INTERVAL_MIN || held >= HELD_MIN;
+        let is_earned = age >= (pause * INTERVAL_PAUSES).max(self.age_min);
+        (is_wanted && is_earned).then(|| FREE_BYTES + age.as_secs() * BYTES_PER_SECOND)
     }
 
-    /// Whether the process has run long enough since its last pause to make up for it.
-    pub(super) fn can_afford(&self, now: Instant) -> bool {
-        let (end, pause) = self.last;
-        end + (pause * INTERVAL_PAUSES).min(INTERVAL_MAX) <= now
+    /// Notes that the process has written too much for a snapshot at this age.
+    pub(crate) fn put_off(&mut self, now: Instant) {
+        self.age_min = self.age(now) * 2;
     }
 
     pub(super) fn fail(&mut self, now: Instant, why: &str) {
@@ -75,7 +88,7 @@ impl Pace {
 
     /// Records a snapshot that has paused the process until `now`. Returns whether the process is better off at home.
     pub(crate) fn record(&mut self, now: Instant, pause: Duration) -> bool {
-        (self.last, self.failure) = ((now, pause), None);
+        (self.last, self.age_min, self.failure) = ((now, pause), Duration::ZERO, None);
         let (start, paused, count) = &mut self.sample;
         (*paused, *count) = (*paused + pause, *count + 1);
         let elapsed = now - *start;
@@ -100,12 +113,29 @@ mod tests {
         for (pause, seconds) in [(5, 10), (2000, 66), (60_000, 300)] {
             pace.record(now, MS * pause);
             let due = now + Duration::from_secs(seconds);
-            assert!(pace.is_due(due, false) && !pace.is_due(due - MS, false));
-            assert!(pace.is_due(now + MS * pause * 4, true));
             assert!(
-                pace.can_afford(now + MS * pause * 33) && !pace.can_afford(now + MS * pause * 4)
+                pace.due(due, false, None).is_some() && pace.due(due - MS, false, None).is_none()
             );
+            assert_eq!(pace.due(now + MS * pause * 4, true, None), Some(u64::MAX));
         }
+    }
+
+    #[test]
+    fn held_output_waits_for_a_large_snapshot_but_not_for_ever() {
+        let (mut pace, now) = (Pace::default(), Instant::now());
+        pace.record(now, MS);
+        let due = |pace: &Pace, ms| pace.due(now + MS * ms, false, Some(now));
+        assert_eq!([199, 200].map(|ms| due(&pace, ms)), [None, Some(16 << 20)]);
+        pace.put_off(now + MS * 1000);
+        assert_eq!(
+            [1999, 2000].map(|ms| due(&pace, ms)),
+            [None, Some(24 << 20)]
+        );
+        pace.put_off(now + MS * 20_000);
+        assert_eq!(
+            [29_999, 30_000].map(|ms| due(&pace, ms)),
+            [None, Some(u64::MAX)]
+        );
     }
 
     #[test]

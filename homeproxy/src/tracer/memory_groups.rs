@@ -248,7 +248,7 @@ impl Tracer {
             return self.recall_for_checkpoint(pid, &spool);
         }
         if is_snapshot {
-            return self.begin_snapshot(pid);
+            return self.begin_snapshot(pid, u64::MAX);
         }
         let reason = format!("it shares memory with process {with}, which leaves");
         let to = self.part_on_host(with).or(to);

@@ -99,6 +99,8 @@ pub(super) struct Recall {
     pub(super) binds: bool,
     /// When home has asked for nothing but a snapshot, after which the process stays; `None`: it has to leave.
     pub(super) snapshot: Option<Instant>,
+    /// Most bytes of written pages for which such a snapshot is taken now.
+    pub(super) bytes_max: u64,
     /// Whether it may first run on until most of its memory has been copied.
     pub(super) can_wait: bool,
     /// Where it resumes; `None`: at home.
@@ -125,6 +127,7 @@ impl Recall {
             reason,
             binds,
             snapshot: None,
+            bytes_max: u64::MAX,
             can_wait: false,
             to,
             open: HashSet::new(),
@@ -147,6 +150,7 @@ impl Recall {
         let is_snapshot = self.snapshot.take().is_some();
         if is_snapshot {
             (self.reason, self.binds, self.to) = (reason.to_owned(), binds, to.cloned());
+            self.bytes_max = u64::MAX;
         }
         is_snapshot
     }

@@ -21,6 +21,10 @@ impl Tracer {
             return Before::Unchanged {
                 since: deputy.recovery.with_snapshot(Snapshot::number).unwrap_or(0),
                 number: self.job.next_placement(),
+                bytes_max: self
+                    .processes
+                    .recall(pid)
+                    .map_or(u64::MAX, |recall| recall.bytes_max),
             };
         }
         let Some(recall) = self.processes.recall_mut(pid) else {

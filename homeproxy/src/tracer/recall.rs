@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::process_state::resend_signals::resend;
+use protocol::messages::control::TOO_LARGE;
 use sys::ptrace;
 
 use super::deferred_signals::is_ours;
@@ -126,6 +127,13 @@ impl Tracer {
             }
             let stops = self.cancel_recall(pid, recall, reason);
             return self.resume_on_host(pid, &stops);
+        }
+        if reason == TOO_LARGE && self.job.setup.survive {
+            // Its host was asked for a snapshot before it had to leave.
+            let (why, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
+            let stops = self.cancel_recall(pid, recall, reason);
+            self.resume_on_host(pid, &stops)?;
+            return self.recall_to(pid, why, binds, to);
         }
         tracing::info!("process {pid} stays where it is: {reason}");
         self.job.mapped.give_up(pid);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
 use protocol::messages::control::{
-    ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED,
+    ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED, TOO_LARGE,
 };
 
 use super::{Result, Tracer};
@@ -51,9 +51,11 @@ impl Tracer {
                     .expose("the processes that share its memory have changed");
             }
             self.release_unneeded(&deputy);
-            if deputy.recovery.is_due(now) && self.can_be_recalled(deputy.pid) {
+            if let Some(bytes_max) = deputy.recovery.due(now)
+                && self.can_be_recalled(deputy.pid)
+            {
                 // ESRCH: it has ended.
-                let _ = self.begin_snapshot(deputy.pid);
+                let _ = self.begin_snapshot(deputy.pid, bytes_max);
             }
         }
     }
@@ -82,17 +84,17 @@ impl Tracer {
         let thread = self.job.deputies.thread(tid);
         let waiting = thread.filter(|thread| thread.interrupt.load(SeqCst) != request);
         match waiting.map(|thread| thread.deputy.pid) {
-            Some(pid) if self.can_be_recalled(pid) => self.begin_snapshot(pid),
+            Some(pid) if self.can_be_recalled(pid) => self.begin_snapshot(pid, u64::MAX),
             _ => Ok(()),
         }
     }
 
-    /// Recalls a guest for a snapshot, unless it is recalled already.
-    pub(super) fn begin_snapshot(&mut self, pid: i32) -> Result<()> {
+    /// Recalls a guest for a snapshot of at most so many bytes, unless it is recalled already.
+    pub(super) fn begin_snapshot(&mut self, pid: i32, bytes_max: u64) -> Result<()> {
         if self.processes.recall(pid).is_none() {
             self.recall_to(pid, SNAPSHOT.to_owned(), false, None)?;
             if let Some(recall) = self.processes.recall_mut(pid) {
-                recall.snapshot = Some(Instant::now());
+                (recall.snapshot, recall.bytes_max) = (Some(Instant::now()), bytes_max);
             }
         }
         Ok(())
@@ -100,12 +102,15 @@ impl Tracer {
 
     /// Process `pid`, which was recalled for a snapshot, resumes on its host for `reason`.
     pub(super) fn end_snapshot(&self, pid: i32, reason: &str) {
-        if let Some(deputy) = self
-            .job
-            .deputies
-            .deputy(pid)
-            .filter(|_| !PASSING.contains(&reason))
-        {
+        let Some(deputy) = self.job.deputies.deputy(pid) else {
+            return;
+        };
+        if reason == TOO_LARGE {
+            tracing::debug!("process {pid} gets no snapshot: {reason}");
+            deputy
+                .recovery
+                .with_pace(|pace| pace.put_off(Instant::now()));
+        } else if !PASSING.contains(&reason) {
             self.job.keep_snapshot(&deputy, Err(reason.into()));
         }
     }

@@ -15,7 +15,7 @@ use image::process_state::shared_memory::{self, Group};
 use image::process_state::vdso;
 use image::{Image, ImageError};
 use protocol::LaneError;
-use protocol::messages::control::{GROUP_CHANGED, ToHome};
+use protocol::messages::control::{GROUP_CHANGED, TOO_LARGE, ToHome};
 use sys::thread::lock;
 
 use super::inbox::Order;
@@ -58,6 +58,14 @@ impl Tracer {
                 }
                 Err(error) => return self.give_up_group(group, &error.reason()),
             }
+        }
+        let large = images
+            .iter()
+            .filter(|(process, _, image)| self.is_too_large(process, image));
+        let has_large = large.count() > 0;
+        let asks = |pid| self.leaving.get(pid).is_some_and(|leaving| leaving.asks);
+        if has_large && !group.iter().any(asks) {
+            return self.give_up_group(group, TOO_LARGE);
         }
         for (process, threads, image) in images {
             self.send(&process, threads, image);

@@ -1,9 +1,11 @@
 //! Snapshots: an image for home leaves out the pages that were not written since the last one.
 
+use std::collections::HashMap;
+
 use image::page_runs;
+use image::postcopy::source::Source;
 use image::precopy::dirty_tracker::Tracker;
-use image::precopy::split_before;
-use image::schema::PageRun;
+use image::schema::{PAGE_BYTES, PageRun};
 use image::{Image, ImageError};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
@@ -11,14 +13,19 @@ use sys::userfault::watches_writes;
 use super::Tracer;
 use crate::guest::Process;
 
-/// Smaller mappings travel with every snapshot.
+/// Smaller mappings are not tracked, nor are those of files and the stack. Their pages are compared instead.
 const WATCHED_BYTES_MIN: u64 = 16 << 10;
+/// With more bytes to compare, most have been written, and all are sent.
+const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// The last snapshot of a process.
 pub(super) struct Baseline {
     tracker: Tracker,
-    /// Its number, and its pages.
-    sent: Option<(u64, Vec<PageRun>)>,
+    number: u64,
+    /// Those of its pages that the tracker has not seen written.
+    clean: Vec<PageRun>,
+    /// Of the pages that it had to compare, by address.
+    digests: HashMap<u64, blake3::Hash>,
 }
 
 impl Tracer {
@@ -35,7 +42,9 @@ impl Tracer {
                 process.pid,
                 Baseline {
                     tracker,
-                    sent: None,
+                    number: 0,
+                    clean: Vec::new(),
+                    digests: HashMap::new(),
                 },
             )),
             Err(ended @ ImageError::Ended { .. }) => return Err(ended),
@@ -44,26 +53,81 @@ impl Tracer {
         Ok(())
     }
 
-    /// Takes the pages that home has out of the image of `process`, which is the next baseline.
+    /// Returns what home has asked of the snapshot of process `pid`: the number of its last one, of this one, and most bytes.
+    fn asked_snapshot(&self, pid: i32) -> Option<(u64, u64, u64)> {
+        match self.leaving.get(&pid)?.apart.before {
+            Before::Unchanged {
+                since,
+                number,
+                bytes_max,
+            } => Some((since, number, bytes_max)),
+            _ => None,
+        }
+    }
+
+    /// Finds the pages that `process` has written since the last call. Returns whether its `image` has more of them than home wants.
+    pub(super) fn is_too_large(&mut self, process: &Process, image: &Image) -> bool {
+        let Some((since, _, bytes_max)) = self.asked_snapshot(process.pid) else {
+            return false;
+        };
+        let mut bytes = image.page_bytes();
+        if let Some(baseline) = self.baselines.get_mut(&process.pid) {
+            if baseline.number != since {
+                (baseline.clean, baseline.digests) = Default::default();
+            }
+            // An error means that the body has ended.
+            let clean = baseline.tracker.renew(process.outer, WATCHED_BYTES_MIN);
+            baseline.clean = page_runs::common(&baseline.clean, &clean.unwrap_or_default());
+            bytes = page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean));
+        }
+        bytes > bytes_max
+    }
+
+    /// Takes the pages that home has out of the image of `process`, which is the next baseline. Call
+    /// [`is_too_large`](Self::is_too_large) first.
     pub(super) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
-        let before = self
-            .leaving
-            .get(&process.pid)
-            .map(|leaving| leaving.apart.before);
-        let Some(Before::Unchanged { since, number }) = before else {
+        let Some((_, number, _)) = self.asked_snapshot(process.pid) else {
             return;
         };
         image.departure = number;
         let Some(baseline) = self.baselines.get_mut(&process.pid) else {
             return;
         };
-        let last = baseline.sent.take().filter(|(last, _)| *last == since);
+        let clean = std::mem::replace(&mut baseline.clean, image.pages.clone());
+        let suspects = page_runs::without(&image.pages, &clean);
+        let unchanged = page_runs::united(&clean, &baseline.compare(process.outer, &suspects));
+        baseline.number = number;
+        image.before = page_runs::common(&image.pages, &unchanged);
+        image.pages = page_runs::without(&image.pages, &unchanged);
+    }
+}
+
+impl Baseline {
+    /// Returns those of the pages `suspects` of process `outer` that were suspected last time too, and are the same.
+    fn compare(&mut self, outer: i32, suspects: &[PageRun]) -> Vec<PageRun> {
+        let former = std::mem::take(&mut self.digests);
+        let (mut same, mut contents) = (Vec::<PageRun>::new(), Vec::new());
+        if page_runs::bytes(suspects) > COMPARED_BYTES_MAX {
+            return same;
+        }
+        let mut source = Source::new(outer, suspects);
         // An error means that the body has ended.
-        if let Ok(clean) = baseline.tracker.renew(process.outer, WATCHED_BYTES_MIN) {
-            baseline.sent = Some((number, image.pages.clone()));
-            if let Some((_, pages)) = last {
-                split_before(image, &page_runs::common(&pages, &clean));
+        while source.contents(&mut contents).unwrap_or(false) {}
+        let addresses = suspects
+            .iter()
+            .flat_map(|run| (run.start..run.end()).step_by(PAGE_BYTES as usize));
+        for (at, page) in addresses.zip(contents.chunks_exact(PAGE_BYTES as usize)) {
+            let digest = blake3::hash(page);
+            self.digests.insert(at, digest);
+            match same.last_mut() {
+                _ if former.get(&at) != Some(&digest) => {}
+                Some(last) if last.end() == at => last.count += 1,
+                _ => same.push(PageRun {
+                    start: at,
+                    count: 1,
+                }),
             }
         }
+        same
     }
 }

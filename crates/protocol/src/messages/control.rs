@@ -179,6 +179,8 @@ pub enum Before {
         since: u64,
         /// Number of this one.
         number: u64,
+        /// With more bytes of written pages the process stays, for the reason [`TOO_LARGE`].
+        bytes_max: u64,
     },
 }
 
@@ -368,6 +370,8 @@ pub const GROUP_CHANGED: &str = "a process that shared its memory has ended mean
 
 /// Reason why a process stays at its host: home has only wanted a snapshot.
 pub const SNAPSHOT: &str = "its snapshot is taken";
+/// Reason why a process stays at its host without a snapshot that nothing waits for.
+pub const TOO_LARGE: &str = "it has not run long enough for a snapshot of this size";
 
 /// Reasons why a recall has missed its process.
 pub const ENDED: &str = "it has ended";
