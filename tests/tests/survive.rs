@@ -397,16 +397,73 @@ os.write(1, last + b' end\\n')";
     }
 }
 
-/// Each write follows a snapshot, so it is held.
+/// The reader ends the program, which has no further effect, when it has got the output and its end.
+#[test]
+fn held_output_appears_by_itself() {
+    let before = "memory = b'x' * (17 << 20)\nos.write(1, b'once\\n')\nos.close(1)";
+    let program = format!(
+        "import os, time\nos.chdir('.')\n{before}\nwhile not os.path.exists('over'): time.sleep(0.01)"
+    );
+    let case =
+        surviving(["python3", "-BS", "-c", &program]).around(r#""$@" | { cat; touch over; }"#);
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    assert!(
+        outcome.stdout == b"once\n" && outcome.problems.is_empty(),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn a_close_is_taken_back() {
+    let program = "\
+import os, time
+os.chdir('.')
+first = os.pread(0, 3, 0)
+os.close(0)
+os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+while not os.path.exists('over'): time.sleep(0.01)
+print(first)";
+    let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
+    assert_eq!(continued(&case, |_, cut| cut()), "b'012'\n");
+}
+
+/// Python has relocated megabytes of its files, whose writes the kernel does not track.
+#[test]
+fn a_snapshot_has_only_what_has_changed() {
+    if !sys::userfault::watches_writes() {
+        return eprintln!("NOT RUN: this kernel does not tell what was written");
+    }
+    let case = surviving([
+        "python3",
+        "-BS",
+        "-c",
+        "import os\nfor _ in range(5): os.chdir('.')",
+    ]);
+    let outcome = Running::start(&case.env("HOMENODE_LOG", "info"), Way::Elsewhere).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    let kib = |line: &str| {
+        line.split_once(" KiB in")?
+            .0
+            .rsplit(' ')
+            .next()?
+            .parse::<u32>()
+            .ok()
+    };
+    assert!(
+        said.lines()
+            .filter_map(kib)
+            .min()
+            .is_some_and(|kib| kib < 256),
+        "{said}"
+    );
+}
+
+/// Each write is held.
 #[test]
 fn held_output_precedes_what_follows_it() {
     let program = "\
 import os, sys
-memory = bytearray(4 << 20)
-def held(text):
-    memory[::4096] = os.urandom(1024)
-    os.chdir('.')
-    os.write(1, text)
+held = lambda text: os.write(1, text)
 held(b'seek\\n')
 assert os.lseek(1, 0, os.SEEK_CUR) == 5
 held(b'read\\n')

@@ -226,7 +226,11 @@ impl SharedFiles {
         match (news, object.filter(|object| object.is_at(host))) {
             (FromHost::Written(changes), Some(object)) if !object.rollback.is_applied => {
                 let noted = match self.survives && object.is_written && !object.by.is_empty() {
-                    true => object.rollback.note(object.copy.contents(), changes),
+                    true => {
+                        object
+                            .rollback
+                            .note(object.copy.contents(), object.copy.bytes(), changes)
+                    }
                     false => Ok(()),
                 };
                 if let Err(error) = noted.and_then(|()| object.copy.take_over(changes, |_| false))

@@ -21,7 +21,8 @@ impl Tracer {
             return;
         }
         self.lost_nodes.insert(lost.node);
-        if lost.node != self.node {
+        // Under `--best` the daemon places each program.
+        if lost.node != self.node || self.job.setup.best && !self.sends_back() {
             return;
         }
         let (job, lost) = (Arc::clone(&self.job), self.lost_nodes.clone());

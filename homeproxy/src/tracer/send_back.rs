@@ -11,7 +11,7 @@ use crate::inbox::Destination;
 impl Tracer {
     /// Returns whether the job sends processes back. In a cluster the policy decides, which moves nothing under `--lock`; but
     /// under `--survive` every fork brings its process home.
-    fn sends_back(&self) -> bool {
+    pub(super) fn sends_back(&self) -> bool {
         let setup = &self.job.setup;
         let is_locked = setup.survive && setup.kept == Kept::Locked;
         (setup.cluster.is_none() || is_locked) && setup.node != HOME_NODE

@@ -35,11 +35,16 @@ struct Page {
 }
 
 impl Rollback {
-    /// Records `changes`, which are about to be made in `contents`.
-    pub(super) fn note(&mut self, contents: &Contents, changes: &Changes) -> io::Result<()> {
+    /// Records `changes`, which are about to be made in the first `end` bytes of `contents`.
+    pub(super) fn note(
+        &mut self,
+        contents: &Contents,
+        end: u64,
+        changes: &Changes,
+    ) -> io::Result<()> {
         let (mut now, mut read) = ([0; PAGE], None);
         for (mut at, mut piece) in changes.pieces() {
-            while !piece.is_empty() {
+            while !piece.is_empty() && at < end {
                 let (start, from) = (at - at % PAGE_BYTES, (at % PAGE_BYTES) as usize);
                 let bytes = match read {
                     Some((offset, bytes)) if offset == start => bytes,
@@ -164,7 +169,7 @@ mod tests {
         contents.write_all_at(b"abcdef", at).unwrap();
         let mut guest = |old: &[u8], new: &[u8]| {
             let changes = Changes::between(at, old, new).unwrap();
-            rollback.note(&contents, &changes).unwrap();
+            rollback.note(&contents, u64::MAX, &changes).unwrap();
             contents.write_all_at(&new[..6], at).unwrap();
         };
         guest(b"abcdef", b"aBCDEf");
