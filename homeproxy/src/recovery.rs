@@ -60,6 +60,8 @@ struct State {
     why: String,
     /// Its host is lost: nothing more is admitted.
     is_frozen: bool,
+    /// Its body has ended, and its deputy is about to.
+    has_ended: bool,
     /// For each thread whose call waits for a snapshot: the numbers of those that did not show the call.
     missed: HashMap<i32, Vec<u64>>,
     /// For each thread whose call waits for held output: the number of the snapshot at that time.
@@ -257,8 +259,15 @@ impl Recovery {
     /// Exposes a process that has ended: what it has written must stay. Returns the outlet if some of that has yet to be written.
     pub(crate) fn end(&self) -> Option<Arc<Outlet>> {
         self.expose("it has ended");
-        let outlet = lock(&self.state).outlet.clone();
+        let mut state = lock(&self.state);
+        state.has_ended = true;
+        let outlet = state.outlet.clone();
+        drop(state);
         outlet.filter(|outlet| !outlet.wait(LAST_OUTPUT_WAIT))
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        lock(&self.state).has_ended
     }
 
     /// Whether it holds output that the next snapshot releases.
@@ -459,7 +468,7 @@ impl Recovery {
 
     /// Returns for how many bytes at most a snapshot is due that no call waits for, if one is.
     pub(crate) fn due(&self, now: Instant) -> Option<u64> {
-        let state = self.unfrozen()?;
+        let state = self.unfrozen().filter(|state| !state.has_ended)?;
         let is_urgent = state.journal.is_none() || !state.postponed.threads.is_empty();
         let held = state.journal.as_ref().and_then(|of| of.held.since());
         state.pace.due(now, is_urgent, held)

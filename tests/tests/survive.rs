@@ -1,6 +1,8 @@
 //! `mosexec --survive`: guests continue when their host is lost, and no effect is lost or made twice.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 
 use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Outcome, Running, Way, guest};
@@ -70,7 +72,11 @@ fn crashes(times: impl Iterator<Item = u32>) {
             let fault = format!("{moment}:{time}");
             let losses =
                 Outlived::default().run_chains("6", &fault, Way::Wandering, &["--survive"]);
-            assert!(losses > 0 || time > 2, "{fault} has not come");
+            // A host that has had only that one guest is not missed.
+            assert!(
+                losses > 0 || time > 2 || moment == "exited",
+                "{fault} has not come"
+            );
         }
     }
 }
@@ -104,7 +110,11 @@ fn campaign_of_chains() {
 /// Each host is lost at the same step of a move or a snapshot. `$FAULTS` replaces their number.
 #[test]
 fn campaign_of_faulty_moves() {
-    let moments = Vec::from_iter(CRASHES.into_iter().filter(|moment| *moment != "result"));
+    let moments = Vec::from_iter(
+        CRASHES
+            .into_iter()
+            .filter(|moment| !["result", "exited"].contains(moment)),
+    );
     until_lost(count("FAULTS").unwrap_or(500), |outlived| {
         let (moment, round) = (
             moments[outlived.runs % moments.len()],
@@ -113,6 +123,50 @@ fn campaign_of_faulty_moves() {
         let fault = format!("{moment}:{}", 1 + round % 5);
         outlived.run_chains("40", &fault, Way::AmongMany, &["--shuffle=10"])
     });
+}
+
+/// The host is lost right after the end of the process, whose last output waits for a full pipe. So much written memory
+/// puts off the snapshot that would release it earlier.
+#[test]
+fn a_process_that_has_ended_keeps_its_status_and_output() {
+    let program = "\
+import os, time
+memory = b'x' * (48 << 20)
+os.write(1, b'last')
+os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+while not os.path.exists('over'): time.sleep(0.01)";
+    let case = surviving(["python3", "-BS", "-c", program])
+        .env("HOMENODE_FAULT", "exited:1")
+        .ignore("out")
+        .around(r#"mkfifo out; exec "$@" 1<> out"#);
+    let running = Running::start(&case, Way::AmongThree);
+    let first = running.await_processes("homenode-runtime")[0].pid;
+    wait_for(
+        || running.work().join("ready").exists(),
+        || "it is not ready".to_owned(),
+    );
+    let mut pipe = fs::File::options()
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(running.work().join("out"))
+        .expect("its pipe");
+    while pipe.write(&[0; 4096]).is_ok() {}
+    fs::write(running.work().join("over"), "").expect("a file of our own");
+    // Either the next node has started, or the job has ended.
+    let is_handled = || {
+        let runtimes = running.processes("homenode-runtime");
+        runtimes.iter().any(|of| of.pid != first)
+            || running.processes("homenode-homeproxy").is_empty()
+    };
+    wait_for(is_handled, || "its host is not lost".to_owned());
+    let mut output = Vec::new();
+    // EAGAIN: it is empty.
+    let _ = pipe.read_to_end(&mut output);
+    let outcome = running.finish();
+    let _ = pipe.read_to_end(&mut output);
+    output.retain(|byte| *byte != 0);
+    assert_eq!((outcome.status.as_shell(), &output[..]), (0, &b"last"[..]));
 }
 
 /// The node that replaces the first is lost while it gets the guests.

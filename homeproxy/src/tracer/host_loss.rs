@@ -134,6 +134,10 @@ impl Tracer {
         (self.is_at(pid, &loss.host) && !loss.killed.contains(&pid)).then_some(())?;
         self.job.precopies.end(pid);
         let deputy = self.job.deputies.deputy(pid)?;
+        if self.job.setup.survive && deputy.recovery.has_ended() {
+            // Its deputy ends with its status, and needs no host for that.
+            return None;
+        }
         if self.has_not_begun(pid) && self.covered_group(&deputy).is_err() {
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");

@@ -126,6 +126,7 @@ impl Tracer {
                     .home
                     .tell(&ToHome::BodyExited { pid, wait_status }),
             }
+            protocol::fault_injection::crash_point("exited");
         }
     }
 
