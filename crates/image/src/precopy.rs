@@ -39,15 +39,20 @@ pub fn resident_bytes(pid: i32) -> u64 {
 
 /// Takes pages out of `image` that were sent before and not written since, `clean`.
 pub fn split_before(image: &mut Image, clean: &[PageRun]) {
-    let own: Vec<PageRun> = image
-        .mappings
-        .iter()
-        .filter(|m| m.may_arrive_before())
-        .map(Mapping::pages)
-        .collect();
-    let clean = common(&own, clean);
+    let clean = usable(image, clean);
     image.before = common(&image.pages, &clean);
     image.pages = without(&image.pages, &clean);
+}
+
+/// Returns those of the pages that were `sent` ahead of `image` of which its restore can make memory.
+fn usable(image: &Image, sent: &[PageRun]) -> Vec<PageRun> {
+    let mappings = image.mappings.iter().filter(|m| m.may_arrive_before());
+    common(&Vec::from_iter(mappings.map(Mapping::pages)), sent)
+}
+
+/// Whether a restore of `image` would lack pages if only these `came` before it.
+pub(crate) fn lacks_pages(image: &Image, came: &[PageRun]) -> bool {
+    !without(&image.before, &usable(image, came)).is_empty()
 }
 
 /// Converts areas to runs of pages.
@@ -88,7 +93,10 @@ mod tests {
             [run(0x10_0000, 1), run(0x10_3000, 1), run(0x10_8000, 8)]
         );
         assert!(Image::decode(&image.encode().expect("an image")).is_ok());
+        assert!(!lacks_pages(&image, &image.before) && lacks_pages(&image, &[]));
         image.before = vec![run(0x10_8000, 1)];
+        assert!(lacks_pages(&image, &image.before));
+        image.before = vec![run(0x7000_0000, 1)];
         assert!(Image::decode(&image.encode().expect("an image")).is_err());
     }
 

@@ -14,9 +14,8 @@ use sys::window::Slot;
 use crate::ImageError;
 use crate::deputy::{GEOMETRY, raise_limits};
 use crate::inject::batches::Maker;
-use crate::page_runs;
 use crate::page_sums;
-use crate::precopy::Came;
+use crate::precopy::{self, Came};
 use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::own_filters;
@@ -98,7 +97,7 @@ impl Returning<'_> {
                 "pages or files do not match the image".into(),
             ));
         }
-        if !page_runs::without(&image.before, &came.pages).is_empty() {
+        if precopy::lacks_pages(image, &came.pages) {
             return Err(ImageError::Refused(
                 "pages are missing that should have arrived before the image".into(),
             ));

@@ -19,7 +19,6 @@ use sys::window::Call;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
-use crate::page_runs;
 use crate::page_sums;
 use crate::process_state::memory_locks::Held;
 use crate::process_state::memory_policy::Place;
@@ -90,7 +89,7 @@ impl Shipment<'_> {
         {
             return refuse("pages or files do not match the image");
         }
-        if !page_runs::without(&image.before, came).is_empty() {
+        if crate::precopy::lacks_pages(image, came) {
             return refuse("pages are missing that should have arrived before the image");
         }
         Ok(())
