@@ -104,6 +104,8 @@ pub(crate) struct Deputy {
     /// Whether its body has made a call: then it runs, or did, even if its host has not reported
     /// that.
     pub(crate) has_begun: AtomicBool,
+    /// Signals that have gone to the host before the body ran. They are delivered at home if it never does.
+    pub(crate) early_signals: Mutex<Vec<image::schema::PendingSignal>>,
     /// Whether the process was asked to make a vfork at home, which happens once, if its program
     /// can trace.
     pub(crate) was_told_to_vfork: AtomicBool,
@@ -189,6 +191,7 @@ impl Deputy {
             kept: Kept::default(),
             lacks_body: false.into(),
             has_begun: false.into(),
+            early_signals: Mutex::default(),
             was_told_to_vfork: false.into(),
             is_withheld: false.into(),
             is_leaving: false.into(),

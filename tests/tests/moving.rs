@@ -586,6 +586,23 @@ fn a_process_whose_body_cannot_be_made_goes_on_at_home() {
     fault("rebuild", Way::Shuffled);
 }
 
+/// They have gone to the host by then.
+#[test]
+fn a_program_whose_body_cannot_be_made_keeps_its_pending_signals() {
+    let script = "\
+import os, signal, sys
+own = [signal.SIGRTMIN] * 30 + [signal.SIGTERM]
+signal.pthread_sigmask(signal.SIG_BLOCK, own)
+for number in own: os.kill(os.getpid(), number)
+os.execl(sys.executable, 'python3', '-c', 'import os, signal\\nwhile info := signal.sigtimedwait([signal.SIGRTMIN, signal.SIGTERM], 0): print(info.si_signo, info.si_pid == os.getpid())')";
+    for fault in ["rebuild", "clocks"] {
+        check(
+            Way::Elsewhere,
+            &Case::script("python3", script).env("HOMENODE_FAULT", fault),
+        );
+    }
+}
+
 #[test]
 fn a_process_that_cannot_be_restored_stays_away() {
     fault("restore", Way::Shuffled);

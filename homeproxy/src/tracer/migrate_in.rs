@@ -19,7 +19,7 @@ use image::postcopy::fault_handler::Filler;
 use image::precopy::Came;
 use image::process_state::resend_signals::resend;
 use image::process_state::shared_memory;
-use image::restore::at_home::{self, HELD_SIGNALS, Returning};
+use image::restore::at_home::{self, Returning};
 use image::restore::pages::Pages;
 use image::restore::remove_window;
 use image::{Image, ImageError};
@@ -43,6 +43,8 @@ use crate::migration::postcopy_in::{self, Arrival, Offer};
 use crate::recovery::snapshot::Snapshot;
 
 pub(super) const IN_A_CALL: &str = "one of its threads is in a call";
+/// Longest wait for the first calls of a new deputy, which do not block.
+const FIRST_CALLS_MAX: Duration = Duration::from_secs(2);
 /// Longest time that a lane may hold a slot of a process whose image has arrived.
 const LET_GO_MAX: Duration = Duration::from_secs(2);
 /// Interval at which that is checked.
@@ -429,14 +431,7 @@ impl Tracer {
             if let Some(tracee) = self.tracees.get_mut(&tid) {
                 (tracee.signals, tracee.own_mask) = (Signals::Leave, None);
             }
-            if let Err(error) = remove_window::stop(tid, &mut stops) {
-                if let Some((tid, change)) = end_seen(&error) {
-                    self.handle(tid, change);
-                }
-                return Err(std::io::Error::other(error));
-            }
-            ptrace::set_signal_mask(tid, HELD_SIGNALS)?;
-            ptrace::resume(tid, 0)?;
+            self.hold_signals_now(tid, &mut stops)?;
         }
         let recall = Recall {
             asked: Some(Instant::now()),
@@ -445,6 +440,27 @@ impl Tracer {
         };
         self.processes.enter(pid, Phase::Recalled(recall), reason);
         Ok(())
+    }
+
+    /// Has thread `tid` of a deputy block its signals. A new deputy's first calls unblock them, so those are waited for.
+    fn hold_signals_now(&mut self, tid: i32, stops: &mut Vec<i32>) -> Result<()> {
+        let (thread, since) = (self.job.deputies.thread(tid), Instant::now());
+        loop {
+            if let Err(error) = remove_window::stop_and_hold(tid, stops) {
+                if let Some((tid, change)) = end_seen(&error) {
+                    self.handle(tid, change);
+                }
+                return Err(std::io::Error::other(error));
+            }
+            let is_busy = thread
+                .as_ref()
+                .is_some_and(|of| of.place.window.is_busy(of.slot_index));
+            ptrace::resume(tid, 0)?;
+            if !is_busy || since.elapsed() > FIRST_CALLS_MAX {
+                return Ok(());
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Restores a process at home that was in transit to a host which cannot run it.
@@ -460,7 +476,11 @@ impl Tracer {
         Self::withdraw(&thread.deputy.host, &captured.image);
         tracing::warn!("process {pid} cannot run on its host: {reason}");
         self.recall_without_host(pid, reason, format!("its host could not run it: {reason}"))?;
-        let image = &captured.image;
+        let mut image = captured.image.clone();
+        image
+            .pending
+            .append(&mut lock(&thread.deputy.early_signals));
+        let image = &image;
         let (none_came, mut read) = (Came::default(), Vec::new());
         let threads = self.image_threads(pid, image);
         let made = threads.and_then(|threads| {

@@ -7,8 +7,12 @@ use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
 use sys::ptrace::{self, Change};
+use sys::thread::lock;
 
 use super::{Result, Tracer, core_file, cut_calls};
+
+/// Most signals that are kept until a body runs. A full queue loses signals natively, too.
+const EARLY_SIGNALS_MAX: usize = 64 << 10;
 
 impl Tracer {
     /// Restores the details of a signal that thread `tid` is about to receive.
@@ -150,6 +154,11 @@ impl Tracer {
         };
         let pid = tracee.pid;
         let kept = PendingSignal { tid: target, info };
+        let mut early = lock(&thread.deputy.early_signals);
+        if early.len() < EARLY_SIGNALS_MAX && lock(&thread.deputy.image).is_some() {
+            early.push(kept.clone());
+        }
+        drop(early);
         thread.deputy.recovery.keep_signal(kept);
         // A signal can say that a shared file was written.
         self.job.mapped.shared.tell_changes(&thread.deputy.host);

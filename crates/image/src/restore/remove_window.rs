@@ -4,12 +4,39 @@ use std::io;
 
 use sys::ptrace::{self, Change, EVENT_STOP};
 
+use super::at_home::HELD_SIGNALS;
 use crate::ImageError;
 use crate::inject::syscall_instruction;
 use crate::schema::{Backing, Image};
 
 /// Interrupts thread `tid` and waits until it has stopped.
 pub fn stop(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
+    stop_until(tid, |change| stands(tid, change, stops))
+}
+
+/// As [`stop`], and has the thread block [`HELD_SIGNALS`]. One that it was about to receive is pending again, with its
+/// details: the kernel requeues a signal that has been blocked at its stop.
+pub fn stop_and_hold(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
+    let step = |doing| ImageError::step(doing, tid);
+    let hold = || ptrace::set_signal_mask(tid, HELD_SIGNALS).map_err(step("block the signals"));
+    let can_wait = |signal| {
+        ![libc::SIGSTOP, libc::SIGTRAP].contains(&signal) && HELD_SIGNALS >> (signal - 1) & 1 == 1
+    };
+    stop_until(tid, |change| match change {
+        Some((_, Change::Signal(signal @ 1..=64))) if can_wait(signal) => {
+            hold()?;
+            ptrace::resume(tid, signal).map_err(step("keep a signal"))?;
+            Ok(false)
+        }
+        other => stands(tid, other, stops),
+    })?;
+    hold()
+}
+
+fn stop_until(
+    tid: i32,
+    mut is_stopped: impl FnMut(Option<(i32, Change)>) -> Result<bool, ImageError>,
+) -> Result<(), ImageError> {
     let step = |doing| ImageError::step(doing, tid);
     loop {
         // Do not interrupt a stopped thread: it would stop again as soon as it is resumed.
@@ -18,7 +45,7 @@ pub fn stop(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
             ptrace::interrupt(tid).map_err(step("stop a thread"))?;
             change = ptrace::wait(tid, false).map_err(step("stop a thread"))?;
         }
-        if stands(tid, change, stops)? {
+        if is_stopped(change)? {
             return Ok(());
         }
     }
