@@ -35,7 +35,7 @@ impl FdTable {
                 })
             }
             _ => match command {
-                Command::List(_) => Err(self.miss(fd, 0)),
+                Command::List(_) | Command::Seek { .. } => Err(self.miss(fd, 0)),
                 Command::IsTerminal if (0..=2).contains(&fd) => {
                     self.probe(caller, Probe::Terminal(fd))
                 }
