@@ -3,7 +3,7 @@
 #
 #   all.sh [SECTION]...    cable files corpus surviving ssh calls builds pools moves balancing
 #
-#   EVERY   times every Nth job of the corpus, by default 6
+#   EVERY   times every Nth job of the corpus, from the first on; by default 10
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
@@ -34,7 +34,8 @@ over() { run homenode-bench-cable "$@"; }
 rack=--cable=0.3,1000 lan=--cable=2,1000 wan=--cable=20,100
 
 section_cable() {
-    over make --unprivileged
+    over make --unprivileged $rack $lan
+    over make --unprivileged $wan --ways first,again,again,distcc
     over pool xz move costs --ways first --against-cpu-time --runs 1
     over make --ways first,again --against-cpu-time --runs 1 $lan,1000,1 $lan,100
     over make --ways first,again --against-cpu-time --runs 1 $rack --becomes 30,10
@@ -45,24 +46,25 @@ section_files() {
     over imports compiles tree small-writes "${far[@]}" $rack $lan
     over imports tree small-writes "${far[@]}" $wan --runs 1
     over imports compiles "${far[@]}" $lan --runs 1 --report
-    over read write --ways far --unprivileged --runs 1 $rack $lan
+    over read write --ways far --unprivileged --runs 1 $lan
 }
 section_corpus() {
     local jobs=(--scripts "$work/corpus-jobs" --runs 1)
     (cd "$work" && corpus --scripts)
-    LC_ALL=C ls "$work"/corpus-jobs/*.sh | awk -v every="${EVERY:-6}" 'NR % every' | xargs -rd '\n' rm
+    LC_ALL=C ls "$work"/corpus-jobs/*.sh | awk -v every="${EVERY:-10}" '(NR - 1) % every' | xargs -rd '\n' rm
     # Its two ranks poll for each other at every step, which needs a core for each.
     rm -f "$work"/corpus-jobs/lammps*
-    over "${jobs[@]}" $rack --ways far,far-again,far-confined,far-survive
+    over "${jobs[@]}" $rack --ways far,far-again,far-survive
     over "${jobs[@]}" $lan --ways far,far-again
     over "${jobs[@]}" $wan --ways first --against-cpu-time
 }
 section_surviving() {
     over power-cut $rack --runs 1
-    over make $rack --ways first,again,survive --against-cpu-time
+    over make $rack --ways first,again,survive --against-cpu-time --runs 1
 }
 section_ssh() {
-    over ssh make $lan --ways first,again,ssh,confined --against-cpu-time
+    over ssh $lan
+    over make $lan --ways first,again,ssh,confined,confined --against-cpu-time --runs 1
     run homenode-bench-records
 }
 section_calls() {
