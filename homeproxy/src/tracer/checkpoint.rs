@@ -274,9 +274,12 @@ impl Tracer {
         }
     }
 
-    /// Returns whether guest `pid` has to be captured at home.
+    /// Returns whether guest `pid` has to be captured at home. Under `--survive` its journal holds output and descriptors,
+    /// which the checkpoint would lack.
     fn has_to_come(&self, saving: &Saving, pid: i32) -> bool {
-        saving.come_home.contains(&pid) || self.job.mapped.shared.is_mapped_by(pid)
+        self.job.setup.survive
+            || saving.come_home.contains(&pid)
+            || self.job.mapped.shared.is_mapped_by(pid)
     }
 
     /// Returns why process `pid`, which runs at home, is not to be stopped now.
