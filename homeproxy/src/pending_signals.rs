@@ -15,7 +15,6 @@
 
 pub(crate) mod set;
 
-use std::fs;
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 
@@ -130,18 +129,14 @@ impl SignalWatch {
             }
         };
         let pid = deputy.pid;
-        let tasks = fs::read_dir(format!("/proc/{pid}/task"))
-            .into_iter()
-            .flatten();
-        for task in tasks.flatten() {
-            let status = sys::proc_text::read(task.path().join("status")).unwrap_or_default();
+        for tid in sys::process::threads(pid) {
+            let status = sys::proc_text::read(format!("/proc/{pid}/task/{tid}/status"));
+            let status = status.unwrap_or_default();
             let field = |name| status_field(&status, name);
             let pending =
                 |name| field(name).map_or(0, |hex| u64::from_str_radix(hex, 16).unwrap_or(0));
-            if let Some(tid) = field("Pid:").and_then(|tid| tid.parse().ok()) {
-                tell(tid, pending("SigPnd:"));
-                tell(0, pending("ShdPnd:"));
-            }
+            tell(tid, pending("SigPnd:"));
+            tell(0, pending("ShdPnd:"));
         }
     }
 

@@ -45,7 +45,6 @@ mod saved_guests;
 mod send_back;
 mod signal_delivery;
 mod snapshots;
-mod thread_reaper;
 mod tracee;
 
 use std::collections::{BTreeSet, HashMap};

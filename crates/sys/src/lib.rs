@@ -5,6 +5,7 @@
 //! `std::io::Error` with the kernel's errno; callers add what was tried, on
 //! which pid, and what to do.
 
+mod alarm;
 pub mod confinement;
 pub mod errno;
 pub mod events;

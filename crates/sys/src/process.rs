@@ -112,6 +112,20 @@ pub fn wait_for(pid: i32) -> io::Result<i32> {
     }
 }
 
+/// Returns the ids of the threads of process `pid`, the leader's first; none if it is gone.
+pub fn threads(pid: i32) -> Vec<i32> {
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let tasks = tasks.into_iter().flatten().flatten();
+    Vec::from_iter(tasks.filter_map(|task| task.file_name().to_str()?.parse().ok()))
+}
+
+/// Whether the leading thread of process `pid` has ended, and has not been reaped.
+pub fn has_lost_leader(pid: i32) -> bool {
+    let stat = crate::proc_text::bytes(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let state = stat.rsplit(|byte| *byte == b')').next();
+    state.is_some_and(|rest| rest.starts_with(b" Z"))
+}
+
 /// Ends the process at once, without running destructors or flushing.
 pub fn exit_now(code: i32) -> ! {
     // SAFETY: ends the process; nothing runs after it.

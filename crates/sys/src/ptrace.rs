@@ -8,6 +8,10 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use crate::alarm::Alarm;
+use crate::process::has_lost_leader;
 
 /// General-purpose registers, as the kernel lays them out.
 pub type Registers = libc::user_regs_struct;
@@ -60,11 +64,15 @@ pub const EVENT_STOP: i32 = 128;
 
 /// Waits for a change of `pid`, or of any child or tracee with -1.
 ///
-/// `None`: nothing to report yet (only with `nohang`). `ECHILD`: no child or tracee is left.
+/// `None`: nothing to report yet (only with `nohang`). `ECHILD`: no child or tracee is left. `ESRCH` (only without
+/// `nohang`): `pid` is a leading thread that has ended. The kernel reports that only after the ends of all other threads.
 pub fn wait(pid: i32, nohang: bool) -> io::Result<Option<(i32, Change)>> {
     // No usage: to determine the CPU time the kernel walks all threads of a process.
     wait_with(pid, nohang, None)
 }
+
+/// Interval at which a wait checks that its thread can still change.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Resources used by a process: all of them at the end of its leading thread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -96,15 +104,26 @@ fn wait_with(
     usage: Option<&mut std::mem::MaybeUninit<libc::rusage>>,
 ) -> io::Result<Option<(i32, Change)>> {
     let mut status = 0;
-    let flags = libc::__WALL | if nohang { libc::WNOHANG } else { 0 };
     let usage = usage.map_or(std::ptr::null_mut(), |usage| usage.as_mut_ptr());
+    // It fails if the user may have no more timers. Then the wait has no check.
+    let _alarm = (pid > 0 && !nohang).then(|| Alarm::start(LEADER_CHECK_INTERVAL));
+    let mut has_ended = false;
     loop {
+        let flags = libc::__WALL
+            | if nohang || has_ended {
+                libc::WNOHANG
+            } else {
+                0
+            };
         // SAFETY: `status` is a live local; `usage` is null, or lives as long as this call.
         let got = unsafe { libc::wait4(pid, &mut status, flags, usage) };
         match crate::check(i64::from(got)) {
+            Ok(0) if has_ended => return Err(io::Error::from_raw_os_error(libc::ESRCH)),
             Ok(0) => return Ok(None),
             Ok(pid) => return Ok(Some((pid as i32, decode(status)))),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                has_ended = has_lost_leader(pid);
+            }
             Err(error) => return Err(error),
         }
     }
@@ -446,4 +465,38 @@ pub fn tgkill(pid: i32, tid: i32, signal: i32) -> io::Result<()> {
 pub fn kill(pid: i32, signal: i32) -> io::Result<()> {
     // SAFETY: no pointers are passed.
     crate::check(i64::from(unsafe { libc::kill(pid, signal) })).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+    use crate::process::threads;
+
+    #[test]
+    #[allow(clippy::zombie_processes, reason = "reaped as a tracee")]
+    fn the_wait_for_a_killed_leader_ends_before_its_threads_are_reaped() -> io::Result<()> {
+        let script = "import signal, threading; threading.Thread(target=signal.pause).start(); print(flush=True)";
+        let mut python = Command::new("python3");
+        let python = python.args(["-c", script]).stdout(Stdio::piped());
+        let mut child = python.spawn()?;
+        child.stdout.take().expect("a pipe").read_exact(&mut [0])?;
+        let pid = child.id() as i32;
+        let [leader, other] = threads(pid)[..] else {
+            panic!("two threads");
+        };
+        seize(leader, 0).and_then(|()| seize(other, 0))?;
+        kill(pid, libc::SIGKILL)?;
+
+        let error = wait(leader, false).expect_err("no report yet");
+        assert_eq!(error.raw_os_error(), Some(libc::ESRCH));
+        let (signal, core) = (libc::SIGKILL, false);
+        for tid in [other, leader] {
+            let end = (tid, Change::Killed { signal, core });
+            assert_eq!(wait(tid, false)?, Some(end));
+        }
+        Ok(())
+    }
 }

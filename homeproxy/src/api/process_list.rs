@@ -196,7 +196,7 @@ fn why(job: &Job, seen: &Seen, refused: Option<&str>) -> Option<String> {
         Kept::Home => return Some("it was started with --home".to_owned()),
         Kept::Locked => return Some("it is locked (--lock)".to_owned()),
     }
-    if capture::has_lost_leader(seen.pid) {
+    if sys::process::has_lost_leader(seen.pid) {
         return Some("its main thread has ended".to_owned());
     }
     match capture::may_leave(seen.pid, job.accounts.counts(seen.pid)) {

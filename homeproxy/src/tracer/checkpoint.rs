@@ -15,11 +15,11 @@ use node::api::job::MOVE_TIMEOUT;
 use protocol::messages::control::SNAPSHOT;
 use sys::ptrace;
 
+use super::Tracer;
 use super::detach::parent_of;
 use super::migrate_out::twin;
 use super::phases::Goal;
 use super::process::Process;
-use super::{Tracer, thread_reaper};
 use crate::checkpoint::descriptors::check_kinds;
 use crate::checkpoint::spool::Spool;
 use crate::checkpoint::take::{Members, Stopped, take};
@@ -146,16 +146,13 @@ impl Tracer {
         match self.bring_to_rest(&mut saving) {
             Ok(None) => self.saving = Some(saving),
             Ok(Some(members)) => {
-                let pids = Vec::from_iter(members.stopped.keys().copied());
-                let write = || take(&self.job, &self.origin, &members, &saving.spool);
-                let (taken, mut ends) = thread_reaper::during(&pids, write);
-                if let Err(error) = &taken
-                    && let Some(ImageError::Ended { pid, change }) = error.downcast_ref()
-                {
-                    ends.push((*pid, *change));
-                }
+                let taken = take(&self.job, &self.origin, &members, &saving.spool);
+                let end = match taken.as_ref().map_err(|error| error.downcast_ref()) {
+                    Err(Some(ImageError::Ended { pid, change })) => Some((*pid, *change)),
+                    _ => None,
+                };
                 self.finish_saving(saving, taken.map_err(|error| format!("{error:#}")));
-                for (tid, change) in ends {
+                if let Some((tid, change)) = end {
                     self.handle(tid, change);
                 }
             }
@@ -287,7 +284,7 @@ impl Tracer {
         match () {
             () if !self.has_placed => Some("it has not started"),
             () if self.is_detaching(pid) => Some(super::detach::BEGINS_TO_TRACE),
-            () if capture::has_lost_leader(pid) => Some("its main thread has ended"),
+            () if sys::process::has_lost_leader(pid) => Some("its main thread has ended"),
             // After vfork(2) the parent does not stop until the child has executed a program.
             () if self
                 .lineage(pid)

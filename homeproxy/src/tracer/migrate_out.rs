@@ -118,7 +118,7 @@ impl Tracer {
             return Err("it is stopped".into());
         }
         self.job.deputies.check_room(threads.len())?;
-        if capture::has_lost_leader(pid) {
+        if sys::process::has_lost_leader(pid) {
             return Err(LOST_LEADER.into());
         }
         capture::may_leave(pid, self.job.accounts.counts(pid)).map_err(|error| error.reason())
@@ -293,7 +293,7 @@ impl Tracer {
         let lacks_leader = |(pid, process): (i32, &Process)| {
             let stopping = process.phase().stopping()?;
             let is_due = !stopping.held.contains(&pid) && stopping.since + LEADER_LOOK <= now;
-            (is_due && capture::has_lost_leader(pid)).then_some(pid)
+            (is_due && sys::process::has_lost_leader(pid)).then_some(pid)
         };
         let lost: Vec<i32> = self.processes.busy().filter_map(lacks_leader).collect();
         for pid in lost {

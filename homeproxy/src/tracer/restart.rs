@@ -7,9 +7,10 @@ use image::checkpoint::schema::Checkpoint;
 use image::process_state::resend_signals::resend;
 use image::{ImageError, capture, deputy};
 use node::api::job::HOME_NODE;
+use sys::process::threads;
 use sys::ptrace::{self, Change, options};
 
-use super::{Result, Tracer, home_options, thread_reaper};
+use super::{Result, Tracer, home_options};
 use crate::checkpoint::reopen::Restarted;
 use crate::user_message;
 
@@ -19,24 +20,17 @@ impl Tracer {
         self.has_placed = true;
         // The process is about to get other descriptors.
         let stderr = user_message::standard_error(pid);
-        let others = restarted.checkpoint.processes[1..]
-            .iter()
-            .map(|process| process.kin.pid);
-        let pids: Vec<i32> = others.chain([pid]).collect();
         let mut born = Vec::new();
-        // The tracer does not know the threads yet that are reaped.
-        let (made, _) = thread_reaper::during(&pids, || {
-            self.remake(pid, *restarted, &mut born).map_err(|error| {
+        match self.remake(pid, *restarted, &mut born) {
+            Ok((checkpoint, signals)) => self.resume_restarted(&checkpoint, &signals),
+            Err(error) => {
                 let text = format!("the checkpoint cannot be restarted: {error}");
                 // Fails if nobody reads it.
                 let _ = stderr.and_then(|mut to| user_message::write_to(&mut to, &text));
                 born.into_iter().for_each(end);
                 end(pid);
-            })
-        });
-        match made {
-            Ok((checkpoint, signals)) => self.resume_restarted(&checkpoint, &signals),
-            Err(()) => self.ended(pid, libc::SIGKILL),
+                self.ended(pid, libc::SIGKILL);
+            }
         }
         Ok(())
     }
@@ -113,5 +107,9 @@ fn end(pid: i32) {
         // ESRCH: it is ending.
         let _ = ptrace::kill(pid, libc::SIGKILL).and_then(|()| ptrace::resume(pid, 0));
         std::thread::sleep(Duration::from_millis(1));
+        // The tracer does not know these threads yet, and the leader's end is reported after theirs.
+        for tid in threads(pid).into_iter().filter(|tid| *tid != pid) {
+            let _ = ptrace::wait(tid, true);
+        }
     }
 }

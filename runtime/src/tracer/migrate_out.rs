@@ -153,7 +153,7 @@ impl Tracer {
         }
         let refusal = match self.process(pid) {
             Some(_) if self.frozen.contains_key(&pid) => Some(STOPPED.to_owned()),
-            Some(process) if capture::has_lost_leader(process.outer) => {
+            Some(process) if sys::process::has_lost_leader(process.outer) => {
                 Some(LOST_LEADER.to_owned())
             }
             Some(process) => self.obstacle(&process),
@@ -247,7 +247,7 @@ impl Tracer {
                 && self.lacks_leader(**pid, leaving)
                 && self
                     .process(**pid)
-                    .is_some_and(|process| capture::has_lost_leader(process.outer))
+                    .is_some_and(|process| sys::process::has_lost_leader(process.outer))
         };
         let lost = self.leaving.iter().filter(has_lost_leader);
         let lost: Vec<i32> = lost.map(|(pid, _)| *pid).collect();

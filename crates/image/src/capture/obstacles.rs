@@ -11,13 +11,6 @@ use crate::proc_files::{proc_file, status_field};
 const AT_SECURE: u64 = 23;
 const AT_NULL: u64 = 0;
 
-/// Whether the leading thread of process `pid` has ended before the others.
-pub fn has_lost_leader(pid: i32) -> bool {
-    let stat = proc_file(pid, "stat").unwrap_or_default();
-    let state = stat.rsplit(|byte| *byte == b')').next();
-    state.is_some_and(|rest| rest.starts_with(b" Z"))
-}
-
 /// Checks whether process `pid` may leave home. `is_counted`: it has the filter of
 /// [`Returning::count`](crate::restore::at_home::Returning::count).
 ///

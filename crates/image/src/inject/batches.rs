@@ -136,6 +136,9 @@ impl<'a> Maker<'a> {
                     }
                     ptrace::resume(tid, 0).map_err(step)?;
                 }
+                None if sys::process::has_lost_leader(tid) => {
+                    return Err(step(io::Error::from_raw_os_error(libc::ESRCH)));
+                }
                 None if since.elapsed() > BATCH_TIMEOUT => {
                     return Err(step(io::ErrorKind::TimedOut.into()));
                 }
