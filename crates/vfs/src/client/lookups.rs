@@ -49,8 +49,11 @@ impl FdTable {
 
     /// Answers setresuid(2) or setresgid(2) if it changes nothing, as in each child of make.
     pub(super) fn set_ids(&self, index: usize, new: [u32; 3]) -> Result<Answer, Ask> {
+        /// How an id reads that the user namespace does not map. It cannot be set, user_namespaces(7).
+        const OVERFLOW: u32 = 65534;
         let own = self.ids()?[index];
-        let is_same = new.iter().all(|id| [own, u32::MAX].contains(id));
+        let is_kept = |id: &u32| *id == u32::MAX || *id == own && own != OVERFLOW;
+        let is_same = new.iter().all(is_kept);
         is_same.then_some(Answer::Value(0)).ok_or_else(Ask::default)
     }
 
