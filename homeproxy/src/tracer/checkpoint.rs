@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use image::{ImageError, capture};
+use image::ImageError;
 use node::api::job::MOVE_TIMEOUT;
 use protocol::messages::control::SNAPSHOT;
 use sys::ptrace;

@@ -16,7 +16,6 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use image::capture;
 use image::interrupted_calls;
 use image::interrupted_calls::wait_start;
 use protocol::messages::control::{

@@ -13,7 +13,7 @@ use crate::process_state::resend_signals::resend;
 /// After this time without an answer the process counts as lost.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two checks whether the thread has stopped.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Offset in a slot's data of the bytes that are [lent](Maker::lend). Results of calls lie before it.
 const LENT_AT: usize = 16 * 1024;

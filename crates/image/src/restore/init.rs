@@ -8,8 +8,9 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use sys::process::has_lost_leader;
 use sys::process::{Ids, InitSpec};
 use sys::ptrace::{self, Change, options};
 use sys::window::{Call, Geometry, Slot, Window};
@@ -17,7 +18,7 @@ use sys::{memfd, process, stub};
 
 use crate::ImageError;
 use crate::deputy::point_at_slot;
-use crate::inject::batches::{BATCH_TIMEOUT, Maker};
+use crate::inject::batches::{BATCH_TIMEOUT, LOOK_INTERVAL, Maker};
 use crate::process_state::clocks::{self, Clocks};
 use crate::process_state::rlimits;
 
@@ -195,7 +196,7 @@ pub(crate) fn give_birth(
     }
     slot.data()[..88].copy_from_slice(&args);
     slot.post(&[Call::new(libc::SYS_clone3, &[at, 88])]);
-    let mut child = 0;
+    let (mut child, since) = (0, Instant::now());
     while child == 0 {
         match ptrace::wait(parent, true).map_err(step("wait for the parent"))? {
             Some((_, Change::Event { event, .. })) if event != ptrace::EVENT_STOP => {
@@ -208,6 +209,10 @@ pub(crate) fn give_birth(
             Some(_) => ptrace::resume(parent, 0).map_err(step("resume the parent"))?,
             // Either the event is about to arrive, or the call has failed.
             None if slot.wait(Some(Duration::from_micros(20))) => break,
+            // The end of a leader is not reported before those of its threads.
+            None if since.elapsed() > LOOK_INTERVAL && has_lost_leader(parent) => {
+                return Err(step("clone")(io::Error::from_raw_os_error(libc::ESRCH)));
+            }
             None => {}
         }
     }
