@@ -114,6 +114,10 @@ pub(crate) enum Pending {
     Exposes,
 }
 
+fn name_of(call: &WireCall<'_>) -> &'static str {
+    syscalls::row(call.nr).map_or("a system call", |row| row.name)
+}
+
 impl State {
     fn expose(&mut self, why: impl Display) {
         if let Some(journal) = self.journal.take() {
@@ -215,6 +219,8 @@ impl State {
                 missed.push(number);
             }
             if missed.len() <= SNAPSHOTS_PER_CALL {
+                let (name, first) = (name_of(call), call.args[0]);
+                tracing::info!("{name}({first:#x}, …) of thread {tid} waits for a snapshot");
                 return Admission::AfterSnapshot;
             }
         }
@@ -317,7 +323,7 @@ impl Recovery {
         files: &Mapped,
     ) {
         let (mut state, tid) = (lock(&self.state), request.tid);
-        let name = syscalls::row(request.call.nr).map_or("a system call", |row| row.name);
+        let name = name_of(request.call);
         let why = format_args!("it called {name}");
         match pending {
             Pending::Undoable(undoable) => {

@@ -370,13 +370,15 @@ fn a_job_goes_on_to_another_node() {
     assert_eq!((status, output.as_str()), (0, "once\nend\n"));
 }
 
-/// The counter in the file is ahead of the snapshot when the host is lost.
-#[test]
-fn writes_to_a_shared_file_are_taken_back() {
-    let program = "\
-import mmap, os, time
-file = open('full', 'r+b')
-counter, own = memoryview(mmap.mmap(file.fileno(), 8)).cast('Q'), 0
+/// Counts in the shared `memory` and in its own. The former is ahead of the snapshot when the host is lost.
+fn shared_writes_are_taken_back(memory: &str, shown: impl Fn(&Running) -> u8) {
+    let program = format!(
+        "\
+import ctypes, mmap, os, time
+file, libc = open('full', 'r+b'), ctypes.CDLL(None)
+libc.shmat.restype = ctypes.c_void_p
+{memory}
+counter, own = memoryview(memory).cast('B').cast('Q'), 0
 counter[0] = 0
 os.mkdir('ready')
 while not os.path.exists('over'):
@@ -384,14 +386,35 @@ while not os.path.exists('over'):
     own += 1
     os.getpgid(0)
     time.sleep(0.01)
-print(counter[0] == own)";
-    let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
+print(counter[0] == own)"
+    );
+    let case = surviving(["python3", "-BS", "-c", &program]).around(WITH_FULL);
     let output = continued(&case, |running, cut| {
-        let file = || fs::read(running.work().join("full")).expect("its file");
-        wait_for(|| file()[0] >= 3, || format!("{:?}", file()));
+        wait_for(|| shown(running) >= 3, || "it does not count".to_owned());
         cut();
     });
     assert_eq!(output, "True\n");
+}
+
+#[test]
+fn writes_to_a_shared_file_are_taken_back() {
+    shared_writes_are_taken_back("memory = mmap.mmap(file.fileno(), 8)", |running| {
+        fs::read(running.work().join("full")).expect("its file")[0]
+    });
+}
+
+#[test]
+fn writes_to_a_system_v_segment_are_taken_back() {
+    let memory = "\
+segment = libc.shmget(0, 8, 0o600)
+memory = (ctypes.c_char * 8).from_address(libc.shmat(segment, None, 0))
+libc.shmctl(segment, 0, None)";
+    // To read the segment would bring the guest home.
+    let ticks = std::cell::Cell::new(0);
+    shared_writes_are_taken_back(memory, |_| {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        ticks.replace(ticks.get() + 1)
+    });
 }
 
 #[test]
@@ -439,7 +462,8 @@ for _ in range(200): line(lambda parts: os.write(1, b''.join(parts)))
 os.mkdir('ready')
 while not os.path.exists('over'): line(lambda parts: os.writev(1, parts))
 os.write(1, last + b' end\\n')";
-    for output in [r#"exec "$@""#, r#""$@" > out; cat out"#] {
+    let terminal = r#"python3 -c 'import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) != 0)' sh -c 'exec "$@" 2>&3' sh "$@" 3>&2"#;
+    for output in [r#"exec "$@""#, r#""$@" > out; cat out"#, terminal] {
         let case = surviving(["python3", "-BS", "-c", program]).around(output);
         let (status, output, said) = lose_host(&case.env("HOMENODE_LOG", "info"), |_, cut| cut());
         let mut last = "0";
