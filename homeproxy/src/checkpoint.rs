@@ -7,6 +7,7 @@ mod events;
 pub(crate) mod guests;
 mod home_state;
 pub(crate) mod origin;
+mod owners;
 pub(crate) mod periodic;
 mod pipes;
 mod pseudo_terminals;

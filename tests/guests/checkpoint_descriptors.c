@@ -118,9 +118,21 @@ int main(void) {
     cfmakeraw(&settings);
     assert(tcsetattr(slave, TCSANOW, &settings) == 0);
 
+    int driven[2];
+    sigset_t urgent;
+    sigemptyset(&urgent);
+    sigaddset(&urgent, SIGRTMIN + 1);
+    assert(sigprocmask(SIG_BLOCK, &urgent, NULL) == 0 && socketpair(AF_UNIX, SOCK_STREAM, 0, driven) == 0);
+    assert(fcntl(driven[0], F_SETOWN, getpid()) == 0 && fcntl(driven[0], F_SETSIG, SIGRTMIN + 1) == 0);
+    assert(fcntl(driven[0], F_SETFL, O_ASYNC | O_NONBLOCK) == 0);
+
     say(1, "ready\n");
     while (access("over", F_OK) != 0) usleep(5000);
 
+    siginfo_t readable;
+    say(driven[1], "wake");
+    assert(sigwaitinfo(&urgent, &readable) == SIGRTMIN + 1 && readable.si_fd == driven[0]);
+    assert(fcntl(driven[0], F_GETFL) == (O_RDWR | O_ASYNC | O_NONBLOCK));
     hear(nameless, "kept");
     assert(poll(&fifo, 1, 0) == 0);
     say(open("fifo", O_WRONLY), "first");

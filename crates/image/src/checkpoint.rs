@@ -1,6 +1,7 @@
 //! A job as a file, and the processes that are restarted from it.
 
 mod check;
+pub mod credentials;
 pub mod file;
 mod first_release;
 pub mod read;

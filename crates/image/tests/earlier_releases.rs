@@ -41,3 +41,8 @@ fn file_1_with_image_16_is_read() {
 fn file_2_with_image_16_is_read() {
     is_read("file-2-image-16.checkpoint");
 }
+
+#[test]
+fn file_3_with_image_16_is_read() {
+    is_read("file-3-image-16.checkpoint");
+}

@@ -8,22 +8,14 @@
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
+use crate::signal_driven::{F_OWNER_TID, F_SETOWN_EX, F_SETSIG, Owner};
+
 /// A thread that is notified when leases are to be released.
 #[derive(Debug)]
 pub struct Watch {
     signals: libc::sigset_t,
 }
 
-/// `struct f_owner_ex`.
-#[repr(C)]
-struct Owner {
-    kind: i32,
-    pid: i32,
-}
-
-const F_OWNER_TID: i32 = 0;
-const F_SETSIG: i32 = 10;
-const F_SETOWN_EX: i32 = 15;
 /// Offset of the descriptor in `siginfo_t`.
 const FD_AT: usize = 24;
 

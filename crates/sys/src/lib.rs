@@ -38,6 +38,7 @@ pub mod room;
 pub mod scatter;
 pub mod seccomp;
 pub mod segments;
+pub mod signal_driven;
 pub mod socket;
 pub mod stub;
 pub mod tcp;

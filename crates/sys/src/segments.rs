@@ -134,6 +134,20 @@ pub fn create(key: i32, bytes: u64, mode: u32) -> io::Result<i32> {
     crate::check(id).map(|id| id as i32)
 }
 
+/// Gives a segment with the permissions `mode` to another user and group.
+///
+/// # Errors
+/// Those of shmctl(2).
+pub fn set_owner(id: i32, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
+    // SAFETY: all bits zero are a valid value.
+    let mut state: libc::shmid_ds = unsafe { std::mem::zeroed() };
+    (state.shm_perm.uid, state.shm_perm.gid) = (uid, gid);
+    state.shm_perm.mode = (mode & 0o777) as _;
+    // SAFETY: a live structure of the kind that the kernel reads.
+    let result = unsafe { libc::syscall(libc::SYS_shmctl, id, libc::IPC_SET, &raw const state) };
+    crate::check(result).map(drop)
+}
+
 /// Has a segment destroyed as soon as nobody has it attached.
 ///
 /// # Errors

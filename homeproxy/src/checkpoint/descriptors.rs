@@ -3,12 +3,16 @@
 use std::collections::HashMap;
 use std::fs::{self, Metadata};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use anyhow::{Context, bail, ensure};
 use image::capture::status_field;
-use image::checkpoint::schema::{DEVICES, Descriptor, FileLock, LockKind, OpenFile, Target, Watch};
+use image::checkpoint::schema::{
+    DEVICES, Descriptor, FileLock, LockKind, OpenFile, SignalDriven, Target, Watch,
+};
+use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
 
 use super::home_state::{Stat, leads_to};
 use super::origin::Origin;
@@ -18,7 +22,7 @@ use super::regular_files::{RegularFiles, Use};
 use super::sockets::tcp::Connections;
 use super::sockets::unix::Pairs;
 use super::sockets::{self, SocketKind, endpoints};
-use super::{as_path, events, shown};
+use super::{as_path, duplicate, events, shown};
 
 /// Number of the controlling terminal's own device, /dev/tty.
 const TTY: u64 = libc::makedev(5, 0);
@@ -122,7 +126,6 @@ impl Found {
         let is_terminal =
             || device == TTY || Stat::of(self.pid).is_ok_and(|stat| stat.terminal == Some(device));
         let what = match &self.path[..] {
-            _ if self.has(libc::O_ASYNC) => "sends signals (O_ASYNC)",
             EVENTFD => return Ok(Kind::Counter),
             SIGNALFD => return Ok(Kind::Signals),
             TIMERFD => return Ok(Kind::Timer),
@@ -262,6 +265,7 @@ pub(super) struct OpenFiles {
     pub(super) terminals: PseudoTerminals,
     pub(super) pairs: Pairs,
     pub(super) connections: Connections,
+    pub(super) signal_driven: Vec<SignalDriven>,
     /// Processes that descriptors refer to, with the names of those.
     pub(super) referred: Vec<(i32, String)>,
 }
@@ -299,6 +303,9 @@ impl OpenFiles {
         if let Kind::Epoll = kind {
             descriptor.watches = found.watches()?;
         }
+        if found.has(libc::O_ASYNC) && !matches!(kind, Kind::Inherited(_)) {
+            self.add_signal_driven(&found, descriptor.open)?;
+        }
         let target = self.target(&found, kind).with_context(|| found.name())?;
         self.open.push(OpenFile {
             target,
@@ -308,6 +315,28 @@ impl OpenFiles {
         let firsts = self.firsts.entry(found.inode()).or_default();
         firsts.push((found, descriptor.open));
         Ok(descriptor)
+    }
+
+    fn add_signal_driven(&mut self, found: &Found, open: u32) -> anyhow::Result<()> {
+        let (owner, signal) =
+            signal_driven::recipient(duplicate(found.pid, found.number)?.as_fd())?;
+        match (owner.kind, owner.pid) {
+            (_, 0) => {}
+            (F_OWNER_PID, pid) => self.refer(found, pid),
+            (F_OWNER_TID, tid) if sys::process::threads(found.pid).contains(&tid) => {}
+            _ => bail!(
+                "{} sends signals to a process group, or to a thread of another process (O_ASYNC)",
+                found.name()
+            ),
+        }
+        self.signal_driven.push(SignalDriven {
+            open,
+            holder: found.pid,
+            recipient: owner.pid,
+            is_thread: owner.kind == F_OWNER_TID,
+            signal,
+        });
+        Ok(())
     }
 
     fn refer(&mut self, found: &Found, pid: i32) {

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use anyhow::{Context, ensure};
 use image::Image;
 use image::capture::status_field;
+use image::checkpoint::credentials::{Credentials, GROUPS_MAX};
 use image::checkpoint::schema::{Extent, Kin, Process, Timers};
 use image::process_state::cpu_time::{CpuTime, TICK_NS};
 use image::schema::MemoryLimit;
@@ -121,10 +122,26 @@ pub(super) fn children(pid: i32) -> io::Result<Vec<i32>> {
     Ok(all)
 }
 
-/// User and group ids of process `pid`, as /proc shows them.
-pub(super) fn credentials(pid: i32) -> io::Result<[String; 2]> {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status"))?;
-    Ok(["Uid:", "Gid:"].map(|name| status_field(&status, name).unwrap_or_default().to_owned()))
+/// Returns the credentials of process `pid`, if a restart has to set them: root's job may give up some.
+///
+/// # Errors
+/// Why it could not.
+pub(super) fn changed_credentials(pid: i32) -> anyhow::Result<Option<Credentials>> {
+    let (own, theirs) = (Credentials::own()?, Credentials::of(pid)?);
+    if own.users[1] != 0 {
+        ensure!(
+            (own.users, own.groups) == (theirs.users, theirs.groups),
+            "it runs as another user or group than mosexec"
+        );
+        return Ok(None);
+    }
+    for tid in sys::process::threads(pid) {
+        let is_same = Credentials::of(tid)? == theirs;
+        ensure!(is_same, "its threads differ in their users or capabilities");
+    }
+    let is_short = theirs.supplementary.len() <= GROUPS_MAX;
+    ensure!(is_short, "it is in over {GROUPS_MAX} groups");
+    Ok((theirs != own).then_some(theirs))
 }
 
 /// Describes the stopped process of `image`, as yet without descriptors and pages.

@@ -187,11 +187,11 @@ fn copy(file: &File, bytes: u64, writer: &mut Writer<&File>) -> io::Result<Vec<(
     Ok(parts)
 }
 
-/// Checks that a restart can continue with the file that has the path of `saved` now. Changes nothing.
+/// Checks that a restart can continue with the file that has the path of `saved` now, which was of user `owner`. Changes nothing.
 ///
 /// # Errors
 /// What is wrong with it, by name.
-pub(super) fn check(saved: &RegularFile) -> anyhow::Result<()> {
+pub(super) fn check(saved: &RegularFile, owner: u32) -> anyhow::Result<()> {
     let (path, name) = (as_path(&saved.path), shown(&saved.path));
     // What is cut back or overwritten must not be the target of another user's link.
     let found = match saved.role {
@@ -214,7 +214,7 @@ pub(super) fn check(saved: &RegularFile) -> anyhow::Result<()> {
         let is_public = (path.parent().and_then(|above| fs::metadata(above).ok()))
             .is_some_and(|above| above.mode() & 0o002 != 0);
         ensure!(
-            !is_public || meta.uid() == sys::process::ids().uid,
+            !is_public || meta.uid() == owner,
             "{name}, which was mapped, belongs to another user now: remove it"
         );
         return Ok(());

@@ -10,11 +10,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use image::checkpoint::read::read;
 use image::checkpoint::schema::{
-    Checkpoint, FileLock, LockKind, OpenFile, Role, Target, shared_file,
+    Checkpoint, FileLock, LockKind, OpenFile, Owned, Role, Target, shared_file,
 };
 use image::process_state::mapped_files::{self, Digests, FileIdentity};
 use image::process_state::shared_memory;
@@ -27,7 +28,8 @@ use super::descriptors::Found;
 use super::home_state::Stat;
 use super::sockets::{datagrams, endpoints, tcp, unix};
 use super::{
-    as_path, duplicate, events, link_to, pipes, pseudo_terminals, regular_files, segments, shown,
+    as_path, duplicate, events, link_to, owners, pipes, pseudo_terminals, regular_files, segments,
+    shown,
 };
 use crate::job::Job;
 
@@ -78,6 +80,7 @@ impl Restarted {
         let mut mapped = open_mapped(&checkpoint, &job.digests)?;
         let file = sys::file_view::of(file).context("map it")?;
         let segments = put_back_segments(&mut checkpoint, &file)?;
+        let since = SystemTime::now();
         let objects = Objects::make(&checkpoint, &file)?;
         let open = checkpoint.open.iter().enumerate().map(|(index, open)| {
             Ok(objects
@@ -85,6 +88,7 @@ impl Restarted {
                 .map(Arc::new))
         });
         let open = open.collect::<anyhow::Result<_>>()?;
+        owners::hand_over(&checkpoint, since)?;
         let images = || checkpoint.processes.iter().map(|process| &process.image);
         let shared = shared_memory::make(images(), |number| {
             if segment_of(number).is_some() {
@@ -117,7 +121,8 @@ impl Restarted {
 fn put_back_segments(checkpoint: &mut Checkpoint, file: &[u8]) -> anyhow::Result<Vec<Attached>> {
     let (mut all, mut ids) = (Vec::new(), HashMap::new());
     for saved in &checkpoint.segments {
-        let segment = segments::put_back(saved, file)
+        let owner = owners::saved(checkpoint, &Owned::Segment(saved.id));
+        let segment = segments::put_back(saved, owner, file)
             .with_context(|| format!("put back System V segment {}", saved.id))?;
         ids.insert(saved.id, segment.id());
         all.push(segment);
@@ -149,9 +154,12 @@ fn check(checkpoint: &Checkpoint, mosexec: i32) -> anyhow::Result<()> {
         );
         Ok(())
     };
-    checkpoint.files.iter().try_for_each(regular_files::check)?;
+    let user_of = |object| owners::saved(checkpoint, &object).0;
+    for file in &checkpoint.files {
+        regular_files::check(file, user_of(Owned::Path(file.path.clone())))?;
+    }
     for segment in &checkpoint.segments {
-        segments::is_there(segment)?;
+        segments::is_there(segment, user_of(Owned::Segment(segment.id)))?;
     }
     for open in &checkpoint.open {
         match &open.target {

@@ -19,24 +19,30 @@ struct Listed {
     mode: u32,
     bytes: u64,
     attachments: u64,
-    owner: u32,
+    /// User and group.
+    owner: (u32, u32),
 }
 
 fn listed(id: i32) -> Option<Listed> {
     let table = sys::proc_text::read("/proc/sysvipc/shm").ok()?;
     let parse = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
-        [key, own, mode, bytes, _, _, attachments, owner, ..] if own.parse() == Ok(id) => {
+        [key, own, mode, bytes, _, _, attachments, uid, gid, ..] if own.parse() == Ok(id) => {
             Some(Listed {
                 key: key.parse().ok()?,
                 mode: u32::from_str_radix(mode, 8).ok()?,
                 bytes: bytes.parse().ok()?,
                 attachments: attachments.parse().ok()?,
-                owner: owner.parse().ok()?,
+                owner: (uid.parse().ok()?, gid.parse().ok()?),
             })
         }
         _ => None,
     };
     table.lines().find_map(parse)
+}
+
+/// Returns the user and the group of segment `id`.
+pub(super) fn owner(id: i32) -> Option<(u32, u32)> {
+    listed(id).map(|found| found.owner)
 }
 
 /// Calls `each` with the offset and the content of every piece of a segment that may have been written.
@@ -72,14 +78,14 @@ pub(super) fn save(id: i32, writer: &mut Writer<&File>) -> anyhow::Result<Segmen
     })
 }
 
-/// Returns whether a segment has outlived its job.
+/// Returns whether a segment of user `owner` has outlived its job.
 ///
 /// # Errors
 /// It has, and is in use.
-pub(super) fn is_there(saved: &Segment) -> anyhow::Result<bool> {
+pub(super) fn is_there(saved: &Segment, owner: u32) -> anyhow::Result<bool> {
     let is_same = |found: &Listed| {
         (Some(found.key), found.bytes, found.mode) == (saved.key, saved.bytes, saved.mode)
-            && found.owner == sys::process::ids().uid
+            && found.owner.0 == owner
     };
     let found = listed(saved.id).filter(is_same);
     ensure!(
@@ -92,10 +98,14 @@ pub(super) fn is_there(saved: &Segment) -> anyhow::Result<bool> {
 
 /// Gives a segment its saved content, and makes it if it is gone; `checkpoint` is the content of that file. One that
 /// was marked for removal gets a new id, and lasts as long as it is attached.
-pub(super) fn put_back(saved: &Segment, checkpoint: &[u8]) -> anyhow::Result<Attached> {
-    let segment = match is_there(saved)? {
+pub(super) fn put_back(
+    saved: &Segment,
+    owner: (u32, u32),
+    checkpoint: &[u8],
+) -> anyhow::Result<Attached> {
+    let segment = match is_there(saved, owner.0)? {
         true => Attached::new(saved.id, false)?,
-        false => make(saved)?,
+        false => make(saved, owner)?,
     };
     written(&segment, |offset, piece| {
         piece.fill(0);
@@ -107,14 +117,15 @@ pub(super) fn put_back(saved: &Segment, checkpoint: &[u8]) -> anyhow::Result<Att
     Ok(segment)
 }
 
-fn make(saved: &Segment) -> anyhow::Result<Attached> {
+fn make(saved: &Segment, owner: (u32, u32)) -> anyhow::Result<Attached> {
     if saved.key.is_some() {
         fs::write("/proc/sys/kernel/shm_next_id", saved.id.to_string())
             .context("it is gone, and only root can make one with its id")?;
     }
     let key = saved.key.unwrap_or(libc::IPC_PRIVATE);
     let id = segments::create(key, saved.bytes, saved.mode)?;
-    let segment = Attached::new(id, false);
+    let segment =
+        segments::set_owner(id, owner, saved.mode).and_then(|()| Attached::new(id, false));
     if saved.key.is_none() || id != saved.id || segment.is_err() {
         segments::remove(id)?;
     }

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use image::Image;
 use image::capture::maps::{self, Line};
 use image::capture::{self, Behind, StoppedThread, Surroundings, Unidentified};
+use image::checkpoint::credentials::Credentials;
 use image::checkpoint::file::Writer;
 use image::checkpoint::read::kernel;
 use image::checkpoint::schema::{Checkpoint, Process, Timers, Zombie};
@@ -25,7 +26,7 @@ use super::home_state::{self, Outer, Stat};
 use super::origin::Origin;
 use super::regular_files::Use;
 use super::spool::Spool;
-use super::{link_to, segments};
+use super::{link_to, owners, segments};
 use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
 
@@ -54,6 +55,7 @@ struct Taking<'a> {
     outer: Outer,
     open: OpenFiles,
     zombies: Vec<Zombie>,
+    credentials: Vec<(i32, Credentials)>,
     /// Shared memory that is in an image already.
     shared: Group,
     /// Devices of that memory, by its inodes, which images use as its numbers.
@@ -80,6 +82,7 @@ pub(crate) fn take(
         outer: Outer::of(origin, members.first, &order[0].1),
         open: OpenFiles::default(),
         zombies: Vec::new(),
+        credentials: Vec::new(),
         shared: Group::default(),
         devices: HashMap::new(),
         numbers: Numbers::default(),
@@ -92,7 +95,12 @@ pub(crate) fn take(
             false => process.with_context(|| format!("process {pid}"))?,
         });
     }
-    let Taking { open, zombies, .. } = taking;
+    let Taking {
+        open,
+        zombies,
+        credentials,
+        ..
+    } = taking;
     for (pid, name) in &open.referred {
         ensure!(
             members.stopped.contains_key(pid) || zombies.iter().any(|of| of.kin.pid == *pid),
@@ -118,7 +126,7 @@ pub(crate) fn take(
                 .context("write its memory")?,
         };
     }
-    writer.finish(&Checkpoint {
+    let mut checkpoint = Checkpoint {
         features: sys::processor::features(),
         kernel: kernel()?,
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
@@ -133,7 +141,12 @@ pub(crate) fn take(
         connections,
         segments,
         terminals,
-    })?;
+        credentials,
+        owners: Vec::new(),
+        signal_driven: open.signal_driven,
+    };
+    checkpoint.owners = owners::of(&checkpoint);
+    writer.finish(&checkpoint)?;
     Ok(outputs)
 }
 
@@ -161,10 +174,9 @@ impl Taking<'_> {
     fn process(&mut self, pid: i32, stat: &Stat) -> anyhow::Result<Process> {
         let Members { first, stopped, .. } = self.members;
         let has_parent = pid != *first && stopped.contains_key(&stat.parent);
-        ensure!(
-            home_state::credentials(pid)? == home_state::credentials(*first)?,
-            "it runs as another user or group than process {first}"
-        );
+        let changed = home_state::changed_credentials(pid)?;
+        self.credentials
+            .extend(changed.map(|changed| (pid, changed)));
         ensure!(
             !has_parent || !sys::process::have_same_descriptors(pid, stat.parent).unwrap_or(false),
             "it shares its table of descriptors with its parent"

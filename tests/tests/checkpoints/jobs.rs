@@ -246,6 +246,51 @@ fn an_ordinary_user_keeps_ids_and_gains_no_capability() {
     ends_well(Running::start(&case.around(around), Way::Native));
 }
 
+#[test]
+fn processes_that_have_given_up_root_do_not_regain_it() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: it needs root");
+    }
+    passes(
+        r#"
+        cat > user.py <<'END'
+import ctypes, mmap, os, socket, threading, time
+def rights():
+    lines = open('/proc/thread-self/status').readlines()
+    return [line for line in lines if line.startswith(('Uid', 'Gid', 'Groups', 'Cap'))], os.stat('/proc/self/status').st_uid
+def check():
+    before = rights()
+    os.write(1, b'ready\n')
+    while not os.path.exists('over'): time.sleep(0.02)
+    os.write(1, b'%d\n' % (rights() == before))
+libc, listener = ctypes.CDLL(None), socket.socket(socket.AF_UNIX)
+libc.shmat.restype = ctypes.c_void_p
+segment = libc.shmget(0, 4096, 0o600)
+libc.shmat(segment, None, 0), libc.shmctl(segment, 0, None)
+listener.bind('own/socket')
+file = os.open('own/mapped', os.O_RDWR | os.O_CREAT, 0o600)
+os.ftruncate(file, 4096)
+mapped, other = mmap.mmap(file, 4096), threading.Thread(target=check)
+other.start(), check(), other.join()
+print(*(os.stat('own/' + name)[4:6] for name in ('socket', 'mapped')))
+END
+        chmod 755 . ..
+        for options in --home "--embedded 2 --on 2"; do
+            rm -rf out over own
+            install -d -o 54321 own
+            start mosexec $options -- sh -c 'setpriv --reuid 54321 --regid 54322 --groups 7,9 --bounding-set -chown \
+                --inh-caps +net_raw --ambient-caps +net_raw python3 user.py; id -u'
+            await '[ "$(grep -sc ready out)" = 2 ]'
+            migrate $job checkpoint saved
+            crash
+            rm own/*
+            touch over
+            mosexec $options --restart saved >> out
+            [ "$(echo $(cat out))" = "ready ready 1 1 (54321, 54322) (54321, 54322) 0" ]
+        done"#,
+    );
+}
+
 /// The file is rewritten to have a vDSO that differs from that of this kernel.
 #[test]
 fn a_tree_continues_under_another_kernel_and_moves() {
@@ -473,6 +518,46 @@ fn the_former_checkpoint_is_kept_if_another_fails() {
         [ "$(ls -A | grep saved)" = saved ]
         echo >&8
         wait $job"#,
+    );
+}
+
+#[test]
+fn a_host_that_is_lost_during_a_checkpoint_leaves_a_whole_file_or_none() {
+    passes(
+        r#"
+        for moment in stopped amid-image sent answered; do
+            rm -f out saved over
+            start env HOMENODE_FAULT=$moment:1 mosexec --embedded 2 --on 2 -- \
+                sh -c 'echo ready; until [ -e over ]; do :; done; echo end' 2> lost
+            await 'grep -qs ready out'
+            migrate $job checkpoint saved 2> said || [ -s said -a ! -e saved ]
+            status=0; wait $job || status=$?
+            [ $status = 137 ]
+            touch over
+            [ ! -e saved ] || [ "$(mosexec --restart saved)" = end ]
+            [ -z "$(ls -A | grep 'saved.')" ]
+        done"#,
+    );
+}
+
+#[test]
+fn a_job_that_is_moved_while_it_is_saved_restarts() {
+    passes(
+        r#"
+        start mosexec --embedded 3 --on 2 -- "$TREE"
+        await 'grep -qs ready out'
+        until [ -e enough ]; do for node in 3 home 2; do migrate --job $job $node 2> /dev/null || true; done; done &
+        mover=$!
+        for round in 1 2 3 4 5; do migrate $job checkpoint saved$round; done
+        touch enough
+        wait $mover
+        touch over
+        wait $job
+        cp out original
+        for round in 1 2 3 4 5; do
+            mosexec --restart saved$round >> out
+            cmp out original
+        done"#,
     );
 }
 

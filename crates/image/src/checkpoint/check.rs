@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
+use crate::checkpoint::credentials::GROUPS_MAX;
 use crate::checkpoint::schema::{
-    Address, Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Process, RegularFile,
-    Role, TIMER_ID_MAX, Target, shared_file,
+    Address, Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Owned, Process,
+    RegularFile, Role, TIMER_ID_MAX, Target, shared_file,
 };
 use crate::schema::segment_of;
 
@@ -71,6 +72,15 @@ impl Checkpoint {
         require(
             (self.segments.iter()).all(|segment| fit(&segment.content, segment.bytes, contents)),
             "it has segments that cannot be made",
+        )?;
+        require(
+            (self.credentials.iter()).all(|(_, of)| of.supplementary.len() <= GROUPS_MAX),
+            "a process has too many groups",
+        )?;
+        let is_named = |of: &Owned| !matches!(of, Owned::Path(path) if !is_path(path));
+        require(
+            self.owners.iter().all(|owner| is_named(&owner.of)),
+            "it has owners of files without a path",
         )?;
         let can_open = |target, position| self.can_open(target) && position <= i64::MAX as u64;
         require(

@@ -26,9 +26,9 @@ use crate::schema::{Backing, Image, PAGE_BYTES, PageRun};
 /// First bytes of every checkpoint.
 pub const MAGIC: [u8; 8] = *b"\x89HmNode\n";
 /// Version of the file's layout; a later one is refused.
-pub const VERSION: u32 = 3;
-/// The version whose head lacks the last three lists, from [`Checkpoint::connections`] on.
-const WITHOUT_CONNECTIONS: u32 = 2;
+pub const VERSION: u32 = 4;
+/// Number of lists that each version from 3 on has added at the end of the head.
+const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3];
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
 /// Bytes of the prefix.
@@ -209,9 +209,12 @@ impl Checkpoint {
         let checkpoint = match version {
             single_process::VERSION => decode::<single_process::Head>(&head)
                 .map(|old| old.convert(Extent { offset, bytes })),
-            // An empty list is one byte.
-            WITHOUT_CONNECTIONS => decode(&[&head[..], &[0; 3]].concat()),
-            _ => decode(&head),
+            _ => {
+                // An empty list is one byte.
+                let lacking: usize = ADDED_LISTS[version as usize - 2..].iter().sum();
+                head.resize(head.len() + lacking, 0);
+                decode(&head)
+            }
         };
         let checkpoint = checkpoint.map_err(damaged)?;
         checkpoint
@@ -333,6 +336,9 @@ mod tests {
             connections: Vec::new(),
             segments: Vec::new(),
             terminals: Vec::new(),
+            credentials: Vec::new(),
+            owners: Vec::new(),
+            signal_driven: Vec::new(),
             pipes: vec![Pipe {
                 path: None,
                 capacity: 4096,

@@ -36,6 +36,11 @@ fn checked(path: &Path) -> Result<(Checkpoint, File), String> {
         return Err("others may write it (chmod go-w, if you know what is in it)".to_owned());
     }
     let checkpoint = Checkpoint::read(&mut file, meta.len()).map_err(|error| error.to_string())?;
+    if own != 0 && !checkpoint.credentials.is_empty() {
+        return Err(
+            "its processes have changed their users or capabilities: restart it as root".to_owned(),
+        );
+    }
     let kernel = kernel().map_err(in_words)?;
     if checkpoint.vdso.is_empty() && checkpoint.kernel != kernel {
         // A terminal would obey control characters.

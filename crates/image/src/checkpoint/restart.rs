@@ -67,6 +67,8 @@ pub fn restart(
     let restoration = Restoration {
         resources,
         open: &checkpoint.open,
+        signal_driven: &checkpoint.signal_driven,
+        credentials: &checkpoint.credentials,
         parked: &parked,
         vdsos: is_other.then_some((&checkpoint.vdso[..], &own)),
         first_program: &first_program,

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoint::credentials::Credentials;
 use crate::checkpoint::first_release::any_version;
 use crate::schema::{CpuTime, FIRST_AT_HOME, Image, MemoryLimit, READ_ONLY, segment_of};
 
@@ -55,6 +56,12 @@ pub struct Checkpoint {
     pub segments: Vec<Segment>,
     /// Pseudo-terminals whose masters the job has.
     pub terminals: Vec<PseudoTerminal>,
+    /// Pids and credentials of those processes of root's job that lack some of root's.
+    pub credentials: Vec<(i32, Credentials)>,
+    /// What belongs to other users in such a job, and may have to be made again.
+    pub owners: Vec<Owner>,
+    /// Open files that send signals.
+    pub signal_driven: Vec<SignalDriven>,
 }
 
 impl Checkpoint {
@@ -64,6 +71,41 @@ impl Checkpoint {
         let zombies = self.zombies.iter().map(|zombie| zombie.kin.pid);
         threads.map(|thread| thread.tid).chain(zombies)
     }
+}
+
+/// The user and the group that something belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// What it is.
+    pub of: Owned,
+    /// User.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+}
+
+/// Something that has an owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Owned {
+    /// Path of a regular file, a FIFO or a socket.
+    Path(Vec<u8>),
+    /// Identifier of a System V segment.
+    Segment(i32),
+}
+
+/// An open file description with `O_ASYNC`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignalDriven {
+    /// Index in [`Checkpoint::open`].
+    pub open: u32,
+    /// Pid of the first process that has it.
+    pub holder: i32,
+    /// The process or thread that is signalled; 0: none.
+    pub recipient: i32,
+    /// That is a thread of the holder.
+    pub is_thread: bool,
+    /// The signal; 0: SIGIO.
+    pub signal: i32,
 }
 
 /// Bytes of the checkpoint's file.

@@ -157,6 +157,9 @@ impl Head {
             connections: Vec::new(),
             segments: Vec::new(),
             terminals: Vec::new(),
+            credentials: Vec::new(),
+            owners: Vec::new(),
+            signal_driven: Vec::new(),
         }
     }
 }

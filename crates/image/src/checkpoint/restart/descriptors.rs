@@ -7,9 +7,11 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use sys::signal_driven::{F_OWNER_PID, F_OWNER_TID, F_SETOWN_EX, F_SETSIG};
+
 use crate::ImageError;
 use crate::checkpoint::schema::{
-    Checkpoint, Descriptor, FileLock, LockKind, OpenFile, Process, Target,
+    Checkpoint, Descriptor, FileLock, LockKind, OpenFile, Process, SignalDriven, Target,
 };
 use crate::inject::batches::Maker;
 use crate::restore::at_home::socket_pair;
@@ -108,6 +110,37 @@ pub(super) fn complete(
             leader.add(libc::SYS_epoll_ctl, &args, "watch a descriptor by epoll");
             leader.run()?;
         }
+    }
+    Ok(())
+}
+
+/// Has those open files send signals again whose first holder is `process`. `id_of` maps the saved ids of its threads.
+pub(super) fn drive_signals(
+    leader: &mut Maker<'_>,
+    process: &Process,
+    (open, driven): (&[OpenFile], &[SignalDriven]),
+    id_of: impl Fn(i32) -> i32,
+) -> Result<(), ImageError> {
+    for saved in driven.iter().filter(|of| of.holder == process.kin.pid) {
+        let Some(descriptor) = process.descriptors.iter().find(|of| of.open == saved.open) else {
+            continue;
+        };
+        let kind = if saved.is_thread {
+            F_OWNER_TID
+        } else {
+            F_OWNER_PID
+        };
+        let owner = [kind, id_of(saved.recipient)].map(i32::to_ne_bytes);
+        let commands = [
+            (libc::F_SETFL, open[saved.open as usize].flags.into()),
+            (F_SETOWN_EX, leader.lend(owner.as_flattened())),
+            (F_SETSIG, saved.signal as u64),
+        ];
+        for (command, value) in commands {
+            let args = [descriptor.number as u64, command as u64, value];
+            leader.add(libc::SYS_fcntl, &args, "have an open file send signals");
+        }
+        leader.run()?;
     }
     Ok(())
 }

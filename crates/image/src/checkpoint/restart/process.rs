@@ -10,7 +10,8 @@ use super::Resources;
 use super::descriptors::{self, Parked};
 use super::tree::Nursery;
 use crate::ImageError;
-use crate::checkpoint::schema::{OpenFile, Process};
+use crate::checkpoint::credentials::{Credentials, add_capset};
+use crate::checkpoint::schema::{OpenFile, Process, SignalDriven};
 use crate::deputy::{GEOMETRY, Standing, WINDOW_STRIDE};
 use crate::inject::batches::Maker;
 use crate::precopy::Came;
@@ -27,6 +28,8 @@ const LOWEST_PLACE: u64 = 0x8_0000_0000;
 pub(super) struct Restoration<'a> {
     pub(super) resources: &'a Resources<'a>,
     pub(super) open: &'a [OpenFile],
+    pub(super) signal_driven: &'a [SignalDriven],
+    pub(super) credentials: &'a [(i32, Credentials)],
     pub(super) parked: &'a Parked,
     /// The saved vDSO and that of this kernel, if they differ.
     pub(super) vdsos: Option<(&'a [u8], &'a Vdso)>,
@@ -85,18 +88,37 @@ impl Restoration<'_> {
         let first = &mut returning.threads[0];
         let mut leader = Maker::new(pid, first.place, first.slot);
         descriptors::complete(&mut leader, process, self.open)?;
+        descriptors::drive_signals(&mut leader, process, (self.open, self.signal_driven), id_of)?;
         descriptors::lock(&mut leader, &process.descriptors)?;
         process.timers.set(&mut leader, id_of)?;
         for (thread, name) in returning.threads.iter_mut().zip(&process.names) {
             self.finish_thread(&mut Maker::new(thread.tid, thread.place, thread.slot), name)?;
         }
         returning.count(&seccomp::counting())?;
+        self.set_credentials(process.kin.pid, &mut returning)?;
         let signals = returning.enter(image)?;
         if let Some((address, code)) = former_vdso {
             ptrace::poke(pid, address, &code)
                 .map_err(ImageError::step("write the former vDSO", pid))?;
         }
         Ok(signals)
+    }
+
+    /// Has the threads of the process with the `saved` pid give up what they had given up. This comes last: the other
+    /// steps may need it.
+    fn set_credentials(&self, saved: i32, returning: &mut Returning<'_>) -> Result<(), ImageError> {
+        let Some((_, wanted)) = self.credentials.iter().find(|(pid, _)| *pid == saved) else {
+            return Ok(());
+        };
+        for thread in &mut returning.threads {
+            let step = ImageError::step("read the credentials", thread.tid);
+            let present = Credentials::of(thread.tid).map_err(step)?;
+            wanted.set(
+                &mut Maker::new(thread.tid, thread.place, thread.slot),
+                &present,
+            )?;
+        }
+        Ok(())
     }
 
     /// Sets what `/proc/PID/exe` and `/proc/PID/auxv` show. The kernel accepts another program only while the
@@ -157,8 +179,6 @@ impl Restoration<'_> {
 
     /// Names a thread. An ordinary user's gives up the capability by which ids were chosen.
     fn finish_thread(&self, thread: &mut Maker<'_>, name: &[u8]) -> Result<(), ImageError> {
-        /// _LINUX_CAPABILITY_VERSION_3 of capset(2).
-        const VERSION: u64 = 0x2008_0522;
         let at = lend_text(thread, &name[..name.len().min(15)]);
         thread.add(
             libc::SYS_prctl,
@@ -166,8 +186,7 @@ impl Restoration<'_> {
             "set the name",
         );
         if self.resources.keeps_ids && sys::process::ids().uid != 0 {
-            let at = thread.lend_words(&[VERSION, 0, 0, 0]);
-            thread.add(libc::SYS_capset, &[at, at + 8], "drop capabilities");
+            add_capset(thread, [0; 3]);
         }
         thread.run()
     }
