@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use image::schema::PendingSignal;
 use sys::maps::MappedInode;
+use sys::process::threads;
 use sys::thread::lock;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
@@ -42,6 +43,8 @@ const SNAPSHOTS_PER_CALL: usize = 5;
 const OUTPUT_RELEASED: &str = "its output could not wait for a snapshot";
 /// Longest time that the tracer waits for the last output of a process. Mostly that is written at once.
 const LAST_OUTPUT_WAIT: Duration = Duration::from_millis(20);
+/// Longest time that a call waits for threads that have been told to end.
+const ENDING_WAIT: Duration = Duration::from_secs(1);
 
 /// The recovery of one program on one host.
 #[derive(Default)]
@@ -71,6 +74,8 @@ struct State {
     /// A write from the log is under way.
     is_writing: bool,
     postponed: Postponed,
+    /// Threads that have last been told to end.
+    ending: Vec<i32>,
     pace: Pace,
 }
 
@@ -78,6 +83,8 @@ struct State {
 #[derive(Default)]
 pub(crate) struct Postponed {
     pub(crate) threads: Vec<i32>,
+    /// When the first of those threads ended.
+    since: Option<Instant>,
     pub(crate) files: Vec<MappedInode>,
 }
 
@@ -114,14 +121,11 @@ pub(crate) enum Pending {
     Exposes,
 }
 
-fn name_of(call: &WireCall<'_>) -> &'static str {
-    syscalls::row(call.nr).map_or("a system call", |row| row.name)
-}
-
 impl State {
     fn expose(&mut self, why: impl Display) {
         if let Some(journal) = self.journal.take() {
             self.why = why.to_string();
+            tracing::debug!("a process is exposed: {why}");
             let pieces = journal.held.into_pieces();
             if !pieces.is_empty() {
                 self.outlet.get_or_insert_default().release(pieces);
@@ -157,7 +161,7 @@ impl State {
         outlet.filter(|of| !of.wait(Duration::ZERO)).cloned()
     }
 
-    /// Returns what a call has to wait for that must not overtake the output before it.
+    /// Returns what a call has to wait for that must not overtake the output before it, or the end of a thread.
     fn order_behind_output(&mut self, request: &Request<'_>) -> Option<Admission> {
         let number = self.snapshot.as_ref().map_or(0, Snapshot::number);
         // What is held after that snapshot is from other threads, which could keep this one waiting for ever.
@@ -166,13 +170,18 @@ impl State {
             .remove(&request.tid)
             .is_some_and(|then| then != number);
         let is_needed = |journal: &Journal| journal.held.is_needed_by(request.call);
-        if !is_flushed && self.journal.as_ref().is_some_and(is_needed) {
+        let needs_output = self.journal.as_ref().is_some_and(is_needed);
+        let sees_ended =
+            !self.postponed.threads.is_empty() && effects::may_list_threads(request.call);
+        if !is_flushed && (needs_output || sees_ended) {
             let may_wait = request.may_wait && receipts::can_have_one(request.call);
             if may_wait && self.pace.allows(Instant::now()) {
                 self.flushing.insert(request.tid, number);
                 return Some(Admission::AfterSnapshot);
             }
-            self.expose(OUTPUT_RELEASED);
+            if needs_output {
+                self.expose(OUTPUT_RELEASED);
+            }
         }
         self.busy_outlet().map(Admission::AfterOutput)
     }
@@ -219,8 +228,6 @@ impl State {
                 missed.push(number);
             }
             if missed.len() <= SNAPSHOTS_PER_CALL {
-                let (name, first) = (name_of(call), call.args[0]);
-                tracing::info!("{name}({first:#x}, …) of thread {tid} waits for a snapshot");
                 return Admission::AfterSnapshot;
             }
         }
@@ -323,7 +330,7 @@ impl Recovery {
         files: &Mapped,
     ) {
         let (mut state, tid) = (lock(&self.state), request.tid);
-        let name = name_of(request.call);
+        let name = syscalls::row(request.call.nr).map_or("a system call", |row| row.name);
         let why = format_args!("it called {name}");
         match pending {
             Pending::Undoable(undoable) => {
@@ -389,6 +396,9 @@ impl Recovery {
             .covering()
             .is_some_and(|stored| stored.thread(tid).is_some());
         if is_needed && !state.postponed.threads.contains(&tid) {
+            if state.postponed.threads.is_empty() {
+                state.postponed.since = Some(Instant::now());
+            }
             state.postponed.threads.push(tid);
         }
         is_needed
@@ -415,10 +425,28 @@ impl Recovery {
             let files = all.files.extract_if(.., |file| stored.maps(*file));
             state.postponed = Postponed {
                 threads: threads.collect(),
+                since: all.since,
                 files: files.collect(),
             };
         }
+        if !all.threads.is_empty() {
+            state.ending.clone_from(&all.threads);
+        }
         all
+    }
+
+    /// Waits for the end of those threads, if `call` could see them.
+    pub(crate) fn await_ending(&self, pid: i32, call: &WireCall<'_>) {
+        let mut state = lock(&self.state);
+        if state.ending.is_empty() || !effects::may_list_threads(call) {
+            return;
+        }
+        let (ending, since) = (std::mem::take(&mut state.ending), Instant::now());
+        drop(state);
+        let is_listed = || threads(pid).iter().any(|tid| ending.contains(tid));
+        while is_listed() && since.elapsed() < ENDING_WAIT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Takes the last snapshot, to update it. The process is exposed until it is [covered](Self::cover) again.
@@ -475,9 +503,14 @@ impl Recovery {
     /// Returns for how many bytes at most a snapshot is due that no call waits for, if one is.
     pub(crate) fn due(&self, now: Instant) -> Option<u64> {
         let state = self.unfrozen().filter(|state| !state.has_ended)?;
-        let is_urgent = state.journal.is_none() || !state.postponed.threads.is_empty();
         let held = state.journal.as_ref().and_then(|of| of.held.since());
-        state.pace.due(now, is_urgent, held)
+        // Many processes end their threads just before their own end, which needs no snapshot.
+        let ended = state
+            .postponed
+            .since
+            .filter(|_| !state.postponed.threads.is_empty());
+        let waiting = held.into_iter().chain(ended).min();
+        state.pace.due(now, state.journal.is_none(), waiting)
     }
 
     /// Waits at most `timeout` until `is_over`, or until snapshots fail. Returns whether they may still succeed.

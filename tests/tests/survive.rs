@@ -417,6 +417,44 @@ libc.shmctl(segment, 0, None)";
     });
 }
 
+/// The snapshot of the mkdir has the thread, and so much written memory puts off the next one.
+#[test]
+fn a_thread_that_has_ended_is_not_listed() {
+    let program = "\
+import os, threading, time
+end = threading.Event()
+thread = threading.Thread(target=end.wait)
+thread.start()
+os.mkdir('with')
+memory = b'x' * (64 << 20)
+end.set(), thread.join()
+print(any(time.sleep(0.1) or len(os.listdir('/proc/self/task')) == 1 for _ in range(20)))";
+    let case = surviving(["python3", "-BS", "-c", program]);
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    assert_eq!(outcome.stdout, b"True\n", "{outcome:?}");
+}
+
+/// OpenBLAS binds each of its buffers.
+#[test]
+fn calls_that_only_ask_need_no_snapshot() {
+    let program = "\
+import ctypes, mmap, os
+memory, libc = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE), ctypes.CDLL(None)
+start = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory)))
+for _ in range(100):
+    libc.syscall(237, start, 4096, 1, None, 0, 0), libc.syscall(239, None, None, 0, None, 0)
+    os.getuid(), os.getcwd(), os.sched_get_priority_max(0)";
+    let case = surviving(["python3", "-BS", "-c", program]).env("HOMENODE_LOG", "debug");
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert_eq!(outcome.status.as_shell(), 0, "{said}");
+    assert!(
+        said.contains("exposed: it has ended") && !said.contains("exposed: it called"),
+        "{said}"
+    );
+    assert!(said.matches("waits for a snapshot").count() < 20, "{said}");
+}
+
 #[test]
 fn both_ends_of_a_pipe_are_lost_at_once() {
     let writer = "\

@@ -2,6 +2,7 @@
 
 use libc::{AT_FDCWD, O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC};
 use sys::errno::RESTARTS;
+use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,11 +29,13 @@ pub(super) enum Effect {
 }
 
 /// Calls that ask or wait for something, or that may be made twice, beside those of [`syscalls::Row::only_looks`]. An execve
-/// that succeeds begins another journal.
+/// that succeeds begins another journal. Home makes mbind only to check its arguments.
 const REPEATABLE: &str = "getpid getppid gettid getpgrp getpgid getsid getgroups getresuid getresgid getpriority getrusage \
     times uname sched_getaffinity sched_getparam sched_getscheduler statfs fstatfs clock_gettime getitimer timer_gettime \
     timerfd_gettime capget getsockname getpeername getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr pread64 \
-    poll ppoll select pselect6 clock_nanosleep fadvise64 fsync fdatasync execve rt_sigaction rt_sigprocmask rt_sigpending";
+    poll ppoll select pselect6 clock_nanosleep fadvise64 fsync fdatasync execve rt_sigaction rt_sigprocmask rt_sigpending \
+    getuid geteuid getgid getegid getcwd sched_getattr sched_get_priority_max sched_get_priority_min sched_rr_get_interval \
+    ioprio_get timer_getoverrun kcmp preadv readahead sync sync_file_range syncfs mbind get_mempolicy";
 /// Commands of prctl(2) that only ask.
 const ASKING_PRCTLS: [i32; 11] = {
     use libc::*;
@@ -74,6 +77,14 @@ fn is_among(names: &str, name: &str) -> bool {
 /// Whether call `nr` is among the [`FOLLOWING`].
 pub(super) fn follows_output(nr: u32) -> bool {
     syscalls::row(nr).is_some_and(|row| is_among(FOLLOWING, row.name))
+}
+
+/// Whether a call may reveal which threads a process has: it names `/proc/PID/task`, or something in it.
+pub(super) fn may_list_threads(call: &WireCall<'_>) -> bool {
+    let args = syscalls::row(call.nr).map_or(&[][..], |row| row.args);
+    let paths = (0..args.len()).filter(|index| args[*index] == Arg::Path);
+    let mut names = paths.filter_map(|index| call.path(index)).flatten();
+    names.any(|name| name == "task")
 }
 
 /// Whether call `nr` has had no effect, by its `result`.

@@ -53,7 +53,7 @@ impl Pace {
         failure.is_none_or(|(_, at, retry)| *at + *retry <= now)
     }
 
-    /// Returns for how many bytes at most a snapshot is due, if one is. `held`: since when output waits for it.
+    /// Returns for how many bytes at most a snapshot is due, if one is. `held`: since when output, or the end of a thread, waits for it.
     pub(super) fn due(&self, now: Instant, is_urgent: bool, held: Option<Instant>) -> Option<u64> {
         let (age, pause) = (self.age(now), self.last.1);
         let held = held.map_or(Duration::ZERO, |since| now - since);

@@ -26,6 +26,9 @@ impl Server<'_> {
         number: u64,
     ) -> (RankedGuard<'t, Slot>, Result<Option<Pending>, i64>) {
         let deputy = &thread.deputy;
+        if request.may_wait {
+            deputy.recovery.await_ending(deputy.pid, request.call);
+        }
         loop {
             let mut slot = thread.own_slot();
             if thread.is_over.load(SeqCst) {
