@@ -1,0 +1,502 @@
+//! Finding jobs, and asking them.
+//!
+//! The socket has an abstract name with the home proxy's pid, so that it leaves nothing behind; the
+//! tracer of any process of the job leads to it, and the kernel's list of sockets to all jobs there
+//! are. Each side asks the kernel for the other's user: whoever may kill the job's processes may
+//! see and move them. A job with a pid namespace of its own is reached by a [`relay`].
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use nix::sys::socket::{UnixAddr, UnixCredentials, getsockopt, sockopt::PeerCredentials};
+use nix::unistd::geteuid;
+
+use super::{
+    Description, JOBS_MAX, LINE_BYTES_MAX, Listing, MOVE_TIMEOUT, Migrated, PROCESSES_MAX, Reply,
+    Request, STAYS_MAX, Sharers, shown,
+};
+use crate::api::relay;
+
+/// Longest wait for a job to say whether a process belongs to it.
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Jobs that are asked at once.
+const AT_ONCE: usize = 16;
+
+/// Beginning of a job's abstract socket name; its home proxy's pid follows.
+const NAME: &str = "homenode-job-";
+
+/// Beginning of that name for a job with a pid namespace of its own; the inode of that follows.
+const NAME_IN_NAMESPACE: &str = "homenode-restarted-";
+
+/// Opens the socket of the job of home proxy `proxy`.
+///
+/// # Errors
+/// The address is taken.
+pub fn listen(proxy: i32) -> std::io::Result<UnixListener> {
+    let address = SocketAddr::from_abstract_name(format!("{NAME}{proxy}"))?;
+    UnixListener::bind_addr(&address)
+}
+
+/// Opens the socket of the job that has this process's pid namespace for itself. Its pids are not unique on the machine.
+///
+/// # Errors
+/// The address is taken.
+pub fn listen_in_namespace() -> std::io::Result<UnixListener> {
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name(name_in_namespace("self")?)?)
+}
+
+fn name_in_namespace(process: &str) -> std::io::Result<String> {
+    let namespace = fs::metadata(format!("/proc/{process}/ns/pid"))?;
+    Ok(format!("{NAME_IN_NAMESPACE}{}", namespace.ino()))
+}
+
+/// Home proxies of all jobs on this machine, whosever they are; no more than [`JOBS_MAX`].
+///
+/// # Errors
+/// The kernel's list of sockets cannot be read.
+pub fn all() -> anyhow::Result<Vec<i32>> {
+    let sockets = fs::read("/proc/net/unix").context("look for jobs in /proc/net/unix")?;
+    let mut all = proxies(&String::from_utf8_lossy(&sockets));
+    let own = Client::of_namespace("self").map(|job| job.peer.pid());
+    all.extend(own.ok().filter(|proxy| !all.contains(proxy)));
+    Ok(all)
+}
+
+/// Pids of home proxies that listen, from a list of sockets as in unix(7).
+fn proxies(sockets: &str) -> Vec<i32> {
+    // Flags of a socket that listens.
+    const ACCEPTS: &str = "00010000";
+    let of_line = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let flags = fields.nth(3)?;
+        let name = fields.nth(3)?.strip_prefix('@')?;
+        let pid: i32 = name.strip_prefix(NAME)?.parse().ok()?;
+        (flags == ACCEPTS && pid > 0).then_some(pid)
+    };
+    let mut found: Vec<i32> = sockets.lines().filter_map(of_line).collect();
+    found.sort_unstable();
+    found.dedup();
+    found.truncate(JOBS_MAX);
+    found
+}
+
+/// A connection to a job.
+#[derive(Debug)]
+pub struct Client {
+    stream: UnixStream,
+    peer: UnixCredentials,
+    /// Time at which the client gives up.
+    until: Option<Instant>,
+}
+
+impl Client {
+    /// Finds the job that process `pid` belongs to.
+    ///
+    /// # Errors
+    /// It belongs to none, or to one that is not ours; with what to do.
+    pub fn of_process(pid: i32) -> anyhow::Result<Client> {
+        let status = fs::read(format!("/proc/{pid}/status"))
+            .with_context(|| format!("there is no process {pid}"))?;
+        let status = String::from_utf8_lossy(&status);
+        let tracer = status
+            .lines()
+            .find_map(|line| line.strip_prefix("TracerPid:"));
+        let tracer = tracer.and_then(|tracer| tracer.trim().parse().ok());
+        let none = || format!("process {pid} was not started by mosexec");
+        // A tool that is a guest itself does not see who traces the other guests of its job.
+        let listing = || {
+            let has_it = |job: Client| {
+                Ok(job
+                    .within(FIND_TIMEOUT)
+                    .list()?
+                    .processes
+                    .iter()
+                    .any(|process| process.pid == pid))
+            };
+            let jobs = sys::process::is_guest().then(|| ask_all(has_it))?.ok()?;
+            jobs.into_iter()
+                .find_map(|(proxy, has)| has.ok()?.then_some(proxy))
+        };
+        let tracer = tracer.filter(|tracer| *tracer != 0).or_else(listing);
+        let Some(tracer) = tracer else {
+            return relay::of_mosexec(pid).with_context(none);
+        };
+        let found =
+            Client::of_job(tracer).or_else(|error| relay::above(tracer).map(Some).ok_or(error));
+        let found = found.with_context(none)?;
+        found.with_context(|| {
+            format!(
+                "another process answers in the name of {tracer}, the home proxy of process {pid}"
+            )
+        })
+    }
+
+    /// Connects to the job of home proxy `proxy`; `None` if another process answers in its name.
+    ///
+    /// # Errors
+    /// The job has ended.
+    pub fn of_job(proxy: i32) -> anyhow::Result<Option<Client>> {
+        let is_it = |client: &Client| client.peer.pid() == proxy;
+        let named = Client::at(&format!("{NAME}{proxy}"));
+        if !named.as_ref().is_ok_and(is_it)
+            && let Some(own) = Client::of_namespace("self").ok().filter(is_it)
+        {
+            return Ok(Some(own));
+        }
+        let client = named.with_context(|| format!("ask the job of home proxy {proxy}"))?;
+        Ok(Some(client).filter(is_it))
+    }
+
+    /// Connects to the job that has the pid namespace of `process`, a name in /proc, for itself.
+    pub(in crate::api) fn of_namespace(process: &str) -> anyhow::Result<Client> {
+        let name = name_in_namespace(process)?;
+        let client = Client::at(&name)?;
+        let peer_name = name_in_namespace(&client.peer.pid().to_string());
+        ensure!(
+            peer_name.is_ok_and(|of_peer| of_peer == name),
+            "another process answers in the name of the job"
+        );
+        Ok(client)
+    }
+
+    fn at(name: &str) -> anyhow::Result<Client> {
+        let stream = crate::api::daemon::connect_to(&UnixAddr::new_abstract(name.as_bytes())?)?;
+        let peer = getsockopt(&stream, PeerCredentials).context("see who answers")?;
+        let until = None;
+        Ok(Client {
+            stream,
+            peer,
+            until,
+        })
+    }
+
+    /// As [`of_job`](Self::of_job); `None` also if this user may not see the job.
+    ///
+    /// # Errors
+    /// The job has ended.
+    pub fn of_own_job(proxy: i32) -> anyhow::Result<Option<Client>> {
+        let own = geteuid();
+        let client = Client::of_job(proxy)?;
+        Ok(client.filter(|client| own.is_root() || client.uid() == own.as_raw()))
+    }
+
+    /// User of the job.
+    pub fn uid(&self) -> u32 {
+        self.peer.uid()
+    }
+
+    /// Limits the time for the whole answer.
+    pub fn within(self, limit: Duration) -> Client {
+        let until = Some(Instant::now() + limit);
+        Client { until, ..self }
+    }
+
+    pub(in crate::api) fn ask(mut self, request: &Request) -> anyhow::Result<Reply> {
+        let mut line = serde_json::to_vec(request)?;
+        line.push(b'\n');
+        self.stream.write_all(&line).context("ask the job")?;
+        let mut answer = String::new();
+        let stream = Patient {
+            stream: &self.stream,
+            until: self.until,
+        };
+        BufReader::new(Read::take(stream, LINE_BYTES_MAX))
+            .read_line(&mut answer)
+            .context("hear from the job")?;
+        ensure!(!answer.is_empty(), "the job has ended");
+        let answer: Result<Reply, String> =
+            serde_json::from_str(&answer).context("the job's answer is not understood")?;
+        answer.map_err(|why| anyhow::Error::msg(shown(&why)))
+    }
+
+    /// Moves process `pid`, or with `job` all of its job, and waits for what comes of it.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn migrate(self, pid: i32, job: bool, to: &str) -> anyhow::Result<Migrated> {
+        self.order(pid, job, to, None, Sharers::Together)
+    }
+
+    /// Moves process `pid` to node `to` without the processes that share its memory.
+    ///
+    /// # Errors
+    /// As [`migrate`](Self::migrate).
+    pub fn migrate_alone(self, pid: i32, to: &str) -> anyhow::Result<Migrated> {
+        self.order(pid, false, to, None, Sharers::Apart)
+    }
+
+    fn order(
+        self,
+        pid: i32,
+        job: bool,
+        to: &str,
+        why: Option<String>,
+        sharers: Sharers,
+    ) -> anyhow::Result<Migrated> {
+        let to = to.to_owned();
+        match self.ask(&Request::Migrate {
+            pid,
+            job,
+            to,
+            why,
+            sharers,
+        })? {
+            Reply::Migrated(mut migrated) => {
+                for (_, why) in &mut migrated.stayed {
+                    *why = shown(why);
+                }
+                Ok(migrated)
+            }
+            _ => anyhow::bail!("unexpected reply from the job"),
+        }
+    }
+
+    /// Writes a checkpoint of process `pid` to `file`, a whole path. `kill`: the saved processes do not resume,
+    /// and are killed right after the answer.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn checkpoint(self, pid: i32, file: &str, kill: bool) -> anyhow::Result<()> {
+        let file = file.to_owned();
+        match self.ask(&Request::Checkpoint { pid, file, kill })? {
+            Reply::Saved => Ok(()),
+            _ => anyhow::bail!("unexpected reply from the job"),
+        }
+    }
+
+    /// Has a job of the node with the key `home` close its lanes to these nodes.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn revoke(self, home: &str, nodes: &[String]) -> anyhow::Result<()> {
+        let (home, nodes) = (home.to_owned(), nodes.to_vec());
+        self.ask(&Request::Revoke { home, nodes }).map(drop)
+    }
+
+    /// Asks for the job's processes.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn list(self) -> anyhow::Result<Listing> {
+        match self.ask(&Request::List)? {
+            Reply::Listed(mut listing) => {
+                listing.processes.truncate(PROCESSES_MAX);
+                Ok(listing)
+            }
+            _ => anyhow::bail!("unexpected reply from the job"),
+        }
+    }
+
+    /// Asks what process `pid` has done so far.
+    ///
+    /// # Errors
+    /// The process is none of the job's, or the job has ended meanwhile.
+    pub fn describe(self, pid: i32) -> anyhow::Result<Description> {
+        match self.ask(&Request::Describe { pid })? {
+            Reply::Described(mut description) => {
+                description.stays.truncate(STAYS_MAX);
+                Ok(description)
+            }
+            _ => anyhow::bail!("unexpected reply from the job"),
+        }
+    }
+}
+
+/// Moves process `pid` of the job of home proxy `proxy`, for a reason that the job may tell its user.
+///
+/// # Errors
+/// The job refuses, or has ended.
+pub fn migrate_because(proxy: i32, pid: i32, to: &str, why: &str) -> anyhow::Result<Migrated> {
+    let ask = |why, sharers| {
+        let client = Client::of_job(proxy)?.context("its job has ended")?;
+        client
+            .within(MOVE_TIMEOUT)
+            .order(pid, false, to, why, sharers)
+    };
+    match ask(Some(why.to_owned()), Sharers::Trial) {
+        // A job that an earlier release has started, before an upgrade, takes neither.
+        Err(error) if error.to_string().contains("unknown field") => ask(None, Sharers::Together),
+        migrated => migrated,
+    }
+}
+
+/// Asks all jobs on this node that belong to this user, for root all users', and returns each
+/// answer with the home proxy's pid. Several jobs are asked at once; those that have ended are left
+/// out.
+///
+/// # Errors
+/// The jobs cannot be found.
+pub fn ask_all<T: Send>(
+    ask: impl Fn(Client) -> anyhow::Result<T> + Sync,
+) -> anyhow::Result<Vec<(i32, anyhow::Result<T>)>> {
+    let one = |proxy: i32| {
+        let answer = Client::of_own_job(proxy).ok().flatten().map(&ask)?;
+        let has_ended = answer.is_err() && !matches!(Client::of_job(proxy), Ok(Some(_)));
+        (!has_ended).then_some((proxy, answer))
+    };
+    let mut answers = Vec::new();
+    for some in all()?.chunks(AT_ONCE) {
+        thread::scope(|scope| {
+            let start = |proxy: &i32| {
+                let proxy = *proxy;
+                let started = thread::Builder::new().spawn_scoped(scope, move || one(proxy));
+                (proxy, started)
+            };
+            // All are asked before one is waited for.
+            let started: Vec<_> = some.iter().map(start).collect();
+            for (proxy, started) in started {
+                let not_asked = || Some((proxy, Err(anyhow::anyhow!("it was not asked"))));
+                let answer = started.map_or_else(
+                    |_| not_asked(),
+                    |asked| asked.join().unwrap_or_else(|_| not_asked()),
+                );
+                answers.extend(answer);
+            }
+        });
+    }
+    Ok(answers)
+}
+
+/// Moves all processes of the jobs of [`ask_all`]. What has not moved is in the answer.
+///
+/// # Errors
+/// The jobs cannot be found.
+pub fn migrate_all(to: &str) -> anyhow::Result<Migrated> {
+    let mut all = Migrated::default();
+    // A job knows itself which processes it has.
+    let any = 0;
+    for (proxy, answer) in ask_all(|job| job.within(MOVE_TIMEOUT).migrate(any, true, to))? {
+        match answer {
+            Ok(one) => {
+                all.moved.extend(one.moved);
+                all.stayed.extend(one.stayed);
+            }
+            Err(error) => all
+                .stayed
+                .push((proxy, format!("{error:#} (the home proxy of its job)"))),
+        }
+    }
+    Ok(all)
+}
+
+/// Reads until a moment, if there is one.
+struct Patient<'a> {
+    stream: &'a UnixStream,
+    until: Option<Instant>,
+}
+
+impl Read for Patient<'_> {
+    fn read(&mut self, bytes: &mut [u8]) -> std::io::Result<usize> {
+        if let Some(until) = self.until {
+            let left = until.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(std::io::ErrorKind::TimedOut.into());
+            }
+            self.stream.set_read_timeout(Some(left))?;
+        }
+        self.stream.read(bytes)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+mod tests {
+    use std::sync::Mutex;
+
+    use serde::Deserialize;
+    use sys::thread::lock;
+
+    use super::*;
+
+    /// A job that sends a byte now and then.
+    #[test]
+    fn a_client_that_sends_byte_by_byte_times_out() {
+        let (stream, mut other) = UnixStream::pair().unwrap();
+        std::thread::spawn(move || {
+            while other.write_all(b" ").is_ok() {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        });
+        let client = Client {
+            peer: getsockopt(&stream, PeerCredentials).unwrap(),
+            stream,
+            until: None,
+        };
+        let error = client.within(Duration::from_millis(200)).list();
+        let error = format!("{:#}", error.unwrap_err());
+        assert!(error.contains("hear from the job"), "{error}");
+    }
+
+    /// Held by the test that answers as the job of this process.
+    static AS_JOB: Mutex<()> = Mutex::new(());
+
+    /// Requests as the first release reads them.
+    #[derive(Debug, PartialEq, Deserialize)]
+    #[serde(rename_all = "snake_case", deny_unknown_fields)]
+    enum FirstRequest {
+        Migrate { pid: i32, job: bool, to: String },
+    }
+
+    #[test]
+    fn a_job_of_the_first_release_moves_without_a_reason() {
+        let _held = lock(&AS_JOB);
+        let own = std::process::id() as i32;
+        let listener = listen(own).unwrap();
+        let job = std::thread::spawn(move || {
+            loop {
+                let (mut stream, _) = listener.accept().unwrap();
+                let mut line = String::new();
+                BufReader::new(&stream).read_line(&mut line).unwrap();
+                let request = serde_json::from_str::<FirstRequest>(&line);
+                let answer: Result<Reply, String> = match &request {
+                    Ok(_) => Ok(Reply::Migrated(Migrated::default())),
+                    Err(error) => Err(format!("the request is not understood: {error}")),
+                };
+                writeln!(stream, "{}", serde_json::to_string(&answer).unwrap()).unwrap();
+                if let Ok(request) = request {
+                    return request;
+                }
+            }
+        });
+        migrate_because(own, 7, "home", "node a drains").unwrap();
+        let expected = FirstRequest::Migrate {
+            pid: 7,
+            job: false,
+            to: "home".to_owned(),
+        };
+        assert_eq!(job.join().unwrap(), expected);
+    }
+
+    #[test]
+    fn a_job_is_found_by_its_number() {
+        let _held = lock(&AS_JOB);
+        let own = std::process::id() as i32;
+        let listener = listen(own).unwrap();
+        let client = Client::of_job(own).unwrap().unwrap();
+        assert!(all().unwrap().contains(&own));
+        drop(client);
+        let error = Client::of_process(own).unwrap_err().to_string();
+        assert!(error.contains("was not started by mosexec"), "{error}");
+        drop(listener);
+        assert!(Client::of_job(own).is_err());
+    }
+
+    #[test]
+    fn jobs_are_found_among_sockets() {
+        let sockets = "Num       RefCount Protocol Flags    Type St Inode Path\n\
+                       0: 00000002 00000000 00010000 0001 01 17 @homenode-job-42\n\
+                       0: 00000003 00000000 00000000 0001 03 18 @homenode-job-42\n\
+                       0: 00000002 00000000 00010000 0001 01 19 @homenode-job-7\n\
+                       0: 00000002 00000000 00010000 0001 01 20 @homenode-job--7\n\
+                       0: 00000002 00000000 00010000 0001 01 21 @homenode-job-x\n\
+                       0: 00000002 00000000 00010000 0001 01 22 /homenode-job-9\n\
+                       0: 00000002 00000000 00010000 0001 01 23\n";
+        assert_eq!(proxies(sockets), [7, 42]);
+    }
+}
