@@ -33,7 +33,7 @@ fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
     let machines = [
         ("KERNELS", "6.1 6.12 6.1"),
         ("CPUS", "max max max"),
-        ("PACKAGES", "python3"),
+        ("PACKAGES", "python3 make tcc libc6-dev"),
         ("PATIENCE", "900"),
     ];
     run_scenario(&["losses"], &[], &machines);
