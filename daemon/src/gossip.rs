@@ -398,12 +398,12 @@ impl Gossip {
         }
         for news in effects.news {
             match news {
-                News::Up(peer) => self.tell(peer.node, "is there"),
+                News::Up(peer) => self.tell(peer.node, "is up"),
                 News::Down(peer) => {
                     self.board.forget(peer.node);
                     self.tell(peer.node, "no longer answers");
                 }
-                News::Again { now, .. } => self.tell(now.node, "is there again"),
+                News::Again { now, .. } => self.tell(now.node, "is up again"),
                 News::Renamed(_) => {}
             }
         }

@@ -193,7 +193,7 @@ pub(crate) fn start(
             receiver.limit_silence()?;
             Ok(receiver)
         }
-        Answer::Refused(why) => bail!("node {name} takes no guests of this job: {why}"),
+        Answer::Refused(why) => bail!("{why}"),
         _ => bail!("unexpected reply from node {name}"),
     }
 }

@@ -105,7 +105,7 @@ fn launch(
     let mut runtimes = lock(&daemon.runtimes);
     ensure!(
         !daemon.is_closed(),
-        "this node is being drained and takes no guests"
+        "it is drained (`mosctl undrain` there ends that)"
     );
     ensure!(
         runtimes.len() < guests.jobs_max as usize,

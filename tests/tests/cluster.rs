@@ -10,7 +10,7 @@ fn nodes_join_and_know_each_other() {
     let said = cluster.node(3).mosctl(&["status"]).ok();
     assert!(said.contains("3 of 3 nodes are up"), "{said}");
     let events = cluster.node(1).mosctl(&["events"]).ok();
-    for expected in ["node n2 has joined, invited here", "node n3 is there"] {
+    for expected in ["node n2 has joined, invited here", "node n3 is up"] {
         assert!(events.contains(expected), "{events}");
     }
     let json = cluster.node(2).mosctl(&["nodes", "--json"]).ok();
@@ -168,7 +168,7 @@ fn a_node_that_drains_takes_no_guests() {
     let said = home.run("mosexec", &["--on", "n2", "--", "true"]);
     assert_eq!(said.status, 125);
     assert!(
-        said.stderr.contains("this node is being drained"),
+        said.stderr.contains("cannot take guests: it is drained"),
         "{said:?}"
     );
     let _ = cluster.node(2).mosctl(&["undrain"]).ok();
@@ -277,8 +277,9 @@ fn jobs_go_by_themselves_where_they_are_done_sooner() {
     let home = cluster.node(1);
     assert_eq!(home.places(&jobs)[3], "-", "--home");
     let expected = [" sh[", "] moved n1 → n2: ", " [figures: needs "];
-    await_text(|| home.mosctl(&["events"]).ok(), &expected);
+    await_text(|| home.mosctl(&["events", "--why"]).ok(), &expected);
     let events = home.mosctl(&["events"]).ok();
+    assert!(!events.contains("[figures"), "{events}");
     let causes = ["n2: n1 is overloaded (", "n2: it finishes sooner there"];
     assert!(
         causes.iter().any(|cause| events.contains(cause)),

@@ -75,6 +75,9 @@ pub(crate) enum Verb {
         /// Show only the last N
         #[arg(short = 'n', long, value_name = "N")]
         lines: Option<usize>,
+        /// Add the figures behind each move
+        #[arg(long)]
+        why: bool,
     },
     /// Check kernel, configuration and network, and suggest fixes
     ///

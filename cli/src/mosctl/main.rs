@@ -66,7 +66,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
         Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cache { clear } => show::cache(cli, &config, *clear),
-        Verb::Events { follow, lines } => show::events(cli, &config, *follow, *lines),
+        Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Doctor => doctor::run(cli, &config),
         Verb::Web => show::web(client(cli, &config)?),
         Verb::Drain { wait: false, .. } => tell(Request::Drain { closed: true }),

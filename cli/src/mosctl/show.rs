@@ -4,8 +4,10 @@ use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 use anyhow::bail;
+use cli::table::aligned;
 use daemon::config::Config;
-use node::api::daemon::{Client, Event, Reply, Request, Status};
+use node::api::daemon::{Client, Event, Node, Reply, Request, Status};
+use node::api::reason;
 
 use crate::args::Cli;
 use crate::{client, print_json};
@@ -31,27 +33,24 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<(
         return print_json(&all);
     }
     let mut out = std::io::stdout().lock();
-    let width = all
-        .iter()
-        .map(|cached| cached.home.len())
-        .fold(4, usize::max);
-    if !all.is_empty() {
-        writeln!(
-            out,
-            "{:width$} {:>6} {:>7} {:>8}",
-            "HOME", "USER", "FILES", "MIB"
-        )?;
-    }
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    for cached in &all {
-        writeln!(
-            out,
-            "{:width$} {:>6} {:>7} {:>8.1}",
-            cached.home,
-            cached.user,
-            cached.files,
-            mib(cached.bytes)
-        )?;
+    let rows = all.iter().map(|cached| {
+        let (user, files) = (cached.user.to_string(), cached.files.to_string());
+        vec![
+            cached.home.clone(),
+            user,
+            files,
+            format!("{:.1}", mib(cached.bytes)),
+        ]
+    });
+    if !all.is_empty() {
+        let titles = [
+            ("HOME", false),
+            ("USER", true),
+            ("FILES", true),
+            ("MIB", true),
+        ];
+        write!(out, "{}", aligned(&titles, rows))?;
     }
     let used = mib(all.iter().map(|cached| cached.bytes).sum());
     Ok(writeln!(
@@ -61,12 +60,13 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<(
     )?)
 }
 
-/// Shows the last `lines` events, or all that are known; with `follow` also those to come.
+/// Shows the last `lines` events, or all that are known; with `follow` also those to come, with `why` the figures of moves.
 pub(crate) fn events(
     cli: &Cli,
     config: &Config,
     follow: bool,
     lines: Option<usize>,
+    why: bool,
 ) -> anyhow::Result<()> {
     let ask = || match client(cli, config)?.ask(&Request::Events)? {
         Reply::Events(events) => Ok(events),
@@ -80,7 +80,7 @@ pub(crate) fn events(
     let mut shown = 0;
     loop {
         for event in &events {
-            match print_event(cli, event) {
+            match print_event(cli, event, why) {
                 // The reader has seen enough.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
                 printed => printed?,
@@ -99,11 +99,15 @@ pub(crate) fn events(
     }
 }
 
-fn print_event(cli: &Cli, event: &Event) -> std::io::Result<()> {
+fn print_event(cli: &Cli, event: &Event, why: bool) -> std::io::Result<()> {
     let mut output = std::io::stdout().lock();
+    let what = match why {
+        true => &event.what,
+        false => reason::split(&event.what).0,
+    };
     match cli.json {
         true => writeln!(output, "{}", serde_json::to_string(event)?)?,
-        false => writeln!(output, "{}  {}", ago(event.at), event.what)?,
+        false => writeln!(output, "{}  {what}", ago(event.at))?,
     }
     output.flush()
 }
@@ -113,28 +117,12 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
     if cli.json {
         return print_json(&status.nodes);
     }
-    println!(
-        "{:<20} {:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>7} {:>11} {:>6}",
-        "NODE",
-        "ADDRESS",
-        "STATE",
-        "CORES",
-        "SPEED",
-        "LOAD",
-        "MEM",
-        "FREE",
-        "RTT",
-        "MBIT/S",
-        "GUESTS"
-    );
-    for node in &status.nodes {
-        let address = node.address;
-        let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+    let row = |node: &Node| {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        println!(
-            "{:<20} {address:<22} {:<8} {:>5} {:>6} {:>6} {:>9} {:>9} {:>7} {:>11} {:>6}",
-            node.name,
-            node.state(),
+        vec![
+            node.name.clone(),
+            or_dash(node.address.map(|address| address.to_string())),
+            node.state().to_owned(),
             or_dash(node.load.map(|load| load.cores.to_string())),
             or_dash(node.load.map(|load| format!("{:.2}", load.speed))),
             or_dash(node.load.map(|load| format!("{:.2}", load.runnable))),
@@ -143,8 +131,14 @@ pub(crate) fn nodes(cli: &Cli, status: &Status) -> anyhow::Result<()> {
             node.link.round_trip_text(),
             node.link.throughput_text(),
             or_dash(node.load.map(|load| load.guests.to_string())),
-        );
-    }
+        ]
+    };
+    let texts = ["NODE", "ADDRESS", "STATE"].map(|title| (title, false));
+    let numbers = [
+        "CORES", "SPEED", "LOAD", "MEM", "FREE", "RTT", "MBIT/S", "GUESTS",
+    ];
+    let titles = [&texts[..], &numbers.map(|title| (title, true))].concat();
+    print!("{}", aligned(&titles, status.nodes.iter().map(row)));
     for node in &status.nodes {
         if node.host_only {
             eprintln!("{} is host-only", node.name);
