@@ -37,12 +37,12 @@ pub(crate) fn is_self_contained(image: &Image, digests: &Digests) -> bool {
     };
     image.later.is_empty()
         && image.before.is_empty()
-        && image.shared.iter().all(|number| *number < FIRST_AT_HOME)
+        && image.paged_objects().next().is_none()
         && image.files.iter().all(is_there)
 }
 
 impl Guest {
-    /// Returns its image as if it had been captured at home, and its timers.
+    /// Returns its image as if it had been captured at home, but for the numbers of shared objects; and its timers.
     ///
     /// # Errors
     /// The state that a restart could not restore, in words.
@@ -64,7 +64,7 @@ impl Guest {
             !leader.deputy.write_errors.has_any(),
             "one of its writes has failed, and it has not learned that yet"
         );
-        for number in &mut image.shared {
+        for number in image.shared.iter_mut().filter(|of| **of < FIRST_AT_HOME) {
             let next = FIRST_NUMBER + numbers.0.len() as u64;
             let key = (leader.deputy.host.number, *number);
             *number = *numbers.0.entry(key).or_insert(next);

@@ -6,6 +6,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use image::checkpoint::file::Writer;
@@ -15,6 +16,7 @@ use nix::unistd::{Whence, lseek};
 
 use super::home_state::leads_to;
 use super::{as_path, link_to, shown};
+use crate::files::mapping_source::other_name;
 
 /// Longest input that is known by its content, and longest temporary file that is saved.
 const SMALL_BYTES_MAX: u64 = 64 << 20;
@@ -45,6 +47,8 @@ pub(super) struct RegularFiles {
     /// Each file, opened with O_PATH, and its uses.
     all: Vec<(File, Vec<Use>)>,
     by_inode: HashMap<(u64, u64), u32>,
+    /// By index, those that guests have mapped. Opening them would break home's own lease.
+    held: HashMap<u32, Arc<File>>,
 }
 
 fn open_path(path: &Path) -> io::Result<File> {
@@ -70,6 +74,16 @@ impl RegularFiles {
         Ok(index)
     }
 
+    /// Adds a `file` that home shares with guests. Returns its index.
+    pub(super) fn add_shared(&mut self, file: Arc<File>) -> io::Result<u32> {
+        let link = link_to(&file);
+        let (name, inode) = (fs::read_link(&link)?, file.metadata()?.ino());
+        let renamed = name.to_str().and_then(|name| other_name(name, inode));
+        let index = self.add(&renamed.unwrap_or(link), Use::Map)?;
+        self.held.insert(index, file);
+        Ok(index)
+    }
+
     /// Describes the files, and copies those that a restart may have to make. Adds those that are cut back then
     /// to `outputs`.
     pub(super) fn save(
@@ -77,17 +91,20 @@ impl RegularFiles {
         writer: &mut Writer<&File>,
         outputs: &mut Vec<File>,
     ) -> anyhow::Result<Vec<RegularFile>> {
-        let save = |(file, uses): (File, Vec<Use>)| {
+        let save = |(index, (file, uses)): (u32, (File, Vec<Use>))| {
             let path = fs::read_link(link_to(&file))?.into_os_string().into_vec();
             let name = shown(&path);
-            let content = File::open(link_to(&file));
+            let content = match self.held.get(&index) {
+                Some(held) => held.try_clone(),
+                None => File::open(link_to(&file)),
+            };
             let saved = describe(path, &file.metadata()?, &uses, &content, writer).context(name)?;
             if matches!(saved.role, Role::Output | Role::Stream) {
                 outputs.extend(content);
             }
             Ok(saved)
         };
-        self.all.into_iter().map(save).collect()
+        (0..).zip(self.all).map(save).collect()
     }
 }
 

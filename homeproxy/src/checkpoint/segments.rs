@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use image::checkpoint::file::Writer;
@@ -59,11 +60,17 @@ fn written(
     Ok(())
 }
 
-/// Describes segment `id`, and appends its content.
-pub(super) fn save(id: i32, writer: &mut Writer<&File>) -> anyhow::Result<Segment> {
+/// Describes segment `id`, and appends its content. One that home shares with guests is `held`: to attach it again would
+/// bring them home.
+pub(super) fn save(
+    id: i32,
+    held: Option<Arc<Attached>>,
+    writer: &mut Writer<&File>,
+) -> anyhow::Result<Segment> {
     let name = || format!("read System V segment {id}");
     let found = listed(id).with_context(name)?;
-    let (segment, mut content) = (Attached::new(id, true).with_context(name)?, Vec::new());
+    let segment = held.map_or_else(|| Attached::new(id, true).map(Arc::new), Ok);
+    let (segment, mut content) = (segment.with_context(name)?, Vec::new());
     written(&segment, |offset, piece| {
         content.push((offset, writer.append(piece)?));
         Ok(())

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use image::Image;
@@ -18,7 +19,9 @@ use image::process_state::memory_policy::{self, Place};
 use image::process_state::protection_keys::Keys;
 use image::process_state::shared_memory::{self, Group};
 use image::process_state::vdso::Vdso;
-use image::schema::{FIRST_AT_HOME, segment_number, segment_of};
+use image::schema::{FIRST_AT_HOME, READ_ONLY, segment_number, segment_of};
+use paging::shared_objects::Contents;
+use sys::segments::Attached;
 
 use super::descriptors::OpenFiles;
 use super::guests::{Guest, Numbers};
@@ -61,6 +64,8 @@ struct Taking<'a> {
     /// Devices of that memory, by its inodes, which images use as its numbers.
     devices: HashMap<u64, (u32, u32)>,
     numbers: Numbers,
+    /// Segments that guests have attached, by id.
+    attached: HashMap<i32, Arc<Attached>>,
 }
 
 /// Writes a checkpoint of `members` into the file of `spool`, which has the pages of guests. Returns the files that they write.
@@ -86,6 +91,7 @@ pub(crate) fn take(
         shared: Group::default(),
         devices: HashMap::new(),
         numbers: Numbers::default(),
+        attached: HashMap::new(),
     };
     let mut processes = Vec::new();
     for (pid, stat) in &order {
@@ -99,6 +105,7 @@ pub(crate) fn take(
         open,
         zombies,
         credentials,
+        mut attached,
         ..
     } = taking;
     for (pid, name) in &open.referred {
@@ -116,7 +123,9 @@ pub(crate) fn take(
     let files = open.files.save(&mut writer, &mut outputs)?;
     let shared = processes.iter().flat_map(|process| &process.image.shared);
     let ids = BTreeSet::from_iter(shared.copied().filter_map(segment_of));
-    let segments = ids.into_iter().map(|id| segments::save(id, &mut writer));
+    let segments = ids
+        .into_iter()
+        .map(|id| segments::save(id, attached.remove(&id), &mut writer));
     let segments = segments.collect::<anyhow::Result<_>>()?;
     for process in &mut processes {
         process.pages = match &members.stopped[&process.kin.pid] {
@@ -221,7 +230,10 @@ impl Taking<'_> {
         let stopped = &self.members.stopped;
         let (mut image, timers) = match &stopped[&pid] {
             Stopped::Guest(guest) => {
-                guest.complete(|pid| stopped.contains_key(&pid), &mut self.numbers)?
+                let is_saved = |pid| stopped.contains_key(&pid);
+                let (mut image, timers) = guest.complete(is_saved, &mut self.numbers)?;
+                self.add_objects(guest, &mut image)?;
+                (image, timers)
             }
             Stopped::AtHome(threads) => {
                 // Timers before signals: otherwise one that expires in between would be in neither.
@@ -233,6 +245,27 @@ impl Taking<'_> {
         image.sums.clear();
         image.group = vec![pid];
         Ok((image, timers))
+    }
+
+    /// Adds the files and segments that `guest` shares, and gives them their numbers in its `image`. Its host has brought
+    /// them up to date.
+    fn add_objects(&mut self, guest: &Guest, image: &mut Image) -> anyhow::Result<()> {
+        let host = &guest.threads[0].deputy.host;
+        for number in image.shared.iter_mut().filter(|of| **of >= FIRST_AT_HOME) {
+            let contents = self.job.mapped.shared.contents(host, *number);
+            let saved = match contents.context("its host names shared memory that home lacks")? {
+                Contents::File(file) => {
+                    FIRST_AT_HOME | u64::from(self.open.files.add_shared(file)?)
+                }
+                Contents::Segment(segment) => {
+                    let id = segment.id();
+                    self.attached.insert(id, segment);
+                    segment_number(id, 0)
+                }
+            };
+            *number = saved | *number & READ_ONLY;
+        }
+        Ok(())
     }
 
     fn capture(&mut self, pid: i32, threads: &[StoppedThread]) -> Result<Image, image::ImageError> {

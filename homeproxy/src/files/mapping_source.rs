@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use image::capture::maps::{self, Line};
 use image::process_state::{mapped_files, shared_memory};
@@ -46,7 +46,8 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
             .map(Source::File)
             .ok_or_else(|| "another file has its name now".to_owned());
     }
-    if let Some(file) = other_name(line).filter(is_it) {
+    let renamed = other_name(&line.name, line.inode).and_then(|path| mapped_files::open(path).ok());
+    if let Some(file) = renamed.filter(is_it) {
         return Ok(Source::File(file));
     }
     let mut processes = along.iter().copied().chain([pid]);
@@ -78,13 +79,12 @@ pub(crate) fn shares_with_strangers(pid: i32) -> bool {
     })
 }
 
-/// Opens the mapped file by another name in the same directory: sem_open(3) makes a semaphore under
-/// a name that it removes at once.
-fn other_name(line: &Line) -> Option<File> {
-    let former = Path::new(line.name.strip_suffix(NAMELESS)?);
+/// Finds another name in the same directory for a file whose name, as `shown` in /proc, is deleted: sem_open(3) makes a
+/// semaphore under a name that it removes at once.
+pub(crate) fn other_name(shown: &str, inode: u64) -> Option<PathBuf> {
+    let former = Path::new(shown.strip_suffix(NAMELESS)?);
     let mut entries = fs::read_dir(former.parent()?).ok()?.flatten();
-    let found = entries.find(|entry| entry.ino() == line.inode)?;
-    mapped_files::open(found.path()).ok()
+    Some(entries.find(|entry| entry.ino() == inode)?.path())
 }
 
 /// Opens the mapped file again if process `pid` has it open.

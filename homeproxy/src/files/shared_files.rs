@@ -39,7 +39,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use image::process_state::shared_memory;
-use image::schema::READ_ONLY;
+use image::schema::{READ_ONLY, is_paged};
 use nix::sys::inotify::Inotify;
 use paging::shared_objects::{COPY_BYTES_MAX, Contents};
 use protocol::messages::shared_objects::FromHost;
@@ -168,13 +168,18 @@ impl SharedFiles {
         self.is_used() && lock(&self.state).find(meta).is_some()
     }
 
-    /// Whether guest `pid` may have any object mapped.
-    pub(crate) fn is_mapped_by(&self, pid: i32) -> bool {
+    /// Whether guest `pid` may have a paged object mapped.
+    pub(crate) fn is_paged_for(&self, pid: i32) -> bool {
         let state = lock(&self.state);
-        state
-            .objects
-            .values()
-            .any(|object| object.by.contains(&pid))
+        let mut paged = state.objects.iter().filter(|(of, _)| is_paged(**of));
+        paged.any(|(_, object)| object.by.contains(&pid))
+    }
+
+    /// Returns the contents of an object of `host`, by its number in an image. To open them again would end its sharing.
+    pub(crate) fn contents(&self, host: &Arc<Host>, number: u64) -> Option<Contents> {
+        let state = lock(&self.state);
+        let object = state.objects.get(&(number & !READ_ONLY));
+        Some(object.filter(|of| of.is_at(host))?.copy.contents().clone())
     }
 
     /// Whether any file has ever been shared.

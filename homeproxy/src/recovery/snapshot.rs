@@ -188,6 +188,21 @@ impl Stored {
         self.store.read(at, into)
     }
 
+    /// Passes the contents of its pages to `take` piece by piece, each with its offset among them.
+    pub(crate) fn each_piece(&self, mut take: impl FnMut(u64, &[u8])) -> io::Result<()> {
+        const PIECE_BYTES: u64 = 1 << 20;
+        let (mut buffer, mut done) = (vec![0; PIECE_BYTES as usize], 0);
+        for run in &self.image.pages {
+            for at in (run.start..run.end()).step_by(PIECE_BYTES as usize) {
+                let piece = &mut buffer[..PIECE_BYTES.min(run.end() - at) as usize];
+                self.read(at, piece)?;
+                take(done, piece);
+                done += piece.len() as u64;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns it as a host would send it home: an image with all pages, and their contents.
     pub(crate) fn load(&self) -> io::Result<(Image, Vec<u8>)> {
         let mut pages = Vec::new();

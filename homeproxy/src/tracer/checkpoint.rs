@@ -137,6 +137,13 @@ impl Tracer {
         stopping.is_some_and(|stopping| matches!(stopping.goal, Goal::Save))
     }
 
+    /// Returns the spool of the checkpoint that is waiting for process `pid` to stop, if there is one.
+    pub(super) fn spool_for(&self, pid: i32) -> Option<Arc<Spool>> {
+        let saving = self.saving.as_ref().filter(|saving| saving.is_stopping)?;
+        let is_wanted = self.members(saving.first).contains(&pid) && !self.has_to_come(saving, pid);
+        is_wanted.then(|| Arc::clone(&saving.spool))
+    }
+
     /// Takes the next step of the checkpoint, if there is one.
     pub(super) fn continue_saving(&mut self) {
         let is_due = |saving: &mut Saving| saving.is_stopping || saving.next <= Instant::now();
@@ -202,7 +209,8 @@ impl Tracer {
             (saving.most_held, saving.since) = (count, Instant::now());
         }
         let is_held = |pid: i32| {
-            self.is_guest_held(pid) || self.is_held_for_checkpoint(pid) && self.is_stopped(pid)
+            self.is_guest_held(pid) && self.has_caught_up(pid)
+                || self.is_held_for_checkpoint(pid) && self.is_stopped(pid)
         };
         if let Some(pid) = pids.iter().copied().find(|pid| !is_held(*pid)) {
             let why = self.obstacle_to_stop(pid);
@@ -271,12 +279,9 @@ impl Tracer {
         }
     }
 
-    /// Returns whether guest `pid` has to be captured at home. Under `--survive` its journal holds output and descriptors,
-    /// which the checkpoint would lack.
+    /// Returns whether guest `pid` has to be captured at home.
     fn has_to_come(&self, saving: &Saving, pid: i32) -> bool {
-        self.job.setup.survive
-            || saving.come_home.contains(&pid)
-            || self.job.mapped.shared.is_mapped_by(pid)
+        saving.come_home.contains(&pid) || self.job.mapped.shared.is_paged_for(pid)
     }
 
     /// Returns why process `pid`, which runs at home, is not to be stopped now.

@@ -1,5 +1,7 @@
 //! Guests that stay on their hosts for a checkpoint. As for a snapshot they are recalled, and home refuses their
 //! images in the end. Their pages go straight into the [file](crate::checkpoint::spool).
+//!
+//! Under `--survive` they come from a snapshot instead: that releases the output and the descriptors that home holds.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,10 +13,14 @@ use super::{Result, Tracer};
 use crate::checkpoint::guests::{Guest, is_self_contained};
 use crate::checkpoint::spool::Spool;
 use crate::inbox::Returned;
+use crate::recovery::snapshot::Snapshot;
 
 impl Tracer {
     /// Has the host of guest `pid` stop it, and send its pages into `spool`; unless it is recalled already.
     pub(super) fn recall_for_checkpoint(&mut self, pid: i32, spool: &Arc<Spool>) -> Result<()> {
+        if self.job.setup.survive {
+            return self.begin_snapshot(pid, u64::MAX);
+        }
         let deputy = self.job.deputies.deputy(pid);
         let Some(deputy) = deputy.filter(|_| self.processes.recall(pid).is_none()) else {
             return Ok(());
@@ -33,6 +39,39 @@ impl Tracer {
         let recall = self.processes.recall(returned.pid);
         recall.is_some_and(|recall| recall.intake.is_some())
             || returned.pages.len() as u64 != returned.image.page_bytes()
+    }
+
+    /// Copies the snapshots that a group has just had into `spool`, and holds it as if its host had sent whole images.
+    pub(super) fn hold_snapshots(
+        &mut self,
+        mut all: Vec<Returned>,
+        spool: &Arc<Spool>,
+    ) -> Result<()> {
+        for returned in &mut all {
+            let intake = spool.intake();
+            let copy = |snapshot: &Snapshot| {
+                intake.reserve(snapshot.image().page_bytes());
+                snapshot
+                    .stored()?
+                    .each_piece(|at, piece| intake.write(at, piece))
+                    .ok()?;
+                Some(snapshot.image().clone())
+            };
+            if let Some(image) = returned.deputy.recovery.with_snapshot(copy).flatten()
+                && let Some(recall) = self.processes.recall_mut(returned.pid)
+            {
+                (returned.image, returned.pages) = (image, Vec::new());
+                recall.intake = Some(intake);
+            }
+        }
+        self.hold_for_checkpoint(all)
+    }
+
+    /// Whether home has written the output of held guest `pid`, and has ended the threads that its image lacks.
+    pub(super) fn has_caught_up(&self, pid: i32) -> bool {
+        let recall = self.processes.recall(pid);
+        let returned = recall.and_then(|recall| recall.returned.as_ref());
+        returned.is_some_and(|of| !of.deputy.recovery.is_writing() && !self.has_other_threads(of))
     }
 
     /// Keeps a group stopped until the checkpoint is over, if that can use all of its images.
@@ -79,7 +118,7 @@ impl Tracer {
             Some((&recall.returned.as_ref()?.image, pages))
         });
         let (image, pages) = held.ok_or("it is in transit")?;
-        // The image is untrusted input. Under --survive the deputy may have more threads.
+        // The image is untrusted input.
         let own = |tid: i32| {
             self.tracees
                 .get(&tid)

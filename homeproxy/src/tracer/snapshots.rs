@@ -133,6 +133,15 @@ impl Tracer {
             let images = Vec::from_iter(all.iter().map(|returned| (returned.pid, &returned.image)));
             self.job.mapped.shared.commit(&images);
         }
+        let spool = all.iter().find_map(|returned| self.spool_for(returned.pid));
+        if let Some(spool) = spool.filter(|_| began.is_some()) {
+            if is_stored {
+                all.iter().for_each(|of| self.release_unneeded(&of.deputy));
+                return self.hold_snapshots(all, &spool).map(|()| Vec::new());
+            }
+            let come_home = self.saving.iter_mut().map(|saving| &mut saving.come_home);
+            come_home.for_each(|pids| pids.extend(all.iter().map(|of| of.pid)));
+        }
         if let Some(began) = began {
             for (returned, began) in all.into_iter().zip(began) {
                 let (deputy, bytes) = (Arc::clone(&returned.deputy), returned.pages.len());

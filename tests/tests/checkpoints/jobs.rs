@@ -129,6 +129,74 @@ END
     );
 }
 
+/// The fault makes any migration home fail. The last writes are in shared memory and, under `--survive`, held.
+#[test]
+fn guests_with_shared_files_or_snapshots_stay_on_their_host() {
+    passes(
+        r#"
+        cat > shared.py <<'END'
+import ctypes, mmap, os, threading, time
+libc = ctypes.CDLL(None)
+libc.shmat.restype = libc.sem_open.restype = ctypes.c_void_p
+segment, name = libc.shmget(0, 8, 0o600), os.environ['SEMAPHORE'].encode()
+attached = (ctypes.c_char * 8).from_address(libc.shmat(segment, None, 0))
+libc.shmctl(segment, 0, None)
+semaphore = ctypes.c_void_p(libc.sem_open(name, os.O_CREAT, 0o600, 0))
+with open('mapped', 'w+b') as file:
+    file.truncate(8)
+    mapped = mmap.mmap(file.fileno(), 8)
+thread = threading.Thread(target=os.mkdir, args=['made'])
+thread.start(), thread.join()
+print('ready', flush=True)
+os.rmdir('made')
+counters, own, value = [memoryview(of).cast('B').cast('Q') for of in (attached, mapped)], 0, ctypes.c_int()
+large = b'x' * (40 << 20)
+print('held', flush=True)
+open('counts', 'w').close()
+while not os.path.exists('over'):
+    own += 1
+    for counter in counters: counter[0] += 1
+    libc.sem_post(semaphore)
+    time.sleep(0.001)
+libc.sem_getvalue(semaphore, ctypes.byref(value))
+print(own == counters[0][0] == counters[1][0] == value.value, libc.sem_unlink(name), large.count(b'x') >> 20)
+END
+        export SEMAPHORE=/homenode-test-$$
+        for options in --lock --survive; do
+            rm -f out over counts
+            start env HOMENODE_FAULT=restore mosexec $options --embedded 2 --on 2 -- python3 shared.py
+            await '[ -e counts ]'
+            migrate $job checkpoint saved
+            migrate $job checkpoint saved
+            touch over
+            wait $job
+            [ "$(echo $(cat out))" = "ready held True 0 40" ]
+            await '! kill -0 -- -$job 2> /dev/null'
+            mosexec --restart saved >> out
+            [ "$(echo $(cat out))" = "ready held True 0 40" ]
+        done"#,
+    );
+}
+
+#[test]
+fn a_job_with_snapshots_outlives_a_host_that_is_lost_during_a_checkpoint() {
+    passes(
+        r#"
+        for fault in {stopped,amid-image,sent,answered}:1; do
+            rm -f out over
+            start env HOMENODE_FAULT=$fault mosexec --survive --embedded 2 --on 2 -- \
+                sh -c 'echo ready; : > runs; until [ -e over ]; do :; done; echo end' 2> lost
+            await '[ -e runs ]'
+            migrate $job checkpoint saved
+            touch over
+            wait $job
+            mosexec --restart saved >> out
+            [ "$(echo $(cat out))" = "ready end" ]
+            rm runs
+        done"#,
+    );
+}
+
 #[test]
 fn a_guest_whose_library_is_deleted_comes_home_for_it() {
     passes(
