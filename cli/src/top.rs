@@ -363,23 +363,23 @@ fn await_event() -> anyhow::Result<bool> {
     match poll(&mut terminal, PollTimeout::from(PATIENCE_MS)) {
         // EINTR: its size has changed.
         Ok(_) | Err(Errno::EINTR) => {}
-        Err(error) => return Err(error).context("hear from the terminal"),
+        Err(error) => return Err(error).context("read from the terminal"),
     }
     // Check it here: crossterm reads the end of a terminal again and again.
     let is_gone = terminal[0]
         .revents()
         .is_some_and(|found| found.intersects(PollFlags::POLLHUP | PollFlags::POLLERR));
     ensure!(!is_gone, "the terminal is gone");
-    event::poll(Duration::ZERO).context("hear from the terminal")
+    event::poll(Duration::ZERO).context("read from the terminal")
 }
 
 /// Takes what the user has typed and clicked so far, and has it carried out.
 fn hear(state: &mut State, threads: &Threads) -> anyhow::Result<Option<Action>> {
     for _ in 0..EVENTS_MAX {
-        if !event::poll(Duration::ZERO).context("hear from the terminal")? {
+        if !event::poll(Duration::ZERO).context("read from the terminal")? {
             break;
         }
-        let action = match event::read().context("hear from the terminal")? {
+        let action = match event::read().context("read from the terminal")? {
             Event::Key(key) => state.key(key),
             Event::Mouse(mouse) => state.mouse(mouse),
             // The size has changed.

@@ -111,7 +111,7 @@ fn admit(
     drop(members);
     if former.is_some() {
         daemon.event(&format!(
-            "another node {} has come with the shared secret: the former one no longer answers",
+            "another node {} has joined with the shared secret: the former one no longer answers",
             join.name
         ));
     }

@@ -106,7 +106,7 @@ fn all_jobs_move() {
     assert!(to_three.status.success(), "{to_three:?}");
     shows(pid, "host,migr", "3 >3");
     let brought = tool("mosctl", &["bring"]);
-    let said = "processes that have come home: 1\n";
+    let said = "processes migrated home: 1\n";
     assert_eq!(stdout(&brought), said, "{brought:?}");
     shows(pid, "host,migr", "1 -");
     end(running, pid);

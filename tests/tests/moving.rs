@@ -259,7 +259,11 @@ fn a_process_whose_pages_do_not_come_ends() {
         &["home", "2"],
         "its memory cannot be fetched from home",
     );
-    starves("pages-home", &["home"], "its memory has not come home");
+    starves(
+        "pages-home",
+        &["home"],
+        "its memory has not arrived at home",
+    );
 }
 
 /// Where this fault is, the last of these moves is the end of the process, with this word.

@@ -114,7 +114,7 @@ fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow:
 fn bring() -> anyhow::Result<()> {
     let migrated = node::api::job::migrate_all("home")?;
     migrated.check("mosctl")?;
-    println!("processes that have come home: {}", migrated.moved.len());
+    println!("processes migrated home: {}", migrated.moved.len());
     Ok(())
 }
 

@@ -81,7 +81,7 @@ pub(crate) fn launch(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Re
     let answers = || -> anyhow::Result<Status> { Client::at(&config.socket)?.status() };
     while answers().is_err() {
         if let Some(child) = &mut child
-            && let Some(status) = child.try_wait().context("look after mosd")?
+            && let Some(status) = child.try_wait().context("supervise mosd")?
         {
             bail!("mosd has ended ({status}): {}", last_line(&log));
         }

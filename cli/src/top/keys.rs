@@ -178,7 +178,7 @@ pub(super) const BINDINGS: &[Binding] = &[
     binding(&[Char('M')], Command::SortBy("rss"), "", ""),
     binding(&[Char('T')], Command::SortBy("time"), "", ""),
     binding(&[Char('N')], Command::SortBy("pid"), "", ""),
-    binding(&[Char('I')], Command::Invert, "I", "turn the order round"),
+    binding(&[Char('I')], Command::Invert, "I", "reverse the order"),
     binding(
         &[Char('F')],
         Command::Follow,
@@ -221,7 +221,7 @@ pub(super) const BINDINGS: &[Binding] = &[
         &[Char('Z')],
         Command::Pause,
         "Z",
-        "hold the picture, or let it go on",
+        "pause or resume the display",
     ),
     binding(
         &[F(2), Char('S')],

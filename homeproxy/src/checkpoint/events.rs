@@ -17,7 +17,7 @@ use super::duplicate;
 const INTERRUPT_LATENCY: Duration = Duration::from_millis(1);
 
 fn number(info: &str, name: &str, radix: u32) -> anyhow::Result<u64> {
-    let text = status_field(info, name).with_context(|| format!("Linux does not tell {name}"))?;
+    let text = status_field(info, name).with_context(|| format!("Linux does not report {name}"))?;
     Ok(u64::from_str_radix(text, radix)?)
 }
 
@@ -25,7 +25,7 @@ pub(super) fn counter(found: &Found) -> anyhow::Result<Target> {
     let semaphore = status_field(&found.info, "eventfd-semaphore:");
     ensure!(
         semaphore.is_some(),
-        "Linux tells only since 6.5 whether it is a semaphore"
+        "Linux reports only since 6.5 whether it is a semaphore"
     );
     Ok(Target::Counter {
         count: number(&found.info, "eventfd-count:", 16)?,

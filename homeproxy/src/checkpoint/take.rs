@@ -309,7 +309,7 @@ impl Taking<'_> {
         };
         let mut image = capture::running(threads, &mut surroundings)?;
         capture::leave_sequences(&image)
-            .map_err(image::ImageError::step("let go of a thread", pid))?;
+            .map_err(image::ImageError::step("release a thread", pid))?;
         memory_policy::capture(pid, &mut image, Place::Home)?;
         image.keys = Keys::of(pid)?;
         Ok(image)

@@ -92,7 +92,7 @@ fn exchange(
         bytes.extend_from_slice(&frame.payload[..frame.payload.len().min(PART_BYTES)]);
     }
     if bytes.len() > wanted {
-        return Err(LaneError::Refused("an answer that goes on after its end"));
+        return Err(LaneError::Refused("an answer with trailing bytes"));
     }
     Ok((answer, bytes))
 }

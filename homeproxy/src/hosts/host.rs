@@ -139,7 +139,7 @@ impl Host {
         } else {
             nodes.lanes()
         };
-        let listener = listen::connections((address, 0).into()).context("listen for lanes")?;
+        let listener = listen::connections((address, 0).into()).context("listen for hosts")?;
         let id = to_hex(&random_bytes().context("make the id of a host")?);
         let taker = match nodes {
             Nodes::Named { .. } if !is_near => {
@@ -176,7 +176,7 @@ impl Host {
 
     /// Returns the address for its lanes.
     pub(crate) fn address(&self) -> anyhow::Result<SocketAddr> {
-        self.listener.local_addr().context("address for lanes")
+        self.listener.local_addr().context("address for hosts")
     }
 
     /// Takes its control lane: from now on it takes guests. Returns `false` if it had one before,

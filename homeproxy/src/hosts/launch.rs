@@ -132,7 +132,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
     sys::thread::spawn("accept-lanes", SMALL_STACK_BYTES, move || {
         accept(&accepting, &of, LANES_MAX)
     })
-    .context("take its lanes")?;
+    .context("accept its connections")?;
     if host.taker.is_some() {
         let (accepting, of) = (Arc::clone(job), Arc::clone(host));
         sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {

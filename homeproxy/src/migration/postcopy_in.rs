@@ -215,7 +215,7 @@ fn bring(offer: &Arc<Offer>, filler: &Arc<Mutex<Filler>>) -> Result<(), PagesErr
 fn kill_all(arrival: &Arrival, why: String) -> Result<(), String> {
     let pids = lock(&arrival.pids);
     for pid in pids.iter() {
-        let text = format!("process {pid} ends: its memory has not come home: {why}");
+        let text = format!("process {pid} ends: its memory has not arrived at home: {why}");
         user_message::write(*pid, &text);
         // ESRCH: it has ended.
         let _ = ptrace::kill(*pid, libc::SIGKILL);

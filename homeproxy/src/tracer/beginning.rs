@@ -18,7 +18,7 @@ use crate::inbox::Destination;
 
 /// Reason for the statistics why such a program is at home.
 pub(super) const BEGINS: &str =
-    "it begins at home, since its node has better processors, and then goes there";
+    "it starts at home, since its node has other CPU features, and then migrates there";
 /// Time that a program without a dynamic loader is given to begin.
 const UNSEEN: Duration = Duration::from_millis(100);
 

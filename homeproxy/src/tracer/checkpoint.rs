@@ -306,7 +306,7 @@ impl Tracer {
     fn recall_guests(&mut self, saving: &mut Saving, pids: &[i32]) {
         while let Ok((pid, outcome)) = saving.outcomes.try_recv() {
             if let Err(why) = outcome {
-                saving.refusal = Some((pid, format!("it has to come home for that: {why}")));
+                saving.refusal = Some((pid, format!("it has to migrate home for that: {why}")));
             }
         }
         for pid in pids.iter().copied() {

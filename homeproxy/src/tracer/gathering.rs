@@ -27,7 +27,7 @@ impl Tracer {
     /// pages are here.
     pub(super) fn has_gathered_pages(&mut self, image: &Image) -> bool {
         let why = format!(
-            "it shares memory with process {}, which has come home",
+            "it shares memory with process {}, which has migrated home",
             image.pid
         );
         for pid in self.job.mapped.shared.close_for(image, &why) {

@@ -97,7 +97,7 @@ impl Tracer {
             Some(Goal::Leave(..) | Goal::Precopy(_)) => {
                 // The process that is stopped first decides.
                 let why = format!(
-                    "it goes to node {} with others, whose memory it shares",
+                    "it migrates to node {} with others, whose memory it shares",
                     to.name
                 );
                 self.moved(pid, &Err(why));

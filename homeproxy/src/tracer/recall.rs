@@ -32,7 +32,7 @@ impl Tracer {
             recall.leave_instead(&reason, binds, None);
             recall.can_wait = false;
             if recall.to.take().is_some() {
-                let diverted = format!("it has to come home: {reason}");
+                let diverted = format!("it has to migrate home: {reason}");
                 (recall.reason, recall.binds) = (reason, binds);
                 self.moved(pid, &Err(diverted));
             } else if binds && !recall.binds {

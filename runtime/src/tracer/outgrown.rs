@@ -32,7 +32,7 @@ impl Tracer {
         let pid = thread.process.pid;
         if lock(&thread.process.said).insert(what.clone()) {
             let text = format!(
-                "process {pid} calls {what}, and cannot come home since {why}: answered EAGAIN (run it with --home)"
+                "process {pid} calls {what}, and cannot migrate home since {why}: answered EAGAIN (run it with --home)"
             );
             self.supervisor.home.tell(&ToHome::Say { pid, text });
         }

@@ -209,7 +209,7 @@ impl Tracer {
             },
         };
         protocol::fault_injection::point("capture")
-            .map_err(ImageError::step("look into the threads", process.pid))?;
+            .map_err(ImageError::step("inspect the threads", process.pid))?;
         let mut image = capture::running(&stopped, &mut surroundings)?;
         vdso::as_at_home(&mut image);
         if !self.supervisor.guard_pages.here {

@@ -77,7 +77,7 @@ fn a_process_on_its_way_home_from_a_host_that_is_switched_off_ends_with_a_messag
     let [job] = jobs;
     let said = Said::at_end_of(job);
     assert_eq!(said.status, KILLED, "{said:?}");
-    let says = ["node n2 is lost", "its memory has not come home"];
+    let says = ["node n2 is lost", "its memory has not arrived at home"];
     assert!(
         says.iter().any(|text| said.stderr.contains(text)),
         "{said:?}"

@@ -474,7 +474,9 @@ impl Client {
     pub fn tell(mut self, request: &Request) -> anyhow::Result<()> {
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
-        self.0.write_all(&line).context("tell the node daemon")
+        self.0
+            .write_all(&line)
+            .context("send a request to the node daemon")
     }
 
     /// Asks one question.

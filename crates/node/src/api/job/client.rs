@@ -208,7 +208,7 @@ impl Client {
         };
         BufReader::new(Read::take(stream, LINE_BYTES_MAX))
             .read_line(&mut answer)
-            .context("hear from the job")?;
+            .context("read the job's reply")?;
         ensure!(!answer.is_empty(), "the job has ended");
         let answer: Result<Reply, String> =
             serde_json::from_str(&answer).context("the job's answer is not understood")?;
@@ -430,7 +430,7 @@ mod tests {
         };
         let error = client.within(Duration::from_millis(200)).list();
         let error = format!("{:#}", error.unwrap_err());
-        assert!(error.contains("hear from the job"), "{error}");
+        assert!(error.contains("read the job's reply"), "{error}");
     }
 
     /// Held by the test that answers as the job of this process.
