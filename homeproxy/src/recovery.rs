@@ -546,6 +546,12 @@ impl Recovery {
         self.changed.notify_all();
     }
 
+    /// Whether the process could continue from its snapshot, or is about to.
+    pub(crate) fn may_continue(&self) -> bool {
+        let state = lock(&self.state);
+        state.is_frozen || state.journal.is_some()
+    }
+
     pub(crate) fn is_frozen(&self) -> bool {
         lock(&self.state).is_frozen
     }

@@ -74,7 +74,7 @@ fn crashes(times: impl Iterator<Item = u32>) {
                 Outlived::default().run_chains("6", &fault, Way::Wandering, &["--survive"]);
             // A host that has had only that one guest is not missed.
             assert!(
-                losses > 0 || time > 2 || moment == "exited",
+                losses > 0 || time > 2 || ["unused", "exited"].contains(&moment),
                 "{fault} has not come"
             );
         }
@@ -113,7 +113,7 @@ fn campaign_of_faulty_moves() {
     let moments = Vec::from_iter(
         CRASHES
             .into_iter()
-            .filter(|moment| !["result", "exited"].contains(moment)),
+            .filter(|moment| !["result", "unused", "exited"].contains(moment)),
     );
     until_lost(count("FAULTS").unwrap_or(500), |outlived| {
         let (moment, round) = (
@@ -415,6 +415,23 @@ libc.shmctl(segment, 0, None)";
         std::thread::sleep(std::time::Duration::from_millis(50));
         ticks.replace(ticks.get() + 1)
     });
+}
+
+/// The host is lost after the mapping has ended with its process, but before it has reported that end.
+#[test]
+fn a_shared_file_stays_as_long_as_a_snapshot_maps_it() {
+    let program = "\
+import mmap, os
+file = open('full', 'r+b')
+memory = mmap.mmap(file.fileno(), 8)
+os.mkdir('once')
+memory[0] += 1
+os._exit(memory[0])";
+    let case = surviving(["python3", "-BS", "-c", program]).around(WITH_FULL);
+    let outcome = Running::start(&case.env("HOMENODE_FAULT", "unused:1"), Way::Elsewhere).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert!(said.contains("from its snapshot"), "{said}");
+    assert_eq!(outcome.status.as_shell(), i32::from(b'1'), "{said}");
 }
 
 /// The snapshot of the mkdir has the thread, and so much written memory puts off the next one.

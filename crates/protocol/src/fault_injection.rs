@@ -85,7 +85,7 @@ pub const POINTS: &[&str] = &[
 ];
 
 /// Moments at which a host can be lost.
-pub const CRASHES: [&str; 8] = [
+pub const CRASHES: [&str; 9] = [
     // It has received an image, but made no body.
     "fetched",
     // A body is about to run.
@@ -100,6 +100,8 @@ pub const CRASHES: [&str; 8] = [
     "sent",
     // Home has answered that.
     "answered",
+    // It has reported that no guest maps a shared file any more.
+    "unused",
     // It has reported the end of a process.
     "exited",
 ];

@@ -224,7 +224,7 @@ impl SharedFiles {
 
     /// Handles a message of `host`, in the order in which they were sent.
     pub(crate) fn hear(&self, host: &Arc<Host>, number: u64, news: &FromHost) {
-        let may_close = !matches!(news, FromHost::Unused { .. }) || self.may_close(host, number);
+        let may_close = matches!(news, FromHost::Unused { .. }) && self.may_close(host, number);
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
         let mut report = None;
@@ -249,10 +249,11 @@ impl SharedFiles {
                 }
             }
             (FromHost::Current, Some(object)) => object.open_up(),
-            (FromHost::Unused { heard }, Some(object))
-                if may_close && *heard >= object.shared_at =>
-            {
-                state.remove(number);
+            (FromHost::Unused { heard }, Some(object)) => {
+                object.unused_at = Some(*heard);
+                if object.is_unused() && (may_close || object.by.is_empty()) {
+                    state.remove(number);
+                }
             }
             _ => {}
         }
@@ -277,13 +278,14 @@ impl SharedFiles {
         }
     }
 
-    /// Exposes the guests whose snapshots may need an object that they have unmapped. Returns `false` if they are being recovered.
+    /// Whether no snapshot needs an object that guests have unmapped. Otherwise it is closed with their next one.
     fn may_close(&self, host: &Arc<Host>, number: u64) -> bool {
         let state = lock(&self.state);
         let object = state.objects.get(&number).filter(|o| o.is_at(host));
         let users = object.map(|object| object.by.clone()).unwrap_or_default();
         drop(state);
-        !self.survives || self.expose(users, "it has unmapped a shared file")
+        let mut deputies = users.iter().filter_map(|pid| self.deputies.deputy(*pid));
+        !self.survives || !deputies.any(|deputy| deputy.recovery.may_continue())
     }
 
     /// Returns the file of an object of `host`, to be mapped at home as its number in an image says. A
@@ -337,7 +339,8 @@ impl SharedFiles {
                     wake_sleepers(object.copy.contents());
                 }
                 // Others at home can count who has a segment attached.
-                let ends = is_stale || object.copy.file().is_none() || object.paged().is_some();
+                let is_segment = object.copy.file().is_none();
+                let ends = is_stale || is_segment || object.is_unused() || object.paged().is_some();
                 detached.extend(ends.then_some(*number));
             }
         }

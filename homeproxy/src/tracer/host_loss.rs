@@ -8,6 +8,7 @@ use protocol::messages::control::ToHost;
 use sys::ptrace;
 
 use super::Tracer;
+use super::migrate_in::take_slots;
 use super::recover::Progress;
 use crate::deputy::Deputy;
 use crate::hosts::Host;
@@ -138,7 +139,13 @@ impl Tracer {
             // Its deputy ends with its status, and needs no host for that.
             return None;
         }
+        // Before the check: the first call of its body may be under way.
+        deputy.recovery.freeze();
         if self.has_not_begun(pid) && self.covered_group(&deputy).is_err() {
+            let threads = self.job.deputies.threads_of(&deputy);
+            if take_slots(&threads).is_none() && Instant::now() < loss.deadline {
+                return Some(BUSY_INTERVAL);
+            }
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");
             }

@@ -494,8 +494,7 @@ impl Tracer {
                     Memory::Sent(Pages::Bytes(&read), &none_came)
                 }
             };
-            let slots = take_slots(&threads);
-            let slots = slots.ok_or_else(|| ImageError::Refused(IN_A_CALL.to_owned()))?;
+            let slots = await_slots(&threads)?;
             let (stops, userfault) = self.restore(image, (memory, &shared), &threads, slots)?;
             let offer = threads.first().and_then(|t| t.deputy.kept.offer());
             let arrival = self.begin_postcopy_in(pid, image, userfault, offer);
@@ -658,6 +657,20 @@ pub(super) fn returning<'a>(
 pub(super) fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuard<'_, Slot>>> {
     let taken = threads.iter().map(|thread| thread.slot.try_lock());
     taken.collect()
+}
+
+/// As [`take_slots`], for a process that is lost otherwise. A lane may hold one for a moment, without a call of the body.
+fn await_slots(
+    threads: &[Arc<DeputyThread>],
+) -> std::result::Result<Vec<RankedGuard<'_, Slot>>, ImageError> {
+    let since = Instant::now();
+    while since.elapsed() < LET_GO_MAX {
+        match take_slots(threads) {
+            Some(slots) => return Ok(slots),
+            None => thread::sleep(LET_GO_LOOK),
+        }
+    }
+    Err(ImageError::Refused(IN_A_CALL.to_owned()))
 }
 
 /// Returns the end of a thread that was reported during another operation, and is not reported

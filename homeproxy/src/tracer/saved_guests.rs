@@ -9,6 +9,7 @@ use std::time::Instant;
 use protocol::messages::control::SNAPSHOT;
 use sys::thread::lock;
 
+use super::migrate_in::take_slots;
 use super::{Result, Tracer};
 use crate::checkpoint::guests::{Guest, is_self_contained};
 use crate::checkpoint::spool::Spool;
@@ -67,11 +68,15 @@ impl Tracer {
         self.hold_for_checkpoint(all)
     }
 
-    /// Whether home has written the output of held guest `pid`, and has ended the threads that its image lacks.
+    /// Whether home has written the output of held guest `pid`, has ended the threads that its image lacks, and makes no call for it.
     pub(super) fn has_caught_up(&self, pid: i32) -> bool {
         let recall = self.processes.recall(pid);
         let returned = recall.and_then(|recall| recall.returned.as_ref());
-        returned.is_some_and(|of| !of.deputy.recovery.is_writing() && !self.has_other_threads(of))
+        returned.is_some_and(|of| {
+            !of.deputy.recovery.is_writing()
+                && !self.has_other_threads(of)
+                && take_slots(&self.job.deputies.threads_of(&of.deputy)).is_some()
+        })
     }
 
     /// Keeps a group stopped until the checkpoint is over, if that can use all of its images.

@@ -268,6 +268,7 @@ impl SharedObjects {
         for (number, heard) in unused {
             state.send(home, number, FromHost::Unused { heard });
         }
+        protocol::fault_injection::crash_point("unused");
         true
     }
 

@@ -45,6 +45,8 @@ pub(super) struct Object {
     pub(super) rollback: Rollback,
     /// Number of the last message by which a guest was allowed to map it.
     pub(super) shared_at: u64,
+    /// How many messages its host had received when it last found it unmapped.
+    pub(super) unused_at: Option<u64>,
     pub(super) reach: Reach,
     /// A descriptor was closed or a name removed since the last check who can reach it.
     pub(super) is_to_settle: bool,
@@ -286,6 +288,7 @@ impl Object {
             by: BTreeSet::new(),
             rollback: Rollback::default(),
             shared_at: 0,
+            unused_at: None,
             reach: Reach::Open,
             is_to_settle: false,
             is_held_at_times: false,
@@ -302,6 +305,11 @@ impl Object {
     pub(super) fn add_user(&mut self, pid: i32) {
         self.by.insert(pid);
         self.rollback.writers.insert(pid);
+    }
+
+    /// Whether its host has found it unmapped, and no guest has been allowed to map it since.
+    pub(super) fn is_unused(&self) -> bool {
+        self.unused_at >= Some(self.shared_at)
     }
 
     /// The host that has a copy of it; `None`: it is paged.

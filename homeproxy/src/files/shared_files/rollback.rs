@@ -113,10 +113,14 @@ impl SharedFiles {
                 others.extend(object.by.iter().filter(|pid| !group.contains(pid)));
             }
         }
-        self.expose(
-            others,
-            "a process that shared its memory has a newer snapshot",
-        );
+        for other in others
+            .into_iter()
+            .filter_map(|pid| self.deputies.deputy(pid))
+        {
+            other
+                .recovery
+                .expose("a process that shared its memory has a newer snapshot");
+        }
         for (pid, image) in images {
             let maps = |number| image.shared.iter().any(|own| own & !READ_ONLY == number);
             self.release(*pid, |number| !maps(number));
@@ -128,12 +132,6 @@ impl SharedFiles {
                 object.rollback.writers.clone_from(&object.by);
             }
         }
-    }
-
-    /// Exposes the guests among `pids`. Returns `false` if it is too late for one: it is being recovered.
-    pub(super) fn expose(&self, pids: BTreeSet<i32>, why: &str) -> bool {
-        let deputies = pids.into_iter().filter_map(|pid| self.deputies.deputy(pid));
-        deputies.filter(|of| !of.recovery.expose(why)).count() == 0
     }
 
     /// Whether no other processes than `group` have had its objects mapped since its snapshots.
