@@ -127,7 +127,9 @@ impl Tracer {
             }
             ToHome::Running { pid, .. } if self.leads_at(pid, host) => {
                 // If it has to leave already, those who wait for its migration wait for that.
-                if self.processes.recall(pid).is_none() {
+                // A snapshot may have begun, after the first call of its body.
+                let recall = self.processes.recall(pid);
+                if recall.is_none_or(|recall| recall.snapshot.is_some()) {
                     self.moved(pid, &Ok(()));
                     self.release_signals(pid);
                     self.has_arrived(pid);
