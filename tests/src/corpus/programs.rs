@@ -226,7 +226,7 @@ E
     same(
         "tmux",
         &["tmux"],
-        r#"export TERM=xterm; t="tmux -S $PWD/s -f /dev/null"; $t new-session -d -x 80 -y 24 'sh'; $t send-keys 'echo in-$((6*7)); stty size' Enter; for i in $(seq 50); do $t capture-pane -p | grep -q '^in-42' && break; sleep 0.1; done; sleep 0.3; $t capture-pane -p | grep -E '^(in-|[0-9]+ [0-9]+$)'
+        r#"export TERM=xterm; t="tmux -S $PWD/s -f /dev/null"; $t new-session -d -x 80 -y 24 'PS1= sh'; $t send-keys 'echo in-$((6*7)); stty size' Enter; for i in $(seq 50); do $t capture-pane -p | grep -q '^in-42' && break; sleep 0.1; done; sleep 0.3; $t capture-pane -p | grep -E '^(in-|[0-9]+ [0-9]+$)'
             $t split-window -d 'sleep 30'; $t list-panes -F '#{pane_width}x#{pane_height}'; $t new-window -d 'echo w > out; sleep 30'; $t list-windows -F '#I'; for i in $(seq 50); do [ -s out ] && break; sleep 0.1; done; cat out; $t kill-server; sleep 0.3; $t ls 2>&1 | grep -c 'no server\|error'"#,
     ),
     same(
