@@ -149,10 +149,11 @@ fn a_node_whose_address_changes_stays_a_member() {
     let _ = cluster.node(2).mosctl(&join(&made)).ok();
     let address = std::net::Ipv4Addr::new(10, 77, 0, 99);
     cluster.hosts().renumber(2, address);
-    let line = format!("{:<20} {:<22} up", "n2", format!("{address}:7746"));
+    let address = format!("{address}:7746");
+    let has_moved = |line: &str| line.split_whitespace().take(3).eq(["n2", &address, "up"]);
     for number in [1, 2] {
         let node = cluster.node(number);
-        node.await_nodes(|nodes| nodes.contains(&line) && !nodes.contains("silent"));
+        node.await_nodes(|nodes| nodes.lines().any(has_moved) && !nodes.contains("silent"));
     }
 }
 
