@@ -215,14 +215,11 @@ E
         &["less", "setsid"],
         r#"seq 500 | less | tail -1; seq 3 > f; less f | cat; LESSOPEN='|sed s/2/two/ %s' less f | cat; echo $?"#,
     ),
-    Program {
-        gap: "waits with a signalfd for a signal that it blocks: it ends by its time limit",
-        ..same(
-            "script",
-            &["less", "script"],
-            r#"TERM=xterm timeout 20 script -qec 'stty size; tty | sed s/[0-9]*$//; less -FX f; echo done' /dev/null < /dev/null | tr -d '\r'; timeout 20 script -qec 'sh -c "trap \"echo int\" INT; kill -INT \$\$; stty -a | grep -c isig"' /dev/null < /dev/null | tr -d '\r'"#,
-        )
-    },
+    same(
+        "script",
+        &["less", "script"],
+        r#"TERM=xterm timeout 20 script -qec 'stty size; tty | sed s/[0-9]*$//; less -FX f; echo done' /dev/null < /dev/null | tr -d '\r'; timeout 20 script -qec 'sh -c "trap \"echo int\" INT; kill -INT \$\$; stty -a | grep -c isig"' /dev/null < /dev/null | tr -d '\r'"#,
+    ),
     same(
         "tmux",
         &["tmux"],
