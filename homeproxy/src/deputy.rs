@@ -14,6 +14,7 @@ use sys::window::{Slot, Window};
 
 use crate::accounting::call_counts::CallCounts;
 use crate::checkpoint::spool::Intake;
+use crate::delegations::Delegable;
 use crate::delegations::replay::Replay;
 use crate::delegations::write_errors::WriteErrors;
 use crate::hosts::host::Host;
@@ -119,8 +120,10 @@ pub(crate) struct Deputy {
     pub(crate) replay: Replay,
     /// Errors of writes that its host has answered. The next program of the process inherits them.
     pub(crate) write_errors: Arc<WriteErrors>,
-    /// Whether another process had the same descriptor table when it left: then nothing is delegated.
+    /// Whether another process had the same descriptor table when it left.
     pub(crate) shares_descriptors: bool,
+    /// What may be delegated for it. Its children inherit that.
+    pub(crate) delegable: Delegable,
     /// Signals that stay pending at home until the body takes them.
     pub(crate) waiting: Waiting,
     /// Whether it has high descriptors ([`syscalls::descriptors`]), or may soon have some.
@@ -199,6 +202,7 @@ impl Deputy {
             replay: Replay::default(),
             write_errors: Arc::default(),
             shares_descriptors: false,
+            delegable: Delegable::All,
             waiting: Waiting::new(0),
             has_high: false.into(),
             filters: Mutex::default(),

@@ -15,6 +15,7 @@ mod cpu_time;
 mod cut_calls;
 pub(crate) mod debuggers;
 mod deferred_signals;
+mod delegable;
 mod deputy_exit;
 mod detach;
 mod evacuation;

@@ -36,7 +36,7 @@ pub use processes::Process;
 pub use random::Random;
 pub use run::{Outcome, Running, migrate};
 pub use tree::files;
-pub use way::{Way, mosexec};
+pub use way::{Way, can_confine, mosexec};
 
 use std::path::{Path, PathBuf};
 

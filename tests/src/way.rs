@@ -154,3 +154,20 @@ pub(crate) fn target_profile_dir() -> PathBuf {
         dir.to_path_buf()
     }
 }
+
+/// Whether the kernel has what `--confine` needs. If not, the test is reported as not run.
+///
+/// # Panics
+/// If `mosexec` cannot be started.
+#[must_use]
+pub fn can_confine() -> bool {
+    let tried = std::process::Command::new(mosexec())
+        .args(["--confine", "--home", "true"])
+        .output()
+        .expect("mosexec");
+    let lacks = String::from_utf8_lossy(&tried.stderr).contains("cannot enforce it");
+    if lacks {
+        eprintln!("NOT RUN: this kernel lacks the Landlock of Linux 6.12");
+    }
+    !lacks
+}

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
-use homenode_tests::{Case, PATH, Running, Way, check, guest, mosexec};
+use homenode_tests::{Case, PATH, Running, Way, can_confine, check, guest, mosexec};
 use tempfile::TempDir;
 
 const AT_HOME: &[&str] = &["--home"];
@@ -17,20 +17,6 @@ const ELSEWHERE: &[&str] = &["--embedded", "2", "--on", "2"];
 
 /// A working directory, and one beside it with a secret.
 struct Site(TempDir);
-
-fn can_confine() -> bool {
-    let said = Said::of(
-        Command::new(mosexec())
-            .args(["--confine", "--home", "true"])
-            .output()
-            .unwrap(),
-    );
-    let lacks = said.stderr.contains("cannot enforce it");
-    if lacks {
-        eprintln!("NOT RUN: this kernel lacks the Landlock of Linux 6.12");
-    }
-    !lacks
-}
 
 impl Site {
     fn new() -> Option<Site> {

@@ -107,7 +107,13 @@ fn every_guest_program_is_listed() {
     names.retain(|name| !name.starts_with("scale_") && !name.starts_with("checkpoint_"));
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
     names.retain(|name| {
-        name != "interrupted_calls" && name != "outgrown" && name != "survive_chain"
+        ![
+            "interrupted_calls",
+            "moved_state",
+            "outgrown",
+            "survive_chain",
+        ]
+        .contains(&name.as_str())
     });
     assert_eq!(names, listed);
 }

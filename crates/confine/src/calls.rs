@@ -96,6 +96,8 @@ pub(crate) enum Action {
     Ipc,
     /// Refused if it asks for a listener.
     Filter,
+    /// A process enters a Landlock domain of its own.
+    Restrict,
     Refuse(i32),
 }
 
@@ -207,6 +209,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(SYS_bpf, Refuse(EPERM)), row(SYS_perf_event_open, Refuse(EACCES)),
     // Once the home proxy has ended, a listener of the job's own could let all of these pass.
     only(SYS_seccomp, IsNot(1, 0), Action::Filter),
+    row(SYS_landlock_restrict_self, Action::Restrict),
 ];
 
 /// Returns what is done about a call; `None`: it is not notified.

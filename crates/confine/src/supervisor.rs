@@ -11,6 +11,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
@@ -36,6 +37,7 @@ pub struct Supervisor {
     grants: Index,
     job: Confinement,
     has_unix_sockets: bool,
+    has_inner_domain: AtomicBool,
     /// What has been said.
     named: Mutex<HashSet<String>>,
     /// Files of the home proxy that a deputy's thread is about to open, by its id.
@@ -64,9 +66,15 @@ impl Supervisor {
             grants: Index::of(&job.grants),
             job: job.clone(),
             has_unix_sockets: domain::covers_unix_sockets(),
+            has_inner_domain: AtomicBool::new(false),
             named: Mutex::default(),
             loans: Mutex::default(),
         }
+    }
+
+    /// Whether a process of the job may have a Landlock domain of its own, within the job's.
+    pub fn has_inner_domain(&self) -> bool {
+        self.has_inner_domain.load(SeqCst)
     }
 
     /// Lets thread `tid` open `file` for reading by its name in this process's `/proc/PID/fd`, while `open` runs. Landlock
@@ -182,6 +190,10 @@ impl Call<'_> {
                 second as u64 & libc::SECCOMP_FILTER_FLAG_NEW_LISTENER == 0,
                 Errno::EBUSY,
             ),
+            Action::Restrict => {
+                self.of.has_inner_domain.store(true, SeqCst);
+                Ok(Answer::Proceed)
+            }
             Action::Refuse(errno) => Err(io::Error::from_raw_os_error(errno)),
         }
     }

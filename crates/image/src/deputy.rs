@@ -19,7 +19,7 @@ use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, Loan};
 use crate::process_state::pending_signals::{forgotten, queue, take_all};
-use crate::process_state::{cpu_time, cpu_timers, memory_locks, memory_policy};
+use crate::process_state::{cpu_time, cpu_timers, landlock, memory_locks, memory_policy};
 use crate::schema::{
     CpuTime, CpuTimers, Image, Keys, LOWEST_ADDRESS, MemorySettings, PAGE_BYTES, PendingSignal,
     Policy, SignalAction, TASK_END, ThreadSettings,
@@ -71,6 +71,8 @@ pub struct Told {
     of_memory: MemorySettings,
     of_thread: ThreadSettings,
     cpu_timers: CpuTimers,
+    /// Whether it has a Landlock domain that this process lacks.
+    pub is_restricted: bool,
 }
 
 impl Told {
@@ -83,6 +85,7 @@ impl Told {
             of_memory: MemorySettings::ask(thread)?,
             of_thread: ThreadSettings::ask(thread)?,
             cpu_timers: CpuTimers::ask(thread)?,
+            is_restricted: landlock::is_restricted(thread)?,
         })
     }
 
@@ -181,6 +184,8 @@ pub struct Stood {
     pub policies: Vec<(usize, Policy)>,
     /// Protection keys that the program has allocated.
     pub keys: Keys,
+    /// Whether a thread has a Landlock domain that this process lacks.
+    pub is_restricted: bool,
 }
 
 /// Turns a running process, captured as `image`, into a deputy. The tracer has stopped all threads;
@@ -248,12 +253,18 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
         policies = memory_policy::ask_deputy(&mut leader, image)?;
         keys = Keys::ask_deputy(&mut leader)?;
     }
+    let mut is_restricted = false;
+    for (thread, (window, slot)) in image.threads.iter().zip(&mut slots) {
+        let mut maker = Maker::new(thread.tid, windows[*window].address, slot);
+        is_restricted |= maker.ask(|thread| landlock::is_restricted(thread))?;
+    }
     Ok(Stood {
         windows,
         slots,
         pending,
         policies,
         keys,
+        is_restricted,
     })
 }
 

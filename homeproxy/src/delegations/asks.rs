@@ -17,7 +17,7 @@ use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, Op
 
 use super::files::{Length, attrs_of};
 use super::reservations::Credit;
-use super::{snapshot, view};
+use super::{Delegable, snapshot, view};
 use crate::deputy::{Deputy, DeputyThread};
 use crate::files::file_systems::is_local_at;
 use crate::job::Job;
@@ -42,7 +42,7 @@ pub(crate) fn grant(
     result: i64,
 ) -> Granted {
     let deputy = &thread.deputy;
-    if !job.setup.read_ahead || deputy.shares_descriptors {
+    if !job.setup.read_ahead || deputy.delegable == Delegable::Nothing {
         return Granted::default();
     }
     let file = |asked: AskFile| {

@@ -14,6 +14,7 @@ use sys::limits::{self, RLIMIT_NOFILE};
 use syscalls::descriptors::NEARLY_HIGH;
 use vfs::messages::{DelegationId, Descriptors, Need, View};
 
+use super::Delegable;
 use super::files::attrs_at;
 use crate::deputy::DeputyThread;
 use crate::hosts::Host;
@@ -23,7 +24,7 @@ use crate::job::Job;
 const LISTED_MAX: usize = 1024;
 const CHECKED_MAX: usize = 128;
 
-/// Fields of `/proc/PID/status` that decide what a thread may do. Landlock needs the last one.
+/// Fields of `/proc/PID/status` that decide what a thread may do.
 const RIGHTS: [&str; 5] = ["Uid:", "Gid:", "Groups:", "CapEff:", "NoNewPrivs:"];
 
 /// What the result of the lookup of an absolute path depends on.
@@ -56,19 +57,19 @@ pub(super) fn of(job: &Job, thread: &DeputyThread) -> View {
     });
     let is_like_ours =
         |tid: i32| OWN.is_some() && Standpoint::of(Path::new(&format!("/proc/{tid}"))) == *OWN;
-    if !job
-        .deputies
-        .threads_of(&thread.deputy)
-        .iter()
-        .all(|thread| is_like_ours(thread.tid))
+    let threads = job.deputies.threads_of(&thread.deputy);
+    if thread.deputy.delegable != Delegable::All
+        || !threads.iter().all(|thread| is_like_ours(thread.tid))
     {
         return View::default();
     }
+    // After unshare(2) a thread has a working directory of its own.
+    let cwd_of = |tid: i32| fs::read_link(format!("/proc/{tid}/cwd")).ok();
+    let mut others = threads.iter().filter(|other| other.tid != thread.tid);
+    let has_one_cwd = others.all(|other| cwd_of(other.tid) == cwd_of(thread.tid));
     let host = &thread.deputy.host;
     host.may_resolve.store(true, SeqCst);
-    let cwd = job
-        .setup
-        .path_cache
+    let cwd = (job.setup.path_cache && has_one_cwd)
         .then(|| working_directory(job, host, thread.tid))
         .flatten();
     View {

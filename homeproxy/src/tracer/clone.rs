@@ -51,6 +51,7 @@ impl Tracer {
                 }
             }
         }
+        self.note_shared_tables(parent, child);
         if self.early.remove(&child).is_some() {
             self.start_newborn(child)?;
         } else if let Some(tracee) = self.tracees.get_mut(&child) {
@@ -74,6 +75,7 @@ impl Tracer {
                 proc_files: parent.deputy.proc_files.inherit(),
                 waiting: Waiting::new(parent.deputy.waiting.set()),
                 lacks_body: true.into(),
+                delegable: parent.deputy.delegable,
                 ..Deputy::new(child, &parent.deputy.host, pidfd::open(child)?, places)
             })
         };

@@ -193,6 +193,7 @@ impl Tracer {
             signals,
             told,
         } = deputy::deputise(pid, &image, future)?;
+        let delegable = self.delegable(pid, &[], told.is_restricted);
         told.put(&mut image);
         self.job.accounts.executed(&mut image);
         self.job.journal.placed(pid, host.node, pages.len() as u64);
@@ -214,6 +215,7 @@ impl Tracer {
             image: Mutex::new(Some(start)),
             proc_files,
             waiting,
+            delegable,
             calls: calls.into(),
             write_errors: caller
                 .map(|caller| Arc::clone(&caller.deputy.write_errors))

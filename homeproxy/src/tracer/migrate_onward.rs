@@ -50,6 +50,8 @@ impl Tracer {
             Ok(came) => came,
             Err(error) => return self.refuse_for(returned, error),
         };
+        let tids = Vec::from_iter(threads.iter().map(|thread| thread.tid));
+        let is_restricted = returning(threads, &mut slots).is_restricted();
         for thread in threads {
             // Wakes a lane that waits for its slot.
             thread.is_over.store(true, Ordering::SeqCst);
@@ -104,6 +106,7 @@ impl Tracer {
             waiting: Waiting::new(held),
             has_high: shares_descriptors.into(),
             shares_descriptors,
+            delegable: self.delegable(pid, &tids, is_restricted),
             write_errors: Arc::clone(&old.write_errors),
             ..Deputy::new(pid, to, pidfd, places)
         });

@@ -402,6 +402,7 @@ impl Tracer {
             pending,
             policies,
             keys,
+            is_restricted,
         } = deputy::deputise_running(&image)?;
         (image.pending, image.keys) = (pending, keys);
         for (index, policy) in policies {
@@ -426,6 +427,7 @@ impl Tracer {
             waiting: Waiting::new(held),
             has_high: shares_descriptors.into(),
             shares_descriptors,
+            delegable: self.delegable(pid, &tids, is_restricted),
             ..Deputy::new(pid, to, pidfd, places.clone())
         });
         let mut made = HashMap::new();

@@ -150,6 +150,8 @@ pub(super) struct Process {
     pub(super) left: Option<u64>,
     /// How it shares memory with processes on other nodes.
     pub(super) sharing: Sharing,
+    /// Whether another process has, or had, its descriptor table or working directory.
+    pub(super) shares_tables: bool,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
     /// Details of signals that are deferred while it migrates, by signal.
@@ -167,6 +169,7 @@ impl Process {
             left: None,
             movers: Vec::new(),
             sharing: Sharing::default(),
+            shares_tables: false,
             kept_details: HashMap::new(),
             amx: 0,
         }

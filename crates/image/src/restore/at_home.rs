@@ -16,6 +16,7 @@ use crate::deputy::{GEOMETRY, raise_limits};
 use crate::inject::batches::Maker;
 use crate::page_sums;
 use crate::precopy::{self, Came};
+use crate::process_state::landlock;
 use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::own_filters;
@@ -63,6 +64,16 @@ impl Returning<'_> {
             take_all(&mut maker, set, &mut waiting)?;
         }
         Ok(waiting)
+    }
+
+    /// Whether a thread has a Landlock domain that this process lacks. One that has ended counts too.
+    pub fn is_restricted(&mut self) -> bool {
+        self.threads.iter_mut().any(|own| {
+            let mut maker = Maker::new(own.tid, own.place, own.slot);
+            maker
+                .ask(|thread| landlock::is_restricted(thread))
+                .unwrap_or(true)
+        })
     }
 
     fn pid(&self) -> i32 {

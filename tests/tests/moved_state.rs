@@ -1,0 +1,88 @@
+//! A host's cache gives right answers to a process that has arrived with unusual state: `guests/moved_state.c`.
+#![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
+
+use std::fs;
+use std::time::Duration;
+
+use homenode_tests::cluster::wait_for;
+use homenode_tests::{Case, Running, Way, can_confine, guest, migrate};
+
+/// A file is cached when it has not changed for a second.
+const SETTLED: Duration = Duration::from_millis(1100);
+
+fn case(state: &str, then: &str) -> Case {
+    guest("moved_state")
+        .argument(state)
+        .argument(then)
+        .prepare(|work| {
+            fs::create_dir(work.join("dir")).unwrap();
+            fs::write(work.join("file"), "outer").unwrap();
+            fs::write(work.join("dir/file"), "inner").unwrap();
+            std::thread::sleep(SETTLED);
+        })
+}
+
+/// Has the guest acquire its state on node `first`, and check it on node 3.
+fn run(case: &Case, first: &str) {
+    let running = Running::start(case, Way::AmongThree);
+    for (step, node) in [("started", first), ("acquired", "3")] {
+        running.await_output(step);
+        for process in running.processes("moved_state") {
+            let moved = || migrate(&[&process.pid.to_string(), node]).1;
+            // One that has just come home for a call is refused for a while.
+            wait_for(|| moved().contains("it is there already"), moved);
+        }
+        fs::create_dir(running.work().join(step)).unwrap();
+    }
+    let outcome = running.finish();
+    assert_eq!(String::from_utf8_lossy(&outcome.stderr), "");
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert!(outcome.stdout.ends_with(b"OK moved_state\n"));
+}
+
+fn from_home_and_from_a_host(case: &Case) {
+    run(case, "home");
+    run(case, "2");
+}
+
+#[test]
+fn a_working_directory_that_processes_share() {
+    from_home_and_from_a_host(&case("shared_directory", "continues"));
+    run(&case("shared_directory", "executes"), "home");
+}
+
+#[test]
+fn descriptors_that_processes_share() {
+    from_home_and_from_a_host(&case("shared_descriptors", "continues"));
+}
+
+#[test]
+fn a_thread_with_its_own_working_directory() {
+    run(&case("thread_directory", "continues"), "home");
+}
+
+#[test]
+fn a_thread_with_its_own_descriptors() {
+    run(&case("thread_descriptors", "continues"), "home");
+}
+
+#[test]
+fn a_watch_for_opens() {
+    from_home_and_from_a_host(&case("watch", "continues"));
+    run(&case("watch", "executes"), "home");
+}
+
+/// The home proxy has `NoNewPrivs` too, as in many containers: so that does not tell them apart.
+fn sandboxed(then: &str) -> Case {
+    case("landlock", then).around(r#"exec setpriv --no-new-privs "$@""#)
+}
+
+#[test]
+fn a_landlock_domain() {
+    if !can_confine() {
+        return;
+    }
+    from_home_and_from_a_host(&sandboxed("continues"));
+    run(&sandboxed("executes"), "home");
+    run(&sandboxed("continues").option("--confine"), "home");
+}
