@@ -86,3 +86,36 @@ fn a_landlock_domain() {
     run(&sandboxed("executes"), "home");
     run(&sandboxed("continues").option("--confine"), "home");
 }
+
+/// A restart would lose the state.
+fn is_not_saved(case: &Case, why: &str) {
+    for way in [Way::AtHome, Way::Elsewhere] {
+        let running = Running::start(case, way);
+        running.await_output("started");
+        fs::create_dir(running.work().join("started")).unwrap();
+        running.await_output("acquired");
+        let file = running.work().join("saved");
+        let pid = running.pid().to_string();
+        let (status, said) = migrate(&[&pid, "checkpoint", file.to_str().unwrap()]);
+        assert!(status == Some(1) && said.contains(why), "{said}");
+        fs::create_dir(running.work().join("acquired")).unwrap();
+        assert!(running.finish().stdout.ends_with(b"OK moved_state\n"));
+    }
+}
+
+#[test]
+fn no_checkpoint_is_made_of_tables_that_are_not_one_for_each_process() {
+    for state in ["shared_directory", "shared_descriptors"] {
+        is_not_saved(&case(state, "continues"), "with another process");
+    }
+    for state in ["thread_directory", "thread_descriptors"] {
+        is_not_saved(&case(state, "continues"), "its threads differ");
+    }
+}
+
+#[test]
+fn no_checkpoint_is_made_of_a_landlock_domain() {
+    if can_confine() {
+        is_not_saved(&sandboxed("continues"), "a Landlock domain");
+    }
+}

@@ -255,8 +255,7 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
     }
     let mut is_restricted = false;
     for (thread, (window, slot)) in image.threads.iter().zip(&mut slots) {
-        let mut maker = Maker::new(thread.tid, windows[*window].address, slot);
-        is_restricted |= maker.ask(|thread| landlock::is_restricted(thread))?;
+        is_restricted |= landlock::restricts_deputy(thread.tid, windows[*window].address, slot)?;
     }
     Ok(Stood {
         windows,

@@ -88,6 +88,23 @@ pub(crate) fn syscall_instruction(pid: i32, start: u64, end: u64) -> Option<u64>
     Some(start + at as u64)
 }
 
+/// Has the main thread of the stopped process `pid` make the calls of `ask`, and leaves it as it was.
+pub(crate) fn ask_main_thread<T>(
+    pid: i32,
+    doing: &'static str,
+    ask: impl FnOnce(&mut Injector) -> io::Result<T>,
+) -> Result<T, ImageError> {
+    let step = |doing| ImageError::step(doing, pid);
+    let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
+    let mut injector =
+        Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over the main thread"))?;
+    let asked = ask(&mut injector).map_err(injector.step(doing));
+    if !matches!(asked, Err(ImageError::Ended { .. })) {
+        injector.end_keeping_signals(pid)?;
+    }
+    asked
+}
+
 /// A stopped thread that makes calls for the tracer. [`Injector::end`] restores its state.
 #[must_use = "the thread keeps changed registers until `end`"]
 pub struct Injector {

@@ -6,7 +6,7 @@ pub mod cpu_timers;
 pub(crate) mod extended_registers;
 pub mod fatal_signals;
 pub mod guard_pages;
-pub(crate) mod landlock;
+pub mod landlock;
 pub mod mapped_files;
 pub mod memory_locks;
 pub mod memory_policy;

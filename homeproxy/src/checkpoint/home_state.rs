@@ -144,6 +144,24 @@ pub(super) fn changed_credentials(pid: i32) -> anyhow::Result<Option<Credentials
     Ok((theirs != own).then_some(theirs))
 }
 
+pub(super) fn has_our_credentials(pid: i32) -> anyhow::Result<bool> {
+    Ok(Credentials::own()? == Credentials::of(pid)?)
+}
+
+/// Checks that no thread of process `pid` has left the others by unshare(2): a checkpoint holds one table of descriptors
+/// and one working directory for all.
+pub(super) fn check_threads(pid: i32) -> anyhow::Result<()> {
+    let cwd_of = |tid: i32| fs::read_link(format!("/proc/{tid}/cwd")).ok();
+    for tid in sys::process::threads(pid) {
+        let has_same_table = sys::process::have_same_descriptors(pid, tid).unwrap_or(true);
+        ensure!(
+            has_same_table && cwd_of(tid) == cwd_of(pid),
+            "its threads differ in their descriptors or working directories"
+        );
+    }
+    Ok(())
+}
+
 /// Describes the stopped process of `image`, as yet without descriptors and pages.
 ///
 /// # Errors

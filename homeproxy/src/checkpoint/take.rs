@@ -15,6 +15,7 @@ use image::checkpoint::file::Writer;
 use image::checkpoint::read::kernel;
 use image::checkpoint::schema::{Checkpoint, Process, Timers, Zombie};
 use image::process_state::clocks::Clocks;
+use image::process_state::landlock;
 use image::process_state::memory_policy::{self, Place};
 use image::process_state::protection_keys::Keys;
 use image::process_state::shared_memory::{self, Group};
@@ -186,9 +187,10 @@ impl Taking<'_> {
         let changed = home_state::changed_credentials(pid)?;
         self.credentials
             .extend(changed.map(|changed| (pid, changed)));
+        home_state::check_threads(pid)?;
         ensure!(
-            !has_parent || !sys::process::have_same_descriptors(pid, stat.parent).unwrap_or(false),
-            "it shares its table of descriptors with its parent"
+            !(home_state::has_our_credentials(pid)? && self.is_restricted(pid)?),
+            "it has entered a Landlock domain"
         );
         self.add_zombies(pid)?;
         let descriptors = self.open.add(pid, self.origin)?;
@@ -201,6 +203,16 @@ impl Taking<'_> {
             children_spent: process.children_spent.plus(elsewhere),
             ..process
         })
+    }
+
+    fn is_restricted(&self, pid: i32) -> anyhow::Result<bool> {
+        match &self.members.stopped[&pid] {
+            Stopped::Guest(guest) => {
+                let (place, mut slot) = guest.leader()?;
+                Ok(landlock::restricts_deputy(pid, place, &mut slot)?)
+            }
+            Stopped::AtHome(_) => Ok(landlock::restricts_stopped(pid)?),
+        }
     }
 
     fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {

@@ -5,11 +5,10 @@ use std::io;
 use sys::window::Slot;
 
 use crate::ImageError;
-use crate::capture::maps;
 use crate::checkpoint::schema::{PosixTimer, Timers};
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, ask_main_thread};
 use crate::proc_files::{proc_file, status_field};
 use crate::schema::Image;
 
@@ -19,18 +18,9 @@ impl Timers {
     /// # Errors
     /// The process has ended, or has no room for injected calls.
     pub fn of(pid: i32) -> Result<Timers, ImageError> {
-        let step = |doing| ImageError::step(doing, pid);
         let mut timers = Timers::listed(pid)?;
-        let lines = maps::read(pid).map_err(step("read the mappings"))?;
-        let mut injector = Injector::begin(pid, Loan::of(pid, &lines)?)
-            .map_err(step("take over the main thread"))?;
-        let asked = timers.ask(&mut injector);
-        let asked = asked.map_err(injector.step("read the timers"));
-        if let Err(ended @ ImageError::Ended { .. }) = asked {
-            return Err(ended);
-        }
-        injector.end_keeping_signals(pid)?;
-        asked.map(|()| timers)
+        ask_main_thread(pid, "read the timers", |thread| timers.ask(thread))?;
+        Ok(timers)
     }
 
     /// Reads the timers of a guest with this `image`. The leader of its deputy is idle in `slot` of the window at

@@ -12,7 +12,7 @@ use sys::window::BATCH_CALLS_MAX;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, ask_main_thread};
 pub use crate::schema::Policy;
 use crate::schema::{Backing, Image, Mapping};
 
@@ -144,28 +144,13 @@ fn can_have_one(mapping: &Mapping) -> bool {
 /// # Errors
 /// The process has ended, or has no room for injected calls.
 pub fn capture(pid: i32, image: &mut Image, place: Place) -> Result<(), ImageError> {
-    let step = |doing| ImageError::step(doing, pid);
-    let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
-    let mut injector =
-        Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over a thread"))?;
-    let mut asked = Ok(());
-    for mapping in image.mappings.iter_mut().filter(|m| can_have_one(m)) {
-        match ask(&mut injector, pid, mapping.start) {
-            Ok(answer) => {
-                mapping.policy = answer.and_then(|answer| Policy::of_answer(&answer, place));
-            }
-            Err(error) => {
-                asked = Err(error);
-                break;
-            }
+    ask_main_thread(pid, "ask for memory policies", |thread| {
+        for mapping in image.mappings.iter_mut().filter(|m| can_have_one(m)) {
+            let answer = ask(thread, pid, mapping.start)?;
+            mapping.policy = answer.and_then(|answer| Policy::of_answer(&answer, place));
         }
-    }
-    let asked = asked.map_err(injector.step("ask for memory policies"));
-    if let Err(ended @ ImageError::Ended { .. }) = asked {
-        return Err(ended);
-    }
-    injector.end_keeping_signals(pid)?;
-    asked
+        Ok(())
+    })
 }
 
 /// Asks for the policy at an address. `None`: the kernel has no memory policies.

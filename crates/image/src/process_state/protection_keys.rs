@@ -7,7 +7,7 @@ use std::io;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, ask_main_thread};
 pub use crate::schema::Keys;
 use crate::schema::PAGE_BYTES;
 
@@ -37,16 +37,7 @@ impl Keys {
     /// # Errors
     /// The process has ended, or has no room for injected calls.
     pub fn of(pid: i32) -> Result<Keys, ImageError> {
-        let step = |doing| ImageError::step(doing, pid);
-        let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
-        let mut injector =
-            Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over a thread"))?;
-        let asked = Keys::ask(&mut injector).map_err(injector.step("ask for protection keys"));
-        if let Err(ended @ ImageError::Ended { .. }) = asked {
-            return Err(ended);
-        }
-        injector.end_keeping_signals(pid)?;
-        asked
+        ask_main_thread(pid, "ask for protection keys", Keys::ask)
     }
 
     fn ask(injector: &mut Injector) -> io::Result<Keys> {

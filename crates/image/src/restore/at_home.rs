@@ -68,12 +68,8 @@ impl Returning<'_> {
 
     /// Whether a thread has a Landlock domain that this process lacks. One that has ended counts too.
     pub fn is_restricted(&mut self) -> bool {
-        self.threads.iter_mut().any(|own| {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
-            maker
-                .ask(|thread| landlock::is_restricted(thread))
-                .unwrap_or(true)
-        })
+        let mut all = self.threads.iter_mut();
+        all.any(|own| landlock::restricts_deputy(own.tid, own.place, own.slot).unwrap_or(true))
     }
 
     fn pid(&self) -> i32 {
