@@ -121,8 +121,9 @@ selection=(-E "not $campaigns")
 for word in "$@"; do
     case $word in -E* | --filterset* | --filter-expr*) selection=() ;; esac
 done
+[ -z "$long" ] || selection=()
 # One failure must not cost the results of an hour.
-[ -z "$long" ] || selection=(--no-fail-fast)
+[ -z "$long" ] || [ $# != 0 ] || selection=(--no-fail-fast)
 # nextest keeps it below the workspace, wherever the target directory is.
 results=target/nextest/$profile/junit.xml
 rm -f "$results"
