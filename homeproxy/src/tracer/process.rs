@@ -25,9 +25,9 @@ use std::mem;
 use std::sync::Arc;
 
 use image::schema::MemorySettings;
-use sys::ptrace::SignalInfo;
 
 use super::bound::Bound;
+use super::kept_details::KeptDetails;
 use super::phases::{PostcopyIn, Recall, Stopping};
 use super::refused_instructions::RefusedInstructions;
 use crate::hosts::Host;
@@ -154,8 +154,8 @@ pub(super) struct Process {
     pub(super) shares_tables: bool,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
-    /// Details of signals that are deferred while it migrates, by signal.
-    pub(super) kept_details: HashMap<i32, SignalInfo>,
+    /// Details of signals that are deferred while it migrates.
+    pub(super) kept_details: KeptDetails,
 }
 
 impl Process {
@@ -170,7 +170,7 @@ impl Process {
             movers: Vec::new(),
             sharing: Sharing::default(),
             shares_tables: false,
-            kept_details: HashMap::new(),
+            kept_details: KeptDetails::default(),
             amx: 0,
         }
     }

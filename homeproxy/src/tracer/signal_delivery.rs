@@ -35,10 +35,7 @@ impl Tracer {
         pid: i32,
         info: &ptrace::SignalInfo,
     ) -> Option<ptrace::SignalInfo> {
-        let [signal, code, sender] =
-            [0, 2, 4].map(|field| i32::from_ne_bytes(info.as_chunks().0[field]));
-        let kept = self.processes.get_mut(pid)?.kept_details.remove(&signal);
-        kept.filter(|_| (code, sender) == (libc::SI_USER, std::process::id() as i32))
+        self.processes.get_mut(pid)?.kept_details.take(info)
     }
 
     /// Corrects the CPU time in a SIGCHLD at home: the child may have used some on a host.
@@ -126,7 +123,7 @@ impl Tracer {
                 recall.keep(signal);
                 let info = ptrace::signal_info(tid)?;
                 if let Some(process) = self.processes.get_mut(tracee.pid) {
-                    process.kept_details.insert(signal, info);
+                    process.kept_details.keep(info);
                 }
                 return ptrace::resume(tid, 0);
             }
