@@ -13,6 +13,7 @@ mod pipes;
 mod pseudo_terminals;
 mod regular_files;
 pub(crate) mod reopen;
+mod sandbox;
 mod segments;
 mod sockets;
 pub(crate) mod spool;

@@ -45,6 +45,7 @@ mod replacement;
 mod restart;
 mod saved_guests;
 mod send_back;
+mod shared_tables;
 mod signal_delivery;
 mod snapshots;
 mod tracee;
@@ -182,7 +183,7 @@ impl Tracer {
     fn forget(&mut self, tid: i32) {
         let tracee = self.tracees.remove(&tid);
         let pid = tracee.as_ref().map_or(tid, |tracee| tracee.pid);
-        self.processes.remove_thread(pid, tid);
+        self.processes.detach_thread(pid, tid);
     }
 
     fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {

@@ -61,6 +61,30 @@ static void *with_own_descriptors(void *unused)
     return unused;
 }
 
+static void enter_sandbox(void)
+{
+    uint64_t handled = LANDLOCK_ACCESS_FS_READ_DIR;
+    int rules = (int)OKAY(syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0));
+    OKAY(syscall(SYS_landlock_restrict_self, rules, 0));
+    OKAY(close(rules));
+}
+
+static void expect_no_listing(void)
+{
+    for (int i = 0; i < 5; i++)
+        FAILS(open("/usr", O_RDONLY), EACCES);
+}
+
+static void *in_own_sandbox(void *unused)
+{
+    enter_sandbox();
+    tell(REPLY);
+    await(ASKED);
+    expect_no_listing();
+    tell(REPLY);
+    return unused;
+}
+
 static void start_thread(void *(*body)(void *))
 {
     pthread_t thread;
@@ -83,21 +107,18 @@ static void acquire(const char *state)
     } else if (!strcmp(state, "thread_descriptors")) {
         start_thread(with_own_descriptors);
     } else if (!strcmp(state, "landlock")) {
-        uint64_t handled = LANDLOCK_ACCESS_FS_READ_DIR;
-        int rules = (int)OKAY(syscall(SYS_landlock_create_ruleset, &handled, sizeof handled, 0));
-        OKAY(syscall(SYS_landlock_restrict_self, rules, 0));
-        OKAY(close(rules));
+        enter_sandbox();
+    } else if (!strcmp(state, "landlock_without_root")) {
+        OKAY(chmod(".", 0777));
+        OKAY(setuid(54321));
+        enter_sandbox();
+    } else if (!strcmp(state, "thread_landlock")) {
+        start_thread(in_own_sandbox);
     } else if (!strcmp(state, "watch")) {
         OKAY(dup2((int)OKAY(inotify_init1(IN_NONBLOCK)), WATCHER));
         OKAY(close(3));
         OKAY(inotify_add_watch(WATCHER, "file", IN_OPEN));
     }
-}
-
-static void expect_no_listing(void)
-{
-    for (int i = 0; i < 5; i++)
-        FAILS(open("/usr", O_RDONLY), EACCES);
 }
 
 static void check(const char *state)
@@ -119,10 +140,12 @@ static void check(const char *state)
         have_helper_act();
         EQUAL(read(3, text, 1), 1);
         EQUAL(text[0], 'o');
-    } else if (!strcmp(state, "landlock")) {
+    } else if (!strcmp(state, "thread_landlock")) {
+        have_helper_act();
+    } else if (!strcmp(state, "landlock") || !strcmp(state, "landlock_without_root")) {
         expect_no_listing();
         EXITS(CHILD(expect_no_listing()), 0);
-    } else {
+    } else if (!strcmp(state, "watch")) {
         OKAY(read(WATCHER, text, sizeof text));
         for (int i = 0; i < 5; i++) {
             SAME_TEXT(file_text("file"), "outer");

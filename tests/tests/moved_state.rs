@@ -73,8 +73,8 @@ fn a_watch_for_opens() {
 }
 
 /// The home proxy has `NoNewPrivs` too, as in many containers: so that does not tell them apart.
-fn sandboxed(then: &str) -> Case {
-    case("landlock", then).around(r#"exec setpriv --no-new-privs "$@""#)
+fn sandboxed(state: &str, then: &str) -> Case {
+    case(state, then).around(r#"exec setpriv --no-new-privs "$@""#)
 }
 
 #[test]
@@ -82,9 +82,13 @@ fn a_landlock_domain() {
     if !can_confine() {
         return;
     }
-    from_home_and_from_a_host(&sandboxed("continues"));
-    run(&sandboxed("executes"), "home");
-    run(&sandboxed("continues").option("--confine"), "home");
+    from_home_and_from_a_host(&sandboxed("landlock", "continues"));
+    run(&sandboxed("landlock", "executes"), "home");
+    run(&sandboxed("thread_landlock", "continues"), "home");
+    run(
+        &sandboxed("landlock", "continues").option("--confine"),
+        "home",
+    );
 }
 
 /// A restart would lose the state.
@@ -116,6 +120,19 @@ fn no_checkpoint_is_made_of_tables_that_are_not_one_for_each_process() {
 #[test]
 fn no_checkpoint_is_made_of_a_landlock_domain() {
     if can_confine() {
-        is_not_saved(&sandboxed("continues"), "a Landlock domain");
+        for state in ["landlock", "thread_landlock"] {
+            is_not_saved(&sandboxed(state, "continues"), "entered a Landlock domain");
+        }
+    }
+}
+
+#[test]
+fn no_checkpoint_is_made_of_a_landlock_domain_that_has_given_up_root() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: it needs root");
+    }
+    if can_confine() {
+        let case = sandboxed("landlock_without_root", "continues");
+        is_not_saved(&case, "entered a Landlock domain");
     }
 }

@@ -94,10 +94,21 @@ pub(crate) fn ask_main_thread<T>(
     doing: &'static str,
     ask: impl FnOnce(&mut Injector) -> io::Result<T>,
 ) -> Result<T, ImageError> {
-    let step = |doing| ImageError::step(doing, pid);
-    let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
+    let lines = crate::capture::maps::read(pid);
+    let lines = lines.map_err(ImageError::step("read the mappings", pid))?;
+    ask_thread(pid, pid, Loan::of(pid, &lines)?, doing, ask)
+}
+
+/// The same for its thread `tid`.
+pub(crate) fn ask_thread<T>(
+    pid: i32,
+    tid: i32,
+    loan: Loan,
+    doing: &'static str,
+    ask: impl FnOnce(&mut Injector) -> io::Result<T>,
+) -> Result<T, ImageError> {
     let mut injector =
-        Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over the main thread"))?;
+        Injector::begin(tid, loan).map_err(ImageError::step("take over a thread", tid))?;
     let asked = ask(&mut injector).map_err(injector.step(doing));
     if !matches!(asked, Err(ImageError::Ended { .. })) {
         injector.end_keeping_signals(pid)?;

@@ -2,6 +2,8 @@
 #![allow(unsafe_code, reason = "capget and capset have no wrapper")]
 
 use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
@@ -35,6 +37,12 @@ pub fn keep_only(number: u32) -> io::Result<()> {
 pub fn drop_all() -> io::Result<()> {
     prctl::set_no_new_privs()?;
     set(Sets::default())
+}
+
+/// Lets the program of `command` run with these ids, and without capabilities.
+pub fn drop_in(command: &mut Command, ids: Ids) {
+    // SAFETY: `drop_all` only makes system calls, which are async-signal-safe.
+    unsafe { command.uid(ids.uid).gid(ids.gid).pre_exec(drop_all) };
 }
 
 /// Changes to another user without further groups, and keeps the capabilities until [`drop_all`].

@@ -10,8 +10,6 @@ use image::process_state::mapped_files::{self, Digests, FileIdentity};
 use image::restore::remove_window;
 use image::schema::{FIRST_AT_HOME, PendingSignal};
 use sys::ptrace;
-use sys::thread::RankedGuard;
-use sys::window::Slot;
 
 use crate::deputy::DeputyThread;
 
@@ -44,16 +42,6 @@ pub(crate) fn is_self_contained(image: &Image, digests: &Digests) -> bool {
 }
 
 impl Guest {
-    /// Returns the address of the window of its main thread, and that thread's slot.
-    pub(super) fn leader(&self) -> anyhow::Result<(u64, RankedGuard<'_, Slot>)> {
-        let leader = self.threads.first().context("it has no thread")?;
-        let slot = leader
-            .slot
-            .try_lock()
-            .context("its main thread is in a call")?;
-        Ok((leader.place.address, slot))
-    }
-
     /// Returns its image as if it had been captured at home, but for the numbers of shared objects; and its timers.
     ///
     /// # Errors
@@ -81,9 +69,12 @@ impl Guest {
             let key = (leader.deputy.host.number, *number);
             *number = *numbers.0.entry(key).or_insert(next);
         }
-        let (place, mut slot) = self.leader()?;
+        let mut slot = leader
+            .slot
+            .try_lock()
+            .context("its main thread is in a call")?;
         // Timers before signals: otherwise one that expires in between would be in neither.
-        let timers = Timers::of_deputy(&image, place, &mut slot)?;
+        let timers = Timers::of_deputy(&image, leader.place.address, &mut slot)?;
         add_pending(&mut image)?;
         Ok((image, timers))
     }

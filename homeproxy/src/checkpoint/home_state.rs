@@ -144,10 +144,6 @@ pub(super) fn changed_credentials(pid: i32) -> anyhow::Result<Option<Credentials
     Ok((theirs != own).then_some(theirs))
 }
 
-pub(super) fn has_our_credentials(pid: i32) -> anyhow::Result<bool> {
-    Ok(Credentials::own()? == Credentials::of(pid)?)
-}
-
 /// Checks that no thread of process `pid` has left the others by unshare(2): a checkpoint holds one table of descriptors
 /// and one working directory for all.
 pub(super) fn check_threads(pid: i32) -> anyhow::Result<()> {

@@ -15,7 +15,6 @@ use image::checkpoint::file::Writer;
 use image::checkpoint::read::kernel;
 use image::checkpoint::schema::{Checkpoint, Process, Timers, Zombie};
 use image::process_state::clocks::Clocks;
-use image::process_state::landlock;
 use image::process_state::memory_policy::{self, Place};
 use image::process_state::protection_keys::Keys;
 use image::process_state::shared_memory::{self, Group};
@@ -30,7 +29,7 @@ use super::home_state::{self, Outer, Stat};
 use super::origin::Origin;
 use super::regular_files::Use;
 use super::spool::Spool;
-use super::{link_to, owners, segments};
+use super::{link_to, owners, sandbox, segments};
 use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
 
@@ -188,10 +187,7 @@ impl Taking<'_> {
         self.credentials
             .extend(changed.map(|changed| (pid, changed)));
         home_state::check_threads(pid)?;
-        ensure!(
-            !(home_state::has_our_credentials(pid)? && self.is_restricted(pid)?),
-            "it has entered a Landlock domain"
-        );
+        sandbox::check(pid, &stopped[&pid])?;
         self.add_zombies(pid)?;
         let descriptors = self.open.add(pid, self.origin)?;
         let (mut image, timers) = self.image(pid)?;
@@ -203,16 +199,6 @@ impl Taking<'_> {
             children_spent: process.children_spent.plus(elsewhere),
             ..process
         })
-    }
-
-    fn is_restricted(&self, pid: i32) -> anyhow::Result<bool> {
-        match &self.members.stopped[&pid] {
-            Stopped::Guest(guest) => {
-                let (place, mut slot) = guest.leader()?;
-                Ok(landlock::restricts_deputy(pid, place, &mut slot)?)
-            }
-            Stopped::AtHome(_) => Ok(landlock::restricts_stopped(pid)?),
-        }
     }
 
     fn add_zombies(&mut self, parent: i32) -> anyhow::Result<()> {

@@ -5,7 +5,6 @@ use std::fs;
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::HIGH_DESCRIPTORS;
-use sys::process::have_same_descriptors;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
 
@@ -38,13 +37,6 @@ pub(crate) fn find(deputy: &Deputy) {
     let has_any = fs::read_dir(format!("/proc/{}/fd", deputy.pid))
         .map_or(true, |all| all.flatten().any(is_high));
     deputy.has_high.fetch_or(has_any, Ordering::SeqCst);
-}
-
-/// Whether a process has its descriptors in common with one of these: those may make high ones for
-/// it.
-pub(crate) fn are_shared(pid: i32, mut others: impl Iterator<Item = i32>) -> bool {
-    // An error: the kernel does not say, or the process has ended.
-    others.any(|other| other != pid && have_same_descriptors(pid, other).unwrap_or(false))
 }
 
 /// The flag for the signal number of an answer or an image.

@@ -221,7 +221,7 @@ impl Tracer {
         if !self.early.is_empty() && saving.since.elapsed() <= STOP_TIMEOUT {
             return Ok(None);
         }
-        let shares = |pid: &i32| self.processes.get(*pid).is_some_and(|p| p.shares_tables);
+        let shares = |pid: &i32| self.shares_tables(*pid);
         if let Some(pid) = pids.iter().copied().filter(shares).nth(1) {
             let why = "it shares its descriptors or working directory with another process";
             return Err(saving.about(pid, why));

@@ -22,6 +22,7 @@ impl Tracer {
         let child = ptrace::event_message(parent)? as i32;
         if self.tracees.contains_key(&child) {
             // The event is so late that it was taken for lost.
+            self.inherit_tables(parent, child);
             return self.receive_at_home(parent, 0);
         }
         let thread = self.tracees.get(&parent).and_then(|t| t.thread.clone());
@@ -51,7 +52,7 @@ impl Tracer {
                 }
             }
         }
-        self.note_shared_tables(parent, child);
+        self.inherit_tables(parent, child);
         if self.early.remove(&child).is_some() {
             self.start_newborn(child)?;
         } else if let Some(tracee) = self.tracees.get_mut(&child) {

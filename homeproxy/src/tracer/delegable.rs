@@ -6,7 +6,6 @@
 use std::fs;
 
 use sys::process::have_same_descriptors;
-use sys::ptrace;
 
 use super::Tracer;
 use crate::delegations::Delegable;
@@ -15,28 +14,10 @@ use crate::delegations::Delegable;
 const WATCHERS: [&str; 2] = ["anon_inode:inotify", "anon_inode:[fanotify]"];
 
 impl Tracer {
-    /// Records whether `child`, which thread `parent` is stopped for, is another process with its parent's descriptor
-    /// table or working directory. kcmp(2) could tell later, but containers forbid it.
-    pub(super) fn note_shared_tables(&mut self, parent: i32, child: i32) {
-        let is_process = self.processes.get(child).is_some();
-        if !is_process || clone_flags(parent) & (libc::CLONE_FS | libc::CLONE_FILES) as u64 == 0 {
-            return;
-        }
-        let parent = self.tracees.get(&parent).map_or(parent, |t| t.pid);
-        for pid in [parent, child] {
-            if let Some(process) = self.processes.get_mut(pid) {
-                process.shares_tables = true;
-            }
-        }
-    }
-
     /// Returns what may be delegated for process `pid`. `is_restricted`: a thread has a Landlock domain that we lack.
     pub(super) fn delegable(&self, pid: i32, tids: &[i32], is_restricted: bool) -> Delegable {
         let has_own_table = |tid: &i32| !have_same_descriptors(pid, *tid).unwrap_or(true);
-        if self.processes.get(pid).is_some_and(|p| p.shares_tables)
-            || tids.iter().any(has_own_table)
-            || watches_files(pid)
-        {
+        if self.shares_tables(pid) || tids.iter().any(has_own_table) || watches_files(pid) {
             return Delegable::Nothing;
         }
         // All processes of a confined job have such a domain.
@@ -45,21 +26,6 @@ impl Tracer {
             true => Delegable::OpenFiles,
             false => Delegable::All,
         }
-    }
-}
-
-/// Returns the flags of the clone(2) that thread `tid` is stopped in; 0 for fork(2), and if it has been killed.
-fn clone_flags(tid: i32) -> u64 {
-    let Ok(regs) = ptrace::registers(tid) else {
-        return 0;
-    };
-    let mut flags = [0; 8];
-    match regs.orig_rax as i64 {
-        libc::SYS_clone => regs.rdi,
-        libc::SYS_clone3 if sys::vm::read(tid, regs.rdi, &mut flags).is_ok() => {
-            u64::from_ne_bytes(flags)
-        }
-        _ => 0,
     }
 }
 

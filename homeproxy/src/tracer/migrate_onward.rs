@@ -24,7 +24,6 @@ use super::process::Phase;
 use super::tracee::Signals;
 use super::{Result, Tracer};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread};
-use crate::forwarding::high_descriptors::are_shared;
 use crate::hosts::Host;
 use crate::inbox::Returned;
 use crate::pending_signals::set::Waiting;
@@ -92,7 +91,7 @@ impl Tracer {
             since,
         );
         let places = lock(&old.places).clone();
-        let shares_descriptors = are_shared(pid, self.processes.pids());
+        let shares_descriptors = self.shares_descriptors(pid);
         let deputy = Arc::new(Deputy {
             placement: departure,
             signals: signals.into(),

@@ -36,7 +36,6 @@ use crate::deputy::{Captured, Contents, Deputy, DeputyThread, Place};
 use crate::files::mapping_source::{self, Source};
 use crate::files::shared_files::paged::GATHERING;
 use crate::files::shared_files::{Mapper, Wanted};
-use crate::forwarding::high_descriptors::are_shared;
 use crate::hosts::Host;
 use crate::migration::retained_memory::Kept;
 use crate::pending_signals::set::{self, Waiting};
@@ -413,7 +412,7 @@ impl Tracer {
             .into_iter()
             .map(|Standing { window, address }| Place { window, address })
             .collect();
-        let shares_descriptors = are_shared(pid, self.processes.pids());
+        let shares_descriptors = self.shares_descriptors(pid);
         let deputy = Arc::new(Deputy {
             placement: image.placement,
             signals: signals.into(),

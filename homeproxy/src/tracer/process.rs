@@ -30,6 +30,7 @@ use super::bound::Bound;
 use super::kept_details::KeptDetails;
 use super::phases::{PostcopyIn, Recall, Stopping};
 use super::refused_instructions::RefusedInstructions;
+use super::shared_tables::Tables;
 use crate::hosts::Host;
 use crate::inbox::Done;
 use crate::migration::precopy_in::Approach;
@@ -150,8 +151,8 @@ pub(super) struct Process {
     pub(super) left: Option<u64>,
     /// How it shares memory with processes on other nodes.
     pub(super) sharing: Sharing,
-    /// Whether another process has, or had, its descriptor table or working directory.
-    pub(super) shares_tables: bool,
+    /// Its fd table and working directory, which others may have too.
+    pub(super) tables: Tables,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
     /// Details of signals that are deferred while it migrates.
@@ -169,7 +170,7 @@ impl Process {
             left: None,
             movers: Vec::new(),
             sharing: Sharing::default(),
-            shares_tables: false,
+            tables: Tables::default(),
             kept_details: KeptDetails::default(),
             amx: 0,
         }
@@ -217,6 +218,8 @@ pub(super) struct Processes {
     by_pid: HashMap<i32, Process>,
     /// Processes that are not at rest. The tracer looks through them each time that it wakes up.
     busy: BTreeSet<i32>,
+    /// Shared tables of processes that are not traced any more, by pid.
+    detached: HashMap<i32, Tables>,
 }
 
 impl Processes {
@@ -260,21 +263,29 @@ impl Processes {
     pub(super) fn add_thread(&mut self, pid: i32, tid: i32, is_away: bool) {
         let phase = || if is_away { Phase::Away } else { Phase::Home };
         let process = self.by_pid.entry(pid);
-        let process = process.or_insert_with(|| Process::new(phase()));
+        let process = process.or_insert_with(|| Process {
+            tables: self.detached.remove(&pid).unwrap_or_default(),
+            ..Process::new(phase())
+        });
         process.threads.insert(tid);
     }
 
-    /// Removes a thread, and its process with the last one.
-    pub(super) fn remove_thread(&mut self, pid: i32, tid: i32) {
-        let Some(process) = self.by_pid.get_mut(&pid) else {
-            return;
-        };
+    /// Removes a thread that lives on.
+    pub(super) fn detach_thread(&mut self, pid: i32, tid: i32) {
+        let process = self.remove_thread(pid, tid);
+        let shared = process.filter(|process| process.tables.shares_any());
+        self.detached
+            .extend(shared.map(|process| (pid, process.tables)));
+    }
+
+    /// Removes a thread. With the last one, removes its process and returns that.
+    pub(super) fn remove_thread(&mut self, pid: i32, tid: i32) -> Option<Process> {
+        let process = self.by_pid.get_mut(&pid)?;
         process.threads.remove(&tid);
-        if process.threads.is_empty() {
-            tracing::debug!("process {pid}: {} -> gone", process.phase.name());
-            self.by_pid.remove(&pid);
-            self.busy.remove(&pid);
-        }
+        process.threads.is_empty().then_some(())?;
+        tracing::debug!("process {pid}: {} -> gone", process.phase.name());
+        self.busy.remove(&pid);
+        self.by_pid.remove(&pid)
     }
 
     /// Process `pid` has executed another program: only the thread that did is left, with the
@@ -285,6 +296,7 @@ impl Processes {
             (process.bound, process.can_trace, process.left) = (None, None, None);
             process.refused = RefusedInstructions::default();
             process.amx = 0;
+            process.tables.executed();
         }
     }
 
