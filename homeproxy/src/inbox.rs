@@ -63,6 +63,12 @@ pub(crate) enum Order {
     List { done: Sender<Vec<Seen>> },
     /// More signals of the process stay pending at home from now on.
     HoldSignals { pid: i32 },
+    /// A deputy's thread is about to execute a `program` with this signal mask, or has failed to. `done`: its next call ends with its new mask.
+    SetMask {
+        tid: i32,
+        program: Option<u64>,
+        done: Sender<()>,
+    },
     /// The image of a process that migrates home has arrived.
     Return(Box<Returned>),
     /// The post-copy of processes that run at home is over. If it has failed they have been killed.

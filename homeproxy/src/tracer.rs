@@ -199,6 +199,7 @@ impl Tracer {
             own_signal: None,
             signals: Signals::Leave,
             own_mask: None,
+            program_mask: None,
             relax: false,
             watched: None,
             passing_stop: None,

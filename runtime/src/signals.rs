@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 
 use image::capture::status_field;
 use protocol::Kind;
-use protocol::messages::control::ToHome;
+use protocol::messages::control::{MORE_SIGNALS, ToHome};
+use sys::limits;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::lock;
 use syscalls::marshal::Marshalled;
@@ -260,6 +261,14 @@ fn refuse_to_terminal(home: &Home, threads: &[(Arc<Thread>, u64)]) -> bool {
 /// First of the signals that are queued, signal(7): several of one number may be pending.
 const FIRST_QUEUED: i32 = 32;
 
+/// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
+pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
+    let limit = || limits::get(process.outer, libc::RLIMIT_SIGPENDING as _);
+    Sent::Signal(*info).signal() >= FIRST_QUEUED
+        && code_of(info) != SI_USER
+        && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
+}
+
 /// Whether `signal` is pending for this thread, or with `None` for its process.
 fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32) -> bool {
     let (outer, set) = match receiver {
@@ -328,6 +337,8 @@ pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
     link.send_call(Kind::Call, &call).ok()?;
     let answer = link.receive_answer().ok()?;
     let result = call.scatter(answer.result, answer.data, &memory).ok()?;
+    // The notification of the next signal must be in the body before the thread can look for it.
+    thread.process.heed(answer.signals & !MORE_SIGNALS);
     let mut details = [0; 128];
     details.copy_from_slice(&memory.bytes()[24..]);
     (result == i64::from(signal)).then_some(details)
@@ -347,7 +358,7 @@ pub(crate) fn take_pending(uid: u32, thread: &Thread, set: u64) -> Vec<Incoming>
         let (tid, mut incoming) = (thread.tid, lock(&process.incoming));
         taken.extend(std::iter::from_fn(|| take_next(&mut incoming, tid, signal)));
         if taken.len() == before {
-            // The guest itself has sent it.
+            // The kernel here has sent it.
             let info = info_of_kill(signal, SI_TKILL, process.pid, uid);
             taken.push(Incoming { tid, signal, info });
         }

@@ -230,6 +230,26 @@ static void in_threads(void)
 }
 
 /* The descriptor and what waits stay over an execve. */
+static void *makes_and_reads(void *set)
+{
+    struct signalfd_siginfo info;
+    EQUAL(read((int)OKAY(signalfd(-1, set, SFD_NONBLOCK)), &info, sizeof info), sizeof info);
+    EQUAL(info.ssi_code, SI_USER);
+    EQUAL(info.ssi_pid, getpid());
+    return NULL;
+}
+
+/* The signal is pending before another thread than the leader makes a descriptor for it. */
+static void made_by_a_thread(void)
+{
+    pthread_t thread;
+    sigset_t set = set_of(SIGHUP, 0);
+    OKAY(sigprocmask(SIG_BLOCK, &set, NULL));
+    OKAY(kill(getpid(), SIGHUP));
+    ZERO(pthread_create(&thread, NULL, makes_and_reads, &set));
+    ZERO(pthread_join(thread, NULL));
+}
+
 static void inherited(int fd)
 {
     struct signalfd_siginfo info;
@@ -253,6 +273,7 @@ int main(int argc, char **argv)
     taken_once();
     in_a_loop();
     in_threads();
+    EXITS(CHILD(made_by_a_thread()), 0);
     pid_t child = CHILD({
         sigset_t set = set_of(SIGUSR1, SIGUSR2, 0);
         OKAY(sigprocmask(SIG_BLOCK, &set, NULL));

@@ -18,7 +18,7 @@ use crate::ImageError;
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, Loan};
-use crate::process_state::pending_signals::{forgotten, queue, take_all};
+use crate::process_state::pending_signals::{forgotten, queue_own, take_all};
 use crate::process_state::{cpu_time, cpu_timers, landlock, memory_locks, memory_policy};
 use crate::schema::{
     CpuTime, CpuTimers, Image, Keys, LOWEST_ADDRESS, MemorySettings, PAGE_BYTES, PendingSignal,
@@ -103,7 +103,7 @@ impl Told {
 pub const SHADOW: (u64, u64) = (0x7fff_8000, 0x1000_7fff_8000);
 
 /// Turns process `pid`, captured as `image` and stopped right after an execve, into a deputy and
-/// resumes it. `future`: memory that the program is going to map.
+/// resumes it with all signals blocked. `future`: memory that the program is going to map.
 ///
 /// # Errors
 /// The process is unchanged and stopped. It may continue natively.
@@ -141,17 +141,12 @@ pub fn deputise(
     let mut regs = old;
     point_at_slot(&mut regs, address, address + slot.offset());
     ptrace::set_registers(pid, &regs).map_err(step("point the thread at the stub"))?;
+    ptrace::set_signal_mask(pid, u64::MAX).map_err(step("block the signals"))?;
     ptrace::resume(pid, 0).map_err(step("start the stub"))?;
     let told = Maker::new(pid, address, &mut slot).ask(|thread| Told::ask(thread))?;
-    let data = slot.data();
-    data[..cpu_timers::BYTES].fill(0);
-    data[cpu_timers::BYTES..][..8].copy_from_slice(&image.held.to_ne_bytes());
+    slot.data()[..cpu_timers::BYTES].fill(0);
     let zeros = address + slot.data_offset();
-    let held = zeros + cpu_timers::BYTES as u64;
     let mut calls: Vec<Call> = told.cpu_timers.disarming(zeros).collect();
-    // A deputy blocks only these signals: every other one stops it and is passed on.
-    let unblock = [libc::SIG_SETMASK as u64, held, 0, 8];
-    calls.push(Call::new(libc::SYS_rt_sigprocmask, &unblock));
     calls.extend(drop_memory(image, address, window.bytes() as u64, fd));
     slot.post(&calls);
     Ok(Deputised {
@@ -313,11 +308,7 @@ fn forget_process(
     image.cpu_timers.disarm(&mut maker)?;
     for (thread, (window, slot)) in image.threads.iter().zip(slots) {
         let mut maker = Maker::new(thread.tid, windows[*window].address, slot);
-        let is_leader = thread.tid == image.pid;
-        let its = |s: &&PendingSignal| s.tid == thread.tid || s.tid == 0 && is_leader;
-        for signal in waiting.iter().filter(its) {
-            queue(&mut maker, image.pid, signal)?;
-        }
+        queue_own(&mut maker, image.pid, &waiting)?;
     }
     Ok(pending)
 }

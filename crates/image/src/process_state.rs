@@ -11,7 +11,7 @@ pub mod mapped_files;
 pub mod memory_locks;
 pub mod memory_policy;
 pub mod own_filters;
-pub(crate) mod pending_signals;
+pub mod pending_signals;
 pub mod prctl;
 pub mod protection_keys;
 pub(crate) mod record_locks;

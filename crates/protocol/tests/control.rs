@@ -78,6 +78,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
         (int(), int()).prop_map(|(pid, wait_status)| ToHome::BodyExited { pid, wait_status }),
         (int(), int()).prop_map(|(pid, tid)| ToHome::ThreadExited { pid, tid }),
         (int(), int()).prop_map(|(pid, signal)| ToHome::StopSelf { pid, signal }),
+        (int(), int()).prop_map(|(pid, signal)| ToHome::Undelivered { pid, signal }),
         (int(), ".*").prop_map(|(pid, reason)| ToHome::Cannot { pid, reason }),
         (int(), any::<u64>()).prop_map(|(pid, placement)| ToHome::Running { pid, placement }),
         (int(), ".*").prop_map(|(pid, text)| ToHome::Say { pid, text }),

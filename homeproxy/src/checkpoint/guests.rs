@@ -7,9 +7,8 @@ use anyhow::{Context, bail, ensure};
 use image::Image;
 use image::checkpoint::schema::{Extent, Timers};
 use image::process_state::mapped_files::{self, Digests, FileIdentity};
-use image::restore::remove_window;
-use image::schema::{FIRST_AT_HOME, PendingSignal};
-use sys::ptrace;
+use image::process_state::pending_signals;
+use image::schema::FIRST_AT_HOME;
 
 use crate::deputy::DeputyThread;
 
@@ -75,30 +74,8 @@ impl Guest {
             .context("its main thread is in a call")?;
         // Timers before signals: otherwise one that expires in between would be in neither.
         let timers = Timers::of_deputy(&image, leader.place.address, &mut slot)?;
-        add_pending(&mut image)?;
+        let pending = pending_signals::peek(image.pid, self.threads.iter().map(|own| own.tid))?;
+        image.pending.extend(pending);
         Ok((image, timers))
     }
-}
-
-/// Adds the signals that are pending in the deputy to `image`. They stay there.
-fn add_pending(image: &mut Image) -> Result<(), image::ImageError> {
-    let (pid, mut stops) = (image.pid, Vec::new());
-    let step = |doing| image::ImageError::step(doing, pid);
-    for tid in image.threads.iter().map(|thread| thread.tid) {
-        remove_window::stop(tid, &mut stops)?;
-        let pending = |of_process: bool| {
-            let tid = if of_process { 0 } else { tid };
-            move |info| PendingSignal { tid, info }
-        };
-        let queues = [false, true].into_iter().filter(|all| !all || tid == pid);
-        let read: Vec<_> = queues
-            .map(|all| (all, ptrace::pending_signals(tid, all)))
-            .collect();
-        ptrace::resume(tid, 0).map_err(step("resume a thread"))?;
-        for (all, infos) in read {
-            let infos = infos.map_err(step("read the pending signals"))?;
-            image.pending.extend(infos.into_iter().map(pending(all)));
-        }
-    }
-    image::process_state::resend_signals::resend(pid, &stops).map_err(step("send a signal again"))
 }

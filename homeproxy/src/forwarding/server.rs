@@ -8,7 +8,7 @@
 //!
 //! | point | features |
 //! |---|---|
-//! | before the call: [`Server::before`] | pending signals, files that home has open |
+//! | before the call: [`program_mask`], [`Server::before`] | the mask for an execve, pending signals, files that home has open |
 //! | around it | [`admission`] by the journal of the process's recovery |
 //! | behind it, in the same batch: [`run`] | high descriptors, pending signals |
 //! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests |
@@ -38,7 +38,7 @@ use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
 use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
 use crate::forwarding::request_ids::Requests;
-use crate::forwarding::{getppid, high_descriptors, large_calls};
+use crate::forwarding::{getppid, high_descriptors, large_calls, program_mask};
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -135,6 +135,7 @@ impl Server<'_> {
             return self.answer(frame, result, Some(thread));
         }
         thread.begins();
+        program_mask::set_by(&call, thread.tid, &self.job.inbox);
         let mut request = Request {
             tid: thread.tid,
             call: &call,

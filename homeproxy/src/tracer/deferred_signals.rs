@@ -14,7 +14,7 @@ use super::tracee::Signals;
 use super::{Result, Tracer};
 
 /// Returns whether a mask is the one that defers signals, while a process migrates.
-pub(super) fn is_ours(mask: u64) -> bool {
+fn is_ours(mask: u64) -> bool {
     [HELD_SIGNALS, u64::MAX].contains(&(mask | UNBLOCKABLE))
 }
 
@@ -27,9 +27,9 @@ impl Tracer {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return Ok(());
         };
+        let set = tracee.thread.as_ref().map_or(0, |t| t.deputy.waiting.set());
         match mem::replace(&mut tracee.signals, Signals::Leave) {
             Signals::Leave => {
-                let set = tracee.thread.as_ref().map_or(0, |t| t.deputy.waiting.set());
                 if let Some(mask) = &mut tracee.own_mask {
                     *mask |= set;
                 } else if set != 0 {
@@ -48,17 +48,32 @@ impl Tracer {
                 self.signals_deferred(pid, tid);
             }
             Signals::Release => {
-                // Any other mask is that of the program that it is about to execute.
-                if let Some(mask) = tracee.own_mask.take()
-                    && is_ours(ptrace::signal_mask(tid)?)
-                {
-                    ptrace::set_signal_mask(tid, mask)?;
+                if let Some(mask) = tracee.own_mask.take() {
+                    ptrace::set_signal_mask(tid, mask | set)?;
                 }
                 let pid = tracee.pid;
                 self.signals_released(pid);
             }
         }
         Ok(())
+    }
+
+    /// Has thread `tid` of a deputy block the signals that stay pending at home, and those of the `program` that it is about
+    /// to execute. Every other one stops it and is passed on, as soon as its signals are not deferred any more.
+    pub(super) fn set_mask(&mut self, tid: i32, program: Option<u64>) {
+        let Some(tracee) = self.tracees.get_mut(&tid) else {
+            return;
+        };
+        let Some(thread) = &tracee.thread else {
+            return;
+        };
+        let mask = thread.deputy.waiting.set() | program.unwrap_or(0);
+        tracee.program_mask = program;
+        if tracee.own_mask.replace(mask).is_none() && tracee.signals != Signals::Hold {
+            tracee.signals = Signals::Release;
+            // ESRCH: it has ended, which is seen next.
+            let _ = ptrace::interrupt(tid);
+        }
     }
 
     /// Handles that the signals of one more thread are not deferred any more.

@@ -37,7 +37,10 @@ impl Tracer {
             return self.restart(pid, restart);
         }
         let former = ptrace::event_message(pid)? as i32;
-        self.restore_mask(pid, former)?;
+        let caller = self.tracees.get(&former);
+        if let Some(mask) = caller.and_then(|t| t.program_mask.or(t.own_mask)) {
+            ptrace::set_signal_mask(pid, mask)?;
+        }
         self.job.mapped.release_of(pid);
         let why = "it has executed another program meanwhile";
         let recall = self.processes.recall_mut(pid);
@@ -72,6 +75,7 @@ impl Tracer {
                     )),
                 }
                 self.adopt(pid, pid, Some(Arc::clone(&thread)));
+                self.set_mask(pid, None);
                 self.job.deputies.insert(&thread);
                 match caller {
                     Some(caller) => caller.finish(EXECUTED),

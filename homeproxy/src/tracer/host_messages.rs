@@ -19,6 +19,9 @@ impl Tracer {
             // Accept the message even if the process has left that host since: the kernel decides
             // all the same.
             ToHome::StopSelf { pid, signal } if self.was_at(pid, host) => self.stop_by(pid, signal),
+            ToHome::Undelivered { pid, signal } if self.was_at(pid, host) => {
+                ptrace::kill(pid, signal)
+            }
             ToHome::Interrupt { tid, request } if self.is_at(tid, host) => {
                 self.interrupt(tid, request)
             }

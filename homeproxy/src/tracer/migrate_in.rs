@@ -345,7 +345,7 @@ impl Tracer {
             self.job.deputies.remove(thread.tid);
             if let Some(tracee) = self.tracees.get_mut(&thread.tid) {
                 tracee.thread = None;
-                tracee.own_mask = None;
+                (tracee.own_mask, tracee.program_mask) = (None, None);
                 tracee.interrupt = None;
             }
         }
@@ -442,7 +442,7 @@ impl Tracer {
         Ok(())
     }
 
-    /// Has thread `tid` of a deputy block its signals. A new deputy's first calls unblock them, so those are waited for.
+    /// Has thread `tid` of a deputy block its signals, and waits for the first calls of a new one, which a signal could stop.
     fn hold_signals_now(&mut self, tid: i32, stops: &mut Vec<i32>) -> Result<()> {
         let (thread, since) = (self.job.deputies.thread(tid), Instant::now());
         loop {

@@ -47,6 +47,11 @@ impl Tracer {
                 self.block_signals(pid);
                 Ok(())
             }
+            Order::SetMask { tid, program, done } => {
+                self.set_mask(tid, program);
+                let _ = done.send(());
+                Ok(())
+            }
             Order::Return(returned) => self.image_arrived(*returned),
             Order::Arrived { arrival, result } => {
                 self.postcopy_in_over(&arrival, &result);

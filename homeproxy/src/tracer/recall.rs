@@ -11,7 +11,6 @@ use image::process_state::resend_signals::resend;
 use protocol::messages::control::TOO_LARGE;
 use sys::ptrace;
 
-use super::deferred_signals::is_ours;
 use super::phases::Recall;
 use super::process::{Phase, Process};
 use super::tracee::Signals;
@@ -103,16 +102,6 @@ impl Tracer {
             let _ = ptrace::interrupt(tid);
         }
         Ok(())
-    }
-
-    /// A process whose signals were deferred has executed a program. Restores its mask, which is
-    /// that of the thread that did.
-    pub(super) fn restore_mask(&mut self, pid: i32, former: i32) -> Result<()> {
-        let own = self.tracees.get(&former).and_then(|t| t.own_mask);
-        match own {
-            Some(mask) if is_ours(ptrace::signal_mask(pid)?) => ptrace::set_signal_mask(pid, mask),
-            _ => Ok(()),
-        }
     }
 
     /// A recalled process resumes on its host.

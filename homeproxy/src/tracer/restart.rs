@@ -43,9 +43,7 @@ impl Tracer {
         mut restarted: Restarted,
         born: &mut Vec<i32>,
     ) -> std::result::Result<(Checkpoint, Vec<Vec<i32>>), ImageError> {
-        let mut image = capture::after_exec(pid, &self.job.digests, false)?;
-        // Defer all signals until the processes are restored.
-        image.held = u64::MAX;
+        let image = capture::after_exec(pid, &self.job.digests, false)?;
         // Without a stop at its end: nobody would resume a process that is killed half made.
         let options = home_options(&self.job) & !options::EXIT | options::EXITKILL;
         ptrace::set_options(pid, options)

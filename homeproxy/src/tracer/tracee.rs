@@ -29,6 +29,8 @@ pub(super) struct Tracee {
     pub(super) signals: Signals,
     /// Signal mask of the thread, while its signals are deferred.
     pub(super) own_mask: Option<u64>,
+    /// Signal mask of the program that its deputy is about to execute, if that is not the deputy's own.
+    pub(super) program_mask: Option<u64>,
     /// Whether its next stop restores the tracing options of a process at home.
     pub(super) relax: bool,
     /// Set while an interruption is under way after which the thread continues at home.

@@ -29,6 +29,8 @@ pub(crate) static SET_MASK: Row = row(
     "rt_sigprocmask",
     &[Arg::Int, Arg::In(Size::Bytes(8)), Arg::Int, Arg::Int],
 );
+/// rt_sigprocmask without a set. If the sixth argument is not 0, the fifth is the mask of the program that is executed next.
+pub(crate) static PUSH_MASK: Row = row(libc::SYS_rt_sigprocmask, "rt_sigprocmask", &[Arg::Int; 6]);
 /// clone of a process or thread. The third argument receives a pidfd if one is requested. The
 /// sixth, which clone does not have, tells home that the guest called vfork.
 pub(crate) static CLONE: Row = row(

@@ -12,7 +12,7 @@ use syscalls::row::Row;
 
 use crate::forwarding::client::{EXECUTED, STAYS};
 use crate::forwarding::latency::{self, Outcome};
-use crate::forwarding::own_calls::{QUEUE_SIGNAL, SET_MASK, TAKE_SIGNAL};
+use crate::forwarding::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
 use crate::guest::{Incoming, Thread};
@@ -31,11 +31,21 @@ pub(crate) fn execute(
     args: &[u64; 6],
 ) -> Verdict {
     let process = &thread.process;
+    // The new program inherits the signal mask, which the deputy does not have yet. From then on blocked signals
+    // stay pending at home, and all earlier ones are in the body: so none overtakes another.
+    let mask = signals::blocked(thread.outer);
+    let held = process.held.load(Ordering::SeqCst);
+    if mask != held && !push_mask(worker, thread, Some(mask)) {
+        return Verdict::Gone;
+    }
     lock(&process.executing).threads += 1;
-    let verdict = execute_at_home(worker, thread, row, args);
+    let mut verdict = execute_at_home(worker, thread, row, args, mask & !held);
     if process.silent.load(Ordering::SeqCst) {
         // The deferred signals are for the new program.
         return verdict;
+    }
+    if mask != held && !matches!(verdict, Verdict::Gone) && !push_mask(worker, thread, None) {
+        verdict = Verdict::Gone;
     }
     let is_awaited = {
         let mut executing = lock(&process.executing);
@@ -52,21 +62,15 @@ pub(crate) fn execute(
     verdict
 }
 
+/// The new program inherits those signals of the set `blocked` that are pending in the body.
 fn execute_at_home(
     worker: &mut Worker,
     thread: &Arc<Thread>,
     row: &'static Row,
     args: &[u64; 6],
+    blocked: u64,
 ) -> Verdict {
-    // The new program inherits the signal mask and the pending signals. The deputy does not have
-    // them yet.
-    let mask = signals::blocked(thread.outer);
-    // Leave out signals that stay pending at home in any case.
-    let held = thread.process.held.load(Ordering::SeqCst);
-    let pending = signals::take_pending(worker.supervisor.uid, thread, !held);
-    if mask != held && !push_mask(worker, thread, mask) {
-        return Verdict::Gone;
-    }
+    let pending = signals::take_pending(worker.supervisor.uid, thread, blocked);
     for incoming in &pending {
         push_signal(worker, thread, incoming);
     }
@@ -83,16 +87,13 @@ fn execute_at_home(
     }
     let memory = ByPages::new(thread.memory());
     let verdict = worker.forward_once(thread, Kind::Exec, row, args, &memory, None);
-    let Verdict::Answer(result) = verdict else {
-        return verdict;
-    };
     let process = &thread.process;
-    if matches!(result, EXECUTED | STAYS) {
+    if matches!(verdict, Verdict::Answer(EXECUTED | STAYS)) {
         let outcome = Outcome::Result(0);
         trace::call(thread, row.nr, args, outcome, worker.started);
     }
-    match result {
-        EXECUTED => {
+    match verdict {
+        Verdict::Answer(EXECUTED) => {
             process.silent.store(true, Ordering::SeqCst);
             let Some(link) = lock(&thread.link).take() else {
                 return Verdict::Gone;
@@ -112,7 +113,7 @@ fn execute_at_home(
             }
             Verdict::Gone
         }
-        STAYS => {
+        Verdict::Answer(STAYS) => {
             process.silent.store(true, Ordering::SeqCst);
             worker
                 .supervisor
@@ -120,29 +121,29 @@ fn execute_at_home(
                 .send(Order::Discard { pid: process.pid });
             Verdict::Gone
         }
+        Verdict::Gone => Verdict::Gone,
         failed => {
             for _ in &pending {
-                pull_signal(worker, thread, mask & !held);
-            }
-            if mask != held && !push_mask(worker, thread, held) {
-                return Verdict::Gone;
+                pull_signal(worker, thread, blocked);
             }
             signals::give_back(thread, pending);
-            Verdict::Answer(failed)
+            failed
         }
     }
 }
 
-/// Sets the signal mask of the deputy's thread.
-fn push_mask(worker: &mut Worker, thread: &Thread, mask: u64) -> bool {
-    let bytes = mask.to_le_bytes();
-    let memory = Literal {
-        at: LITERAL,
-        bytes: &bytes,
-    };
-    let args = [libc::SIG_SETMASK as u64, LITERAL, 0, 8, 0, 0];
+/// Tells home the signal mask of the next program, or that there is none.
+fn push_mask(worker: &mut Worker, thread: &Thread, mask: Option<u64>) -> bool {
+    let args = [
+        libc::SIG_BLOCK as u64,
+        0,
+        0,
+        8,
+        mask.unwrap_or(0),
+        mask.is_some().into(),
+    ];
     matches!(
-        worker.internal_call(thread, &SET_MASK, &args, &memory),
+        worker.internal_call(thread, &PUSH_MASK, &args, &thread.memory()),
         Verdict::Answer(0)
     )
 }

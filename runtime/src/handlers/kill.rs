@@ -48,7 +48,9 @@ pub(crate) fn kill(
     }
     let threads = worker.supervisor.threads.of(own);
     let ids_changed = worker.supervisor.ids_changed.load(Ordering::SeqCst);
-    if !ids_changed && (tid == thread.tid || tid == 0 && threads.len() == 1) {
+    let is_for_self = tid == thread.tid || tid == 0 && threads.len() == 1;
+    // One that stays pending may have to go home, with its details.
+    if !ids_changed && is_for_self && signals::blocked(thread.outer) >> (signal - 1) & 1 == 0 {
         // The thread signals itself: all arguments are in registers, and the signal is delivered
         // before the call returns.
         return Verdict::Native;
@@ -117,6 +119,9 @@ pub(crate) fn queue(
 /// Sends a signal to the caller's own process or a thread of it.
 fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict {
     let process = &thread.process;
+    if signals::is_queue_full(process, &info) {
+        return Verdict::Answer(-i64::from(libc::EAGAIN));
+    }
     if signals::inject(
         &worker.supervisor.home,
         &worker.supervisor.threads,

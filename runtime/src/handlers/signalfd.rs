@@ -92,7 +92,8 @@ fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
             worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory)
         }
         _ => {
-            let args = [pid, signal, LITERAL, 0, 0, 0];
+            // Only under its own id may a thread name another sender. The signal is for its process all the same.
+            let args = [tid, signal, LITERAL, 0, 0, 0];
             worker.internal_call(thread, &QUEUE_PROCESS_SIGNAL, &args, &memory)
         }
     };

@@ -28,7 +28,7 @@ use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
 use crate::forwarding::workers::Pool;
 use crate::forwarding::{dispatch, round_trip};
-use crate::guest::{Disposition, Dispositions, Process, Sent, Thread};
+use crate::guest::{Disposition, Dispositions, Process, Thread};
 use crate::guest_memory::Common;
 use crate::migration::page_stage::Pages;
 use crate::migration::postcopy;
@@ -45,11 +45,10 @@ impl Tracer {
         match self.process(pid) {
             Some(old) => {
                 old.silent.store(true, SeqCst);
-                // Signals that were sent into the old body and not delivered are for the new
-                // program.
-                let left = std::mem::take(&mut *lock(&old.incoming));
-                let waiting = self.waiting.entry(pid).or_default();
-                waiting.extend(left.into_iter().map(|i| (0, Sent::Signal(i.info))));
+                // The signals of a body that has migrated have left with its image.
+                if !old.captured.load(SeqCst) {
+                    self.take_back_signals(&old);
+                }
                 self.arrivals.insert(pid, arrival);
                 // ESRCH: it is ending already.
                 let _ = ptrace::kill(old.outer, libc::SIGKILL);

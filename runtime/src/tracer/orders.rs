@@ -55,6 +55,7 @@ impl Tracer {
             }
             Order::Discard { pid } => {
                 if let Some(process) = self.process(pid) {
+                    self.return_signals(&process);
                     let _ = ptrace::kill(process.outer, libc::SIGKILL);
                 }
             }

@@ -294,6 +294,26 @@ impl Tracer {
         self.deliver_waiting(&process);
     }
 
+    /// Keeps the signals that a body has not received for the next program of its process.
+    pub(super) fn take_back_signals(&mut self, process: &Process) {
+        let left = std::mem::take(&mut *lock(&process.incoming));
+        let waiting = self.waiting.entry(process.pid).or_default();
+        waiting.splice(..0, left.into_iter().map(|i| (0, Sent::Signal(i.info))));
+    }
+
+    /// Returns them to home, where that program runs.
+    pub(super) fn return_signals(&mut self, process: &Process) {
+        self.take_back_signals(process);
+        for (_, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
+            if let Sent::Signal(_) = sent {
+                let (pid, signal) = (process.pid, sent.signal());
+                self.supervisor
+                    .home
+                    .tell(&ToHome::Undelivered { pid, signal });
+            }
+        }
+    }
+
     /// Sends into the body the signals that home has sent for the process.
     pub(super) fn deliver_waiting(&mut self, process: &Arc<Process>) {
         for (tid, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {

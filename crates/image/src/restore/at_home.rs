@@ -20,7 +20,9 @@ use crate::process_state::landlock;
 use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
 use crate::process_state::own_filters;
-use crate::process_state::pending_signals::{forgotten, queue, take_all};
+use crate::process_state::pending_signals::{
+    REAL_TIME, forgotten, is_real_time, newer, peek, queue_own, take_all,
+};
 use crate::process_state::record_locks;
 use crate::restore::pages::Pages;
 use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outside};
@@ -32,6 +34,9 @@ use crate::schema::{Image, PendingSignal, SignalAction};
 /// instead of being stopped.
 pub const HELD_SIGNALS: u64 =
     !(1 << (libc::SIGTTIN - 1) | 1 << (libc::SIGTTOU - 1) | 1 << (libc::SIGCONT - 1));
+
+/// Most attempts to queue signals in their order, while others keep arriving.
+const QUEUE_ATTEMPTS: usize = 16;
 
 /// One thread of a deputy, idle in its slot with all signals blocked.
 pub struct DeputyThread<'a> {
@@ -274,18 +279,36 @@ impl Returning<'_> {
         Ok(())
     }
 
-    /// Queues signals for the deputy.
+    /// Queues signals for the deputy, ahead of those that arrive meanwhile. The kernel only appends, so that takes a moment
+    /// in which no real-time signal of their number arrives.
     fn queue_signals(&mut self, waiting: &[PendingSignal]) -> Result<(), ImageError> {
-        let pid = self.pid();
-        for own in &mut self.threads {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
-            let is_leader = own.tid == pid;
-            let its = |s: &&PendingSignal| s.tid == own.tid || s.tid == 0 && is_leader;
-            for signal in waiting.iter().filter(its) {
-                queue(&mut maker, pid, signal)?;
+        self.append_signals(waiting)?;
+        let mut queued = Vec::from_iter(waiting.iter().filter(|of| is_real_time(of)).cloned());
+        if queued.is_empty() {
+            return Ok(());
+        }
+        for attempts_left in (0..QUEUE_ATTEMPTS).rev() {
+            let pending = peek(self.pid(), self.threads.iter().map(|own| own.tid))?;
+            if !newer(&queued, pending).1 {
+                break;
             }
+            let (newer, _) = newer(&queued, self.take_signals(REAL_TIME)?);
+            queued.extend(newer);
+            if let ([only], 0) = (&self.threads[..], attempts_left) {
+                // The signals of a thread precede all those of its process.
+                queued.iter_mut().for_each(|signal| signal.tid = only.tid);
+            }
+            self.append_signals(&queued)?;
         }
         Ok(())
+    }
+
+    fn append_signals(&mut self, signals: &[PendingSignal]) -> Result<(), ImageError> {
+        let pid = self.pid();
+        let queue = |own: &mut DeputyThread<'_>| {
+            queue_own(&mut Maker::new(own.tid, own.place, own.slot), pid, signals)
+        };
+        self.threads.iter_mut().try_for_each(queue)
     }
 
     /// Makes the process a deputy again, wherever [`Returning::prepare`] has stopped.

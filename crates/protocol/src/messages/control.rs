@@ -353,6 +353,14 @@ pub enum ToHome {
     },
     /// This host is about to end: take all guests back, and then send [`Shutdown`](ToHost::Shutdown).
     Closing,
+    /// A signal came while the process executed a program that runs at home: send it again. Its details
+    /// do not matter, since it was not blocked, and an execve resets the handlers.
+    Undelivered {
+        /// The process.
+        pid: i32,
+        /// Number of the signal.
+        signal: i32,
+    },
 }
 
 /// Reason why a child gets no body. Nobody is told of it, since natively it might not exist.
