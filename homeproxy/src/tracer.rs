@@ -23,7 +23,6 @@ mod exec;
 mod gathering;
 mod host_loss;
 mod host_messages;
-mod kept_details;
 mod memory_groups;
 mod migrate_in;
 mod migrate_onward;

@@ -25,9 +25,9 @@ use std::mem;
 use std::sync::Arc;
 
 use image::schema::MemorySettings;
+use sys::ptrace::SignalInfo;
 
 use super::bound::Bound;
-use super::kept_details::KeptDetails;
 use super::phases::{PostcopyIn, Recall, Stopping};
 use super::refused_instructions::RefusedInstructions;
 use super::shared_tables::Tables;
@@ -155,8 +155,8 @@ pub(super) struct Process {
     pub(super) tables: Tables,
     /// Callers to notify when its migration is over.
     pub(super) movers: Vec<Done>,
-    /// Details of signals that are deferred while it migrates.
-    pub(super) kept_details: KeptDetails,
+    /// Details of signals that are deferred while it migrates, by signal.
+    pub(super) kept_details: HashMap<i32, SignalInfo>,
 }
 
 impl Process {
@@ -171,7 +171,7 @@ impl Process {
             movers: Vec::new(),
             sharing: Sharing::default(),
             tables: Tables::default(),
-            kept_details: KeptDetails::default(),
+            kept_details: HashMap::new(),
             amx: 0,
         }
     }

@@ -35,7 +35,10 @@ impl Tracer {
         pid: i32,
         info: &ptrace::SignalInfo,
     ) -> Option<ptrace::SignalInfo> {
-        self.processes.get_mut(pid)?.kept_details.take(info)
+        let [signal, code, sender] =
+            [0, 2, 4].map(|field| i32::from_ne_bytes(info.as_chunks().0[field]));
+        let kept = self.processes.get_mut(pid)?.kept_details.remove(&signal);
+        kept.filter(|_| (code, sender) == (libc::SI_USER, std::process::id() as i32))
     }
 
     /// Corrects the CPU time in a SIGCHLD at home: the child may have used some on a host.
@@ -120,10 +123,11 @@ impl Tracer {
         }
         if let Some(recall) = self.processes.recall_mut(tracee.pid) {
             if signal == libc::SIGSTOP || recall.is_asked() {
+                debug_assert!(signal <= libc::SIGSYS, "real-time signals stay pending");
                 recall.keep(signal);
                 let info = ptrace::signal_info(tid)?;
                 if let Some(process) = self.processes.get_mut(tracee.pid) {
-                    process.kept_details.keep(info);
+                    process.kept_details.insert(signal, info);
                 }
                 return ptrace::resume(tid, 0);
             }
