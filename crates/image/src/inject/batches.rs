@@ -58,20 +58,33 @@ impl<'a> Maker<'a> {
     /// As [`run`](Self::run). Returns the result of the last call.
     pub(crate) fn run_for_result(&mut self) -> Result<i64, ImageError> {
         let done = self.run_all();
+        self.finish();
+        done
+    }
+
+    fn finish(&mut self) {
         self.lent_bytes = 0;
         // ESRCH: the process has ended, which the next wait reports.
         let _ = resend(self.tid, &std::mem::take(&mut self.taken));
-        done
+    }
+
+    /// Makes one batch, and returns its results.
+    fn make(&mut self, batch: &[(Call, &'static str)]) -> Result<Vec<i64>, ImageError> {
+        if let Some((_, doing)) = batch.first() {
+            self.slot
+                .post(&Vec::from_iter(batch.iter().map(|(call, _)| *call)));
+            self.await_batch(doing)?;
+        }
+        Ok((0..batch.len())
+            .map(|index| self.slot.result(index))
+            .collect())
     }
 
     fn run_all(&mut self) -> Result<i64, ImageError> {
         let mut result = 0;
         for batch in std::mem::take(&mut self.calls).chunks(BATCH_CALLS_MAX) {
-            let calls: Vec<Call> = batch.iter().map(|(call, _)| *call).collect();
-            self.slot.post(&calls);
-            self.await_batch(batch[0].1)?;
-            for (index, (call, doing)) in batch.iter().enumerate() {
-                result = self.slot.result(index);
+            for ((call, doing), made) in batch.iter().zip(self.make(batch)?) {
+                result = made;
                 if (-4095..0).contains(&result) {
                     return Err(ImageError::step(doing, self.tid)(
                         io::Error::from_raw_os_error(-result as i32),
@@ -151,13 +164,10 @@ impl<'a> Maker<'a> {
     /// Makes the collected calls, at most one batch, and returns their results. Failed calls are no
     /// error.
     pub(crate) fn try_all(&mut self) -> Result<Vec<i64>, ImageError> {
-        let count = self.calls.len().min(BATCH_CALLS_MAX);
-        match self.run() {
-            Ok(()) | Err(ImageError::Step { .. }) => {
-                Ok((0..count).map(|index| self.slot.result(index)).collect())
-            }
-            Err(error) => Err(error),
-        }
+        let batch = std::mem::take(&mut self.calls);
+        let made = self.make(&batch[..batch.len().min(BATCH_CALLS_MAX)]);
+        self.finish();
+        made
     }
 
     /// Address of the slot's data.
