@@ -42,15 +42,16 @@ impl Tracer {
             Ok(pidfd) => pidfd,
             Err(reason) => return self.refuse(returned, reason),
         };
-        // Append them to those of the image: they came later.
         let held = returned.deputy.waiting.set();
-        let came = returning(threads, &mut slots).take_signals(!held);
-        let came = match came {
-            Ok(came) => came,
+        let mut asked = returning(threads, &mut slots);
+        let answers = asked
+            .is_restricted()
+            .and_then(|is_restricted| Ok((is_restricted, asked.take_signals(!held)?)));
+        let (is_restricted, came) = match answers {
+            Ok(answers) => answers,
             Err(error) => return self.refuse_for(returned, error),
         };
         let tids = Vec::from_iter(threads.iter().map(|thread| thread.tid));
-        let is_restricted = returning(threads, &mut slots).is_restricted();
         for thread in threads {
             // Wakes a lane that waits for its slot.
             thread.is_over.store(true, Ordering::SeqCst);
@@ -75,6 +76,7 @@ impl Tracer {
         self.needs.left(pid, old.host.node, image.spent, traffic);
         self.job.journal.computed(old.host.node, image.spent);
         self.job.accounts.passes_on(&mut image);
+        // They came later than those of the image.
         image.pending.extend(came);
         let signals = self.tell_pending(to, &mut image);
         let why = "it migrates to another host";

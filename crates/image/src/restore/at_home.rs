@@ -71,10 +71,14 @@ impl Returning<'_> {
         Ok(waiting)
     }
 
-    /// Whether a thread has a Landlock domain that this process lacks. One that has ended counts too.
-    pub fn is_restricted(&mut self) -> bool {
-        let mut all = self.threads.iter_mut();
-        all.any(|own| landlock::restricts_deputy(own.tid, own.place, own.slot).unwrap_or(true))
+    /// Whether a thread has a Landlock domain that this process lacks.
+    ///
+    /// # Errors
+    /// The deputy has ended.
+    pub fn is_restricted(&mut self) -> Result<bool, ImageError> {
+        self.threads.iter_mut().try_fold(false, |any, own| {
+            Ok(any || landlock::restricts_deputy(own.tid, own.place, own.slot)?)
+        })
     }
 
     fn pid(&self) -> i32 {
