@@ -29,13 +29,13 @@ pub(super) enum Effect {
 }
 
 /// Calls that ask or wait for something, or that may be made twice, beside those of [`syscalls::Row::only_looks`]. An execve
-/// that succeeds begins another journal. Home makes mbind only to check its arguments.
+/// that succeeds begins another journal. Home makes mbind and move_pages only to check their arguments: its result is not the guest's.
 const REPEATABLE: &str = "getpid getppid gettid getpgrp getpgid getsid getgroups getresuid getresgid getpriority getrusage \
     times uname sched_getaffinity sched_getparam sched_getscheduler statfs fstatfs clock_gettime getitimer timer_gettime \
     timerfd_gettime capget getsockname getpeername getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr pread64 \
     poll ppoll select pselect6 clock_nanosleep fadvise64 fsync fdatasync execve rt_sigaction rt_sigprocmask rt_sigpending \
     getuid geteuid getgid getegid getcwd sched_getattr sched_get_priority_max sched_get_priority_min sched_rr_get_interval \
-    ioprio_get timer_getoverrun kcmp preadv readahead sync sync_file_range syncfs mbind get_mempolicy";
+    ioprio_get timer_getoverrun kcmp preadv readahead sync sync_file_range syncfs mbind get_mempolicy move_pages";
 /// Commands of prctl(2) that only ask.
 const ASKING_PRCTLS: [i32; 11] = {
     use libc::*;
@@ -153,6 +153,13 @@ mod tests {
             .flat_map(|names| names.split(' '))
         {
             assert!(names.contains(&name), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_call_whose_result_the_host_replaces_is_repeated() {
+        for nr in [libc::SYS_move_pages, libc::SYS_getrusage, libc::SYS_kcmp] {
+            assert_eq!(of_call(nr as u32, &[0; 6]), Effect::None);
         }
     }
 
