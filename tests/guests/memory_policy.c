@@ -137,6 +137,17 @@ static void home_node(void)
     FAILS(syscall(SYS_set_mempolicy_home_node, mapped + 1, PAGE, 0, 0), EINVAL);
 }
 
+/* After a move home the first of the three pages may still be in transit: docs/differences.md. */
+static void move_written(pid_t pid, void **where, int *to, int *status, int flags)
+{
+    int tries = 0;
+    do {
+        *(volatile char *)where[0] = 1;
+        status[0] = 77;
+        ZERO(syscall(SYS_move_pages, pid, 3, where, to, status, flags));
+    } while (status[0] == -ENOENT && ++tries < 9);
+}
+
 static void places(void)
 {
     int node = 77;
@@ -146,17 +157,12 @@ static void places(void)
     at[0] = 1;
     void *where[] = {mapped + PAGE, at + PAGE, WILD};
     int status[] = {77, 77, 77}, to[] = {0, 0, 0};
-    ZERO(syscall(SYS_move_pages, 0, 3, where, to, status, MPOL_MF_MOVE));
+    move_written(0, where, to, status, MPOL_MF_MOVE);
     EQUAL(status[0], 0);
     EQUAL(status[1], -ENOENT);
     EQUAL(status[2], -EFAULT);
     where[0] = at;
-    status[0] = 77;
-    // After a move home the page may still be in transit: docs/differences.md.
-    for (int tries = 0; tries < 9 && (status[0] == 77 || status[0] == -ENOENT); tries++) {
-        at[0]++;
-        ZERO(syscall(SYS_move_pages, getpid(), 3, where, NULL, status, 0));
-    }
+    move_written(getpid(), where, NULL, status, 0);
     CHECK(status[0] >= 0 && status[0] < 64);
     EQUAL(status[1], -ENOENT);
     EQUAL(status[2], -EFAULT);
