@@ -25,8 +25,8 @@ int main(void)
         /* Longer than a move takes, which may come between this call and the next. A recovery may take longer. */
         struct itimerval soon = {.it_value = {0, 300000}};
         OKAY(setitimer(ITIMER_REAL, &soon, NULL));
-        int result = poll(NULL, 0, 10000);
-        CHECK(result == -1 ? errno == EINTR : ++early == 1);
+        int result = poll(NULL, 0, 60000);
+        CHECK(result == -1 ? errno == EINTR : getenv("HOSTS_DIE") && ++early == 1);
         EQUAL(rounds, i + 1);
         EQUAL(wrong, 0);
         /* The next wait is another one. */

@@ -58,7 +58,7 @@ macro_rules! guests {
             $(#[test] fn $bound() { super::check(super::Way::Wandering, &super::guest(stringify!($bound))) })*
         }
         mod campaign_dying {
-            $(#[test] fn $name() { super::check(super::Way::Dying, &super::guest(stringify!($name))) })*
+            $(#[test] fn $name() { super::check(super::Way::Dying, &super::guest(stringify!($name)).env("HOSTS_DIE", "1")) })*
         }
         // Elsewhere as all others.
         mod elsewhere_traced {
