@@ -6,6 +6,6 @@ pub(crate) mod getppid;
 pub(crate) mod high_descriptors;
 pub(crate) mod large_calls;
 mod mappings;
-pub(crate) mod program_mask;
-mod request_ids;
+mod program_mask;
+pub(crate) mod request_ids;
 pub(crate) mod server;

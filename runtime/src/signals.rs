@@ -263,7 +263,7 @@ const FIRST_QUEUED: i32 = 32;
 
 /// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
 pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
-    let limit = || limits::get(process.outer, libc::RLIMIT_SIGPENDING as _);
+    let limit = || limits::get(process.outer, limits::RLIMIT_SIGPENDING);
     Sent::Signal(*info).signal() >= FIRST_QUEUED
         && code_of(info) != SI_USER
         && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)

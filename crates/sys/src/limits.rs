@@ -27,6 +27,7 @@ resources! {
     RLIMIT_NOFILE: "Highest descriptor plus one.",
     RLIMIT_NPROC: "Threads of the user.",
     RLIMIT_RTTIME: "CPU time in microseconds without a blocking call, under real-time scheduling.",
+    RLIMIT_SIGPENDING: "Queued signals of the user.",
     RLIMIT_STACK: "Stack of the first thread in bytes.",
 }
 

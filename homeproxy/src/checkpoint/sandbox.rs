@@ -23,6 +23,8 @@ pub(super) fn check(pid: i32, stopped: &Stopped) -> anyhow::Result<()> {
     })
     .context("cannot start /bin/sh as its user, to check for a Landlock domain")?;
     let is_free = may_inspect(pid, stopped, peer.id());
+    // Its user may have stopped it.
+    peer.kill()?;
     peer.wait()?;
     ensure!(is_free?, "it has entered a Landlock domain");
     Ok(())

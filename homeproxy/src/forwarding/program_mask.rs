@@ -11,7 +11,8 @@ use crate::inbox::{Inbox, Order};
 
 /// Has the tracer set the mask of thread `tid` before its next call ends, if `call` carries one.
 pub(super) fn set_by(call: &WireCall<'_>, tid: i32, inbox: &Inbox) {
-    if let (libc::SYS_rt_sigprocmask, [_, 0, _, _, mask, is_set]) = (call.nr.into(), call.args) {
+    if i64::from(call.nr) == libc::SYS_rt_sigprocmask && call.offset(1).is_none() {
+        let [.., mask, is_set] = call.args;
         let (done, ordered) = mpsc::channel();
         let program = (is_set != 0).then_some(mask);
         inbox.order(Order::SetMask { tid, program, done });

@@ -102,6 +102,7 @@ impl Tracer {
                 self.adopt(pid, pid, None);
                 if let (Some(caller), Some(process)) = (&caller, self.processes.get_mut(pid)) {
                     process.left = Some(caller.deputy.host.number);
+                    process.executed_from = process.left;
                 }
                 if let Some(caller) = caller {
                     caller.finish(STAYS);

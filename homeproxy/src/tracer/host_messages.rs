@@ -19,7 +19,7 @@ impl Tracer {
             // Accept the message even if the process has left that host since: the kernel decides
             // all the same.
             ToHome::StopSelf { pid, signal } if self.was_at(pid, host) => self.stop_by(pid, signal),
-            ToHome::Undelivered { pid, signal } if self.was_at(pid, host) => {
+            ToHome::Undelivered { pid, signal } if self.has_executed_from(pid, host) => {
                 ptrace::kill(pid, signal)
             }
             ToHome::Interrupt { tid, request } if self.is_at(tid, host) => {
@@ -184,6 +184,13 @@ impl Tracer {
     fn was_at(&self, pid: i32, host: &Arc<Host>) -> bool {
         let left = self.processes.get(pid).and_then(|process| process.left);
         left == Some(host.number) || self.leads_at(pid, host)
+    }
+
+    /// Returns whether process `pid` has left `host` by an execve. One that has migrated is beyond that host's signals.
+    fn has_executed_from(&self, pid: i32, host: &Host) -> bool {
+        self.processes
+            .get(pid)
+            .is_some_and(|process| process.executed_from == Some(host.number))
     }
 
     pub(super) fn tell_command_over(&mut self, pid: i32) {

@@ -149,6 +149,8 @@ pub(super) struct Process {
     pub(super) can_trace: Option<bool>,
     /// Number of the host that it was on before it migrated last.
     pub(super) left: Option<u64>,
+    /// Number of the host on which it has last executed a program that had to run at home.
+    pub(super) executed_from: Option<u64>,
     /// How it shares memory with processes on other nodes.
     pub(super) sharing: Sharing,
     /// Its fd table and working directory, which others may have too.
@@ -168,6 +170,7 @@ impl Process {
             refused: RefusedInstructions::default(),
             can_trace: None,
             left: None,
+            executed_from: None,
             movers: Vec::new(),
             sharing: Sharing::default(),
             tables: Tables::default(),

@@ -50,7 +50,10 @@ pub(crate) fn kill(
     let ids_changed = worker.supervisor.ids_changed.load(Ordering::SeqCst);
     let is_for_self = tid == thread.tid || tid == 0 && threads.len() == 1;
     // One that stays pending may have to go home, with its details.
-    if !ids_changed && is_for_self && signals::blocked(thread.outer) >> (signal - 1) & 1 == 0 {
+    if !ids_changed
+        && is_for_self
+        && signals::blocked(thread.outer) & signals::pending::bit(signal) == 0
+    {
         // The thread signals itself: all arguments are in registers, and the signal is delivered
         // before the call returns.
         return Verdict::Native;

@@ -26,6 +26,6 @@ pub(crate) fn blocked(outer: i32) -> u64 {
     sets(outer).map_or(0, |sets| sets.blocked)
 }
 
-pub(super) const fn bit(signal: i32) -> u64 {
+pub(crate) const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
