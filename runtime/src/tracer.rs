@@ -280,7 +280,7 @@ impl Tracer {
         if self.newborn.contains_key(&outer) {
             return self.start_newborn(outer);
         }
-        // Before all else: a thread that stays stopped continues later without another stop.
+        // Before all else: others wait for these, and the thread may stay stopped.
         let mappings = thread.take_errands(Errand::is_mapping);
         let has_remapped = !mappings.is_empty();
         if !self.run_errands(outer, &thread, mappings, None)? {

@@ -84,7 +84,7 @@ guests! {
         rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_sizes rows_terminal settings signal_at_execve signal_child signal_default
         signal_ends_wait signal_leaderless signal_fault signal_fd signal_group
         shared_calls shared_duplicate shared_files shared_news shared_reading shared_results shared_turns signal_handler signal_mask signal_pending signal_refused signal_restart signal_sequence signal_siginfo signal_stack signal_storm signal_toggled
-        segments shared_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_waits
+        segments shared_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_often stopped_waits
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
         files_cached files_threads paths_change paths_threads pipe_busy write_bursts write_large_signal write_terminal write_vectors;
     needs_home:
@@ -110,6 +110,7 @@ fn every_guest_program_is_listed() {
         ![
             "interrupted_calls",
             "moved_state",
+            "moved_wait",
             "outgrown",
             "survive_chain",
         ]

@@ -64,3 +64,21 @@ fn a_process_that_shares_memory_and_starts_programs() {
          os.waitpid(child, 0)",
     );
 }
+
+/// As make does: only the mask of its wait lets SIGCHLD through.
+#[test]
+fn a_wait_that_a_signal_is_about_to_end() {
+    stops_at_once(
+        "import ctypes, os, signal, time\n\
+         libc, none = ctypes.CDLL(None), bytes(128)\n\
+         signal.signal(signal.SIGUSR1, lambda *_: None)\n\
+         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])\n\
+         child = os.fork()\n\
+         while child == 0: os.kill(os.getppid(), signal.SIGUSR1)\n\
+         end = time.monotonic() + 2\n\
+         while time.monotonic() < end:\n    \
+             assert libc.ppoll(None, 0, None, none) == libc.sigsuspend(none) == -1\n\
+         os.kill(child, signal.SIGKILL)\n\
+         assert os.waitpid(child, 0)[1] == signal.SIGKILL",
+    );
+}

@@ -120,6 +120,7 @@ impl Tracer {
             ToHost::Freeze { pid } => self.freeze(pid),
             ToHost::Thaw { pid } => {
                 for outer in self.frozen.remove(&pid).unwrap_or_default() {
+                    self.remind(outer);
                     let _ = self.shortenings.go_on(outer);
                 }
             }

@@ -16,23 +16,21 @@ use crate::signals;
 use crate::signals::Sets;
 
 impl Tracer {
-    /// Requests a stop of a thread that is suspended in vain, or whose process migrates or is frozen:
-    /// the first, or another one after whatever it has just stopped for. Not between the deputy's fork
+    /// Requests a stop of a thread that has errands, is suspended in vain, or whose process migrates or is
+    /// frozen: the first, or another one after whatever it has just stopped for. Not between the deputy's fork
     /// and the body's, which an interruption would make fail for ever.
     pub(super) fn remind(&self, outer: i32) {
-        let wakes = self.suspended.get(&outer) == Some(&Suspended::InVain);
-        if self.leaving.is_empty() && self.frozen.is_empty() && !wakes {
-            return;
-        }
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return;
         };
+        let wakes = self.suspended.get(&outer) == Some(&Suspended::InVain);
+        let has_errands = !lock(&thread.state).errands.is_empty();
         let pid = thread.process.pid;
         let leaving = self.leaving.get(&pid);
         let leaves = leaving.is_some_and(|l| l.recalled && !l.held.contains_key(&outer));
         let freezes = |held: &Vec<i32>| !held.contains(&outer);
         let freezes = self.frozen.get(&pid).is_some_and(freezes);
-        if (leaves || freezes || wakes) && !self.births.contains_key(&outer) {
+        if (has_errands || wakes || leaves || freezes) && !self.births.contains_key(&outer) {
             // ESRCH: it has ended.
             let _ = ptrace::interrupt(outer);
         }
@@ -56,9 +54,10 @@ impl Tracer {
         // Restore the call first: where the thread resumes, a signal may come before it and end it.
         Self::undo_early_interruption(outer, thread)?;
         let waiting = interrupted_calls::with_mask(outer, unfinished)?;
-        let mask = waiting.and_then(|wait| wait.mask);
-        let due = |sets: Sets| sets.pending & !mask.unwrap_or(sets.blocked) != 0;
-        if signals::sets(outer).is_some_and(due) {
+        // A wait with a mask of its own would have to begin again to receive a signal, and the next stop would come first.
+        let is_masked = waiting.is_some_and(|wait| wait.mask.is_some());
+        let is_due = |sets: Sets| sets.pending & !sets.blocked != 0;
+        if !is_masked && signals::sets(outer).is_some_and(is_due) {
             // Deliver the signal before migrating: the call that it interrupts must return on this
             // node. The next wait is another one.
             leaving.waits.remove(&outer);
