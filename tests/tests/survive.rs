@@ -451,6 +451,20 @@ print(any(time.sleep(0.1) or len(os.listdir('/proc/self/task')) == 1 for _ in ra
     assert_eq!(outcome.stdout, b"True\n", "{outcome:?}");
 }
 
+/// The host must not answer it: home would learn of it too late for a snapshot.
+#[test]
+fn the_close_of_a_pipe_exposes_nobody() {
+    let program = "import os\nfor _ in range(5): [os.close(end) for end in os.pipe()]";
+    let case = surviving(["python3", "-BS", "-c", program]).env("HOMENODE_LOG", "debug");
+    let outcome = Running::start(&case, Way::Elsewhere).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert_eq!(outcome.status.as_shell(), 0, "{said}");
+    let mut reasons = Vec::from_iter(said.lines().filter_map(|line| line.split_once("exposed: ")));
+    reasons.retain(|(_, why)| *why != "its snapshot is being written");
+    reasons.dedup();
+    assert!(matches!(reasons[..], [(_, "it has ended")]), "{said}");
+}
+
 /// OpenBLAS binds each of its buffers.
 #[test]
 fn calls_that_only_ask_need_no_snapshot() {

@@ -115,6 +115,8 @@ impl Worker {
         let (call, at) = Call::decode(row, args, &thread.memory()).ok_or_else(Miss::default)?;
         let mut caller = self.supervisor.caller(thread);
         match &call {
+            // The close of a pipe would be deferred like a write, and home could not undo it.
+            Call::Descriptor(_, Command::Close) if !self.supervisor.writes_behind => {}
             Call::Write { .. }
             | Call::Probe(_)
             | Call::Descriptor(_, Command::IsTerminal | Command::Close) => {
