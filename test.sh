@@ -109,7 +109,7 @@ lint() {
 
 say 'cargo nextest run, beside cargo clippy and cargo doc'
 # Many tests mostly wait.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 3 / 2))}
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 2))}
 profile=default
 [ "${CI:-}" != true ] || profile=ci
 campaigns='test(/(^|::)campaign_/)'
