@@ -1,19 +1,24 @@
 #!/usr/bin/env bash
-# All tests of the workspace, with one command. Checks for what it needs first, installs what is
-# missing where it may (Debian packages as root, cargo-nextest through cargo), and says so.
+# The tests of the workspace. Checks for what they need first, installs what is missing where it may (Debian packages
+# as root, cargo-nextest through cargo), and says so.
 #
-#   ./test.sh                      everything but the campaigns, with the programs of a debug build
-#   ./test.sh --long               the campaigns, too, with those of a release build
-#   ./test.sh [--long] FILTER...   only the tests that cargo-nextest finds by these words or options
+#   ./test.sh                              the gate: format, lints, and all tests that depend on neither chance nor load
+#   ./test.sh FILTER...                    only the tests that cargo-nextest finds by these words or options
+#   ./test.sh --long [MINUTES] [FILTER...] the soak: the tests of tests/soak.txt, or those of the filter, for 20 minutes
 #
-# Tests that cannot run here are named at the end. With CI=true they fail, unless tests/optional.txt lists the reason.
+# Tests that are flaky or cannot run here are named at the end. With CI=true the latter fail, unless tests/optional.txt
+# lists the reason.
 set -euo pipefail
 cd "$(dirname "$0")"
 
-long=
+minutes=
 if [ "${1:-}" = --long ]; then
-    long=yes
+    minutes=20
     shift
+    if [[ ${1:-} =~ ^[0-9]+([.][0-9]+)?$ ]]; then
+        minutes=$1
+        shift
+    fi
 fi
 
 say() { printf '\n== %s (at %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
@@ -24,11 +29,12 @@ tools_path=/usr/local/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin
 has() { PATH=$tools_path command -v "$1" > /dev/null; }
 
 # tool:package, of Debian 12.
-needed='gcc:gcc c++:g++ nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl:perl bash:bash dash:dash busybox:busybox-static
+needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl:perl bash:bash dash:dash busybox:busybox-static
         awk:mawk sed:sed grep:grep find:findutils tar:tar gzip:gzip xz:xz-utils diff:diffutils setsid:util-linux
         chrt:util-linux unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs
-        qemu-system-x86_64:qemu-system-x86 cpio:cpio setpriv:util-linux strip:binutils apparmor_parser:apparmor
-        sshd:openssh-server ssh:openssh-client musl-gcc:musl-tools sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
+        setpriv:util-linux strip:binutils apparmor_parser:apparmor
+        sshd:openssh-server ssh:openssh-client sqlite3:sqlite3 strace:strace systemd-analyze:systemd'
+[ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++ musl-gcc:musl-tools"
 
 is_missing() {
     case $2 in
@@ -75,30 +81,43 @@ echo 'everything is here'
 # Nothing is built twice in a fresh clone, so incremental compilation would only cost time.
 [ "${CI:-}" != true ] || export CARGO_INCREMENTAL=0
 
-say 'cargo fmt --check'
-cargo fmt --all --check
-say 'cargo build'
-cargo build --workspace --all-targets
 target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 export HOMENODE_BIN_DIR="$target/debug"
-if [ -n "$long" ]; then
+# Many tests mostly wait.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((($(nproc) * 3 + 1) / 2))}
+
+if [ -z "$minutes" ] && [ $# = 0 ]; then
+    say 'cargo fmt --check'
+    cargo fmt --all --check
+fi
+say 'cargo build'
+cargo build --workspace --all-targets
+
+if [ -n "$minutes" ]; then
+    # Tests have no network, so all that the campaigns download is built here.
     say 'cargo build --release'
     cargo build --release --workspace
-    HOMENODE_BIN_DIR="$target/release"
-fi
-if [ -n "$long" ] && [ $# = 0 ]; then
-    say 'tests/decoders/run'
-    tests/decoders/run
-    say 'packaging/tarball'
-    # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
-    rm -f "$target"/homenode-*.tar.gz
-    static=x86_64-unknown-linux-musl
-    if [ -e "$(rustc --print target-libdir --target $static)" ] || rustup target add $static; then
-        HOMENODE_BIN_DIR='' packaging/tarball "$target"
-    else
-        echo "no archive: Rust's libraries for $static are missing, and rustup cannot add them"
+    if [ $# = 0 ]; then
+        say 'the fuzzer of the decoders'
+        tests/decoders/run --build
+        say 'packaging/tarball'
+        # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
+        rm -f "$target"/homenode-*.tar.gz
+        static=x86_64-unknown-linux-musl
+        if [ -e "$(rustc --print target-libdir --target $static)" ] || rustup target add $static; then
+            HOMENODE_BIN_DIR='' packaging/tarball "$target"
+        else
+            echo "no archive: Rust's libraries for $static are missing, and rustup cannot add them"
+        fi
     fi
+    say "the soak, for $minutes minutes"
+    exec python3 tests/runner/soak.py "$target" "$minutes" "$@"
 fi
+
+[ $# = 0 ] || exec python3 tests/runner/gate.py "$@"
+
+say 'the suites and their runners'
+python3 tests/runner/checks.py
 
 # The lints take the time of the cores that the tests leave idle, and hold no lock that a test needs.
 lint() {
@@ -107,38 +126,13 @@ lint() {
         RUSTDOCFLAGS='-D warnings' chrt --idle 0 cargo doc --workspace --no-deps
 }
 
-say 'cargo nextest run, beside cargo clippy and cargo doc'
-# Many tests mostly wait.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) * 2))}
-profile=default
-[ "${CI:-}" != true ] || profile=ci
-campaigns='test(/(^|::)campaign_/)'
-# Each other way of running a program begins with the same native run.
-native='(package(homenode-tests) and test(/^native::/))'
-selection=(-E "not $campaigns")
-[ $# != 0 ] || selection=(-E "not $campaigns and not $native")
-# nextest runs the union of several filtersets.
-for word in "$@"; do
-    case $word in -E* | --filterset* | --filter-expr*) selection=() ;; esac
-done
-[ -z "$long" ] || selection=()
-# One failure must not cost the results of an hour.
-[ -z "$long" ] || [ $# != 0 ] || selection=(--no-fail-fast)
-# nextest keeps it below the workspace, wherever the target directory is.
-results=target/nextest/$profile/junit.xml
-rm -f "$results"
+say 'the tests, beside cargo clippy and cargo doc'
 status=(0 0)
 # As a pipeline, so that Ctrl-C ends both.
-lint > "$target/lints.log" 2>&1 |
-    cargo nextest run --workspace --profile "$profile" "${selection[@]}" "$@" || status=("${PIPESTATUS[@]}")
-
-if [ -e "$results" ]; then
-    say 'the longest tests, and those that were skipped'
-    tests/summary "$results"
-fi
+lint > "$target/lints.log" 2>&1 | python3 tests/runner/gate.py || status=("${PIPESTATUS[@]}")
 if [ "${status[0]}" != 0 ]; then
     grep -v '^ *\(Compiling\|Checking\|Documenting\) ' "$target/lints.log" >&2 || true
     fail 'cargo clippy or cargo doc has failed'
 fi
 [ "${status[1]}" = 0 ] || exit "${status[1]}"
-say 'the lints and all tests that ran have passed'
+say 'the gate has passed'

@@ -126,14 +126,15 @@ fn they_are_there_before_the_end_is_seen() {
 
 #[test]
 fn processes_that_outlive_the_command_are_running() {
-    let script = "sleep 1 >/dev/null 2>&1 & exit 0";
+    // The child ends when its parent has been reaped, which follows the statistics.
+    let script = "perl -e 'select undef, undef, undef, 0.01 while kill 0, $ARGV[0]' $$ >/dev/null 2>&1 & exit 0";
     let (_, statistics) = statistics(ELSEWHERE, &["sh", "-c", script]);
     let processes = statistics["processes"].as_array().expect("processes");
-    let [sh, sleep] = &processes[..] else {
+    let [sh, child] = &processes[..] else {
         panic!("{statistics:#}")
     };
-    assert_eq!((&sh["status"], &sleep["status"]), (&json!(0), &Value::Null));
-    let hosts = sleep["hosts"].as_array().expect("hosts");
+    assert_eq!((&sh["status"], &child["status"]), (&json!(0), &Value::Null));
+    let hosts = child["hosts"].as_array().expect("hosts");
     assert_eq!(hosts.last().map(|host| &host["to_us"]), Some(&Value::Null));
 }
 

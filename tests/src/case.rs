@@ -72,7 +72,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// A command and its arguments. By default: no input, an empty directory, two minutes, exit code 0.
+    /// A command and its arguments. By default: no input, an empty directory, [`crate::PATIENCE`], exit code 0.
     pub fn new<I: IntoIterator<Item = A>, A: Into<OsString>>(command: I) -> Self {
         Case {
             command: command.into_iter().map(Into::into).collect(),
@@ -82,7 +82,7 @@ impl Case {
             around: None,
             options: Vec::new(),
             on_terminal: false,
-            time_limit: Duration::from_secs(120),
+            time_limit: crate::PATIENCE,
             ignored_files: Vec::new(),
             status: Status::Exited(0),
             stdout: Vec::new(),
@@ -164,7 +164,7 @@ impl Case {
         self
     }
 
-    /// The hard limit of a run; one that has not ended by then is a failure.
+    /// A longer timeout, for a run that takes minutes.
     #[must_use]
     pub fn time_limit(mut self, seconds: u64) -> Self {
         self.time_limit = Duration::from_secs(seconds);
@@ -197,6 +197,12 @@ impl Case {
         let mut line = way.wrap(&self.command);
         if way != crate::Way::Native {
             line.splice(1..1, self.options.iter().cloned());
+        }
+        if line
+            .iter()
+            .any(|word| word.as_encoded_bytes().starts_with(b"--shuffle"))
+        {
+            line.insert(1, format!("--seed={}", crate::random::next_seed()).into());
         }
         if let Some(script) = &self.around {
             let mut outer: Vec<OsString> = ["bash", "-c", script, "bash"]

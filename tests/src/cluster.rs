@@ -11,10 +11,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::hosts::{self, Network};
-use crate::{PATH, Process, mosexec};
+use crate::{PATH, PATIENCE, Process, mosexec};
 
-/// Longest time that something may take to become true.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Port of all nodes' daemons.
 const PORT: u16 = 7746;
 

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::Duration;
 
 /// An address that nobody uses now.
 ///
@@ -22,7 +21,7 @@ pub fn free_address() -> String {
 pub fn exchange(address: &str, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream
-        .set_read_timeout(Some(Duration::from_secs(20)))
+        .set_read_timeout(Some(crate::PATIENCE))
         .expect("a limit");
     let mut answer = Vec::new();
     // Either may fail: the server need not hear all of it.

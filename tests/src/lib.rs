@@ -33,12 +33,16 @@ pub use case::{BOUND_TO_HOME, Case, Status};
 pub use check::check;
 pub use guest::{guest, guest_names, guest_program};
 pub use processes::Process;
-pub use random::Random;
+pub use random::{Random, seed};
 pub use run::{Outcome, Running, migrate};
 pub use tree::files;
 pub use way::{Way, can_confine, mosexec};
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a test waits for an event. Only a hang may take this long, also on a slow and busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The `PATH` of every run, and where the tests look for tools: Debian's own, so that no shim of a
 /// developer's machine gets in between.

@@ -16,8 +16,8 @@ pub(crate) struct PowerCuts {
 }
 
 impl PowerCuts {
-    /// The moments differ with `seed`; which work they meet depends on the machine's speed in any case.
-    pub(crate) fn of(way: Way, seed: u64) -> Option<PowerCuts> {
+    /// The moments differ with the seed; which work they meet depends on the machine's speed in any case.
+    pub(crate) fn of(way: Way) -> Option<PowerCuts> {
         let interval_max_us = match way {
             Way::Dying => 400_000,
             Way::DyingOften => 80_000,
@@ -26,7 +26,7 @@ impl PowerCuts {
         let mut cuts = PowerCuts {
             next: Instant::now(),
             interval_max_us,
-            random: Random::new(seed),
+            random: Random::new(crate::random::next_seed()),
         };
         cuts.plan();
         Some(cuts)

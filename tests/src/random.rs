@@ -1,5 +1,31 @@
 //! Numbers that a seed determines.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The seed of a test that depends on chance: `$SEED`, which the soak sets and keeps with a failure, or 1.
+///
+/// # Panics
+/// If that is no number.
+#[must_use]
+pub fn seed() -> u64 {
+    std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"))
+}
+
+/// Another seed for each run of a test that moves or kills by a timer, determined by [`seed`].
+///
+/// # Panics
+/// In the gate, whose results must not depend on chance.
+pub(crate) fn next_seed() -> u64 {
+    static RUNS: AtomicU64 = AtomicU64::new(0);
+    assert!(
+        std::env::var_os("HOMENODE_GATE").is_none(),
+        "this test depends on chance: list it in tests/soak.txt"
+    );
+    Random::new(seed())
+        .next()
+        .wrapping_add(RUNS.fetch_add(1, Ordering::Relaxed))
+}
+
 /// SplitMix64: small, and the same on every machine.
 pub struct Random(u64);
 

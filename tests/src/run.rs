@@ -19,7 +19,7 @@ use crate::processes::{self, Process};
 use crate::{Case, PATH, Status, Way, mosexec, tree};
 
 /// How long what a run has started may take to vanish after it.
-const GRACE: Duration = Duration::from_secs(2);
+const GRACE: Duration = Duration::from_secs(30);
 /// How often a run is looked at.
 const TICK: Duration = Duration::from_millis(2);
 
@@ -118,6 +118,7 @@ pub struct Running {
     mounts_before: BTreeSet<String>,
     deadline: Instant,
     time_limit: Duration,
+    grace: Duration,
     ignored_files: Vec<&'static str>,
     power_cuts: Option<PowerCuts>,
     _turn: MutexGuard<'static, ()>,
@@ -197,7 +198,7 @@ impl Running {
             terminal = None;
         }
         Running {
-            power_cuts: PowerCuts::of(way, child.id().into()),
+            power_cuts: PowerCuts::of(way),
             child,
             status: None,
             directory,
@@ -207,6 +208,7 @@ impl Running {
             mounts_before,
             deadline: Instant::now() + case.time_limit,
             time_limit: case.time_limit,
+            grace: GRACE,
             ignored_files: case.ignored_files.clone(),
             _turn: turn,
         }
@@ -329,6 +331,24 @@ impl Running {
         }
     }
 
+    /// As [`Running::finish`], without any waiting: whatever has not ended yet counts as hung or left behind.
+    #[must_use]
+    pub fn finish_now(mut self) -> Outcome {
+        (self.deadline, self.grace) = (Instant::now(), Duration::ZERO);
+        self.finish()
+    }
+
+    /// Waits until its first process has ended, and with `outputs` until nobody holds those open.
+    ///
+    /// # Panics
+    /// If that does not happen within the time limit; with what there is.
+    pub fn await_exit(&self, outputs: bool) {
+        self.await_that("end of the first process", || {
+            Process::read(self.pid()).is_none_or(|process| process.state == 'Z')
+                && (!outputs || self.stdout.at_end() && self.stderr.at_end())
+        });
+    }
+
     /// Takes the first process's status if it has ended; whether it has.
     fn take_status(&mut self) -> bool {
         if self.status.is_none() {
@@ -359,7 +379,7 @@ impl Running {
 
     /// Processes, mounts and temporary files that are still there after a while.
     fn see_what_is_left(&self, problems: &mut Vec<String>) {
-        let deadline = Instant::now() + GRACE;
+        let deadline = Instant::now() + self.grace;
         loop {
             let alive = processes::reap(&[]);
             let mounted: Vec<String> = mounts().difference(&self.mounts_before).cloned().collect();

@@ -135,7 +135,7 @@ fn script_without_interpreter() {
 fn mosexec_refuses(arguments: &[&str], says: &[&str]) {
     let mut line = vec![mosexec().into_os_string()];
     line.extend(arguments.iter().map(Into::into));
-    let outcome = Running::start(&Case::new(line).time_limit(20), Way::Native).finish();
+    let outcome = Running::start(&Case::new(line), Way::Native).finish();
     let text = stderr(&outcome);
     assert!(
         outcome.problems.is_empty(),
@@ -181,7 +181,7 @@ fn wrong_command_lines() {
 
 /// The guest, its child and all of Homenode end, the guest with 137 and a message of ours.
 fn ends_when_killed(program: &str) {
-    let running = Running::start(&Case::script("sh", WAITING).time_limit(30), Way::Elsewhere);
+    let running = Running::start(&Case::script("sh", WAITING), Way::Elsewhere);
     running.await_output("ready\n");
     for process in running.await_processes(program) {
         kill(Pid::from_raw(process.pid), Signal::SIGKILL).expect("a process of this run");
@@ -214,7 +214,7 @@ fn home_proxy_is_killed() {
 /// The test reads the runtimes' log: they cannot report that no home is left.
 #[test]
 fn home_proxy_is_killed_while_all_log() {
-    let case = Case::script("sh", WAITING).time_limit(30);
+    let case = Case::script("sh", WAITING);
     let running = Running::start(&case.env("HOMENODE_LOG", "trace"), Way::AmongThree);
     running.await_output("ready\n");
     for process in running.await_processes(HOME_PROXY) {

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use homenode_tests::PATIENCE;
 use homenode_tests::cluster::Cluster;
 use homenode_tests::http::free_address;
 use homenode_tests::tool;
@@ -12,9 +13,6 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-/// Longest time that something may take to become true.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A Chromium without a window, and one page in it. It is told what to do by the DevTools protocol, whose messages
 /// end with a zero.
@@ -154,8 +152,10 @@ impl Drop for Browser {
 }
 
 #[test]
-#[ignore = "it needs Chromium"]
 fn a_drag_moves_a_process() {
+    if tool("chromium").is_none() {
+        return eprintln!("NOT RUN: chromium is not installed");
+    }
     let mut cluster = Cluster::empty();
     let address = free_address();
     cluster.add(&format!("web = \"{address}\"\n[balance]\nmigrate = false"));

@@ -15,7 +15,7 @@ fn run(
         .env("MEMORY", memory)
         .env("SEED", &seed.to_string())
         .env("HISTORIES", &histories.to_string())
-        .time_limit(60 + u64::from(histories) / 10);
+        .time_limit(homenode_tests::PATIENCE.as_secs() + u64::from(histories) / 10);
     if let Some(places) = places {
         let migrate = mosexec().with_file_name("migrate");
         case = case

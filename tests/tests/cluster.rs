@@ -2,7 +2,7 @@
 
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Node};
+use homenode_tests::cluster::{Cluster, Node, wait_for};
 
 #[test]
 fn nodes_join_and_know_each_other() {
@@ -146,13 +146,7 @@ fn processes_move_between_nodes_by_name() {
     ] {
         // The program may not have begun at first.
         let moved = || home.run("migrate", &[&pid, to]).status == expected;
-        assert!(
-            (0..100).any(|_| moved() || {
-                pause();
-                false
-            }),
-            "to {to}"
-        );
+        wait_for(moved, || format!("to {to}"));
     }
     std::fs::write(home.directory().join("stop"), "").expect("a file of our own");
     let status = job.wait().expect("a child of ours");
@@ -195,10 +189,6 @@ fn daemons_that_crash_take_no_job_with_them() {
     }
 }
 
-fn pause() {
-    std::thread::sleep(std::time::Duration::from_millis(20));
-}
-
 /// Computes until it is told to stop, and looks for that seldom.
 const COMPUTES: &str = "while [ ! -e stop ] && [ -d \"$PWD\" ]; do i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done; done; echo $i";
 
@@ -216,13 +206,7 @@ fn await_text(told: impl Fn() -> String, expected: &[&str]) {
         let text = told();
         expected.iter().all(|part| text.contains(part))
     };
-    let in_time = (0..1000).any(|_| {
-        is_told() || {
-            pause();
-            false
-        }
-    });
-    assert!(in_time, "{expected:?}: {}", told());
+    wait_for(is_told, || format!("{expected:?}: {}", told()));
 }
 
 fn all_end_right(node: &Node, jobs: Vec<Child>) {
@@ -247,14 +231,13 @@ fn best_is_the_node_where_a_process_is_done_soonest() {
     home.await_places(&jobs, |places| places[0] == "-");
     let pid = jobs[0].id().to_string();
     // At first the load of the other node is not known.
-    let has_moved = (0..200).any(|_| {
+    let has_moved = || {
         let _ = home.run("migrate", &[&pid, "best"]);
-        home.places(&jobs)[0] == ">n2" || {
-            pause();
-            false
-        }
+        home.places(&jobs)[0] == ">n2"
+    };
+    wait_for(has_moved, || {
+        format!("{:?}", home.run("mosps", &["--why", &pid]))
     });
-    assert!(has_moved, "{:?}", home.run("mosps", &["--why", &pid]));
     all_end_right(home, jobs);
 }
 

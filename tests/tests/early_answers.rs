@@ -133,7 +133,7 @@ fn a_guest_that_only_looks_sees_a_change_by_a_stranger() {
                   print('ready', flush=True)\n\
                   while not os.access(path, 0): pass";
     let case = Case::script("python3", script).option("--path-cache=all");
-    let running = Running::start(&case.time_limit(40), Way::Elsewhere);
+    let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     fs::write(running.work().join("new"), "").expect("a file of our own");
     assert_eq!(running.finish().problems, Vec::<String>::new());

@@ -1,8 +1,6 @@
 //! A run leaves nothing behind, however it ends: no process, mount or temporary file; and its
 //! parent sees the true status. [`Running::finish`] searches for leftovers.
 
-use std::time::Duration;
-
 use homenode_tests::{Case, Outcome, Process, Running, Status, Way};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -18,7 +16,7 @@ fn strike(process: &Process) {
 
 /// Runs two waiting processes on another node, strikes, and sees the end.
 fn ended_by(hit: impl Fn(&Running)) -> Outcome {
-    let running = Running::start(&Case::script("sh", WAITING).time_limit(20), Way::Elsewhere);
+    let running = Running::start(&Case::script("sh", WAITING), Way::Elsewhere);
     running.await_output("ready");
     // A program that is still on its way to a lost node runs at home.
     running.await_call("sleep", nix::libc::SYS_clock_nanosleep);
@@ -91,12 +89,10 @@ fn the_end_of_the_command_and_its_child() {
 
 #[test]
 fn an_interrupt_from_the_terminal() {
-    let case = Case::script("sh", "echo ready; sleep 300; echo went on")
-        .on_terminal()
-        .time_limit(20);
+    let case = Case::script("sh", "echo ready; sleep 300; echo went on").on_terminal();
     let mut running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
-    std::thread::sleep(Duration::from_millis(100));
+    running.await_call("sleep", nix::libc::SYS_clock_nanosleep);
     running.type_text("\x03");
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());

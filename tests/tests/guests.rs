@@ -1,6 +1,6 @@
 //! Every guest program, in every way of running.
 //!
-//! One alone: `cargo nextest run -p homenode-tests elsewhere::pipe_large`.
+//! One alone: `./test.sh elsewhere::pipe_large`.
 
 use homenode_tests::{Way, check, guest, guest_names};
 

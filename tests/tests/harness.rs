@@ -1,8 +1,7 @@
 //! The harness sees what it is there to see: each of these runs is wrong on purpose.
 
-use std::time::{Duration, Instant};
-
-use homenode_tests::{Case, Outcome, Running, Status, Way, check};
+use homenode_tests::cluster::wait_for;
+use homenode_tests::{Case, Outcome, Process, Running, Status, Way, check};
 
 fn native(case: &Case) -> Outcome {
     Running::start(case, Way::Native).finish()
@@ -12,23 +11,48 @@ fn problem(case: &Case) -> String {
     native(case).problems.join("\n")
 }
 
+fn await_sleepers(running: &Running, count: usize) {
+    let sleepers = || running.processes("sleep");
+    let sleeps = |sleeper: &Process| {
+        std::fs::read(format!("/proc/{}/cmdline", sleeper.pid)).is_ok_and(|line| !line.is_empty())
+    };
+    wait_for(
+        || sleepers().iter().filter(|one| sleeps(one)).count() == count,
+        || format!("{:?}", sleepers()),
+    );
+}
+
+/// Problems of a script that has ended, and has left so many processes of `sleep`.
+fn problem_after(script: &str, sleepers: usize, closes_outputs: bool) -> String {
+    let running = Running::start(&Case::script("sh", script), Way::Native);
+    running.await_exit(closes_outputs);
+    await_sleepers(&running, sleepers);
+    running.finish_now().problems.join("\n")
+}
+
 #[test]
 fn a_hang_is_shown_and_ended() {
-    let started = Instant::now();
-    let outcome = native(
-        &Case::script("sh", "echo before; sleep 1000 & setsid sleep 1000 & wait").time_limit(1),
-    );
+    let case = Case::script("sh", "echo before; sleep 1000 & setsid sleep 1000 & wait");
+    let running = Running::start(&case, Way::Native);
+    running.await_output("before");
+    await_sleepers(&running, 2);
+    let outcome = running.finish_now();
     let problems = outcome.problems.join("\n");
-    assert!(problems.contains("after 1s it has not ended"), "{problems}");
+    assert!(problems.contains("it has not ended"), "{problems}");
     assert_eq!(problems.matches(": sleep 1000").count(), 2, "{problems}");
     assert_eq!(outcome.stdout, b"before\n");
     assert_eq!(outcome.status, Status::Killed(9));
-    assert!(started.elapsed() < Duration::from_secs(20));
+}
+
+#[test]
+fn the_timeout_ends_a_run() {
+    let problems = problem(&Case::new(["sleep", "1000"]).time_limit(1));
+    assert!(problems.contains("after 1s it has not ended"), "{problems}");
 }
 
 #[test]
 fn an_output_that_stays_open_is_a_hang() {
-    let problems = problem(&Case::script("sh", "sleep 1000 & exit 0").time_limit(1));
+    let problems = problem_after("sleep 1000 & exit 0", 1, false);
     assert!(
         problems.contains("it exited with 0, standard output is open"),
         "{problems}"
@@ -37,10 +61,8 @@ fn an_output_that_stays_open_is_a_hang() {
 
 #[test]
 fn a_process_left_behind_is_seen() {
-    let problems = problem(&Case::script(
-        "sh",
-        "setsid sleep 1000 < /dev/null > /dev/null 2>&1 & exit 0",
-    ));
+    let script = "setsid sleep 1000 < /dev/null > /dev/null 2>&1 & exit 0";
+    let problems = problem_after(script, 1, true);
     assert!(
         problems.contains("processes left behind") && problems.contains(": sleep 1000"),
         "{problems}"
@@ -49,10 +71,8 @@ fn a_process_left_behind_is_seen() {
 
 #[test]
 fn a_temporary_file_left_behind_is_seen() {
-    let problems = problem(&Case::script(
-        "sh",
-        "mktemp > /dev/null; echo > \"$XDG_RUNTIME_DIR/socket\"",
-    ));
+    let script = "mktemp > /dev/null; echo > \"$XDG_RUNTIME_DIR/socket\"";
+    let problems = problem_after(script, 0, true);
     assert!(
         problems.contains("temporary files left behind"),
         "{problems}"

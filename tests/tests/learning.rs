@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Waits until the node has kept of so many programs what they needed, and what is right of one.
 fn await_kept(node: &Node, programs: usize, is_right: impl Fn(&Value) -> bool) -> Vec<Value> {
     let path = node.directory().join("state/learned.json");
-    let deadline = Instant::now() + Duration::from_secs(40);
+    let deadline = Instant::now() + homenode_tests::PATIENCE;
     loop {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let kept: Value = serde_json::from_str(&text).unwrap_or_default();
@@ -62,7 +62,7 @@ fn a_run_at_home_and_elsewhere_counts_once() {
     let job = home.spawn("mosexec", &["--", "sh", "-c", script]);
     let pid = job.id().to_string();
     let moved = |to: &str| {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + homenode_tests::PATIENCE;
         while home.run("migrate", &[&pid, to]).status != 0 {
             assert!(Instant::now() < deadline, "to {to}");
             std::thread::sleep(Duration::from_millis(20));

@@ -4,11 +4,9 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use homenode_tests::PATIENCE;
 use homenode_tests::cluster::Cluster;
 use homenode_tests::http::{exchange, free_address as address};
-
-/// Longest time that something may take to become true.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 fn read(address: &str) -> String {
     exchange(

@@ -55,7 +55,7 @@ fn end(running: Running, pid: i32) {
 
 #[test]
 fn a_process_is_shown_where_it_runs() {
-    let case = Case::script("sh", SCRIPT).time_limit(60);
+    let case = Case::script("sh", SCRIPT);
     let running = Running::start(&case, Way::AmongThree);
     running.await_output("ready");
     let pid = running.pid();
@@ -93,7 +93,7 @@ fn a_process_is_shown_where_it_runs() {
 /// Runs beside nothing: it moves whatever runs.
 #[test]
 fn all_jobs_move() {
-    let case = Case::script("sh", SCRIPT).time_limit(60);
+    let case = Case::script("sh", SCRIPT);
     let running = Running::start(&case, Way::AmongThree);
     running.await_output("ready");
     let pid = running.pid();
@@ -123,7 +123,7 @@ fn all_jobs_move() {
 
 #[test]
 fn a_move_is_told_in_one_line() {
-    let case = Case::script("sh", SCRIPT).option("-v").time_limit(60);
+    let case = Case::script("sh", SCRIPT).option("-v");
     let running = Running::start(&case, Way::AmongThree);
     running.await_output("ready");
     let pid = running.pid();
@@ -136,7 +136,7 @@ fn a_move_is_told_in_one_line() {
 
 #[test]
 fn why_a_process_stays_is_told() {
-    let case = Case::script("python3", BOUND_TO_HOME).time_limit(60);
+    let case = Case::script("python3", BOUND_TO_HOME);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();
@@ -153,7 +153,7 @@ fn a_process_that_has_come_home_for_a_call_goes_back() {
                   assert ctypes.CDLL(None).unshare(0x200) == 0 # CLONE_FS\n\
                   print('ready', flush=True)\n\
                   while not os.path.exists('over'): pass";
-    let case = Case::script("python3", script).time_limit(60);
+    let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();
@@ -167,7 +167,7 @@ fn a_process_that_has_come_home_for_a_call_goes_back() {
             || said.contains("It is in transit")
             || said.contains("It may move");
         assert!(
-            is_told && since.elapsed() < Duration::from_secs(20),
+            is_told && since.elapsed() < homenode_tests::PATIENCE,
             "{said}"
         );
         std::thread::sleep(Duration::from_millis(50));
@@ -178,7 +178,7 @@ fn a_process_that_has_come_home_for_a_call_goes_back() {
 
 #[test]
 fn restrictions_by_the_user_are_shown() {
-    let case = Case::script("sh", SCRIPT).time_limit(60);
+    let case = Case::script("sh", SCRIPT);
     let running = Running::start(&case, Way::AtHome);
     running.await_output("ready");
     let pid = running.pid();
@@ -194,7 +194,7 @@ fn restrictions_by_the_user_are_shown() {
 /// A host that stands still blocks neither the tool nor the job.
 #[test]
 fn a_host_that_does_not_answer_is_not_waited_for() {
-    let case = Case::script("sh", "echo ready; exec sleep 300").time_limit(60);
+    let case = Case::script("sh", "echo ready; exec sleep 300");
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();
@@ -214,7 +214,7 @@ fn a_host_that_does_not_answer_is_not_waited_for() {
 
 #[test]
 fn a_stranger_sees_nothing() {
-    let case = Case::script("sh", SCRIPT).time_limit(60);
+    let case = Case::script("sh", SCRIPT);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid();

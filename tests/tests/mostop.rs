@@ -9,16 +9,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use homenode_tests::cluster::Cluster;
+use homenode_tests::PATIENCE;
+use homenode_tests::cluster::{Cluster, wait_for};
 use homenode_tests::mosexec;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::pty::{OpenptyResult, Winsize, openpty};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::termios::{LocalFlags, tcgetattr};
 use nix::unistd::Pid;
-
-/// Longest time that something may take to become true.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Size of the terminal.
 const LINES: usize = 30;
@@ -210,7 +208,7 @@ fn a_key_moves_a_process() {
         top.hear();
         top.text.contains("\u{1b}[?1049l")
     };
-    assert!((0..100).any(|_| is_left(&mut top)));
+    wait_for(|| is_left(&mut top), || "the screen stays".to_owned());
     let ended = top.child.wait().expect("a child of ours");
     assert!(ended.success(), "{ended:?}");
     std::fs::write(home.directory().join("stop"), "").expect("a file of our own");
@@ -242,7 +240,7 @@ fn a_signal_ends_it_and_the_terminal_is_given_back() {
             top.hear();
             top.text.contains("\u{1b}[?1049l")
         };
-        assert!((0..100).any(|_| is_left(&mut top)));
+        wait_for(|| is_left(&mut top), || "the screen stays".to_owned());
     }
 }
 

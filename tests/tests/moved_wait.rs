@@ -15,7 +15,7 @@ const MASKED: [i64; 4] = [
 
 /// Moves the guest along `route` in each wait, and then sends its signal.
 fn a_signal_ends_each_wait(route: &[&str]) {
-    let running = Running::start(&guest("moved_wait").time_limit(60), Way::AmongThree);
+    let running = Running::start(&guest("moved_wait"), Way::AmongThree);
     let pid = running.pid();
     for (index, call) in [&UNMASKED[..], &MASKED, &MASKED]
         .concat()

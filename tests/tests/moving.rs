@@ -20,8 +20,7 @@ fn stays(pid: &str, to: &str, why: &str) {
 
 #[test]
 fn to_and_fro_by_command() {
-    let mut case = guest("moving_target");
-    case = case.time_limit(60);
+    let case = guest("moving_target");
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -109,7 +108,7 @@ fn leave_nothing(count: usize) {
 /// The command of a shell moves home and away so often while it runs this again and again.
 fn moves_while_it_runs(command: &str, times: usize) {
     let script = format!("echo ready; while [ ! -e over ]; do {command}; done");
-    let case = Case::script("sh", &script).time_limit(120);
+    let case = Case::script("sh", &script);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -145,7 +144,7 @@ fn a_process_that_waits_for_its_child_of_vfork_moves_when_that_has_executed_a_pr
 fn a_process_that_executes_programs_all_the_time_is_answered_for() {
     let script = "[ -e over ] || exec sh -c \"$SCRIPT\"";
     let case = Case::script("sh", "echo ready; exec sh -c \"$SCRIPT\"").env("SCRIPT", script);
-    let running = Running::start(&case.time_limit(120), Way::Unhurried);
+    let running = Running::start(&case, Way::Unhurried);
     running.await_output("ready");
     let pid = running.pid().to_string();
     for _ in 0..15 {
@@ -162,10 +161,7 @@ fn a_process_that_executes_programs_all_the_time_is_answered_for() {
 
 #[test]
 fn a_process_with_a_reason_stays_at_home() {
-    let running = Running::start(
-        &Case::script("python3", BOUND_TO_HOME).time_limit(30),
-        Way::Elsewhere,
-    );
+    let running = Running::start(&Case::script("python3", BOUND_TO_HOME), Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
     stays(&pid, "2", "it called modify_ldt");
@@ -190,7 +186,7 @@ fn a_process_that_has_mapped_a_file_without_a_name_stays_at_home() {
                   print('ready', flush=True)\n\
                   while not os.path.exists('over'): time.sleep(0.01)\n\
                   print(memory[0])";
-    let case = Case::script("python3", script).time_limit(30);
+    let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -206,7 +202,7 @@ fn a_process_that_has_mapped_a_file_without_a_name_stays_at_home() {
 #[test]
 fn another_user_may_not() {
     let running = Running::start(
-        &Case::script("sh", "echo ready; exec sleep 300").time_limit(30),
+        &Case::script("sh", "echo ready; exec sleep 300"),
         Way::Elsewhere,
     );
     running.await_output("ready");
@@ -273,9 +269,7 @@ fn starves(fault: &str, moves_to: &[&str], word: &str) {
                   print('ready', flush=True)\n\
                   while True:\n    \
                       assert memory.count(b'\\1') == 40000";
-    let case = Case::script("python3", script)
-        .env("HOMENODE_FAULT", fault)
-        .time_limit(60);
+    let case = Case::script("python3", script).env("HOMENODE_FAULT", fault);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -301,9 +295,7 @@ fn memory_goes_ahead_of_a_process_that_writes_it() {
                       for page in range(0, len(memory), 4096): memory[page] = turn\n    \
                       assert memory[::4096] == bytes([turn]) * (len(memory) // 4096)\n\
                   print(memory.count(turn))";
-    let case = Case::script("python3", script)
-        .env("HOMENODE_LOG", "info")
-        .time_limit(60);
+    let case = Case::script("python3", script).env("HOMENODE_LOG", "info");
     let outcome = Running::start(&case, Way::Preceded).finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 0, "{:?}", outcome.stderr);
@@ -328,7 +320,7 @@ fn is_right_while_its_memory_comes(what: &str) {
              memory[5] = 5\n\
              assert memory == bytes(range(256)) * (32 << 12)"
         );
-        let case = Case::script("python3", &script).time_limit(60);
+        let case = Case::script("python3", &script);
         let running = Running::start(&case, Way::Unhurried);
         running.await_output("ready");
         fs::write(running.work().join("go"), "").expect("a file of our own");
@@ -412,7 +404,7 @@ fn memory_is_locked_again_where_that_is_allowed() {
 fn a_process_that_waits_takes_its_memory_along() {
     const WAITS: usize = 12;
     const MOST_KIB: usize = 32 << 10;
-    let case = guest("idle_waits").argument("moved").time_limit(120);
+    let case = guest("idle_waits").argument("moved");
     let running = Running::start(&case, Way::Elsewhere);
     let pid = running.pid();
     for wait in 0..WAITS {
@@ -422,7 +414,7 @@ fn a_process_that_waits_takes_its_memory_along() {
         let since = Instant::now();
         while resident_kib(pid) > MOST_KIB {
             let held = format!("{} KiB are held at home in wait {wait}", resident_kib(pid));
-            assert!(since.elapsed() < Duration::from_secs(10), "{held}");
+            assert!(since.elapsed() < homenode_tests::PATIENCE, "{held}");
             thread::sleep(Duration::from_millis(10));
         }
         fs::write(running.work().join(wait.to_string()), "").expect("a file of our own");
@@ -453,8 +445,7 @@ fn kib_that_come_ahead(fault: &str) -> u64 {
                   assert memory == bytes(range(256)) * (32 << 12)";
     let case = Case::script("python3", script)
         .env("HOMENODE_LOG", "info")
-        .env("HOMENODE_FAULT", fault)
-        .time_limit(60);
+        .env("HOMENODE_FAULT", fault);
     let running = Running::start(&case, Way::Unhurried);
     let over = running.work().join("over");
     nix::unistd::mkfifo(&over, nix::sys::stat::Mode::S_IRWXU).expect("a pipe of our own");
@@ -482,7 +473,7 @@ fn a_process_whose_mappings_grow_takes_them_along() {
                       memory.resize(len(memory) + 4096)\n    \
                       time.sleep(0.001)\n\
                   assert memory[:32 << 20] == bytes(range(256)) * (32 << 12)";
-    let case = Case::script("python3", script).time_limit(60);
+    let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Unhurried);
     running.await_output("ready");
     for to in ["home", "2", "home"] {
@@ -500,7 +491,7 @@ fn a_process_whose_memory_comes_home_is_moved_once_and_ends_with_its_host() {
     let script = "memory = bytes(range(1, 251)) * 1000000\n\
                   print('ready', flush=True)\n\
                   while True: pass";
-    let case = Case::script("python3", script).time_limit(60);
+    let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Unhurried);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -559,7 +550,7 @@ fn files_that_the_host_lacks_are_copied() {
 #[test]
 fn files_go_ahead_of_a_process_that_is_to_move() {
     let case = guest("moving_target").env("HOMENODE_LOG", "info");
-    let running = Running::start(&case.time_limit(60), Way::Elsewhere);
+    let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
     moves(&pid, "home");

@@ -149,7 +149,7 @@ fn programs_for_better_processors_go_to_them() {
     let since = Instant::now();
     while !place() {
         assert!(
-            since.elapsed() < Duration::from_secs(20),
+            since.elapsed() < homenode_tests::PATIENCE,
             "it stays at home"
         );
         thread::sleep(Duration::from_millis(20));

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use homenode_tests::cluster::{Cluster, Node};
+use homenode_tests::cluster::{Cluster, Node, wait_for};
 
 /// A file with a secret.
 fn secret(cluster: &Cluster, name: &str, letter: &str) -> PathBuf {
@@ -33,13 +33,10 @@ fn launch(cluster: &mut Cluster, count: usize) {
 
 fn await_event(node: &Node, expected: &str) {
     let told = || node.mosctl(&["events"]).stdout;
-    let in_time = (0..1500).any(|_| {
-        told().contains(expected) || {
-            std::thread::sleep(std::time::Duration::from_millis(20));
-            false
-        }
-    });
-    assert!(in_time, "{expected}: {}", told());
+    wait_for(
+        || told().contains(expected),
+        || format!("{expected}: {}", told()),
+    );
 }
 
 #[test]

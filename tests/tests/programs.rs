@@ -169,19 +169,13 @@ fn bash_from_stdin() -> Program {
 
 fn thousand_processes() -> Program {
     let script = "i=0; while [ $i -lt 1000 ]; do /bin/true || exit 1; i=$((i + 1)); done; echo $i";
-    required(
-        "dash",
-        Case::script("dash", script).says("1000\n").time_limit(120),
-    )
+    required("dash", Case::script("dash", script).says("1000\n"))
 }
 
 /// Signals (of children that end) race with calls (of the shell that reads).
 fn echo_cat_cat() -> Program {
     let script = "i=0; while [ $i -lt 100 ]; do echo $i | cat | cat; i=$((i + 1)); done";
-    required(
-        "dash",
-        Case::script("dash", script).says("\n99\n").time_limit(120),
-    )
+    required("dash", Case::script("dash", script).says("\n99\n"))
 }
 
 fn core_utilities() -> Program {
@@ -262,8 +256,7 @@ fn archives() -> Program {
         "xz",
         Case::script("bash", script)
             .prepare(real_tree)
-            .says("a.txz is right")
-            .time_limit(120),
+            .says("a.txz is right"),
     )
 }
 
@@ -286,13 +279,7 @@ fn git_history() -> Program {
         .says("merged")
         .ignore(".git/index")
         .ignore("ORIG_HEAD");
-    required(
-        "git",
-        case.ignore(".pack")
-            .ignore(".idx")
-            .ignore(".rev")
-            .time_limit(120),
-    )
+    required("git", case.ignore(".pack").ignore(".idx").ignore(".rev"))
 }
 
 fn git_clone() -> Program {
@@ -306,7 +293,7 @@ fn git_clone() -> Program {
         .prepare(real_tree)
         .says("pushed\ncloned\n")
         .ignore(".git/index");
-    required("git", case.time_limit(120))
+    required("git", case)
 }
 
 fn lua_make() -> Program {
@@ -328,26 +315,21 @@ fn gcc_pipeline() -> Program {
         "gcc",
         Case::script("bash", script)
             .file("hello.c", source)
-            .says("hello\n")
-            .time_limit(120),
+            .says("hello\n"),
     )
 }
 
 fn python_threads() -> Program {
     required(
         "python3",
-        Case::script("python3", include_str!("../programs/threads.py"))
-            .says("counted 20000")
-            .time_limit(120),
+        Case::script("python3", include_str!("../programs/threads.py")).says("counted 20000"),
     )
 }
 
 fn python_sockets() -> Program {
     required(
         "python3",
-        Case::script("python3", include_str!("../programs/sockets.py"))
-            .says("done\n")
-            .time_limit(120),
+        Case::script("python3", include_str!("../programs/sockets.py")).says("done\n"),
     )
 }
 
@@ -405,11 +387,9 @@ fn node_program() -> Program {
             console.log(crypto.pbkdf2Sync("p", "s", 1000, 16, "sha256").toString("hex"));
         })();
     "#;
-    tool("node").ok_or("node").map(|_| {
-        Case::script("node", script)
-            .says("echoed\n")
-            .time_limit(120)
-    })
+    tool("node")
+        .ok_or("node")
+        .map(|_| Case::script("node", script).says("echoed\n"))
 }
 
 fn java_program() -> Program {
@@ -437,7 +417,7 @@ public class Main {
     let case = Case::new(["java", "-XX:-UsePerfData", "Main.java"]).file("Main.java", source);
     tool("java")
         .ok_or("java")
-        .map(|_| case.says("499999500000\n").time_limit(180))
+        .map(|_| case.says("499999500000\n"))
 }
 
 fn python(script: &str) -> Case {

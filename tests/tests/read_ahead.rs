@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use homenode_tests::{Case, Running, Way, mosexec};
+use homenode_tests::{Case, PATIENCE, Running, Way, mosexec};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
@@ -16,8 +16,6 @@ use nix::unistd::{Pid, mkfifo};
 const PIECE: usize = 64 * 1024;
 const PIECES: usize = 64;
 const ROUNDS: usize = 16;
-/// Longest wait for a lease to begin or end on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(2);
 const O_NONBLOCK: i32 = nix::libc::O_NONBLOCK;
 
 /// Reads half of the file, waits for a line from the FIFO, reads the rest; prints the letters.

@@ -6,15 +6,15 @@ use homenode_tests::{Way, check, guest};
 macro_rules! scale {
     (anywhere: $($name:ident)*; sees_moves: $($seeing:ident)*;) => {
         mod native {
-            $(#[test] fn $name() { super::check(super::Way::Native, &super::sized(stringify!($name))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::Native, &super::sized(stringify!($seeing))) })*
+            $(#[test] fn $name() { super::check(super::Way::Native, &super::guest(stringify!($name))) })*
+            $(#[test] fn $seeing() { super::check(super::Way::Native, &super::guest(stringify!($seeing))) })*
         }
         mod elsewhere {
-            $(#[test] fn $name() { super::check(super::Way::Elsewhere, &super::sized(stringify!($name))) })*
-            $(#[test] fn $seeing() { super::check(super::Way::Elsewhere, &super::sized(stringify!($seeing))) })*
+            $(#[test] fn $name() { super::check(super::Way::Elsewhere, &super::guest(stringify!($name))) })*
+            $(#[test] fn $seeing() { super::check(super::Way::Elsewhere, &super::guest(stringify!($seeing))) })*
         }
         mod stirred {
-            $(#[test] fn $name() { super::check(super::Way::Stirred, &super::sized(stringify!($name))) })*
+            $(#[test] fn $name() { super::check(super::Way::Stirred, &super::guest(stringify!($name))) })*
         }
     };
 }
@@ -25,9 +25,4 @@ scale! {
         scale_threads;
     sees_moves:
         scale_mappings;
-}
-
-/// A debug build on a busy machine takes its time.
-fn sized(name: &str) -> homenode_tests::Case {
-    guest(name).time_limit(180)
 }

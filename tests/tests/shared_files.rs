@@ -166,7 +166,7 @@ fn the_user_learns_what_a_lost_host_had_not_sent() {
                   file = open('counters', 'w+b'); file.truncate(8192)\n\
                   memory = mmap.mmap(file.fileno(), 8192)\n\
                   print('ready', flush=True); memory[0] = 1; time.sleep(300)";
-    let case = Case::script("python3", script).time_limit(30);
+    let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     for runtime in running.processes("homenode-runtime") {

@@ -5,9 +5,7 @@ use homenode_tests::{Case, Running, Way};
 
 /// Runs this Python program while it is moved all the time.
 fn stops_at_once(program: &str) {
-    let case = Case::script("python3", program)
-        .env("HOMENODE_LOG", "debug")
-        .time_limit(60);
+    let case = Case::script("python3", program).env("HOMENODE_LOG", "debug");
     let outcome = Running::start(&case, Way::Shuffled).finish();
     let said = String::from_utf8_lossy(&outcome.stderr);
     assert_eq!(outcome.problems, Vec::<String>::new());

@@ -61,9 +61,7 @@ fn a_shell_with_children() {
 #[test]
 fn processes_that_share_memory_run_apart() {
     let script = include_str!("../programs/pools.py").replace(r#""fork", "spawn""#, r#"["fork"]"#);
-    let case = Case::script("python3", &script)
-        .option("--apart")
-        .time_limit(120);
+    let case = Case::script("python3", &script).option("--apart");
     as_user_in(Way::Wandering, case, "--clear-groups");
 }
 

@@ -2,12 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use homenode_tests::PATIENCE;
 use homenode_tests::cluster::Cluster;
 use homenode_tests::http::{exchange, free_address};
 use serde_json::Value;
-
-/// Longest time that something may take to become true.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The page of a node, as a browser knows it.
 struct Page {

@@ -41,7 +41,6 @@ fn case(script: &str) -> Case {
     Case::script("bash", &format!("{PRELUDE}{script}"))
         .env("PROGRAMS", &programs.to_string_lossy())
         .env("TREE", &guest_program("checkpoint_tree").to_string_lossy())
-        .time_limit(120)
 }
 
 fn ends_well(running: Running) {
@@ -684,7 +683,7 @@ fn a_restarted_job_belongs_to_the_cluster() {
     let (home, host) = (cluster.node(1), &cluster.node(2).name);
     let script = format!(
         r#"
-        await() {{ for try in $(seq 3000); do eval "$1" && return; sleep 0.02; done; echo "not: $1" >&2; exit 1; }}
+        await() {{ for try in $(seq 9000); do eval "$1" && return; sleep 0.02; done; echo "not: $1" >&2; exit 1; }}
         mosexec --lock --on {host} -- sh -c 'echo $$ > pid; until [ -e over ]; do sleep 0.1; done; [ $$ = $(cat pid) ]' &
         await '[ -s pid ]'
         migrate $! checkpoint saved

@@ -9,12 +9,9 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use homenode_tests::{Case, Running, Way, guest, mosexec};
+use homenode_tests::{Case, PATIENCE, Running, Way, guest, mosexec};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-/// Longest time until something is seen.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// `migrate PID checkpoint FILE`: its exit status and what it says.
 fn checkpoint(pid: i32, file: &Path) -> (Option<i32>, String) {
@@ -42,7 +39,7 @@ fn restart(options: &[&str], file: &Path) -> Child {
 }
 
 fn counts(what: &str) -> Case {
-    guest("checkpoint_counts").env("WHAT", what).time_limit(60)
+    guest("checkpoint_counts").env("WHAT", what)
 }
 
 fn lines(work: &Path) -> usize {

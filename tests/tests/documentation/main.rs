@@ -22,11 +22,8 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cargo ", "builds, or tests for minutes"),
     ("tests/decoders/run", "./test.sh --long runs it"),
     ("HOMENODE_BLESS=1 cargo ", "writes into the source tree"),
-    (
-        "SEED=7 cargo ",
-        "builds, and needs root's network namespaces",
-    ),
-    ("SHUFFLE_MS=10 cargo ", "builds, and tests for minutes"),
+    ("SEED=7 ./test.sh ", "tests for minutes"),
+    ("SHUFFLE_MS=10 ./test.sh ", "tests for minutes"),
     (
         "target/release/homenode-bench",
         "takes minutes, and the machine for itself",
@@ -40,10 +37,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "tests/machines/",
         "starts virtual machines, as tests/tests/machines.rs does",
     ),
-    (
-        "MOVES=1000 cargo ",
-        "builds, and needs root's network namespaces",
-    ),
+    ("MOVES=1000 ./test.sh ", "tests for minutes"),
     ("srun ", "needs Slurm"),
     ("sbatch ", "needs Slurm; tests/tests/slurm.rs does the same"),
     ("podman ", "needs Podman and an image"),
@@ -79,7 +73,7 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
 /// The pages with commands that are run, one test each.
 macro_rules! run {
     ($($test:ident: $page:literal)*) => {
-        $(#[test] fn $test() { run_commands($page); })*
+        $(#[test] fn $test() { run_commands($page, &[]); })*
         const RUN: &[&str] = &[$($page),*];
     };
 }
@@ -96,15 +90,21 @@ run! {
     usage: "docs/usage.md"
 }
 
-/// Programs in commands that run only where they are installed.
-const OPTIONAL: &[&str] = &["parallel", "snakemake"];
+/// Programs in commands that `./test.sh` does not install.
+const OPTIONAL: [&str; 2] = ["parallel", "snakemake"];
+
+#[test]
+fn optional_programs() {
+    let (installed, missing): (Vec<_>, _) = OPTIONAL.iter().partition(|name| tool(name).is_some());
+    for name in missing {
+        eprintln!("NOT RUN: {name} is not installed");
+    }
+    if !installed.is_empty() {
+        run_commands("docs/usage.md", &installed);
+    }
+}
 
 fn is_run(line: &str) -> bool {
-    let is_missing = |name: &&&str| line.contains(&format!("-- {name} ")) && tool(name).is_none();
-    if let Some(name) = OPTIONAL.iter().find(is_missing) {
-        eprintln!("NOT RUN: {line}: {name} is not installed");
-        return false;
-    }
     !NOT_RUN.iter().any(|(start, _)| line.starts_with(start))
 }
 
@@ -119,7 +119,8 @@ fn make_cluster(session: &mut Session) {
         .for_each(|command| session.run(command));
 }
 
-fn run_commands(name: &str) {
+/// Runs the commands of a page; of those with [`OPTIONAL`] programs only the `wanted` ones.
+fn run_commands(name: &str, wanted: &[&str]) {
     let commands = Page::read(name).commands();
     let mut session = Session::new();
     if !commands.iter().any(|command| command.line == "mosctl init") {
@@ -129,7 +130,15 @@ fn run_commands(name: &str) {
             make_cluster(&mut session);
         }
     }
-    let commands = commands.iter().filter(|command| is_run(&command.line));
+    let is_wanted = |line: &str| {
+        let mut used = OPTIONAL
+            .iter()
+            .filter(|name| line.contains(&format!("-- {name} ")));
+        used.all(|name| wanted.contains(name))
+    };
+    let commands = commands
+        .iter()
+        .filter(|command| is_run(&command.line) && is_wanted(&command.line));
     commands.for_each(|command| session.run(command));
 }
 

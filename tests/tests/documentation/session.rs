@@ -11,15 +11,13 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use homenode_tests::cluster::{Cluster, Node};
-use homenode_tests::{PATH, mosexec};
+use homenode_tests::{PATH, PATIENCE, mosexec};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::pages;
 
-/// Longest time that one command may take.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Begins the line with which the shell ends the output of a command.
 const END: char = '\u{1e}';
 /// Commands that change nothing, or nothing twice: they run again until they print what the page shows, because
@@ -49,7 +47,7 @@ impl Session {
         // Files that the examples compile and run.
         let write = |name, text| std::fs::write(directory.path().join(name), text);
         write("Makefile", "all:\n\t@echo made\n").expect("a file of our own");
-        write("compute", "#!/bin/sh\nexec sleep 60\n").expect("a file of our own");
+        write("compute", "#!/bin/sh\nexec sleep 600\n").expect("a file of our own");
         let runnable = Permissions::from_mode(0o755);
         std::fs::set_permissions(directory.path().join("compute"), runnable).expect("the same");
         Session {

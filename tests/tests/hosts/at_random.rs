@@ -254,10 +254,7 @@ impl Drop for Course {
 
 #[test]
 fn whatever_happens_no_job_hangs_or_does_anything_twice() {
-    let seed = std::env::var("SEED").map_or_else(
-        |_| u64::from(std::process::id()),
-        |seed| seed.parse().expect("SEED is a number"),
-    );
+    let seed = homenode_tests::seed();
     println!("SEED={seed}");
     let Some(cluster) = Cluster::of_hosts(NODES as u8, "") else {
         return;

@@ -388,9 +388,8 @@ fn without_colours_nothing_is_coloured() {
 }
 
 /// Prints how long a frame takes. Run it in a release build:
-/// `cargo test --release -p homenode-cli --lib -- --ignored --nocapture frame`.
+/// `cargo test --release -p homenode-cli --lib -- --nocapture frame`.
 #[test]
-#[ignore = "it measures"]
 fn a_frame_with_10000_processes_on_500_nodes() {
     let sample = || {
         let entry = |pid: i32| own(pid, pid as u32 % 500 + 1, pid / 8);

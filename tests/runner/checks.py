@@ -1,0 +1,113 @@
+"""Tests of the suites and of their runners. The gate begins with them."""
+import contextlib
+import io
+import os
+import pathlib
+import socket
+import subprocess
+import tempfile
+import unittest
+from xml.etree import ElementTree
+
+import gate
+import soak
+import suites
+
+
+class Suites(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.rules = suites.read_rules()
+        cls.tests = suites.list_tests("--run-ignored=all")
+
+    def of(self, *sections):
+        return {test for test in self.tests if suites.section_of(test, self.rules) in sections}
+
+    def test_each_test_is_in_the_gate_or_in_the_soak(self):
+        in_gate = set(suites.list_tests("-E", suites.gate_filterset(self.rules)))
+        in_soak = self.of(*suites.SOAK)
+        self.assertEqual(in_gate & in_soak, set())
+        self.assertEqual(in_gate | in_soak, {test for test in self.tests if not test.is_ignored})
+
+    def test_each_ignored_test_is_listed_with_its_reason(self):
+        self.assertEqual(self.of(suites.BY_HAND), {test for test in self.tests if test.is_ignored})
+
+    def test_each_rule_names_a_test(self):
+        self.assertEqual([rule for rule in self.rules if not any(map(rule.matches, self.tests))], [])
+
+
+class Runners(unittest.TestCase):
+    def setUp(self):
+        # Not in /tmp, which an isolated test does not share.
+        (suites.ROOT / "target").mkdir(exist_ok=True)
+        directory = tempfile.TemporaryDirectory(dir=suites.ROOT / "target")
+        self.addCleanup(directory.cleanup)
+        self.directory = pathlib.Path(directory.name)
+
+    def fake_test(self, name, script):
+        program = self.directory / name
+        program.write_text(f"#!/bin/sh\n{script}\n")
+        program.chmod(0o755)
+        return suites.Test("fake", name, str(program), str(self.directory))
+
+    def soak_of(self, *tests):
+        return soak.Soak(dict.fromkeys(tests, suites.ALONE), self.directory, "abc123", slots=2)
+
+    def run_until(self, running, is_done):
+        """Runs a soak until a condition holds, as Ctrl-C would end it. Returns what it prints."""
+        start = running.start_what_fits
+
+        def start_or_stop():
+            if is_done():
+                raise KeyboardInterrupt
+            start()
+
+        running.start_what_fits = start_or_stop
+        with contextlib.redirect_stdout(io.StringIO()) as said, self.assertRaises(KeyboardInterrupt):
+            running.run(600)
+        return said.getvalue()
+
+    def test_the_soak_goes_on_after_a_failure_and_keeps_it(self):
+        running = self.soak_of(self.fake_test("bad", "echo it was $SEED; exit 1"), self.fake_test("good", ":"))
+        said = self.run_until(running, lambda: sum(running.counts.values()) == 4)
+        self.assertIn("2 passed, 2 failed", said)
+        kept = [file.read_text() for file in (self.directory / "soak/failures").iterdir()]
+        self.assertEqual(len(kept), 2)
+        self.assertRegex(kept[0], r"(?s)^test: fake bad\ncommit: abc123\nseed: (\d+)\n.*it was \1\n$")
+
+    def test_the_next_soak_begins_with_what_has_not_run_for_longest(self):
+        tests = [self.fake_test(name, ":") for name in "abcde"]
+        first = self.soak_of(*tests)
+        order = list(first.waiting)
+        self.run_until(first, lambda: first.counts["passed"] == 3)
+        following = list(self.soak_of(*tests).waiting)
+        self.assertEqual((set(following[:2]), following[2:]), (set(order[3:]), order[:3]))
+
+    def test_the_end_of_a_soak_ends_its_tests_without_failing_them(self):
+        os.mkfifo(self.directory / "held")
+        held = os.open(self.directory / "held", os.O_RDONLY | os.O_NONBLOCK)
+        self.addCleanup(os.close, held)
+        running = self.soak_of(self.fake_test("endless", "exec > held; setsid sleep 9999 & : > began; wait"))
+        said = self.run_until(running, (self.directory / "began").exists)
+        self.assertRegex(said, "unfinished .* fake endless\n0 passed, 0 failed")
+        os.set_blocking(held, True)
+        self.assertEqual(os.read(held, 1), b"")
+
+    def test_an_isolated_test_sees_nothing_of_others(self):
+        with socket.create_server(("127.0.0.1", 0)), tempfile.NamedTemporaryFile(dir="/tmp") as other:
+            script = f"echo /proc/[0-9]*; tail -n +2 /proc/net/tcp; [ -e {other.name} ] || exit 7"
+            done = subprocess.run([suites.ISOLATED, "sh", "-c", script], capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 7, done.stderr)
+        self.assertRegex(done.stdout, r"^/proc/1 /proc/\d+\n$")
+
+    def test_the_gate_names_a_flaky_test_and_keeps_its_failure(self):
+        report = """<s><testcase classname="a" name="steady"/><testcase classname="a" name="b::c">
+            <flakyFailure><system-err>its last events</system-err></flakyFailure></testcase></s>"""
+        with contextlib.redirect_stdout(io.StringIO()) as said:
+            gate.show_flaky(ElementTree.fromstring(report), self.directory)
+        self.assertRegex(said.getvalue(), r"^FLAKY: a b::c\n.*a-b-c.txt\n$")
+        self.assertIn("its last events", (self.directory / "a-b-c.txt").read_text())
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,75 @@
+"""Which test belongs to which suite. tests/soak.txt names those of the soak; all others are the gate."""
+import dataclasses
+import json
+import pathlib
+import re
+import subprocess
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+ISOLATED = ROOT / "tests/runner/isolated"
+GATE, BY_HAND = "gate", "by hand"
+# The sections of soak.txt that the soak runs, in the order of its first run.
+TOGETHER, ALONE, CAMPAIGNS = SOAK = ("together", "alone", "campaigns")
+
+
+@dataclasses.dataclass(frozen=True)
+class Rule:
+    """A line of soak.txt: two patterns in which * stands for any text."""
+    section: str
+    binary: str
+    test: str
+
+    def matches(self, test):
+        pairs = (self.binary, test.binary), (self.test, test.name)
+        return all(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), text) for pattern, text in pairs)
+
+    def filterset(self):
+        return f"(binary_id(#{self.binary}) and test(#{self.test}))"
+
+
+@dataclasses.dataclass(frozen=True)
+class Test:
+    binary: str
+    name: str
+    program: str
+    directory: str
+    is_ignored: bool = False
+
+    def __str__(self):
+        return f"{self.binary} {self.name}"
+
+
+def read_rules():
+    rules, section = [], None
+    for number, line in enumerate((ROOT / "tests/soak.txt").read_text().splitlines(), 1):
+        line = line.partition("#")[0].strip()
+        if line.startswith("[") and line[1:-1] in (*SOAK, BY_HAND):
+            section = line[1:-1]
+        elif section and len(line.split()) > 1:
+            binary, *tests = line.split()
+            binary = "homenode-tests" + binary if binary.startswith("::") else binary
+            rules += [Rule(section, binary, test) for test in tests]
+        elif line:
+            raise SystemExit(f"tests/soak.txt, line {number}: expected a known [section], or a binary and its tests")
+    return rules
+
+
+def section_of(test, rules):
+    """The first rule that matches decides."""
+    return next((rule.section for rule in rules if rule.matches(test)), GATE)
+
+
+def gate_filterset(rules):
+    return "not (" + " or ".join(rule.filterset() for rule in rules) + ")"
+
+
+def list_tests(*selection):
+    """The tests that nextest selects by these arguments."""
+    command = ["cargo", "nextest", "list", "--workspace", "--cargo-quiet", "--message-format=json", *selection]
+    listed = json.loads(subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout)
+    return [
+        Test(binary, name, suite["binary-path"], suite["cwd"], case["ignored"])
+        for binary, suite in listed["rust-suites"].items()
+        for name, case in suite.get("testcases", {}).items()
+        if case["filter-match"]["status"] == "matches"
+    ]
