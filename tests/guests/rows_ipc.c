@@ -21,11 +21,14 @@ struct letter {
     char text[16];
 };
 
+/* As TRY_SOME, for an identifier: the first one of a namespace is 0. */
+#define TRY_ID(name, ...) (shown_some(#name "(" #__VA_ARGS__ ")", OKAY(RAW(name, ##__VA_ARGS__)) + 1) - 1)
+
 static void messages(void)
 {
     struct letter letter = {3, "a letter"};
     struct msqid_ds state;
-    int queue = (int)TRY_SOME(msgget, IPC_PRIVATE, 0600 | IPC_CREAT);
+    int queue = (int)TRY_ID(msgget, IPC_PRIVATE, 0600 | IPC_CREAT);
     TRY(msgget, 0x7e57ab1e, 0600);
     TRY(msgsnd, queue, &letter, 8, IPC_NOWAIT);
     TRY(msgsnd, queue, &letter, 0, 0);
@@ -71,7 +74,7 @@ static void messages(void)
 static void semaphores(void)
 {
     struct semid_ds state;
-    int set = (int)TRY_SOME(semget, IPC_PRIVATE, 3, 0600 | IPC_CREAT);
+    int set = (int)TRY_ID(semget, IPC_PRIVATE, 3, 0600 | IPC_CREAT);
     TRY(semget, IPC_PRIVATE, -1, 0600);
     TRY(semget, 0x7e57ab1e, 1, 0600);
     TRY(semctl, set, 0, SETVAL, 1);
@@ -143,7 +146,7 @@ static void segments(void)
     struct shmid_ds state;
     struct shminfo info;
     struct shm_info more;
-    int segment = (int)TRY_SOME(shmget, IPC_PRIVATE, 5000, 0600 | IPC_CREAT);
+    int segment = (int)TRY_ID(shmget, IPC_PRIVATE, 5000, 0600 | IPC_CREAT);
     TRY(shmget, IPC_PRIVATE, 0, 0600 | IPC_CREAT);
     TRY(shmget, 0x7e57ab1e, 1, 0600);
     TRY(shmctl, segment, IPC_STAT, &state);

@@ -65,6 +65,7 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
     "--path",
     "--release",
     "--user",
+    "--workspace",
     "--cap-add",
     "--device",
     "--security-opt",
