@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use node::resources::cpu_quota;
 use protocol::Receiver;
 use protocol::messages::control::{self, ToHome, ToHost};
 
@@ -52,9 +53,8 @@ const CLOCKS_MAX: Duration = Duration::from_millis(2);
 fn place(supervisor: &Arc<Supervisor>, pid: i32) {
     let own = Arc::clone(supervisor);
     let fetch = move || {
-        let compared = own.compare_clocks(pid, CLOCKS_MAX, &|link| {
-            link.ask_for_image(own.userfaults.is_some())
-        });
+        let takes_later = own.userfaults.is_some() && cpu_quota::allows_post_copy();
+        let compared = own.compare_clocks(pid, CLOCKS_MAX, &|link| link.ask_for_image(takes_later));
         let arrived = compared.and_then(|(link, seen)| {
             let arrival = own.arrival(link)?;
             Ok(Arrival { seen, ..arrival })

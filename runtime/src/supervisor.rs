@@ -10,6 +10,7 @@ use anyhow::Context;
 use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
 use image::process_state::vdso::HomeVdso;
+use node::resources::cpu_quota;
 use node::cache::{self, Store};
 use protocol::messages::control::{HIGH_DESCRIPTORS, ToHome};
 use protocol::messages::supervisor_setup::RuntimeSetup;
@@ -140,7 +141,7 @@ impl Supervisor {
         let ready = ToHome::Ready {
             node: setup.node,
             pid: std::process::id(),
-            post_copy: userfaults.is_some(),
+            post_copy: userfaults.is_some() && cpu_quota::allows_post_copy(),
             begins_at_home: keeps.is_some(),
             shares_pages: coherence::is_possible(),
             processor: own_processor(),

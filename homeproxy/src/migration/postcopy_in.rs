@@ -118,6 +118,11 @@ impl Arrivals {
         }
     }
 
+    /// Whether pages may follow a process that comes home now.
+    pub(crate) fn are_possible(&self) -> bool {
+        self.userfaults.is_some() && node::resources::cpu_quota::allows_post_copy()
+    }
+
     /// Announces that `host` may offer pages.
     pub(crate) fn announce(&self, host: &Arc<Host>) -> Offer {
         let number = self.numbers.fetch_add(1, Ordering::SeqCst) + 1;

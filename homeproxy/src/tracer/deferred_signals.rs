@@ -124,7 +124,7 @@ impl Tracer {
                     let deputy = Arc::clone(&leader.deputy);
                     let arrivals = &self.job.arrivals;
                     // Pages that follow would be lost with their host.
-                    if takes_later && arrivals.userfaults.is_some() && !self.job.setup.survive {
+                    if takes_later && !self.job.setup.survive && arrivals.are_possible() {
                         recall.offer = Some(Arc::new(arrivals.announce(&deputy.host)));
                     }
                     let later = recall.offer.as_ref().map(|offer| Follow {

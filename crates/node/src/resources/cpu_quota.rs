@@ -52,6 +52,14 @@ impl Quota {
     }
 }
 
+/// Whether pages may follow a process that comes to this process's cgroup now.
+///
+/// Not under a quota: a thread that has a signal pending spins in the kernel until its missing page arrives, and since
+/// Linux 6.18 only a return to user mode throttles it. It would use up the time of the thread that brings the page, for ever.
+pub fn allows_post_copy() -> bool {
+    Quota::own().is_none()
+}
+
 /// Cores that a cgroup is given the time of.
 fn cores(directory: &Path, version: Version) -> Option<f64> {
     let read = |name: &str| fs::read_to_string(directory.join(name)).ok();
