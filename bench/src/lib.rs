@@ -16,7 +16,7 @@
 //! | `raw` | raw TCP, the yardstick of forwarded calls |
 //! | `raw_calls` | the only unsafe code: fork, exec, bare system calls, file mapping, a filter |
 //! | `scratch`, `tiny`, `temporary` | the files the operations work on, and their directory |
-//! | `placement` | which core runs what |
+//! | `placement`, `quota` | which core runs what, and for how much of its time |
 //! | `product` | where `mosexec` and the guest are, and the command line of each mode |
 //! | `child` | running a command with a time limit, leaving nothing behind |
 //! | `footprint` | memory of runtime and home proxy |
@@ -36,6 +36,7 @@ pub mod pair;
 pub mod placement;
 mod processes;
 pub mod product;
+pub mod quota;
 pub mod raw;
 mod raw_calls;
 pub mod report;

@@ -1,5 +1,6 @@
 //! Requests of `migrate`, `mosps` and `mosd` to a job.
 
+mod dump;
 pub(crate) mod migrate;
 pub(crate) mod process_list;
 pub(crate) mod server;

@@ -1,6 +1,7 @@
 //! A guest's system call, executed by its deputy.
 
 pub(crate) mod child_slots;
+pub(crate) mod counted_moves;
 pub(crate) mod end;
 pub(crate) mod getppid;
 pub(crate) mod high_descriptors;

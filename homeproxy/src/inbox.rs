@@ -184,6 +184,9 @@ impl Inbox {
 
     /// Asks something of the tracer.
     pub(crate) fn order(&self, order: Order) {
+        if !matches!(order, Order::List { .. }) {
+            recorder::event!("order {order:?}");
+        }
         if let Some(orders) = lock(&self.orders).as_mut() {
             orders.push(order);
         }

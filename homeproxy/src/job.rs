@@ -24,6 +24,7 @@ use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::shared_files::SharedFiles;
 use crate::files::transfer::FilesAhead;
+use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::Hosts;
 use crate::inbox::Inbox;
 use crate::lock_order::SAVING;
@@ -58,6 +59,8 @@ pub(crate) struct Job {
     pub(crate) accounts: Arc<Accounts>,
     /// System calls that were forwarded.
     pub(crate) calls: AtomicU64,
+    /// The moves of `--move-at`.
+    pub(crate) counted_moves: CountedMoves,
     /// Signals that stay pending at home.
     pub(crate) signal_watch: Arc<SignalWatch>,
     /// Files of procfs that describe bodies.
@@ -143,6 +146,7 @@ impl Job {
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),
             calls: 0.into(),
+            counted_moves: CountedMoves::default(),
             procfs: Procfs {
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),

@@ -65,6 +65,7 @@ pub fn run() -> anyhow::Result<()> {
         .context("this program is started by mosexec, not by hand")?;
     let mut setup = channel.receive().context("read what mosexec wants")?;
     protocol::log::start(setup.log.as_deref());
+    recorder::start("home");
     if let Err(why) = sys::features::check(sys::features::Where::Home) {
         let _ = write!(channel.stream, "{}{why}", job_setup::UNABLE);
         bail!(why);

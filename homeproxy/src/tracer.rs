@@ -288,7 +288,7 @@ impl Tracer {
     }
 
     fn handle(&mut self, tid: i32, change: Change) {
-        tracing::trace!("{tid}: {change:?}");
+        recorder::event!("stop {tid} {change:?}");
         // Interrupt the thread again before it resumes: any stop uses up a pending interruption. If
         // the thread resumes after that very stop, a signal is due, which comes first.
         let is_interruption = matches!(

@@ -154,6 +154,15 @@ pub(crate) struct Args {
     /// Seed for --shuffle (default: random, shown by --stats)
     #[arg(long, value_name = "N", requires = "shuffle", help_heading = TESTING, hide_short_help = true)]
     pub(crate) seed: Option<u64>,
+    /// Move the process that makes the job's Nth forwarded call: to the next private host, and every second time home and back
+    #[arg(
+        long,
+        value_name = "N,...",
+        value_delimiter = ',',
+        requires = "embedded"
+    )]
+    #[arg(help_heading = TESTING, hide_short_help = true)]
+    pub(crate) move_at: Vec<u64>,
     /// Size from which memory may follow a process that moves: for tests
     #[arg(long, value_name = "BYTES", hide = true)]
     pub(crate) later_min: Option<u64>,

@@ -93,6 +93,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,
         seed: args.seed(),
+        move_at: args.move_at.clone(),
         log,
         verbose: args.verbose > 0,
         figures: args.verbose > 1,

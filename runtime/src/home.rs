@@ -216,6 +216,7 @@ impl Home {
 
     /// Sends a message on the control lane.
     pub(crate) fn send(&self, message: &ToHome) -> Result<(), LaneError> {
+        recorder::event!("tell home {message:?}");
         let mut control = lock(&self.control);
         control::encode(message, control.begin())?;
         control.send(Kind::Control, self.delegations.flush_soon())
@@ -232,6 +233,7 @@ impl Home {
     /// As [`tell`](Self::tell), for a message that another one follows soon: both wake home once. The caller
     /// has to [`flush`](Self::flush) before it waits.
     pub(crate) fn tell_with_next(&self, message: &ToHome) {
+        recorder::event!("tell home {message:?}");
         let mut control = lock(&self.control);
         // An error means that home is lost, which ends the runtime.
         let _ = control::encode(message, control.begin())

@@ -36,6 +36,7 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
                 let (files, home) = (&supervisor.files, &supervisor.home);
                 supervisor.objects.hear(object, news, files, home);
             }
+            Ok(ToHost::Heartbeat) => {}
             Ok(message) => supervisor.inbox.send(Order::Home(message)),
             Err(error) => {
                 tracing::debug!("control lane: {error}");

@@ -75,6 +75,7 @@ pub fn run() -> anyhow::Result<()> {
         .context("read the setup; a home proxy starts this program")?;
     let mut setup: RuntimeSetup = serde_json::from_str(&line).context("the setup is malformed")?;
     protocol::log::start(setup.log.as_deref());
+    recorder::start(&format!("node{}", setup.node));
     sys::features::check(sys::features::Where::Host).map_err(anyhow::Error::msg)?;
     sys::processor::agrees(&setup.processor, &sys::processor::features())
         .map_err(anyhow::Error::msg)?;

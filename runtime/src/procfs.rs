@@ -1,4 +1,4 @@
-//! Answers home's questions about bodies: their part of `/proc/PID`, proc_pid(5).
+//! Answers home's questions about bodies: their part of `/proc/PID`, proc_pid(5), and the recording of this runtime.
 
 use std::borrow::Cow;
 use std::fs::{self, File};
@@ -36,14 +36,26 @@ fn serve(supervisor: &Supervisor) -> Result<(), LaneError> {
     sender.send(Kind::Inspect, 0)?;
     loop {
         let frame = receiver.recv()?;
-        if frame.kind != Kind::AskBody {
-            return Err(LaneError::Refused("not a question"));
-        }
-        let (question, data) = Question::decode(frame.payload)?;
-        let request = frame.request;
-        let (answer, bytes) = answer(supervisor, &question, data);
-        send(&mut sender, request, answer, &bytes)?;
+        let (answer, bytes) = match frame.kind {
+            Kind::AskBody => {
+                let (question, data) = Question::decode(frame.payload)?;
+                answer(supervisor, &question, data)
+            }
+            Kind::AskRecording => recording(),
+            _ => return Err(LaneError::Refused("not a question")),
+        };
+        send(&mut sender, frame.request, answer, &bytes)?;
     }
+}
+
+fn recording() -> (Answer, Vec<u8>) {
+    let text = serde_json::to_vec(&recorder::recording()).unwrap_or_default();
+    let answer = Answer {
+        errno: 0,
+        waits_at_home: false,
+        bytes: text.len() as u64,
+    };
+    (answer, text)
 }
 
 fn send(sender: &mut Sender, request: u64, answer: Answer, bytes: &[u8]) -> Result<(), LaneError> {

@@ -179,7 +179,8 @@ impl Tracer {
     }
 
     fn handle(&mut self, outer: i32, change: Change) {
-        tracing::trace!("{outer}: {change:?}");
+        let tid = self.supervisor.threads.get(outer).map_or(0, |of| of.tid);
+        recorder::event!("stop {outer}={tid} {change:?}");
         // Any stop uses up a requested interruption, so request it again before the thread resumes.
         // If the thread resumes after the interruption itself, a signal is due, which comes first.
         let is_interruption = matches!(

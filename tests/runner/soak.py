@@ -31,10 +31,13 @@ class Run:
         self.output = tempfile.TemporaryFile()
         # Campaigns need the speed of a release build; the others gain more from assertions.
         programs = target / ("release" if section == suites.CAMPAIGNS else "debug")
+        environment = dict(os.environ, SEED=self.seed, HOMENODE_BIN_DIR=str(programs))
+        if section not in (suites.ALONE, suites.CAMPAIGNS):
+            environment["HOMENODE_DELAYS"] = self.seed
         self.process = subprocess.Popen(
             [suites.ISOLATED, test.program, "--exact", "--nocapture", test.name],
             cwd=test.directory,
-            env=dict(os.environ, SEED=self.seed, HOMENODE_BIN_DIR=str(programs)),
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=self.output,
             stderr=subprocess.STDOUT,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::hosts::{self, Network};
-use crate::{PATH, PATIENCE, Process, mosexec};
+use crate::{CleanEnvironment, PATH, PATIENCE, Process, mosexec};
 
 /// Port of all nodes' daemons.
 const PORT: u16 = 7746;
@@ -299,8 +299,7 @@ impl Node {
             }
         };
         command
-            .env_clear()
-            .env("PATH", PATH)
+            .clean_env()
             .env("HOMENODE_SOCKET", self.directory.join("socket"))
             .env("HOMENODE_CACHE", self.directory.join("cache"))
             .current_dir(&self.directory);

@@ -16,6 +16,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
+use crate::CleanEnvironment;
 use crate::{PATH, tool};
 
 /// Required programs, besides root.
@@ -343,8 +344,7 @@ impl Namespaces {
             ])
             .args(["--monotonic", "--boottime"].map(|clock| format!("{clock}={clocks_ahead}")))
             .args(["--mount-proc", "bash", "-c", &script])
-            .env_clear()
-            .env("PATH", PATH)
+            .clean_env()
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             // The shell complains when the first process is killed.

@@ -9,6 +9,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
 
+/// Most threads of one process in a description.
+const THREADS_SHOWN: usize = 100;
+
 /// One process as /proc shows it.
 #[derive(Clone, Debug)]
 pub struct Process {
@@ -134,7 +137,7 @@ pub(crate) fn kill_all(keep: &[i32]) {
     }
 }
 
-/// State of all descendants, for a person to read.
+/// All descendants and what their threads wait for, for a person to read.
 pub(crate) fn describe() -> String {
     let all = descendants();
     let mut text = String::new();
@@ -155,15 +158,12 @@ pub(crate) fn describe() -> String {
         if command.is_empty() {
             command = format!("[{}]", process.name);
         }
-        let tasks = fs::read_dir(format!("/proc/{}/task", process.pid)).map_or(0, Iterator::count);
-        let waits = String::from_utf8_lossy(&read("wchan")).into_owned();
-        let call = String::from_utf8_lossy(&read("syscall")).trim().to_owned();
-        let indent = 2 * depths.get(&process.pid).copied().unwrap_or(0);
-        let _ = writeln!(
-            text,
-            "{:indent$}{} {} {} threads {} in {waits} (call {call}): {command}",
-            "", process.pid, process.state, tasks, process.name
-        );
+        let indent = " ".repeat(2 * depths.get(&process.pid).copied().unwrap_or(0));
+        let _ = writeln!(text, "{indent}{} {}: {command}", process.pid, process.name);
+        let threads = recorder::threads::of_process(process.pid, true);
+        for thread in threads.iter().take(THREADS_SHOWN) {
+            let _ = writeln!(text, "{indent} | {thread}");
+        }
     }
     text
 }

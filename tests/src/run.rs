@@ -16,7 +16,7 @@ use nix::sys::prctl::set_child_subreaper;
 
 use crate::power_cuts::PowerCuts;
 use crate::processes::{self, Process};
-use crate::{Case, PATH, Status, Way, mosexec, tree};
+use crate::{Case, CleanEnvironment, Status, Way, mosexec, tree};
 
 /// How long what a run has started may take to vanish after it.
 const GRACE: Duration = Duration::from_secs(30);
@@ -144,8 +144,7 @@ impl Running {
         command
             .args(&line[1..])
             .current_dir(dir("work"))
-            .env_clear()
-            .env("PATH", PATH)
+            .clean_env()
             .env("LANG", "C.UTF-8")
             .env("HOME", dir("home"))
             .env("TMPDIR", dir("tmp"))

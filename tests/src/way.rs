@@ -3,6 +3,9 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+/// The first calls are the dynamic loader's. The distances grow, so that a program with few calls moves as well as one with many.
+const STEPS: &str = "--move-at=7,12,18,26,38,55,80,120,200,400,1000,4000";
+
 /// How a program is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -12,6 +15,10 @@ pub enum Way {
     AtHome,
     /// Under `mosexec`, on the second node of a private cluster on this machine.
     Elsewhere,
+    /// As [`Way::AmongThree`], and moved at fixed forwarded calls: to the other host, and every second time home and back.
+    Stepped,
+    /// As [`Way::Stepped`], with pre-copy, and with `--path-cache off`.
+    SteppedAhead,
     /// As [`Way::Elsewhere`], and moved home and away again all the time.
     Shuffled,
     /// As [`Way::Shuffled`], with pre-copy in both directions, and with `--path-cache off`.
@@ -43,6 +50,15 @@ impl Way {
             Way::Native => None,
             Way::AtHome => Some(&["--home"]),
             Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
+            Way::Stepped => Some(&["--embedded=3", "--on=2", STEPS, "--later-min=1"]),
+            Way::SteppedAhead => Some(&[
+                "--embedded=3",
+                "--on=2",
+                STEPS,
+                "--later-min=1",
+                "--pre-copy",
+                "--path-cache=off",
+            ]),
             Way::Shuffled => Some(&[
                 "--embedded",
                 "2",
@@ -102,6 +118,16 @@ impl Way {
         }
     }
 
+    /// The way that moves at fixed calls where this one moves by a timer.
+    #[must_use]
+    pub fn stepped(self) -> Way {
+        match self {
+            Way::Shuffled | Way::Stirred | Way::Wandering => Way::Stepped,
+            Way::Preceded => Way::SteppedAhead,
+            other => other,
+        }
+    }
+
     /// The command line that runs `command` in this way. `$SHUFFLE_MS` replaces the time between moves.
     ///
     /// # Panics
@@ -122,6 +148,18 @@ impl Way {
         line.extend_from_slice(command);
         line
     }
+}
+
+/// Turns the way of a test into that of its suite.
+pub type InSuite = fn(Way) -> Way;
+
+/// Makes two tests of each function that takes an [`InSuite`]: `stepped::NAME` for the gate, and `shuffled::NAME` for the soak.
+#[macro_export]
+macro_rules! in_both_suites {
+    ($($name:ident)*) => {
+        mod stepped { $(#[test] fn $name() { super::$name($crate::Way::stepped) })* }
+        mod shuffled { $(#[test] fn $name() { super::$name(|way| way) })* }
+    };
 }
 
 /// The `mosexec` under test: in `$HOMENODE_BIN_DIR`, else beside the test programs, else in the
@@ -170,4 +208,14 @@ pub fn can_confine() -> bool {
         eprintln!("NOT RUN: this kernel lacks the Landlock of Linux 6.12");
     }
     !lacks
+}
+
+/// Whether pages may follow a process that moves. If not, the test is reported as not run.
+#[must_use]
+pub fn has_post_copy() -> bool {
+    let is_allowed = node::resources::cpu_quota::allows_post_copy();
+    if !is_allowed {
+        eprintln!("NOT RUN: there is no post-copy under the CPU quota of this cgroup");
+    }
+    is_allowed
 }

@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use homenode_tests::cluster::wait_for;
-use homenode_tests::{Case, Running, Status, Way, check, guest, migrate, mosexec};
+use homenode_tests::{
+    Case, InSuite, Running, Status, Way, check, guest, in_both_suites, migrate, mosexec,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::api::job::{self, Client};
@@ -58,8 +60,7 @@ fn waits_keep_their_end_and_no_call_or_pin_ends_a_process() {
     ends_with(Running::start(&case, Way::AmongThree), "OK apart_pins\n");
 }
 
-#[test]
-fn programs_for_one_machine_are_shuffled_apart() {
+fn programs_for_one_machine_are_shuffled_apart(suite: InSuite) {
     for name in [
         "shared_calls",
         "shared_duplicate",
@@ -67,7 +68,7 @@ fn programs_for_one_machine_are_shuffled_apart() {
         "shared_results",
         "threads_sync",
     ] {
-        check(Way::Wandering, &guest(name).option("--apart"));
+        check(suite(Way::Wandering), &guest(name).option("--apart"));
     }
 }
 
@@ -252,4 +253,8 @@ fn a_lost_host_ends_only_those_whose_pages_it_had() {
             if survives { 0 } else { 137 }
         );
     }
+}
+
+in_both_suites! {
+    programs_for_one_machine_are_shuffled_apart
 }

@@ -9,7 +9,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
-use homenode_tests::{Case, PATH, Running, Way, can_confine, check, guest, mosexec};
+use homenode_tests::{
+    Case, CleanEnvironment, InSuite, Running, Way, can_confine, check, guest, in_both_suites,
+    mosexec,
+};
 use tempfile::TempDir;
 
 const AT_HOME: &[&str] = &["--home"];
@@ -37,8 +40,7 @@ impl Site {
     fn command(&self, mosexec: PathBuf) -> Command {
         let mut command = Command::new(mosexec);
         command
-            .env_clear()
-            .env("PATH", PATH)
+            .clean_env()
             .env("TMPDIR", self.path("tmp"))
             .env("HOMENODE_CACHE", self.path("cache"));
         command
@@ -291,8 +293,7 @@ print(c.open(b"/proc/self/comm", 1), c.open(b"/proc/self/coredump_filter", 1))
     }
 }
 
-#[test]
-fn programs_give_the_native_results() {
+fn programs_give_the_native_results(suite: InSuite) {
     const SCRIPT: &str = r#"
 import ctypes, errno, multiprocessing, os, signal
 def show(change, *args, **more):
@@ -322,6 +323,13 @@ signal.setitimer(signal.ITIMER_REAL, 0)
                     .option("--confine"),
             );
         }
-        check(Way::Shuffled, &guest("threads_sync").option("--confine"));
+        check(
+            suite(Way::Shuffled),
+            &guest("threads_sync").option("--confine"),
+        );
     }
+}
+
+in_both_suites! {
+    programs_give_the_native_results
 }

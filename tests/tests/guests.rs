@@ -43,6 +43,10 @@ macro_rules! guests {
                 fn $gap() { super::check(super::Way::Elsewhere, &super::guest(stringify!($gap))) }
             )*
         }
+        mod stepped {
+            $(#[test] fn $name() { super::check(super::Way::Stepped, &super::guest(stringify!($name))) })*
+            $(#[test] fn $bound() { super::check(super::Way::Stepped, &super::guest(stringify!($bound))) })*
+        }
         mod shuffled {
             $(#[test] fn $name() { super::check(super::Way::Shuffled, &super::guest(stringify!($name))) })*
             $(#[test] fn $bound() { super::check(super::Way::Shuffled, &super::guest(stringify!($bound))) })*

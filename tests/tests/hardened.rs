@@ -1,12 +1,12 @@
 //! Nodes on which little may be written and executed. The settings are those of namespaces, which need
 //! root: without it these tests say that they are not run.
 
-use homenode_tests::{Case, Way, check, mosexec};
+use homenode_tests::{Case, InSuite, Way, check, in_both_suites, mosexec};
 use nix::unistd::geteuid;
 
 /// Runs a program that moves now and then where `settings`, a shell script within mount and PID
 /// namespaces, was executed before.
-fn moves_under(settings: &str) {
+fn moves_under(suite: InSuite, settings: &str) {
     if !geteuid().is_root() {
         eprintln!("NOT RUN: settings of a node need root");
         return;
@@ -21,27 +21,27 @@ fn moves_under(settings: &str) {
                 print(subprocess.run(['echo', 'begins'], capture_output=True).stdout)\n\
                 for n in range(20): time.sleep(0.02)";
     let case = Case::script("python3", work).says("begins");
-    check(Way::Stirred, &case.around(&around));
+    check(suite(Way::Stirred), &case.around(&around));
 }
 
-#[test]
-fn memory_files_are_no_programs_unless_they_say_so() {
-    moves_under("sysctl vm.memfd_noexec=1");
+fn memory_files_are_no_programs_unless_they_say_so(suite: InSuite) {
+    moves_under(suite, "sysctl vm.memfd_noexec=1");
 }
 
-#[test]
-fn memory_files_are_no_programs() {
-    moves_under("sysctl vm.memfd_noexec=2");
+fn memory_files_are_no_programs(suite: InSuite) {
+    moves_under(suite, "sysctl vm.memfd_noexec=2");
 }
 
-#[test]
-fn temporary_files_are_no_programs_and_the_root_is_read_only() {
+fn temporary_files_are_no_programs_and_the_root_is_read_only(suite: InSuite) {
     let programs = mosexec().parent().expect("a folder").display().to_string();
     // They may be below /tmp themselves.
-    moves_under(&format!(
-        "mount --bind {programs} {programs} && mount --rbind /tmp /tmp &&\n\
+    moves_under(
+        suite,
+        &format!(
+            "mount --bind {programs} {programs} && mount --rbind /tmp /tmp &&\n\
          mount -o remount,bind,noexec,nosuid,nodev /tmp && mount -o remount,bind,ro /"
-    ));
+        ),
+    );
 }
 
 #[test]
@@ -64,4 +64,10 @@ fn process_1_stays_at_home_and_says_why() {
         complaint.contains("process 1 of a container"),
         "{complaint}"
     );
+}
+
+in_both_suites! {
+    memory_files_are_no_programs_unless_they_say_so
+    memory_files_are_no_programs
+    temporary_files_are_no_programs_and_the_root_is_read_only
 }

@@ -1,6 +1,6 @@
 //! Mapped files over 1 GiB that a host does not have: it fetches what its guests touch.
 
-use homenode_tests::{Case, Running, Status, Way, check, guest};
+use homenode_tests::{Case, InSuite, Running, Status, Way, check, guest, in_both_suites};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -39,10 +39,9 @@ fn without_fuse_it_comes_home_and_says_why() {
     assert!(said.contains("its host needs /dev/fuse"), "{said}");
 }
 
-#[test]
-fn a_large_file_reads_the_same_on_every_node() {
+fn a_large_file_reads_the_same_on_every_node(suite: InSuite) {
     for faults in ["local-file", "local-file,fuse"] {
-        for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering] {
+        for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering].map(suite) {
             check(way, &guest("mmap_large").env("HOMENODE_FAULT", faults));
         }
     }
@@ -74,4 +73,8 @@ fn nothing_is_left_of_a_host_that_is_killed_while_it_fetches() {
     let outcome = running.finish();
     assert_eq!(outcome.status.as_shell(), 137);
     assert_eq!(outcome.problems, Vec::<String>::new());
+}
+
+in_both_suites! {
+    a_large_file_reads_the_same_on_every_node
 }

@@ -6,7 +6,10 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use homenode_tests::{BOUND_TO_HOME, Case, Running, Way, check, guest, migrate, mosexec};
+use homenode_tests::{
+    BOUND_TO_HOME, Case, InSuite, Running, Way, check, guest, has_post_copy, in_both_suites,
+    migrate, mosexec,
+};
 
 fn moves(pid: &str, to: &str) {
     assert_eq!(migrate(&[pid, to]), (Some(0), String::new()), "to {to}");
@@ -250,6 +253,9 @@ fn fault(point: &str, way: Way) {
 /// run it, and its user is told.
 #[test]
 fn a_process_whose_pages_do_not_come_ends() {
+    if !has_post_copy() {
+        return;
+    }
     starves(
         "pages",
         &["home", "2"],
@@ -517,8 +523,7 @@ fn a_process_whose_memory_comes_home_is_moved_once_and_ends_with_its_host() {
     assert_eq!(outcome.status.as_shell(), 137, "{:?}", outcome.stderr);
 }
 
-#[test]
-fn programs_whose_memory_goes_ahead_of_them() {
+fn programs_whose_memory_goes_ahead_of_them(suite: InSuite) {
     let programs = [
         "memory_changes",
         "memory_forks",
@@ -531,15 +536,14 @@ fn programs_whose_memory_goes_ahead_of_them() {
         "fork_tree",
     ];
     for program in programs {
-        check(Way::Preceded, &guest(program));
+        check(suite(Way::Preceded), &guest(program));
     }
 }
 
 /// On nodes that share no files, a guest maps copies.
-#[test]
-fn files_that_the_host_lacks_are_copied() {
+fn files_that_the_host_lacks_are_copied(suite: InSuite) {
     let programs = ["mmap_file", "mmap_changes", "shared_reading", "exec_ways"];
-    for way in [Way::Elsewhere, Way::Stirred] {
+    for way in [Way::Elsewhere, Way::Stirred].map(suite) {
         for program in programs {
             check(way, &guest(program).env("HOMENODE_FAULT", "local-file"));
         }
@@ -559,26 +563,22 @@ fn files_go_ahead_of_a_process_that_is_to_move() {
     assert!(said.contains("files have gone ahead"), "{said:?}");
 }
 
-#[test]
-fn a_process_that_cannot_be_captured_stays() {
-    fault("capture", Way::Shuffled);
+fn a_process_that_cannot_be_captured_stays(suite: InSuite) {
+    fault("capture", suite(Way::Shuffled));
 }
 
-#[test]
-fn a_process_whose_image_cannot_be_sent_goes_on_at_home() {
-    fault("ship", Way::Shuffled);
+fn a_process_whose_image_cannot_be_sent_goes_on_at_home(suite: InSuite) {
+    fault("ship", suite(Way::Shuffled));
 }
 
-#[test]
-fn a_process_whose_memory_cannot_go_ahead_takes_it_along() {
-    fault("before", Way::Preceded);
-    fault("room", Way::Preceded);
+fn a_process_whose_memory_cannot_go_ahead_takes_it_along(suite: InSuite) {
+    fault("before", suite(Way::Preceded));
+    fault("room", suite(Way::Preceded));
 }
 
-#[test]
-fn a_process_whose_body_cannot_be_made_goes_on_at_home() {
+fn a_process_whose_body_cannot_be_made_goes_on_at_home(suite: InSuite) {
     fault("rebuild", Way::Elsewhere);
-    fault("rebuild", Way::Shuffled);
+    fault("rebuild", suite(Way::Shuffled));
 }
 
 /// They have gone to the host by then.
@@ -598,17 +598,26 @@ os.execl(sys.executable, 'python3', '-c', 'import os, signal\\nwhile info := sig
     }
 }
 
-#[test]
-fn a_process_that_cannot_be_restored_stays_away() {
-    fault("restore", Way::Shuffled);
+fn a_process_that_cannot_be_restored_stays_away(suite: InSuite) {
+    fault("restore", suite(Way::Shuffled));
 }
 
 /// As between nodes with different kernels: a copy of home's vDSO stands where programs have found it.
-#[test]
-fn clocks_are_read_by_functions_that_another_kernel_does_not_have() {
-    for way in [Way::Shuffled, Way::Wandering] {
+fn clocks_are_read_by_functions_that_another_kernel_does_not_have(suite: InSuite) {
+    for way in [Way::Shuffled, Way::Wandering].map(suite) {
         for program in ["clocks_by_vdso", "clocks_interrupted"] {
             check(way, &guest(program).env("HOMENODE_FAULT", "same-vdso"));
         }
     }
+}
+
+in_both_suites! {
+    programs_whose_memory_goes_ahead_of_them
+    files_that_the_host_lacks_are_copied
+    a_process_that_cannot_be_captured_stays
+    a_process_whose_image_cannot_be_sent_goes_on_at_home
+    a_process_whose_memory_cannot_go_ahead_takes_it_along
+    a_process_whose_body_cannot_be_made_goes_on_at_home
+    a_process_that_cannot_be_restored_stays_away
+    clocks_are_read_by_functions_that_another_kernel_does_not_have
 }

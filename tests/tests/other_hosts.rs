@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use homenode_tests::cluster::Cluster;
-use homenode_tests::{Case, Running, Way, check, guest, guest_program, mosexec};
+use homenode_tests::{
+    Case, InSuite, Running, Way, check, guest, guest_program, in_both_suites, mosexec,
+};
 
 /// A process has its guard pages there as well, and needs home only to change them.
-#[test]
-fn guard_pages_go_where_there_are_none() {
-    for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering] {
+fn guard_pages_go_where_there_are_none(suite: InSuite) {
+    for way in [Way::Elsewhere, Way::Shuffled, Way::Wandering].map(suite) {
         let case = guest("guard_pages").env("HOMENODE_FAULT", "guard-pages");
         check(way, &case);
     }
@@ -158,11 +159,15 @@ fn programs_for_better_processors_go_to_them() {
     assert_eq!(running.finish().problems, Vec::<String>::new());
 }
 
-#[test]
-fn programs_get_their_signals_where_the_kernel_may_lose_answers() {
+fn programs_get_their_signals_where_the_kernel_may_lose_answers(suite: InSuite) {
     let old = |case: Case| case.env("HOMENODE_FAULT", "answers");
     for program in ["signal_handler", "threads_cancel", "mmap_file"] {
         check(Way::Elsewhere, &old(guest(program)));
-        check(Way::Shuffled, &old(guest(program)));
+        check(suite(Way::Shuffled), &old(guest(program)));
     }
+}
+
+in_both_suites! {
+    guard_pages_go_where_there_are_none
+    programs_get_their_signals_where_the_kernel_may_lose_answers
 }

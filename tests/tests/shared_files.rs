@@ -1,6 +1,8 @@
 //! Files that a guest has mapped while processes beside it use them at home.
 
-use homenode_tests::{Case, Outcome, Running, Way, check, guest, guest_program};
+use homenode_tests::{
+    Case, InSuite, Outcome, Running, Way, check, guest, guest_program, in_both_suites,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
@@ -15,17 +17,16 @@ fn halves(program: &str, own: &[&str], script: &str) -> Case {
     case.around(&script)
 }
 
-#[test]
-fn nobody_sees_a_file_as_it_was() {
-    news(2000);
+fn nobody_sees_a_file_as_it_was(suite: InSuite) {
+    news(suite, 2000);
 }
 
 #[test]
 fn campaign_nobody_sees_a_file_as_it_was() {
-    news(20_000);
+    news(|way| way, 20_000);
 }
 
-fn news(turns: u32) {
+fn news(suite: InSuite, turns: u32) {
     let case = |bytes, turns: u32| {
         let script = format!(
             "mkfifo told answers; head -c {bytes} /dev/zero > file
@@ -35,10 +36,10 @@ fn news(turns: u32) {
         halves("shared_news", &["writer"], &script).env("TURNS", &turns.to_string())
     };
     check(Way::Elsewhere, &case("8K", turns));
-    check(Way::Shuffled, &case("8K", turns / 10));
+    check(suite(Way::Shuffled), &case("8K", turns / 10));
     // Only the parts that were written are compared.
     check(Way::Elsewhere, &case("256K", turns));
-    check(Way::Shuffled, &case("256K", turns / 10));
+    check(suite(Way::Shuffled), &case("256K", turns / 10));
 }
 
 /// Whoever comes first, both end up where the semaphores work.
@@ -191,4 +192,8 @@ fn processes_with_much_shared_memory_and_many_calls_stay_away() {
     let outcome = told(guest("shared_calls").env("TURNS", "60"));
     assert_eq!(outcome.status.as_shell(), 0, "{outcome:?}");
     assert!(!stderr(&outcome).contains("moved home"), "{outcome:?}");
+}
+
+in_both_suites! {
+    nobody_sees_a_file_as_it_was
 }

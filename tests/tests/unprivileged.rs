@@ -1,7 +1,7 @@
 //! As an ordinary user: everything works without root. Run by root, these tests become nobody; else
 //! they run as whoever runs them.
 
-use homenode_tests::{Case, Way, check};
+use homenode_tests::{Case, InSuite, Way, check, in_both_suites};
 
 /// Copies our programs to where that user can read them, and runs the command as that user.
 fn as_user(case: Case, groups: &str) {
@@ -28,8 +28,7 @@ fn as_user_in(way: Way, case: Case, groups: &str) {
     check(way, &case.around(&around));
 }
 
-#[test]
-fn moved_to_and_fro() {
+fn moved_to_and_fro(suite: InSuite) {
     let script = "import threading, time\n\
                   def work():\n\
                   \x20   for n in range(30): time.sleep(0.02)\n\
@@ -37,19 +36,18 @@ fn moved_to_and_fro() {
                   [t.start() for t in threads]; [t.join() for t in threads]\n\
                   print(sum(range(100000)))";
     let case = Case::script("python3", script).says("4999950000");
-    as_user_in(Way::Shuffled, case, "--clear-groups");
+    as_user_in(suite(Way::Shuffled), case, "--clear-groups");
 }
 
 /// Memory goes ahead of the process then, since faults within the kernel are not an ordinary user's to serve.
-#[test]
-fn moved_with_much_memory() {
+fn moved_with_much_memory(suite: InSuite) {
     let script = "memory = bytearray(8 << 20)\n\
                   for turn in range(1, 200):\n    \
                       for page in range(0, len(memory), 4096): memory[page] = turn\n    \
                       assert memory[::4096] == bytes([turn]) * 2048\n\
                   print(memory.count(199))";
     let case = Case::script("python3", script).says("2048");
-    as_user_in(Way::Wandering, case, "--clear-groups");
+    as_user_in(suite(Way::Wandering), case, "--clear-groups");
 }
 
 #[test]
@@ -58,11 +56,10 @@ fn a_shell_with_children() {
     as_user(Case::script("sh", script).says("late\n"), "--clear-groups");
 }
 
-#[test]
-fn processes_that_share_memory_run_apart() {
+fn processes_that_share_memory_run_apart(suite: InSuite) {
     let script = include_str!("../programs/pools.py").replace(r#""fork", "spawn""#, r#"["fork"]"#);
     let case = Case::script("python3", &script).option("--apart");
-    as_user_in(Way::Wandering, case, "--clear-groups");
+    as_user_in(suite(Way::Wandering), case, "--clear-groups");
 }
 
 #[test]
@@ -93,4 +90,10 @@ fn programs_that_the_user_may_execute_and_not_read() {
     let script = "cp /bin/cat /tmp/homenode-$$; chmod 111 /tmp/homenode-$$; \
                   echo text | /tmp/homenode-$$; rm -f /tmp/homenode-$$";
     as_user(Case::script("sh", script).says("text\n"), "--clear-groups");
+}
+
+in_both_suites! {
+    moved_to_and_fro
+    moved_with_much_memory
+    processes_that_share_memory_run_apart
 }

@@ -6,7 +6,6 @@
 //! ratios within one run are shown. Or the job is the making of a program, beside the same natively on one core.
 
 mod nodes;
-mod quota;
 
 use std::env;
 use std::hint::black_box;

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bench::placement::inherited;
-
-use crate::quota::Quota;
+use bench::quota::Quota;
 
 /// Port of the daemons.
 const PORT: u16 = 7747;

@@ -83,6 +83,21 @@ pub(crate) enum Verb {
     ///
     /// Exit status: 0 if nothing fails, else 1.
     Doctor,
+    /// Show the last events of a job on all of its nodes, for a bug report
+    ///
+    /// It also shows what each thread waits for, and has no data of the programs.
+    Dump {
+        /// Any process of the job
+        #[arg(required_unless_present = "from")]
+        pid: Option<i32>,
+        /// Read the recordings that HOMENODE_RECORD has kept in this directory instead
+        #[arg(long, value_name = "DIRECTORY", conflicts_with = "pid")]
+        from: Option<PathBuf>,
+        /// Show the last N events, and as many calls
+        #[arg(short = 'n', long, value_name = "N", default_value_t = 1000)]
+        #[arg(value_parser = clap::value_parser!(u16).range(..=node::api::job::DUMP_EVENTS_MAX as i64))]
+        lines: u16,
+    },
     /// Print the URL of this node's web page
     ///
     /// Needs `web` in the configuration. Whoever has the token in the URL can move the processes of this node's jobs.

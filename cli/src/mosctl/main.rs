@@ -8,12 +8,14 @@
 //! | `service.rs` | starting and ending the daemon |
 //! | `drain.rs` | emptying this node |
 //! | `show.rs` | nodes, status and events as text |
+//! | `dump.rs` | the flight recorders of a job |
 //! | `doctor.rs` | trying all that a cluster needs |
 #![forbid(unsafe_code)]
 
 mod args;
 mod doctor;
 mod drain;
+mod dump;
 mod join;
 mod own_addresses;
 mod service;
@@ -67,6 +69,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cache { clear } => show::cache(cli, &config, *clear),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
+        Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
         Verb::Doctor => doctor::run(cli, &config),
         Verb::Web => show::web(client(cli, &config)?),
         Verb::Drain { wait: false, .. } => tell(Request::Drain { closed: true }),

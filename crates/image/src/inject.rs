@@ -164,6 +164,7 @@ impl Injector {
         args: &[u64],
         mut listener: Option<&Listener>,
     ) -> io::Result<i64> {
+        recorder::event!("inject {} call {nr}", self.tid);
         let mut six = [0; 6];
         six[..args.len()].copy_from_slice(args);
         let mut regs = self.saved;

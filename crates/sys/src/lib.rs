@@ -6,6 +6,7 @@
 //! which pid, and what to do.
 
 mod alarm;
+pub mod atomic_words;
 pub mod confinement;
 pub mod errno;
 pub mod events;

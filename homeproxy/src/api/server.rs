@@ -13,6 +13,7 @@ use node::api::server::serve_each;
 use sys::confinement::NOBODY;
 use sys::thread::SMALL_STACK_BYTES;
 
+use crate::api::dump::dump;
 use crate::api::migrate::migrate;
 use crate::api::process_list;
 use crate::checkpoint;
@@ -92,7 +93,7 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
     let is_stranger = peer.uid() != own && peer.uid() != 0 || is_unknown;
     let mut held = None;
     let answer: Result<Reply, String> = match serde_json::from_str(&line) {
-        Ok(Request::List | Request::Describe { .. }) if is_stranger => Err(format!(
+        Ok(Request::List | Request::Describe { .. } | Request::Dump { .. }) if is_stranger => Err(format!(
             "user {} may not see processes of user {own}",
             peer.uid()
         )),
@@ -130,6 +131,7 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
         }
         Ok(Request::List) => process_list::of(job).map(Reply::Listed),
         Ok(Request::Describe { pid }) => process_list::describe_one(job, pid).map(Reply::Described),
+        Ok(Request::Dump { last }) => Ok(Reply::Dumped(dump(job, last))),
         Err(error) => Err(format!("the request is not understood: {error}")),
     };
     let mut line = serde_json::to_vec(&answer)?;

@@ -38,7 +38,7 @@ use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
 use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
 use crate::forwarding::request_ids::Requests;
-use crate::forwarding::{getppid, high_descriptors, large_calls, program_mask};
+use crate::forwarding::{counted_moves, getppid, high_descriptors, large_calls, program_mask};
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -125,6 +125,7 @@ impl Server<'_> {
         if ask.is_some_and(|ask| ask.updates) {
             thread.deputy.traffic.add_miss();
         }
+        recorder::call(thread.tid, call.nr, recorder::Call::Begins);
         thread.deputy.call_counts.add(call.nr);
         self.meter.call(&call, thread.tid);
         if let Some(result) = getppid::answer(&thread.deputy, &call) {
@@ -133,6 +134,10 @@ impl Server<'_> {
         if call.nr == NOTES_FILTER {
             let result = note_filter(thread, &call);
             return self.answer(frame, result, Some(thread));
+        }
+        if counted_moves::interrupt(self.job, thread, &call, frame.request) {
+            let slot = thread.own_slot();
+            return self.answer_call(frame, thread, (&call, None), ERESTARTNOINTR, slot);
         }
         thread.begins();
         program_mask::set_by(&call, thread.tid, &self.job.inbox);
@@ -226,6 +231,7 @@ impl Server<'_> {
         result: i64,
         mut slot: RankedGuard<'_, Slot>,
     ) -> Result<(), End> {
+        recorder::call(thread.tid, call.nr, recorder::Call::Ends(result));
         let is_pipe = result >= 0
             && procfs::opens(call)
             && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM);

@@ -4,8 +4,9 @@
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, PART_BYTES, Question};
+use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, Doing, PART_BYTES, Question};
 use protocol::{Kind, LaneError, Receiver, Sender};
+use recorder::Recording;
 use sys::thread::lock;
 
 use super::open_lanes::Open;
@@ -13,6 +14,8 @@ use crate::lock_order::INSPECTOR;
 
 /// Longest time a host may take to offer the lane.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most bytes of a recording: it has room for 100,000 threads.
+const RECORDING_BYTES_MAX: u64 = 16 << 20;
 
 /// The lane to a host, once it is there.
 #[derive(Default)]
@@ -42,6 +45,27 @@ impl Inspector {
     /// Asks `question`; `data` are the bytes to write, if any. Returns `None` if the host is lost,
     /// or has no such body.
     pub(crate) fn ask(&self, question: &Question, data: &[u8]) -> Option<(Answer, Vec<u8>)> {
+        let mut payload = Vec::new();
+        question.encode(&mut payload);
+        payload.extend_from_slice(data);
+        let bytes_max = match question.doing {
+            Doing::Write => 0,
+            _ => ANSWER_BYTES_MAX,
+        };
+        self.exchange(Kind::AskBody, &payload, bytes_max)
+    }
+
+    /// Returns what the host's flight recorder has, with the times of our clock. `None`: the host is lost, or has answered nonsense.
+    pub(crate) fn recording(&self) -> Option<Recording> {
+        let asked = recorder::now_ns();
+        let (_, text) = self.exchange(Kind::AskRecording, &[], RECORDING_BYTES_MAX)?;
+        let answered = recorder::now_ns();
+        let mut recording: Recording = serde_json::from_slice(&text).ok()?;
+        recording.align(asked..=answered);
+        Some(recording)
+    }
+
+    fn exchange(&self, kind: Kind, payload: &[u8], bytes_max: u64) -> Option<(Answer, Vec<u8>)> {
         let _rank = INSPECTOR.enter();
         let guard = lock(&self.lane);
         let awaited = |state: &mut State| matches!(state, State::Awaited);
@@ -53,7 +77,7 @@ impl Inspector {
             return None;
         };
         *request += 1;
-        match exchange(lane, *request, question, data) {
+        match exchange(lane, *request, (kind, payload), bytes_max) {
             Ok((answer, bytes)) => (answer.errno != libc::ESRCH).then_some((answer, bytes)),
             Err(error) => {
                 tracing::debug!("ask about a body: {error}");
@@ -67,23 +91,18 @@ impl Inspector {
 fn exchange(
     (sender, receiver, _): &mut (Sender, Receiver, Open),
     request: u64,
-    question: &Question,
-    data: &[u8],
+    (kind, payload): (Kind, &[u8]),
+    bytes_max: u64,
 ) -> Result<(Answer, Vec<u8>), LaneError> {
-    let out = sender.begin();
-    question.encode(out);
-    out.extend_from_slice(data);
-    sender.send(Kind::AskBody, request)?;
+    sender.begin().extend_from_slice(payload);
+    sender.send(kind, request)?;
     let frame = receiver.recv()?;
     if frame.kind != Kind::BodyAnswer || frame.request != request {
         return Err(LaneError::Refused("an answer to another question"));
     }
     let (answer, first) = Answer::decode(frame.payload)?;
     let mut bytes = first.to_vec();
-    let wanted = match question.doing {
-        protocol::messages::procfs::Doing::Write => 0,
-        _ => answer.bytes.min(ANSWER_BYTES_MAX) as usize,
-    };
+    let wanted = answer.bytes.min(bytes_max) as usize;
     while bytes.len() < wanted {
         let frame = receiver.recv()?;
         if frame.kind != Kind::BodyAnswer || frame.payload.is_empty() {

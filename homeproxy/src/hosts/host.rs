@@ -357,6 +357,9 @@ impl Host {
     /// Sends a message, which follows all recalls so far. Failures are not reported: the reader of the control lane notices a lost
     /// host.
     pub(crate) fn tell(&self, message: &ToHost) {
+        if *message != ToHost::Heartbeat {
+            recorder::event!("tell node {} {message:?}", self.node);
+        }
         if let Some(sender) = lock(&self.control).as_mut() {
             let result = protocol::messages::control::encode(message, sender.begin())
                 .and_then(|()| sender.send(protocol::Kind::Control, self.outbox.recalled()));

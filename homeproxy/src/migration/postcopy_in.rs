@@ -174,6 +174,7 @@ pub(crate) fn expect(
     filler: Filler,
     done: impl Fn(Arc<Arrival>, Result<(), String>) + Clone + Send + 'static,
 ) -> Arc<Arrival> {
+    recorder::event!("post-copy {pid}");
     let arrival = Arc::new(Arrival {
         number: offer.number,
         pids: Mutex::new(HashSet::from([pid])),

@@ -63,6 +63,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         cluster: None,
         best: false,
         shuffle_ms: None,
+        move_at: Vec::new(),
         seed: 0,
         allowed: None,
         kept: Default::default(),

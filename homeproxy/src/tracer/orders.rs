@@ -6,7 +6,10 @@ use crate::inbox::Order;
 impl Tracer {
     /// Does what another thread has ordered.
     pub(super) fn handle_order(&mut self, order: Order) {
-        tracing::trace!("{order:?}");
+        // The node daemon asks for a list twice a second.
+        if !matches!(order, Order::List { .. }) {
+            recorder::event!("obey {order:?}");
+        }
         let result = match order {
             Order::End { pid, .. } if !self.is_deputy(pid) => {
                 tracing::debug!("an order about process {pid}, which has no body");

@@ -321,6 +321,7 @@ impl Processes {
             "process {pid}: {from} -> {to} ({why})"
         );
         tracing::debug!("process {pid}: {from} -> {to} ({why})");
+        recorder::event!("phase {pid} {from} -> {to}");
         match next.is_at_rest() {
             true => self.busy.remove(&pid),
             false => self.busy.insert(pid),

@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::begun::BegunCall;
+use recorder::Call;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::seccomp::{Listener, NOWHERE, Notification};
 use sys::thread::lock;
@@ -49,6 +50,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     if is_captured || notified.ip == NOWHERE {
         return pass_to_tracer(&thread, listener, notified, is_captured);
     }
+    recorder::call(thread.tid, notified.nr as u32, Call::Begins);
     worker.supervisor.objects.has_mapped(thread.tid);
     let begun = lock(&thread.state).begun.take();
     let call = match Resumed::begin(worker, &thread, notified) {
@@ -118,10 +120,12 @@ fn reply(
                 state.begun = begun;
                 state.interrupted = interrupted.or(state.interrupted);
             }
+            recorder::call(thread.tid, nr, Call::Ends(result));
             trace::call(thread, nr, args, Outcome::Result(result), worker.started);
             listener.answer(notified.id, result)
         }
         Verdict::Native => {
+            recorder::call(thread.tid, nr, Call::Proceeds);
             trace::call(thread, nr, args, Outcome::Native, worker.started);
             listener.proceed(notified.id)
         }

@@ -89,6 +89,7 @@ fn bring(
     };
     let (mut sender, mut receiver) = open(supervisor, opening(which))?;
     if let Some(filler) = filler {
+        recorder::event!("post-copy {}", process.pid);
         protocol::fault_injection::point("pages")?;
         let wanted = {
             let (supervisor, opening) = (Arc::clone(supervisor), opening(Which::Wanted));

@@ -1,5 +1,6 @@
 //! Requests of other threads to the tracer.
 
+use std::fmt;
 use std::fs::File;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
@@ -134,6 +135,30 @@ pub(crate) enum Order {
     Over,
 }
 
+/// Shows what the order is and whom it is about, and nothing of the program.
+impl fmt::Debug for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Order::Resume { outer } => write!(f, "Resume {outer}"),
+            Order::Arrive(arrival) => write!(f, "Arrive {}", arrival.image.pid),
+            Order::Born { outer, result, .. } => write!(f, "Born {outer} {result}"),
+            Order::Checked { outer, .. } => write!(f, "Checked {outer}"),
+            Order::Taken { outer, info, .. } => write!(f, "Taken {outer} {}", info.is_some()),
+            Order::Deliver { pid, .. } => write!(f, "Deliver {pid}"),
+            Order::Interrupt { outer, .. } => write!(f, "Interrupt {outer}"),
+            Order::GoHome { pid, .. } => write!(f, "GoHome {pid}"),
+            Order::Returned { outer, result } => write!(f, "Returned {outer} {}", result.is_ok()),
+            Order::Prepare { pid, departure, .. } => write!(f, "Prepare {pid} {departure}"),
+            Order::Precede { pid, number, .. } => write!(f, "Precede {pid} {number}"),
+            Order::Unprepare { pid, departure } => write!(f, "Unprepare {pid} {departure}"),
+            Order::PagesHere { pid } => write!(f, "PagesHere {pid}"),
+            Order::Home(message) => message.fmt(f),
+            Order::Discard { pid } => write!(f, "Discard {pid}"),
+            Order::Over => f.write_str("Over"),
+        }
+    }
+}
+
 /// Orders that the tracer has not yet carried out.
 pub(crate) struct Inbox {
     orders: Mutex<Vec<Order>>,
@@ -150,6 +175,7 @@ impl Inbox {
 
     /// Adds an order and wakes the tracer.
     pub(crate) fn send(&self, order: Order) {
+        recorder::event!("order {order:?}");
         lock(&self.orders).push(order);
         self.bell.ring();
     }

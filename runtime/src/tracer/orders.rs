@@ -12,6 +12,7 @@ use crate::guest::Sent;
 impl Tracer {
     /// Does what another thread has ordered.
     pub(super) fn obey(&mut self, order: Order) {
+        recorder::event!("obey {order:?}");
         match order {
             Order::Arrive(arrival) => self.arrive(arrival),
             Order::Born {

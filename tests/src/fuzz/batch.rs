@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use nix::sys::prctl::set_child_subreaper;
 
 use super::sequence::Sequence;
+use crate::CleanEnvironment;
 use crate::guest::interpreter;
 use crate::processes;
 use crate::{Way, tree};
@@ -75,9 +76,8 @@ fn start(line: &[OsString], directory: &Path, limit: Duration) -> String {
     let mut child = Command::new(&line[0])
         .args(&line[1..])
         .current_dir(directory.join("work"))
-        .env_clear()
+        .clean_env()
         .env("HOMENODE_CACHE", "")
-        .env("PATH", crate::PATH)
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(errors)

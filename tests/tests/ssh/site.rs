@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use homenode_tests::cluster::{Said, wait_for};
 use homenode_tests::hosts::Network;
-use homenode_tests::{PATH, mosexec};
+use homenode_tests::{CleanEnvironment, PATH, mosexec};
 use tempfile::TempDir;
 
 /// Hash of the user's password, `secret`.
@@ -73,7 +73,7 @@ impl Site {
             .arg(self.directory.path())
             .args(["bash", "-c", script]);
         command
-            .env_clear()
+            .clean_env()
             .env("PATH", format!("{}:{PATH}", programs.display()))
             .env("HOMENODE_CACHE", self.path("cache"));
         command

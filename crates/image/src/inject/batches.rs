@@ -71,6 +71,7 @@ impl<'a> Maker<'a> {
     /// Makes one batch, and returns its results.
     fn make(&mut self, batch: &[(Call, &'static str)]) -> Result<Vec<i64>, ImageError> {
         if let Some((_, doing)) = batch.first() {
+            recorder::event!("inject {} to {doing}", self.tid);
             self.slot
                 .post(&Vec::from_iter(batch.iter().map(|(call, _)| *call)));
             self.await_batch(doing)?;
@@ -112,6 +113,7 @@ impl<'a> Maker<'a> {
         listener: &Listener,
         doing: &'static str,
     ) -> Result<i64, ImageError> {
+        recorder::event!("inject {} to {doing}", self.tid);
         self.slot.post(&[call]);
         self.await_that(doing, |slot| {
             if listener.is_notified(LOOK_INTERVAL) {

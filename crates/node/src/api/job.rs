@@ -41,6 +41,13 @@ pub const TOOLS: Serving = Serving {
 /// Longest duration of a move; after that callers give up waiting.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Most events, and most calls, in a dump.
+pub const DUMP_EVENTS_MAX: usize = 10_000;
+/// Most lines of a dump, so that it fits [`LINE_BYTES_MAX`].
+pub const DUMP_LINES_MAX: usize = 50_000;
+/// Longest time that a job waits for the recordings of its hosts.
+pub const DUMP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Requests to a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -84,6 +91,11 @@ pub enum Request {
         /// Which one.
         pid: i32,
     },
+    /// Show what the flight recorders of its nodes have.
+    Dump {
+        /// Number of events, and of calls.
+        last: usize,
+    },
 }
 
 /// A job's answer.
@@ -100,6 +112,8 @@ pub enum Reply {
     Listed(Listing),
     /// To [`Request::Describe`].
     Described(Description),
+    /// To [`Request::Dump`]: lines of text.
+    Dumped(Vec<String>),
 }
 
 /// Result of a request to move processes.

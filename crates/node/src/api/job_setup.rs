@@ -46,6 +46,8 @@ pub struct Setup {
     pub shuffle_ms: Option<u64>,
     /// For where they are moved to.
     pub seed: u64,
+    /// Move the process that makes one of these forwarded calls of the job, counted from 1.
+    pub move_at: Vec<u64>,
     /// Filter of the log, `HOMENODE_LOG`; `None`: no log.
     pub log: Option<String>,
     /// Whether the user is told where the processes run, and when and why they move.

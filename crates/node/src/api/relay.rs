@@ -59,7 +59,10 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
     let mut request = serde_json::from_str(line).context("the request is not understood")?;
     let mut outer = outer_pids(init);
     match &mut request {
-        Request::List | Request::Revoke { .. } | Request::Migrate { job: true, .. } => {}
+        Request::List
+        | Request::Dump { .. }
+        | Request::Revoke { .. }
+        | Request::Migrate { job: true, .. } => {}
         Request::Migrate { pid, .. }
         | Request::Checkpoint { pid, .. }
         | Request::Describe { pid } => {
@@ -84,7 +87,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
         Reply::Listed(listing) => listing.processes.retain_mut(|process| {
             translate(&outer, &mut process.pid) && translate(&outer, &mut process.parent)
         }),
-        Reply::Saved | Reply::Revoked | Reply::Described(_) => {}
+        Reply::Saved | Reply::Revoked | Reply::Described(_) | Reply::Dumped(_) => {}
     }
     Ok(reply)
 }

@@ -150,6 +150,8 @@ pub enum Kind {
     Ask = 50,
     /// Home to host, before an answer or an image: those delegations.
     Granted = 51,
+    /// Home to host, in the place of [`AskBody`](Self::AskBody): what has the flight recorder? The bytes of the answer are JSON.
+    AskRecording = 52,
 }
 
 impl Kind {
@@ -219,7 +221,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 45];
-        let expected = (1..=51).filter(|number| !reserved.contains(number));
+        let expected = (1..=52).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

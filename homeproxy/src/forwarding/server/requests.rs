@@ -177,6 +177,7 @@ impl Server<'_> {
     /// A call of the clone family. The child must have a slot before it is born.
     fn fork(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let call = WireCall::parse(frame.payload)?;
+        recorder::call(thread.tid, call.nr, recorder::Call::Begins);
         let is_thread = call.args[0] & libc::CLONE_THREAD as u64 != 0;
         // clone has no sixth argument: the host uses it to mark a vfork.
         if call.args[5] != 0 && self.is_to_vfork_at_home(thread) {

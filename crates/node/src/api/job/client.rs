@@ -293,6 +293,17 @@ impl Client {
         }
     }
 
+    /// Asks for the `last` events and calls on all nodes of the job, and what its threads wait for.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended meanwhile.
+    pub fn dump(self, last: usize) -> anyhow::Result<Vec<String>> {
+        match self.ask(&Request::Dump { last })? {
+            Reply::Dumped(lines) => Ok(lines.iter().map(|line| shown(line)).collect()),
+            _ => anyhow::bail!("unexpected reply from the job"),
+        }
+    }
+
     /// Asks what process `pid` has done so far.
     ///
     /// # Errors

@@ -1,9 +1,9 @@
 //! Parts of a core.
 
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result};
 
@@ -13,16 +13,15 @@ const PERIOD_US: u32 = 10_000;
 const ENTER: &str = r#"echo $$ > "$0/cgroup.procs" && exec "$@""#;
 
 /// A control group (cgroups(7)) whose processes have a part of a core's time together. Gone with this, when they are.
-pub(crate) struct Quota {
+pub struct Quota {
     directory: PathBuf,
 }
 
 impl Quota {
     /// A group that gets `share` of a core. Needs root.
-    pub(crate) fn new(share: f64) -> Result<Quota> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("homenode-bench-{}-{number}", std::process::id());
+    pub fn new(share: f64) -> Result<Quota> {
+        // Not by pid: those repeat among namespaces.
+        let name = format!("homenode-bench-{:x}", RandomState::new().hash_one(0));
         let root = Path::new("/sys/fs/cgroup");
         let controllers = fs::read_to_string(root.join("cgroup.controllers"));
         let is_unified = controllers.is_ok_and(|all| all.split_whitespace().any(|c| c == "cpu"));
@@ -55,8 +54,13 @@ impl Quota {
         Ok(quota)
     }
 
+    /// A shell script that runs its arguments in the group.
+    pub fn script(&self) -> String {
+        ENTER.replace("$0", &self.directory.to_string_lossy())
+    }
+
     /// A command that runs `program` in the group.
-    pub(crate) fn command(&self, program: &Path) -> Command {
+    pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("sh");
         command
             .args(["-c", ENTER])

@@ -1,0 +1,82 @@
+//! Races, each forced by a hold, and moves at given calls.
+
+use std::thread;
+
+use bench::quota::Quota;
+use homenode_tests::{Case, Holds, Running, Status, Way, check, guest, has_post_copy, migrate};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use recorder::Recording;
+
+/// Runs `case`, which must give the native result. Returns the events of all nodes.
+fn events(way: Way, case: Case) -> Vec<String> {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().to_string_lossy();
+    check(way, &case.env(recorder::DIRECTORY, &path));
+    let recordings = Recording::all_in(directory.path()).expect("recordings");
+    recorder::merge(&recordings, usize::MAX)
+}
+
+fn count(events: &[String], words: &[&str]) -> usize {
+    let has_all = |line: &&String| words.iter().all(|word| line.contains(word));
+    events.iter().filter(has_all).count()
+}
+
+#[test]
+fn a_process_moves_at_the_given_calls() {
+    let calls_on_node_3 = |steps: &str| {
+        let script = "umask 22; ".repeat(100);
+        let case = Case::new(["busybox", "sh", "-c", &script]).option(steps);
+        let events = events(Way::AmongThree, case);
+        count(&events, &["node3:", "umask begins"])
+    };
+    assert_eq!(
+        calls_on_node_3("--move-at=30") - calls_on_node_3("--move-at=37"),
+        7
+    );
+    // The second move of a list is home and back; this one is never due.
+    assert_eq!(calls_on_node_3("--move-at=30,9999,40"), 10);
+}
+
+#[test]
+fn a_process_is_killed_while_home_passes_it_to_another_host() {
+    let (case, holds) = Holds::of(guest("moving_target"));
+    let running = Running::start(&case, Way::AmongThree);
+    running.await_output("ready");
+    let pid = running.pid();
+    let ask = || drop(thread::spawn(move || migrate(&[&pid.to_string(), "3"])));
+    let held = holds.at(&["home:", "inject", "ask a process about itself"], ask);
+    kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the command");
+    running.await_exit(false);
+    drop(held);
+    let outcome = running.finish();
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    assert_eq!(outcome.status, Status::Killed(libc::SIGKILL));
+}
+
+/// A thread that waits in the kernel for a page spins if a signal is pending, and would use up the quota of the thread that brings it.
+#[test]
+fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
+    let quota = match Quota::new(0.6) {
+        Ok(quota) => quota,
+        Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
+    };
+    let script = "import os, signal\n\
+        memory = memoryview(bytearray(b'x') * (32 << 20))\n\
+        signal.signal(signal.SIGALRM, lambda *_: None)\n\
+        signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)\n\
+        zero = os.open('/dev/zero', os.O_RDONLY)\n\
+        for page in range(8191, 0, -8): os.readv(zero, [memory[page << 12:][:99]])\n\
+        signal.setitimer(signal.ITIMER_REAL, 0)\n\
+        print(bytes(memory).count(0))";
+    let case = || Case::script("python3", script).says("101376");
+    let followed = |case| {
+        let events = events(Way::Stepped, case);
+        assert!(count(&events, &["obey Arrive"]) > 2, "{events:#?}");
+        ["home:", "node"].map(|node| count(&events, &[node, "post-copy"]) > 0)
+    };
+    assert_eq!(followed(case().around(&quota.script())), [false; 2]);
+    if has_post_copy() && sys::userfault::device().is_ok() {
+        assert_eq!(followed(case()), [true; 2]);
+    }
+}
