@@ -3,7 +3,9 @@
 use std::thread;
 
 use bench::quota::Quota;
-use homenode_tests::{Case, Holds, Running, Status, Way, check, guest, has_post_copy, migrate};
+use homenode_tests::{
+    Case, Holds, Running, Status, Way, check, guest, has_post_copy, migrate, mosexec,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use recorder::Recording;
@@ -28,7 +30,8 @@ fn a_process_moves_at_the_given_calls() {
         let script = "umask 22; ".repeat(100);
         let case = Case::new(["busybox", "sh", "-c", &script]).option(steps);
         let events = events(Way::AmongThree, case);
-        count(&events, &["node3:", "umask begins"])
+        let is_one = |line: &&String| line.contains("node3:") && line.ends_with("umask ends");
+        events.iter().filter(is_one).count()
     };
     assert_eq!(
         calls_on_node_3("--move-at=30") - calls_on_node_3("--move-at=37"),
@@ -40,7 +43,13 @@ fn a_process_moves_at_the_given_calls() {
 
 #[test]
 fn a_process_is_killed_while_home_passes_it_to_another_host() {
-    let (case, holds) = Holds::of(guest("moving_target"));
+    // Only the end of a process with one thread can be reaped right then.
+    is_killed_on_its_way(Case::script("sh", "echo ready; while :; do :; done"));
+    is_killed_on_its_way(guest("moving_target"));
+}
+
+fn is_killed_on_its_way(case: Case) {
+    let (case, holds) = Holds::of(case);
     let running = Running::start(&case, Way::AmongThree);
     running.await_output("ready");
     let pid = running.pid();
@@ -61,18 +70,21 @@ fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
         Ok(quota) => quota,
         Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
     };
-    let script = "import os, signal\n\
+    let script = "import os, signal, subprocess\n\
         memory = memoryview(bytearray(b'x') * (32 << 20))\n\
         signal.signal(signal.SIGALRM, lambda *_: None)\n\
         signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)\n\
         zero = os.open('/dev/zero', os.O_RDONLY)\n\
-        for page in range(8191, 0, -8): os.readv(zero, [memory[page << 12:][:99]])\n\
+        for node in 'home', '2':\n    \
+            subprocess.run([os.environ['MIGRATE'], str(os.getpid()), node], stderr=subprocess.DEVNULL)\n    \
+            for page in range(8191, 0, -8): os.readv(zero, [memory[page << 12:][:99]])\n\
         signal.setitimer(signal.ITIMER_REAL, 0)\n\
         print(bytes(memory).count(0))";
-    let case = || Case::script("python3", script).says("101376");
-    let followed = |case| {
-        let events = events(Way::Stepped, case);
-        assert!(count(&events, &["obey Arrive"]) > 2, "{events:#?}");
+    let program = mosexec().with_file_name("migrate");
+    let case = || Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
+    let followed = |case: Case| {
+        let events = events(Way::Elsewhere, case.says("101376"));
+        assert!(count(&events, &["stopped -> "]) > 0, "it has not moved");
         ["home:", "node"].map(|node| count(&events, &[node, "post-copy"]) > 0)
     };
     assert_eq!(followed(case().around(&quota.script())), [false; 2]);

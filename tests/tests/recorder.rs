@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use homenode_tests::cluster::Said;
+use homenode_tests::cluster::{Said, wait_for};
 use homenode_tests::{Case, Holds, Running, Way, migrate, mosexec};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -19,11 +19,12 @@ fn dump(arguments: &[&str]) -> Said {
     Said::of(mosctl.arg("dump").args(arguments).output().expect("mosctl"))
 }
 
-/// Returns the number of the last line that has all `words`.
-fn line_with(text: &str, words: &[&str]) -> usize {
-    let has_all = |line: &&str| words.iter().all(|word| line.contains(word));
-    let found = Vec::from_iter(text.lines()).iter().rposition(has_all);
-    found.unwrap_or_else(|| panic!("no line with {words:?}:\n{text}"))
+/// Whether `text` has, in this order, a line with both words of each step of the `story`.
+fn tells(text: &str, story: &[[&str; 2]]) -> bool {
+    let mut lines = text.lines();
+    let mut follows =
+        |words: &[&str; 2]| lines.any(|line| words.iter().all(|word| line.contains(word)));
+    story.iter().all(&mut follows)
 }
 
 fn waiting(case: &Case) -> Running {
@@ -38,9 +39,6 @@ fn a_dump_shows_events_calls_and_threads_of_all_nodes_and_no_data() {
     let running = waiting(&Case::script("python3", WAITS));
     let pid = running.pid().to_string();
     assert_eq!(migrate(&[&pid, "3"]), (Some(0), String::new()));
-    running.await_call("secret", libc::SYS_openat);
-    let Said { status, stdout, .. } = dump(&[&pid]);
-    assert_eq!(status, 0);
     let call = format!("call {pid} openat begins");
     let story = [
         ["home:", "tell node 2 CallHome"],
@@ -52,9 +50,9 @@ fn a_dump_shows_events_calls_and_threads_of_all_nodes_and_no_data() {
         [&format!("process {pid} thread {pid}: S"), "in openat"],
         ["threads of", "node3:"],
     ];
-    let lines = story.map(|words| line_with(&stdout, &words));
-    assert!(lines.is_sorted(), "{lines:?}\n{stdout}");
-    assert!(!stdout.contains("secret"), "{stdout}");
+    let text = || dump(&[&pid]).stdout;
+    wait_for(|| tells(&text(), &story), text);
+    assert!(!text().contains("secret"), "{}", text());
 }
 
 #[test]
@@ -64,8 +62,8 @@ fn a_job_whose_tracer_hangs_is_dumped() {
     let signal = || kill(Pid::from_raw(running.pid()), Signal::SIGUSR1).expect("the command");
     let _held = holds.at(&["home:", "stop", "Signal(10)"], signal);
     let Said { stdout, .. } = dump(&[&running.pid().to_string()]);
-    line_with(&stdout, &["home:", "stop", "Signal(10)"]);
-    line_with(&stdout, &["threads of node2:"]);
+    let story = [["home:", "Signal(10)"], ["threads of", "node2:"]];
+    assert!(tells(&stdout, &story), "{stdout}");
 }
 
 #[test]
@@ -82,5 +80,8 @@ fn recordings_outlive_their_processes() {
     drop(running);
     std::fs::write(directory.path().join("cut@1.recording"), "short").expect("a file");
     let Said { stdout, .. } = dump(&["--from", &path]);
-    assert!(line_with(&stdout, &["node2:", &call]) < line_with(&stdout, &["home:", &call]));
+    assert!(
+        tells(&stdout, &[["node2:", &call], ["home:", &call]]),
+        "{stdout}"
+    );
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::api::job::HOME_NODE;
+use sys::errno::RESTARTS;
 use sys::thread::{STACK_BYTES, lock};
 use syscalls::wire::WireCall;
 
@@ -20,6 +21,8 @@ const LOOK_INTERVAL: Duration = Duration::from_micros(200);
 #[derive(Default)]
 pub(crate) struct CountedMoves {
     calls: AtomicU64,
+    /// The highest that count has been.
+    reached: AtomicU64,
     /// Held during a move, so that none is refused because of the one before.
     turn: Mutex<()>,
 }
@@ -37,7 +40,13 @@ pub(super) fn interrupt(
         return false;
     }
     let count = job.counted_moves.calls.fetch_add(1, SeqCst) + 1;
-    let Some(step) = job.setup.move_at.iter().position(|at| *at == count) else {
+    let is_new = job.counted_moves.reached.fetch_max(count, SeqCst) < count;
+    let Some(step) = job
+        .setup
+        .move_at
+        .iter()
+        .position(|at| is_new && *at == count)
+    else {
         return false;
     };
     let stops = stops(step, thread.deputy.host.node, job.setup.nodes);
@@ -57,6 +66,17 @@ pub(super) fn interrupt(
         std::thread::sleep(LOOK_INTERVAL);
     }
     true
+}
+
+/// Takes a call out of the count that is to be made again. Whether Homenode itself interrupts one depends on the scheduler.
+pub(super) fn note_result(job: &Job, call: &WireCall<'_>, result: i64) {
+    if !job.setup.move_at.is_empty() && !call.is_internal() && RESTARTS.contains(&result) {
+        let one_less = |count: u64| count.checked_sub(1);
+        let _ = job
+            .counted_moves
+            .calls
+            .fetch_update(SeqCst, SeqCst, one_less);
+    }
 }
 
 /// Returns where a process on node `from` goes in this `step`. Calls at home are not forwarded, so it leaves home again at once.

@@ -232,6 +232,7 @@ impl Server<'_> {
         mut slot: RankedGuard<'_, Slot>,
     ) -> Result<(), End> {
         recorder::call(thread.tid, call.nr, recorder::Call::Ends(result));
+        counted_moves::note_result(self.job, call, result);
         let is_pipe = result >= 0
             && procfs::opens(call)
             && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM);
