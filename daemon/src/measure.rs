@@ -239,6 +239,9 @@ mod tests {
         let mut meter = Meter::new(None, None);
         assert_eq!(meter.sample(&[]).guests, 0.0);
         assert!(meter.cores > 0 && meter.speed > 0.0);
-        assert_eq!(Meter::new(None, Some(3.0)).speed, 3.0);
+        // A quota on this process's cgroup takes its part.
+        let share = node::resources::cpu_quota::Quota::own().map(|_| 0.0..=3.0);
+        let speed = Meter::new(None, Some(3.0)).speed;
+        assert!(share.unwrap_or(3.0..=3.0).contains(&speed), "{speed}");
     }
 }

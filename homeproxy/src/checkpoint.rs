@@ -6,6 +6,7 @@ pub(crate) mod descriptors;
 mod events;
 pub(crate) mod guests;
 mod home_state;
+pub(crate) mod on_signal;
 pub(crate) mod origin;
 mod owners;
 pub(crate) mod periodic;
@@ -18,6 +19,7 @@ mod segments;
 mod sockets;
 pub(crate) mod spool;
 pub(crate) mod take;
+mod temporary;
 mod write;
 
 use std::ffi::OsStr;

@@ -38,6 +38,8 @@ use reservations::Reservations;
 
 /// Time without a grant or a read after which all is recalled: watches are scarce, and open files keep mounts busy.
 const TERM: Duration = Duration::from_secs(60);
+/// Interval at which the free space is checked where room is reserved.
+const ROOM_LOOK: Duration = Duration::from_millis(100);
 /// Least time between two looks of the thread that recalls for guests that make no call at home.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// Time after which a job tries again to get an inotify instance.
@@ -163,7 +165,10 @@ impl Delegations {
     fn keep_recalling(&self, alarm: &Alarm) {
         let mut left = TERM;
         while !left.is_zero() {
-            alarm.wait(left);
+            alarm.wait(left.min(ROOM_LOOK));
+            if self.reservations.is_room_short() {
+                self.make_room();
+            }
             left = self.with(|state| {
                 let left = TERM.saturating_sub(state.last_use.elapsed());
                 if left.is_zero() {
@@ -174,7 +179,7 @@ impl Delegations {
             });
             std::thread::sleep(LOOK_INTERVAL);
         }
-        self.reservations.release_unused();
+        self.make_room();
     }
 
     /// Recalls what has changed. Afterwards [`Outbox::recalled`] says what a reply or a signal has to follow.
@@ -193,6 +198,11 @@ impl Delegations {
             self.released
                 .wait_timeout_while(lock(&self.state), RELEASE_TIMEOUT, is_awaited),
         );
+    }
+
+    /// Ends the write credit of a process that has left its host, or has ended.
+    pub(crate) fn end_credit(&self, pid: i32) {
+        self.reservations.end(|(of, _)| *of == pid);
     }
 
     /// Takes all write credit back.
@@ -217,7 +227,7 @@ impl Delegations {
         }
     }
 
-    /// Gives up the room that is reserved for writes, which a call has lacked. Returns whether there was any.
+    /// Gives up the room that is reserved for writes, which a call has lacked or may lack. Returns whether there was any.
     pub(crate) fn make_room(&self) -> bool {
         let had_any = self.reservations.release_all();
         if had_any {

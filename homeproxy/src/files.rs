@@ -9,4 +9,5 @@ pub(crate) mod parts;
 pub(crate) mod pipes;
 pub(crate) mod shared_files;
 pub(crate) mod transfer;
+pub(crate) mod watchers;
 pub(crate) mod writers;

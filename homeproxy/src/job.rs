@@ -3,8 +3,8 @@
 //! It composes the state of all features, and no feature knows it. Above it stand the threads that
 //! serve the job: the tracer, the lanes of its hosts, and the socket for tools.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use image::postcopy::working_set::LATER_BYTES_MIN;
@@ -16,6 +16,7 @@ use sys::thread::Ranked;
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
+use crate::checkpoint::on_signal::Trigger;
 use crate::confined::Confined;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
@@ -99,6 +100,8 @@ pub(crate) struct Job {
     pub(crate) precopies: Precopies,
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
+    /// The checkpoint of `--checkpoint-on`.
+    pub(crate) trigger: Mutex<Trigger>,
     /// Locked while a checkpoint is taken and written.
     pub(crate) saving: Ranked<()>,
 }
@@ -168,6 +171,7 @@ impl Job {
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
+            trigger: Mutex::default(),
             saving: Ranked::new(&SAVING, ()),
             inbox,
             deputies,

@@ -157,9 +157,9 @@ impl Tracer {
                 (interval, Instant::now() + interval)
             }),
             random: Random::new(setup.seed),
+            origin: Origin::of(setup.target, restart.as_ref().map(|of| &of.checkpoint)),
             restart: restart.map(Box::new),
             saving: None,
-            origin: Origin::of(setup.target),
             has_placed: false,
             beginnings: HashMap::new(),
             attachers: attachers::Attachers::default(),
@@ -387,6 +387,7 @@ impl Tracer {
         if tracee.pid == tid {
             self.beginnings.remove(&tid);
             self.job.mapped.release_of(tid);
+            self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);
             self.needs.forget(tid);
             let is_last = self.tracees.is_empty();
@@ -412,10 +413,6 @@ impl Tracer {
             self.job.deputies.remove(tid);
             thread.abandon();
             if tracee.pid == tid {
-                self.job
-                    .delegations
-                    .reservations
-                    .end(|(pid, _)| *pid == tid);
                 thread.deputy.host.tell(&ToHost::Kill { pid: tid });
                 if let Some(captured) = lock(&thread.deputy.image).as_ref() {
                     Self::withdraw(&thread.deputy.host, &captured.image);

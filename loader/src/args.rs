@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::Parser;
+use nix::sys::signal::Signal;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster};
@@ -43,6 +44,7 @@ Environment:
 #[derive(Debug, Parser)]
 #[command(name = "mosexec", version, long_about = None)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
+#[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
 pub(crate) struct Args {
     /// Start each program where it finishes soonest
     #[arg(long, help_heading = WHERE)]
@@ -99,14 +101,18 @@ pub(crate) struct Args {
     /// Keep snapshots at home, so that the job outlives a host
     #[arg(long, conflicts_with = "apart", help_heading = SAFETY)]
     pub(crate) survive: bool,
-    /// Write a checkpoint of the whole job to FILE from time to time
-    #[arg(long, value_name = "FILE", requires = "checkpoint_every")]
+    /// Write checkpoints of the whole job to FILE: from time to time, or at a signal
+    #[arg(long, value_name = "FILE", requires = "checkpoint_when")]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint: Option<PathBuf>,
     /// Interval of checkpoints, in seconds
-    #[arg(long, value_name = "SECONDS", requires = "checkpoint", value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
+    #[arg(long, value_name = "SECONDS", requires = "checkpoint", group = "checkpoint_when", value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
     pub(crate) checkpoint_every: Option<u64>,
+    /// When this signal comes from outside, save the job and kill it: TERM, INT, HUP, QUIT, USR1, USR2 or XCPU
+    #[arg(long, value_name = "SIGNAL", requires = "checkpoint", group = "checkpoint_when", value_parser = warning)]
+    #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
+    pub(crate) checkpoint_on: Option<Signal>,
     /// Continue from the checkpoint FILE, of your own: it runs what is in the
     /// file
     #[arg(long, value_name = "FILE", conflicts_with = "command")]
@@ -280,6 +286,11 @@ impl Args {
                 }
             },
         };
+        if status.survive && self.apart {
+            eprintln!(
+                "mosexec: with --apart this job does not outlive a host, although the configuration has survive = true"
+            );
+        }
         let own = status
             .nodes
             .into_iter()
@@ -353,6 +364,23 @@ pub(crate) struct Place {
     pub(crate) withheld: Features,
     /// Whether the job keeps snapshots, by its options or the node's configuration.
     pub(crate) survive: bool,
+}
+
+/// Parses a signal by which users and batch systems end a job, or warn it.
+fn warning(word: &str) -> Result<Signal, String> {
+    use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU};
+    let word = word.to_uppercase();
+    let is_it = |signal: &Signal| {
+        [
+            signal.as_str(),
+            &signal.as_str()[3..],
+            &(*signal as i32).to_string(),
+        ]
+        .contains(&word.as_str())
+    };
+    let all = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGXCPU];
+    let found = all.into_iter().find(is_it);
+    found.ok_or_else(|| "expected TERM, INT, HUP, QUIT, USR1, USR2 or XCPU".to_owned())
 }
 
 fn is_host(word: &str) -> Result<bool, String> {

@@ -8,10 +8,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use nix::sys::signal::{SigSet, Signal};
 use node::api::daemon::JOB_DAEMON;
 use node::api::job::Sharers;
 use node::api::job_daemon::Held;
-use node::api::job_setup::{Channel, DESCRIPTOR, Setup, UNABLE};
+use node::api::job_setup::{Channel, Checkpoints, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
 use sys::process;
@@ -82,6 +83,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         .confine
         .then(|| confinement::begin(args, &programs.join(PROXY), stats.as_deref()));
     let (confinement, _warden) = confined.transpose()?.unzip();
+    let checkpoint = args.checkpoint.as_deref().map(in_words).transpose()?;
     let mut setup = Setup {
         target: std::process::id() as i32,
         node,
@@ -102,7 +104,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         timeline: timeline.as_ref().map(File::as_raw_fd),
         read_ahead: !args.no_read_ahead,
         path_cache: args.path_cache,
-        write_behind: !args.no_write_behind,
+        write_behind: !args.no_write_behind && !args.no_read_ahead,
         survive,
         sharers: match args.together || survive {
             true => Some(Sharers::Together),
@@ -113,11 +115,11 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         later_min: args.later_min,
         restart: args.restart.as_deref().map(in_words).transpose()?,
         keeps_ids,
-        checkpoint: args
-            .checkpoint_every
-            .zip(args.checkpoint.as_deref())
-            .map(|(seconds, file)| anyhow::Ok((seconds, in_words(file)?)))
-            .transpose()?,
+        checkpoint: checkpoint.map(|file| Checkpoints {
+            file,
+            every_s: args.checkpoint_every,
+            signal: args.checkpoint_on.map(|signal| signal as i32),
+        }),
         command: args.shown_command(),
         programs: programs.to_string_lossy().into_owned(),
         confinement,
@@ -173,7 +175,12 @@ pub(crate) fn is_traced() -> bool {
 fn launch(programs: &Path, theirs: UnixStream, setup: &Setup) -> anyhow::Result<i32> {
     let (mut read, write) = std::io::pipe().context("make a pipe")?;
     let target = setup.target;
-    let guard = move || guard::guard(target, write, || become_proxy(programs, &theirs, setup));
+    let guard = move || {
+        // A batch system sends its warning to every process of a job. Blocking a signal cannot fail.
+        let trigger = setup.checkpoint.as_ref().and_then(|of| of.signal);
+        let _ = SigSet::from_iter(trigger.and_then(|of| Signal::try_from(of).ok())).thread_block();
+        guard::guard(target, write, || become_proxy(programs, &theirs, setup))
+    };
     orphan::fork(guard).context("fork the home proxy")?;
     let mut pid = [0; 4];
     read.read_exact(&mut pid).context("start the home proxy")?;

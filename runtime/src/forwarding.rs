@@ -7,6 +7,7 @@ pub(crate) mod fences;
 mod forward;
 mod interrupted;
 pub(crate) mod latency;
+mod long_writes;
 mod low_water;
 pub(crate) mod own_calls;
 pub(crate) mod piped;

@@ -50,7 +50,11 @@ impl Way {
             Way::Native => None,
             Way::AtHome => Some(&["--home"]),
             Way::Elsewhere => Some(&["--embedded", "2", "--on", "2"]),
-            Way::Stepped => Some(&["--embedded=3", "--on=2", STEPS, "--later-min=1"]),
+            Way::Stepped if is_post_copy_possible() => {
+                Some(&["--embedded=3", "--on=2", STEPS, "--later-min=1"])
+            }
+            // Not by pre-copy instead: the process would run during its move, and make it depend on the machine's speed.
+            Way::Stepped => Some(&["--embedded=3", "--on=2", STEPS, "--later-min=999999999999"]),
             Way::SteppedAhead => Some(&[
                 "--embedded=3",
                 "--on=2",
@@ -210,12 +214,21 @@ pub fn can_confine() -> bool {
     !lacks
 }
 
+fn is_post_copy_possible() -> bool {
+    let device = std::fs::File::options()
+        .write(true)
+        .open("/dev/userfaultfd");
+    device.is_ok() && node::resources::cpu_quota::allows_post_copy()
+}
+
 /// Whether pages may follow a process that moves. If not, the test is reported as not run.
 #[must_use]
 pub fn has_post_copy() -> bool {
-    let is_allowed = node::resources::cpu_quota::allows_post_copy();
-    if !is_allowed {
-        eprintln!("NOT RUN: there is no post-copy under the CPU quota of this cgroup");
+    let is_possible = is_post_copy_possible();
+    if !is_possible {
+        eprintln!(
+            "NOT RUN: there is no post-copy: /dev/userfaultfd is closed, or the cgroup has a CPU quota"
+        );
     }
-    is_allowed
+    is_possible
 }

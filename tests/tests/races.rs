@@ -88,7 +88,7 @@ fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
         ["home:", "node"].map(|node| count(&events, &[node, "post-copy"]) > 0)
     };
     assert_eq!(followed(case().around(&quota.script())), [false; 2]);
-    if has_post_copy() && sys::userfault::device().is_ok() {
+    if has_post_copy() {
         assert_eq!(followed(case()), [true; 2]);
     }
 }

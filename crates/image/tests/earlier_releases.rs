@@ -46,3 +46,8 @@ fn file_2_with_image_16_is_read() {
 fn file_3_with_image_16_is_read() {
     is_read("file-3-image-16.checkpoint");
 }
+
+#[test]
+fn file_4_is_read() {
+    is_read("file-4.checkpoint");
+}

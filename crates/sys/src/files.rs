@@ -75,3 +75,27 @@ pub fn change_xattr(path: &CStr, name: &CStr, value: Option<&[u8]>, flags: i32) 
     };
     crate::check(i64::from(ret)).map(drop)
 }
+
+/// Writes the dirty pages of `file` back, so that the next store through any mapping faults. On overlayfs it acts on the
+/// file in its layer. It is FS_IOC_FIEMAP with FIEMAP_FLAG_SYNC, which unlike fsync(2) costs nothing for a clean file.
+///
+/// # Errors
+/// `EOPNOTSUPP`: the file has no blocks on a disk, or its file system does not tell them.
+pub fn write_back(file: BorrowedFd<'_>) -> io::Result<()> {
+    const FIEMAP_FLAG_SYNC: u64 = 1;
+    map_extents(file, FIEMAP_FLAG_SYNC)
+}
+
+/// Whether `file` is known to be on a disk, also if overlayfs hides its file system.
+pub fn has_extents(file: BorrowedFd<'_>) -> bool {
+    map_extents(file, 0).is_ok()
+}
+
+fn map_extents(file: BorrowedFd<'_>, flags: u64) -> io::Result<()> {
+    const FS_IOC_FIEMAP: libc::Ioctl = 0xc020_660b_u32 as libc::Ioctl;
+    // struct fiemap: start, length, flags and extents found, room for extents.
+    let mut map = [0, 1, flags, 0u64];
+    // SAFETY: `map` is a live local of the structure's size, and has room for no extent behind it.
+    let done = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, map.as_mut_ptr()) };
+    crate::check(i64::from(done)).map(drop)
+}

@@ -48,6 +48,15 @@ pub fn write(file: &File, at: u64, data: &[u8], parts: &[Range<usize>]) -> io::R
     Ok(())
 }
 
+/// Gives `file` the time of a store through a mapping, and changes no byte.
+///
+/// # Errors
+/// The file cannot be mapped for writing, or is empty.
+pub fn touch(file: &File) -> io::Result<()> {
+    let mapping = MmapOptions::new().len(1).map_raw(file)?;
+    mapping.advise(memmap2::Advice::PopulateWrite)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;

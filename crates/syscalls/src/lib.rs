@@ -28,6 +28,6 @@ pub use row::{Arg, Resolved, Route, Row, Size};
 pub use splitting::{Pieces, pieces};
 pub use table::{NR_MAX, UNASSIGNED, X86_64, row};
 pub use wire::{
-    CALL_BYTES_MAX, EXEC_WIRE_BYTES_MAX, HOLE, Malformed, RESPONSE_BYTES_MAX, SPACE_BYTES_MAX,
+    CALL_BYTES_MAX, HOLE, LONG_WIRE_BYTES_MAX, Malformed, RESPONSE_BYTES_MAX, SPACE_BYTES_MAX,
     USER_END, WIRE_BYTES_MAX, WireCall,
 };

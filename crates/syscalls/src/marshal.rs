@@ -143,6 +143,7 @@ pub struct Marshalled {
     /// The space must be a mapping of its own, whatever its size.
     kept: bool,
     is_internal: bool,
+    is_whole: bool,
 }
 
 impl Marshalled {
@@ -199,6 +200,11 @@ impl Marshalled {
         self.is_internal = false;
     }
 
+    /// Has the following writes cut at [`WHOLE_BYTES_MAX`](crate::wire::WHOLE_BYTES_MAX) only.
+    pub fn set_whole(&mut self) {
+        self.is_whole = true;
+    }
+
     /// Tells home whether the host would never interrupt this call.
     pub fn set_internal(&mut self, is_internal: bool) {
         self.is_internal = is_internal;
@@ -236,7 +242,7 @@ impl Marshalled {
     }
 
     /// Appends the wire form, at most [`WIRE_BYTES_MAX`](crate::WIRE_BYTES_MAX)
-    /// bytes; for execve [`EXEC_WIRE_BYTES_MAX`](crate::EXEC_WIRE_BYTES_MAX).
+    /// bytes; for execve and whole writes [`LONG_WIRE_BYTES_MAX`](crate::LONG_WIRE_BYTES_MAX).
     pub fn encode(&self, out: &mut Vec<u8>) {
         let space_bytes = self.space_bytes();
         let mut pointers = 0;

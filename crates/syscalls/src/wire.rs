@@ -29,6 +29,10 @@ pub const SPACE_BYTES_MAX: usize = 2 * (CALL_BYTES_MAX + SLACK_BYTES_MAX);
 /// Most input of an execve: the 6 MiB of strings and pointers to them that the
 /// kernel takes, and the path.
 pub const EXEC_BYTES_MAX: usize = (6 << 20) + (16 << 10);
+/// Most payload of a write that travels [whole](crate::Marshalled::set_whole).
+pub const WHOLE_BYTES_MAX: usize = 32 << 20;
+/// Most input of any call.
+pub(crate) const LONG_BYTES_MAX: usize = WHOLE_BYTES_MAX + SLACK_BYTES_MAX;
 /// Most out ranges in one call.
 pub const RANGES_MAX: usize = 8192;
 /// Largest response payload, in bytes.
@@ -39,8 +43,8 @@ pub const WIRE_BYTES_MAX: usize = size_of::<CallHeader>()
     + (CALL_BYTES_MAX + SLACK_BYTES_MAX) * 3 / 2
     + RANGES_MAX * size_of::<OutRange>();
 
-/// Largest encoded execve, likewise.
-pub const EXEC_WIRE_BYTES_MAX: usize = size_of::<CallHeader>() + EXEC_BYTES_MAX * 3 / 2;
+/// Largest encoded execve or whole write, likewise.
+pub const LONG_WIRE_BYTES_MAX: usize = size_of::<CallHeader>() + LONG_BYTES_MAX + EXEC_BYTES_MAX;
 
 /// Bit of the header's `pointers`: the space is to be a mapping of its own.
 pub(crate) const OWN_MAPPING: u32 = 1 << 31;
@@ -180,7 +184,7 @@ impl WireCall<'_> {
         let space_bytes = header.space_bytes.get() as usize;
         let own_mapping = header.pointers.get() & OWN_MAPPING != 0;
         let (input_max, space_max) = if own_mapping {
-            (EXEC_BYTES_MAX, EXEC_BYTES_MAX + 8)
+            (LONG_BYTES_MAX, LONG_BYTES_MAX + 8)
         } else {
             (CALL_BYTES_MAX + SLACK_BYTES_MAX, SPACE_BYTES_MAX)
         };

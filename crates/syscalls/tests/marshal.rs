@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use proptest::prelude::*;
 use syscalls::{
-    CALL_BYTES_MAX, EXEC_WIRE_BYTES_MAX, Errno, GuestMemory, HOLE, MarshalError, Marshalled,
+    CALL_BYTES_MAX, Errno, GuestMemory, HOLE, LONG_WIRE_BYTES_MAX, MarshalError, Marshalled,
     Pieces, RESPONSE_BYTES_MAX, SPACE_BYTES_MAX, USER_END, WIRE_BYTES_MAX, WireCall, X86_64, row,
 };
 
@@ -388,7 +388,7 @@ fn long_argument_list_has_a_mapping_of_its_own() {
         call.marshal(execve, &[START, START + 64, 0, 0, 0, 0], &memory)?;
         let mut wire = Vec::new();
         call.encode(&mut wire);
-        assert!(wire.len() <= EXEC_WIRE_BYTES_MAX);
+        assert!(wire.len() <= LONG_WIRE_BYTES_MAX);
         let parsed = WireCall::parse(&wire).expect("what we encode, we accept");
         Ok(parsed.wants_own_mapping())
     };

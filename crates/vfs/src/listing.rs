@@ -7,6 +7,12 @@ const OFFSET: usize = 8;
 const LENGTH: usize = 16;
 const NAME: usize = 19;
 
+/// Whether a directory may have `name` although its listing lacks it, and what is below changes without notice: ZFS keeps its
+/// snapshots in `.zfs`. Other hidden names are on file systems that are not delegated.
+pub fn may_be_hidden(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b".zfs")
+}
+
 /// All records that getdents64(2) returns for a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing(#[serde(with = "serde_bytes")] pub Vec<u8>);

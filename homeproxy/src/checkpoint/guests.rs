@@ -31,8 +31,7 @@ pub(super) struct Numbers(HashMap<(u64, u64), u64>);
 /// Whether a restart finds all that an image refers to. If not, the guest has to be captured at home.
 pub(crate) fn is_self_contained(image: &Image, digests: &Digests) -> bool {
     let is_there = |wanted: &FileIdentity| {
-        let found = mapped_files::open(&wanted.path).and_then(|file| digests.of(&file));
-        found.is_ok_and(|found| found == (wanted.digest, wanted.bytes))
+        mapped_files::open(&wanted.path).is_ok_and(|file| digests.is_as_saved(&file, wanted))
     };
     image.later.is_empty()
         && image.before.is_empty()

@@ -1,12 +1,16 @@
 //! What mosexec was started with. A checkpoint leaves that out, and a restart takes it from the new mosexec.
 
+use std::collections::HashSet;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use image::checkpoint::schema::DEVICES;
+use image::checkpoint::schema::{Checkpoint, DEVICES};
+use nix::time::{ClockId, clock_gettime};
 
 use super::descriptors::{self, Found};
-use super::duplicate;
 use super::home_state::Stat;
+use super::{as_path, duplicate};
 
 /// Descriptors, process group and session of mosexec.
 pub(crate) struct Origin {
@@ -14,12 +18,16 @@ pub(crate) struct Origin {
     descriptors: Vec<(Found, Option<OwnedFd>)>,
     pub(super) group: i32,
     pub(super) session: i32,
+    /// When the job began, by the clock that gives files their times.
+    pub(super) began: SystemTime,
+    /// The temporary files that it has from the checkpoint that it was restarted from.
+    pub(super) temporary: HashSet<PathBuf>,
 }
 
 impl Origin {
     /// Reads them from process `pid`, which has not executed the command yet. Other regular files than the outputs
     /// are left out: they are opened again by name.
-    pub(crate) fn of(pid: i32) -> Origin {
+    pub(crate) fn of(pid: i32, restarted: Option<&Checkpoint>) -> Origin {
         let numbers = descriptors::numbers(pid).unwrap_or_default();
         let found = numbers
             .into_iter()
@@ -35,7 +43,13 @@ impl Origin {
         };
         let inherited = found.filter(|found| !found.closes_on_exec()).filter(counts);
         let stat = Stat::of(pid).unwrap_or_default();
+        let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE).map(Duration::from);
+        let temporary = restarted.iter().flat_map(|saved| &saved.temporary);
         Origin {
+            began: UNIX_EPOCH + now.unwrap_or_default(),
+            temporary: temporary
+                .map(|entry| as_path(&entry.path).to_owned())
+                .collect(),
             descriptors: inherited.map(held).collect(),
             group: stat.group,
             session: stat.session,

@@ -12,7 +12,8 @@ use crate::user_message;
 
 /// Starts what `--checkpoint-every` asks for. Ends with the home proxy.
 pub(crate) fn start(job: &Arc<Job>) {
-    let Some((seconds, file)) = job.setup.checkpoint.clone() else {
+    let wanted = job.setup.checkpoint.clone();
+    let Some((seconds, file)) = wanted.and_then(|of| Some((of.every_s?, of.file))) else {
         return;
     };
     let own = Arc::clone(job);
@@ -26,7 +27,7 @@ pub(crate) fn start(job: &Arc<Job>) {
 }
 
 /// Whether we trace process `pid`.
-fn is_ours(pid: i32) -> bool {
+pub(super) fn is_ours(pid: i32) -> bool {
     let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status_field(&status, "TracerPid:").and_then(|tracer| tracer.parse().ok());
     tracer == Some(std::process::id())

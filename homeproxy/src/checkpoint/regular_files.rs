@@ -15,13 +15,13 @@ use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
 use super::home_state::leads_to;
+use super::temporary::PUBLIC_DIRECTORIES;
 use super::{as_path, link_to, shown};
 use crate::files::mapping_source::other_name;
 
-/// Longest input that is known by its content, and longest temporary file that is saved.
+/// Longest file that is saved or, as an input, known by its content. An output that the job does not read is known by so many
+/// bytes before its end: neither its name nor its inode tell that it has not been replaced or rewritten.
 const SMALL_BYTES_MAX: u64 = 64 << 20;
-/// Bytes before its end by which a file is known that is only appended to.
-const TAIL_BYTES: u64 = 4096;
 /// Bytes copied at once.
 const PIECE_BYTES: u64 = 1 << 20;
 /// Ending in /proc of a name that the file does not have any more.
@@ -135,11 +135,10 @@ fn describe(
     let bytes = if role == Role::Unknown { 0 } else { meta.len() };
     let from = match role {
         Role::Input => (bytes <= SMALL_BYTES_MAX).then_some(0),
-        Role::Output | Role::Stream if only(&[Use::Append, Use::Stream]) => {
-            Some(bytes.saturating_sub(TAIL_BYTES))
+        Role::Output | Role::Stream if only(&[Use::Write, Use::Append, Use::Stream]) => {
+            Some(bytes.saturating_sub(SMALL_BYTES_MAX))
         }
-        // What the job writes again by position it has never read.
-        Role::Output if !only(&[Use::Write, Use::Append, Use::Stream]) => Some(0),
+        Role::Output => Some(0),
         _ => None,
     };
     let fingerprint = match (from, content) {
@@ -153,6 +152,10 @@ fn describe(
     let copy = match (role, content) {
         (Role::Deleted | Role::Mapped, Err(error)) => bail!("read it: {error}"),
         (Role::Deleted | Role::Mapped, Ok(file)) => Some(copy(file, bytes, writer)?),
+        // The job may write it again by position, as for a header.
+        (Role::Output, Ok(file)) if uses.contains(&Use::Write) && bytes <= SMALL_BYTES_MAX => {
+            Some(copy(file, bytes, writer)?)
+        }
         (Role::Input | Role::Output, Ok(file)) if is_temporary(&path, meta) => {
             Some(copy(file, bytes, writer)?)
         }
@@ -170,8 +173,8 @@ fn describe(
 
 /// Whether a small file of this user is directly in a directory that a reboot may empty.
 fn is_temporary(path: &[u8], meta: &Metadata) -> bool {
-    let usual = ["/tmp", "/var/tmp", "/dev/shm"].map(PathBuf::from);
-    let mut directories = usual
+    let mut directories = PUBLIC_DIRECTORIES
+        .map(PathBuf::from)
         .into_iter()
         .chain(fs::canonicalize(std::env::temp_dir()));
     directories.any(|directory| as_path(path).parent() == Some(&directory))
@@ -188,7 +191,11 @@ fn digest(mut file: &File, from: u64, end: u64) -> io::Result<[u8; 32]> {
 }
 
 /// Appends the first `bytes` of `file` to the checkpoint, without its holes.
-fn copy(file: &File, bytes: u64, writer: &mut Writer<&File>) -> io::Result<Vec<(u64, Extent)>> {
+pub(super) fn copy(
+    file: &File,
+    bytes: u64,
+    writer: &mut Writer<&File>,
+) -> io::Result<Vec<(u64, Extent)>> {
     let (mut parts, mut at) = (Vec::new(), 0);
     while at < bytes {
         let start = match lseek(file, at as i64, Whence::SeekData) {
@@ -227,18 +234,26 @@ pub(super) fn check(saved: &RegularFile, owner: u32) -> anyhow::Result<()> {
         meta.is_file(),
         "{name}, which was open, is of another kind now"
     );
-    if saved.role == Role::Mapped {
+    if is_reset(saved) {
         let is_public = (path.parent().and_then(|above| fs::metadata(above).ok()))
             .is_some_and(|above| above.mode() & 0o002 != 0);
         ensure!(
             !is_public || meta.uid() == owner,
-            "{name}, which was mapped, belongs to another user now: remove it"
+            "{name}, which it has written, belongs to another user now: remove it"
         );
-        return Ok(());
+        // Others have cut an output, or replaced it.
+        if saved.role == Role::Mapped || meta.len() >= saved.bytes {
+            return Ok(());
+        }
     }
     compare(saved, &meta).map_err(|how| {
         anyhow::anyhow!("{name} {how}: bring back the file as it was at the checkpoint")
     })
+}
+
+/// Whether a restart gives a file its saved content, whatever it has now.
+fn is_reset(saved: &RegularFile) -> bool {
+    saved.role == Role::Mapped || saved.role == Role::Output && saved.copy.is_some()
 }
 
 /// Compares the file at the path of `saved`, which has this metadata. The error is the end of a sentence about it.
@@ -282,17 +297,29 @@ pub(super) fn put_back(saved: &RegularFile, checkpoint: &[u8]) -> io::Result<Opt
             file
         }
         Role::Mapped => writing.truncate(true).open(path)?,
+        Role::Output if is_reset(saved) && compare(saved, &fs::metadata(path)?).is_err() => {
+            writing.truncate(true).open(path)?
+        }
         Role::Output if fs::metadata(path)?.len() > saved.bytes => {
             writing.open(path)?.set_len(saved.bytes)?;
             return open_path(path).map(Some);
         }
         Role::Input | Role::Output | Role::Unknown => return open_path(path).map(Some),
     };
-    file.set_len(saved.bytes)?;
-    for (offset, data) in saved.copy.iter().flatten() {
-        file.write_all_at(data.of(checkpoint), *offset)?;
-    }
+    fill(&file, saved.bytes, saved.copy.iter().flatten(), checkpoint)?;
     open_path(&link_to(&file)).map(Some)
+}
+
+/// Gives an empty `file` its length and the parts of its [`copy`].
+pub(super) fn fill<'a>(
+    file: &File,
+    bytes: u64,
+    parts: impl IntoIterator<Item = &'a (u64, Extent)>,
+    checkpoint: &[u8],
+) -> io::Result<()> {
+    file.set_len(bytes)?;
+    let write = |(offset, data): &(u64, Extent)| file.write_all_at(data.of(checkpoint), *offset);
+    parts.into_iter().try_for_each(write)
 }
 
 /// Creates a file without a name: in the directory of its former `path`, or else in memory.

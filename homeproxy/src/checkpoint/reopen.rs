@@ -29,7 +29,7 @@ use super::home_state::Stat;
 use super::sockets::{datagrams, endpoints, tcp, unix};
 use super::{
     as_path, duplicate, events, link_to, owners, pipes, pseudo_terminals, regular_files, segments,
-    shown,
+    shown, temporary,
 };
 use crate::job::Job;
 
@@ -76,9 +76,12 @@ impl Restarted {
 
     fn open(mut checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
         let mosexec = job.setup.target;
+        let file = sys::file_view::of(file).context("map it")?;
+        // First: programs, open files and working directories may be among them.
+        let made = temporary::Made::of(&checkpoint.temporary, &file)?;
         check(&checkpoint, mosexec)?;
         let mut mapped = open_mapped(&checkpoint, &job.digests)?;
-        let file = sys::file_view::of(file).context("map it")?;
+        temporary::reset(&checkpoint.temporary, &file)?;
         let segments = put_back_segments(&mut checkpoint, &file)?;
         let since = SystemTime::now();
         let objects = Objects::make(&checkpoint, &file)?;
@@ -89,6 +92,8 @@ impl Restarted {
         });
         let open = open.collect::<anyhow::Result<_>>()?;
         owners::hand_over(&checkpoint, since)?;
+        made.keep(&checkpoint.temporary)
+            .context("put back its temporary files")?;
         let images = || checkpoint.processes.iter().map(|process| &process.image);
         let shared = shared_memory::make(images(), |number| {
             if segment_of(number).is_some() {
@@ -241,10 +246,7 @@ fn open_mapped(checkpoint: &Checkpoint, digests: &Digests) -> anyhow::Result<Vec
             changed()
         );
         let file = Arc::new(mapped_files::open(&wanted.path).with_context(changed)?);
-        ensure!(
-            digests.of(&file).with_context(changed)? == (wanted.digest, wanted.bytes),
-            changed()
-        );
+        ensure!(digests.is_as_saved(&file, wanted), changed());
         opened.insert(wanted.clone(), Arc::clone(&file));
         Ok(file)
     };

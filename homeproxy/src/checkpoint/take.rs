@@ -29,7 +29,7 @@ use super::home_state::{self, Outer, Stat};
 use super::origin::Origin;
 use super::regular_files::Use;
 use super::spool::Spool;
-use super::{link_to, owners, sandbox, segments};
+use super::{link_to, on_signal, owners, sandbox, segments, temporary};
 use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
 
@@ -153,7 +153,9 @@ pub(crate) fn take(
         credentials,
         owners: Vec::new(),
         signal_driven: open.signal_driven,
+        temporary: Vec::new(),
     };
+    checkpoint.temporary = temporary::save(&checkpoint, origin, &spool.file, &mut writer)?;
     checkpoint.owners = owners::of(&checkpoint);
     writer.finish(&checkpoint)?;
     Ok(outputs)
@@ -241,6 +243,11 @@ impl Taking<'_> {
         };
         // The file has a digest.
         image.sums.clear();
+        let trigger = self.job.setup.checkpoint.as_ref().and_then(|of| of.signal);
+        // A process that blocks it must not get it after a restart.
+        image.pending.retain(|pending| {
+            !on_signal::is_trigger(trigger, &pending.info, |pid| stopped.contains_key(&pid))
+        });
         image.group = vec![pid];
         Ok((image, timers))
     }

@@ -16,7 +16,7 @@ use vfs::attrs::Attrs;
 use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Update};
 
 use super::files::{Length, attrs_of};
-use super::reservations::Credit;
+use super::reservations::{Credit, credit_max};
 use super::{Delegable, snapshot, view};
 use crate::deputy::{Deputy, DeputyThread};
 use crate::files::file_systems::is_local_at;
@@ -27,8 +27,7 @@ const WHOLE_BYTES_MAX: u64 = 128 << 10;
 const HEAD_BYTES: u64 = 32 << 10;
 /// The same for a program or a library, which is mapped.
 const ELF_BYTES: usize = 4096;
-/// Most credit for a regular file, and for a pipe or a terminal: that fits into the buffers of a connection.
-const CREDIT_MAX: u64 = 256 << 20;
+/// Most credit for a pipe or a terminal: that fits into the buffers of a connection.
 const STREAM_CREDIT_MAX: usize = 16 << 10;
 /// Flags with which only home may read or write.
 const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASYNC;
@@ -114,7 +113,7 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
     if reads && !asked.only_close {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
     } else if writes && asked.credit > 0 && may_defer {
-        file.credit = asked.credit.min(CREDIT_MAX);
+        file.credit = asked.credit.min(credit_max(&theirs, attrs.size()));
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
         if attrs.size() == 0 && file.offset.is_some() {
             let host = &deputy.host;

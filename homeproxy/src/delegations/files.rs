@@ -18,7 +18,7 @@ use nix::sys::inotify::{AddWatchFlags as Events, WatchDescriptor};
 use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
-use vfs::listing::Listing;
+use vfs::listing::{Listing, may_be_hidden};
 use vfs::messages::{Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind};
 use vfs::server::{Change, FileSystem};
 
@@ -381,6 +381,7 @@ impl Files {
 impl FileSystem for Files {
     fn examine(&mut self, id: DelegationId, canonical: &[u8]) -> Option<Delegation> {
         (self.notifier.is_on() && self.count < PATHS_PER_WATCH * self.most).then_some(())?;
+        (!canonical.split(|byte| *byte == b'/').any(may_be_hidden)).then_some(())?;
         let path = c_path(canonical)?;
         (!self
             .excluded

@@ -1,21 +1,26 @@
 //! Room at home for the writes that hosts answer themselves.
 //!
-//! The room is allocated to one unnamed file on each file system, and freed when a write lacks it. So it shows in no
+//! The room is allocated to one unnamed file on each file system, and freed with its credit, or when anybody is about to lack it. So it shows in no
 //! guest's file, and `kill -9` leaves nothing allocated.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 use sys::thread::lock;
 
 use super::files::Length;
 
 /// Credit is granted only while the file system has this much room, and four times what is reserved.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+/// Most credit for one file, and what even a short one in memory may get.
+const CREDIT_MAX: u64 = 256 << 20;
+const MEMORY_CREDIT_MIN: u64 = 4 << 20;
 /// Most open files of a job that have credit.
 const CREDITS_MAX: usize = 1024;
 
@@ -26,7 +31,7 @@ pub(super) struct Credit {
     pub(super) path: PathBuf,
     pub(super) meta: Metadata,
     pub(super) length: Arc<Length>,
-    /// Whether its mount is busy anyway, so that its room may stay reserved for the next file.
+    /// Whether its mount is busy anyway, so that the empty unnamed file may stay open for the next credit.
     pub(super) is_lasting: bool,
 }
 
@@ -54,6 +59,21 @@ impl State {
     }
 }
 
+fn free_bytes(file: &File) -> Option<u64> {
+    let disk = nix::sys::statvfs::fstatvfs(file).ok()?;
+    Some(disk.blocks_available().saturating_mul(disk.fragment_size()))
+}
+
+/// Returns the most credit for `file`, which is so many `bytes` long. Reserved room is memory on tmpfs, which overlayfs may hide.
+pub(super) fn credit_max(file: &File, bytes: u64) -> u64 {
+    let kind = fstatfs(file).map(|system| system.filesystem_type());
+    match kind {
+        Ok(OVERLAYFS_SUPER_MAGIC) if sys::files::has_extents(file.as_fd()) => CREDIT_MAX,
+        Ok(TMPFS_MAGIC | OVERLAYFS_SUPER_MAGIC) => (bytes / 8).clamp(MEMORY_CREDIT_MIN, CREDIT_MAX),
+        _ => CREDIT_MAX,
+    }
+}
+
 impl Reservations {
     pub(super) fn new(own: Option<&Path>) -> Reservations {
         let quiet = own.into_iter().chain(["/var/tmp", "/tmp"].map(Path::new));
@@ -68,8 +88,7 @@ impl Reservations {
         let (mut state, device) = (lock(&self.state), credit.meta.dev());
         state.credits.remove(&key);
         let needed = state.needed(device) + credit.bytes;
-        let disk = nix::sys::statvfs::fstatvfs(file).ok()?;
-        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        let free = free_bytes(file)?;
         (free >= FREE_BYTES_MIN + 4 * needed && state.credits.len() < CREDITS_MAX).then_some(())?;
         let (room, bytes) = match state.reserved.remove(&device) {
             Some(known) => known,
@@ -113,17 +132,33 @@ impl Reservations {
             .map(|credit| Arc::clone(&credit.length))
     }
 
-    /// Ends the credit of the descriptors that `is_meant`.
+    /// Ends the credit of the descriptors that `is_meant`, and frees its room.
     pub(crate) fn end(&self, is_meant: impl Fn(&(i32, i32)) -> bool) {
         let mut state = lock(&self.state);
         for (_, ended) in Vec::from_iter(state.credits.extract_if(|key, _| is_meant(key))) {
-            if !ended.is_lasting && state.needed(ended.meta.dev()) == 0 {
-                state.reserved.remove(&ended.meta.dev());
+            let (device, needed) = (ended.meta.dev(), state.needed(ended.meta.dev()));
+            let is_kept = state
+                .reserved
+                .get_mut(&device)
+                .is_some_and(|(room, bytes)| {
+                    *bytes = needed.min(*bytes);
+                    (ended.is_lasting || needed > 0) && room.set_len(*bytes).is_ok()
+                });
+            if !is_kept {
+                state.reserved.remove(&device);
             }
         }
     }
 
-    /// Frees the room that no credit needs.
+    /// Whether others have nearly filled a file system on which room is reserved.
+    pub(super) fn is_room_short(&self) -> bool {
+        let is_short = |room| free_bytes(room).is_some_and(|free| free < FREE_BYTES_MIN);
+        let state = lock(&self.state);
+        let mut reserved = state.reserved.values();
+        reserved.any(|(room, bytes)| *bytes > 0 && is_short(room))
+    }
+
+    /// Closes the unnamed files that no credit needs.
     pub(crate) fn release_unused(&self) {
         let State { credits, reserved } = &mut *lock(&self.state);
         reserved.retain(|device, _| credits.values().any(|credit| credit.meta.dev() == *device));

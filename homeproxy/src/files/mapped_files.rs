@@ -263,11 +263,15 @@ impl Mapped {
         {
             return Err(WRITTEN);
         }
-        let known_file = known.filter(|known| known.leased).map(|k| &k.file);
-        let file = known_file.cloned().unwrap_or(file);
+        let leased = known.filter(|known| known.leased);
+        let unchanged = leased.filter(|k| !k.breaking).map(|k| k.identity.clone());
+        let file = leased.map_or(file, |known| Arc::clone(&known.file));
         drop(kept);
         // Compute the digest without the lock: that reads the whole file.
-        let identity = FileIdentity::of(&file, &self.digests);
+        let identity = match unchanged {
+            Some(identity) => identity.with_path_of(&file),
+            None => FileIdentity::of(&file, &self.digests),
+        };
         let identity = identity.map_err(|_| "it changes, or cannot be read")?;
         kept = lock(&self.kept);
         if self.is_full(&kept, inode) {

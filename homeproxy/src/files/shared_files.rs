@@ -248,6 +248,11 @@ impl SharedFiles {
                     ));
                 }
             }
+            (FromHost::Touched, Some(object)) => {
+                if let Some(Err(error)) = object.copy.file().map(|file| sys::scatter::touch(file)) {
+                    tracing::debug!("touch {}: {error}", object.origin.path);
+                }
+            }
             (FromHost::Current, Some(object)) => object.open_up(),
             (FromHost::Unused { heard }, Some(object)) => {
                 object.unused_at = Some(*heard);

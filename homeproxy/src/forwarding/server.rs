@@ -310,8 +310,6 @@ impl Server<'_> {
         }
         if lease_breaks::minds_open_files(call) {
             self.job.delegations.close_all();
-        } else if matches!(call.nr.into(), libc::SYS_statfs | libc::SYS_fstatfs) {
-            self.job.delegations.reservations.release_unused();
         }
     }
 

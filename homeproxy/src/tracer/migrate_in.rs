@@ -357,6 +357,7 @@ impl Tracer {
             }
         }
         self.job.mapped.release_of(pid);
+        self.job.delegations.end_credit(pid);
         let joined = self.job.mapped.shared.joined(&image.shared);
         self.job.mapped.shared.runs_at_home(pid);
         let journal = &self.job.journal;

@@ -65,6 +65,7 @@ impl Tracer {
             ..
         } = returned;
         drop(old.recovery.take());
+        self.job.delegations.end_credit(pid);
         let departure = self.job.next_placement();
         (image.departure, image.placement) = (departure, departure);
         image.held = held;

@@ -9,7 +9,9 @@ use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
 use sys::ptrace::{self, Change};
 use sys::thread::lock;
 
+use super::tracee::PassingStop;
 use super::{Result, Tracer, core_file, cut_calls};
+use crate::checkpoint::on_signal;
 
 /// Most signals that are kept until a body runs. A full queue loses signals natively, too.
 const EARLY_SIGNALS_MAX: usize = 64 << 10;
@@ -50,10 +52,32 @@ impl Tracer {
         }
     }
 
+    /// Whether `signal`, which thread `tid` is about to receive, begins a checkpoint instead. Its call then continues.
+    fn saves_instead(&mut self, tid: i32, signal: i32) -> Result<bool> {
+        let wanted = self.job.setup.checkpoint.as_ref().and_then(|of| of.signal);
+        let is_own = |pid| self.processes.get(pid).is_some();
+        if wanted != Some(signal)
+            || !on_signal::is_trigger(wanted, &ptrace::signal_info(tid)?, is_own)
+        {
+            return Ok(false);
+        }
+        let Some(tracee) = self.tracees.get_mut(&tid) else {
+            return Ok(false);
+        };
+        if tracee.thread.is_none() {
+            tracee.passing_stop = Some(PassingStop(None));
+        }
+        on_signal::begin(&self.job, tracee.pid, signal);
+        Ok(true)
+    }
+
     /// Handles a stop before a signal.
     pub(super) fn signal(&mut self, tid: i32, signal: i32) -> Result<()> {
         if self.job.confined.is_some() {
             restart_if_only_waited(tid)?;
+        }
+        if self.saves_instead(tid, signal)? {
+            return self.resume_after_stop(tid);
         }
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));

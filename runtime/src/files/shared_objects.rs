@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use image::capture::maps;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
@@ -23,9 +23,9 @@ use image::schema::{READ_ONLY, segment_of};
 use paging::comparison_budget::Budget;
 use paging::shared_objects::{Contents, ObjectCopy};
 use protocol::messages::control::ToHome;
-use protocol::messages::shared_objects::{Changes, FromHome, FromHost};
+use protocol::messages::shared_objects::{Changes, FromHome, FromHost, is_watchable};
 use sys::thread::{Ranked, lock};
-use sys::userfault::WriteWatch;
+use sys::userfault::{WriteWatch, watches_writes};
 
 use crate::home::Home;
 use crate::lock_order::OBJECTS;
@@ -70,6 +70,10 @@ struct Object {
     copy: ObjectCopy,
     /// Inode of the copy.
     inode: u64,
+    /// Whether the time of its file matters. Then each write goes home before the next call, whoever can open the file.
+    is_timed: bool,
+    /// A guest has stored into it since the last comparison.
+    is_touched: bool,
     /// Nobody at home can reach it: it is compared when a process leaves.
     is_private: bool,
     /// Nobody at home ever will, unless a guest goes there.
@@ -78,6 +82,25 @@ struct Object {
     is_unused: bool,
     /// How many times home has let a guest map it.
     shares: u64,
+}
+
+impl Object {
+    /// Notes whether a guest has stored into a timed object. The first store into a page gives the copy a time, unless the guest
+    /// has read that page before without a [watch](writers).
+    fn note_stores(&mut self) {
+        let file = self.copy.file().filter(|_| self.is_timed);
+        if file.is_some_and(|file| file.metadata().is_ok_and(|meta| meta.mtime() != 0)) {
+            self.is_touched = true;
+            self.forget_time();
+        }
+    }
+
+    fn forget_time(&self) {
+        if let Some(file) = self.copy.file().filter(|_| self.is_timed) {
+            // After an error the file at home gets a time too often.
+            let _ = file.set_modified(UNIX_EPOCH);
+        }
+    }
 }
 
 /// A piece of an object that was sent home.
@@ -178,9 +201,21 @@ impl SharedObjects {
         self.is_watch_wanted.load(Ordering::SeqCst) && lock(&self.state).writers.wants_watch(pid)
     }
 
-    /// Gives guest `pid` its watch. `None`: the kernel has refused it.
-    pub(crate) fn set_watch(&self, pid: i32, watch: Option<WriteWatch>) {
-        lock(&self.state).writers.set_watch(pid, watch);
+    /// Whether the time of the file of this object matters, and this node can see every store into it.
+    pub(crate) fn is_timed(&self, number: u64) -> bool {
+        let state = lock(&self.state);
+        state.objects.get(&number).is_some_and(|of| of.is_timed) && watches_writes()
+    }
+
+    /// Watches the mappings of guest `pid`, which is stopped. `make` makes its watch if it has none; `None`: the kernel has refused it.
+    pub(crate) fn watch(&self, pid: i32, make: impl FnOnce() -> Option<WriteWatch>) {
+        // Without the lock: the guest's worker takes part.
+        let lacks_watch = lock(&self.state).writers.lacks_watch(pid);
+        let made = lacks_watch.then(make);
+        let State {
+            writers, objects, ..
+        } = &mut *lock(&self.state);
+        writers.watch(pid, made, objects);
     }
 
     /// Ends the watch of guest `pid`, which is about to leave or has ended: what it has written since
@@ -317,20 +352,26 @@ impl State {
     }
 
     fn tell_changes(&mut self, home: &Home, is_meant: impl Fn(&Object) -> bool) -> u64 {
-        let mut written = Vec::new();
+        let (mut written, mut touched) = (Vec::new(), Vec::new());
         // Bytes that were compared, and the object with most of them.
         let (mut compared, mut largest) = (0, None);
         for (number, object) in &mut self.objects {
             if !is_meant(object) {
                 continue;
             }
+            object.note_stores();
+            let is_touched = std::mem::take(&mut object.is_touched);
             match object.copy.suspected_changes() {
+                Ok(changes) if changes.is_empty() => touched.extend(is_touched.then_some(*number)),
                 Ok(changes) => written.extend(changes.into_iter().map(|c| (*number, c))),
                 Err(error) => tracing::warn!("read shared memory {number:x}: {error}"),
             }
             let bytes = object.copy.take_compared();
             compared += bytes;
             largest = largest.max(Some((bytes, *number)));
+        }
+        for number in touched {
+            self.send(home, number, FromHost::Touched);
         }
         for (number, changes) in written {
             let told = self.told + 1;
@@ -368,6 +409,7 @@ impl State {
                     return Ok(());
                 }
                 let file = shared_memory::create()?;
+                let is_timed = segment_of(number).is_none() && is_watchable(&path);
                 let at_home = FileIdentity {
                     digest: [0; 32],
                     bytes: 0,
@@ -379,11 +421,14 @@ impl State {
                 let object = Object {
                     inode: file.metadata()?.ino(),
                     copy: ObjectCopy::new(Contents::File(Arc::new(file))),
+                    is_timed,
+                    is_touched: false,
                     is_private: false,
                     is_lost: false,
                     is_unused: false,
                     shares: 1,
                 };
+                object.forget_time();
                 self.objects.insert(number, object);
             }
             FromHome::Written {
@@ -393,7 +438,7 @@ impl State {
             } => self.take_over(number, bytes, heard, &changes)?,
             FromHome::Private { is_lost } => {
                 if let Some(object) = self.objects.get_mut(&number) {
-                    (object.is_private, object.is_lost) = (true, is_lost);
+                    (object.is_private, object.is_lost) = (is_lost || !object.is_timed, is_lost);
                 }
             }
             FromHome::Public => {
@@ -421,17 +466,20 @@ impl State {
         let Some(object) = self.objects.get_mut(&number) else {
             return Ok(());
         };
+        object.note_stores();
         object.copy.resize(bytes)?;
         // Home puts what it had not received then on top of this.
         let recent = self.recent.iter();
         let later: Vec<&Recent> = recent
             .filter(|recent| recent.object == number && recent.told > heard)
             .collect();
-        object.copy.take_over(changes, |at| {
+        let taken = object.copy.take_over(changes, |at| {
             later
                 .iter()
                 .any(|later| later.start <= at && at < later.end)
-        })
+        });
+        object.forget_time();
+        taken
     }
 }
 

@@ -155,6 +155,14 @@ impl Worker {
                 return Err(Miss::default());
             };
             let (fd, left) = (*fd, *bytes - done);
+            let has_rivals = |client: &mut Client| client.may_share_offset(caller.table, fd);
+            if done == 0
+                && matches!(call, Call::Write { .. })
+                && self.supervisor.delegations.with(has_rivals)
+            {
+                // Their writes could land between the pieces.
+                return Err(Miss::default());
+            }
             (*offset, *bytes) = (offset.map(|offset| offset + done), left.min(most));
             match self.answer(thread, caller, &rest, at + done) {
                 Ok(more) if more < 0 && done == 0 => return Ok(more),

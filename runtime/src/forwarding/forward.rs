@@ -30,7 +30,8 @@ struct Repeated<'a> {
 impl Worker {
     /// Forwards a call as the table describes it.
     pub(crate) fn forward(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
-        let verdict = self.forward_in_pieces(thread, row, args);
+        let forward = |worker: &mut Worker| worker.forward_in_pieces(thread, row, args);
+        let verdict = self.keep_whole(thread, (row, args), forward);
         if let Verdict::Answer(result) = verdict {
             self.learn_pipe(thread, row, args, result);
         }
@@ -233,7 +234,7 @@ impl Worker {
 
     /// Position of the descriptor that is a call's first argument, or the errno of a descriptor
     /// without one.
-    fn position(&mut self, thread: &Thread, args: &[u64; 6]) -> Verdict {
+    pub(super) fn position(&mut self, thread: &Thread, args: &[u64; 6]) -> Verdict {
         let args = [args[0], 0, libc::SEEK_CUR as u64, 0, 0, 0];
         self.internal_call(thread, &SEEK, &args, &thread.memory())
     }

@@ -53,6 +53,8 @@ pub(crate) static CLOCK: Row = row(
 );
 /// lseek, to learn whether a descriptor has a position.
 pub(crate) static SEEK: Row = row(libc::SYS_lseek, "lseek", &[Arg::Fd, Arg::Int, Arg::Int]);
+/// fcntl with F_GETFL, to learn whether a descriptor appends.
+pub(crate) static FLAGS: Row = row(libc::SYS_fcntl, "fcntl", &[Arg::Fd, Arg::Int]);
 /// rt_tgsigqueueinfo: sends a signal with its details to the deputy's thread.
 pub(crate) static QUEUE_SIGNAL: Row = row(
     libc::SYS_rt_tgsigqueueinfo,

@@ -20,7 +20,7 @@ use crate::coherence::spaces::Change;
 use crate::files::contents;
 use crate::forwarding::client::Link;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Attachment, Thread};
+use crate::guest::{Attachment, Errand, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
 
@@ -87,6 +87,8 @@ pub(crate) fn map(
             "mmap of locked memory that it shares with other nodes",
         );
     }
+    let is_timed = matches!(described, Ok(Mappable::Shared { object, is_read_only: false })
+        if worker.supervisor.objects.is_timed(object));
     let found = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).inspect(|_| {
             lock(&thread.state)
@@ -124,6 +126,10 @@ pub(crate) fn map(
         return Verdict::Answer(-i64::from(error.raw_os_error().unwrap_or(libc::ENODEV)));
     }
     lock(&thread.state).installed = Some(now);
+    if is_timed && !thread.process.is_leaving() {
+        thread.add_errand(Errand::WatchWrites);
+        worker.supervisor.stop_behind_call(thread);
+    }
     Verdict::Native
 }
 

@@ -13,20 +13,16 @@ impl Tracer {
     /// Begins to watch what `process` writes into shared objects. Its thread `outer` is stopped behind a
     /// call. Returns whether the thread still exists.
     pub(super) fn watch_writes(&mut self, outer: i32, process: &Process) -> bool {
-        let watch = match watch(outer, process) {
-            Ok(watch) => Some(watch),
-            Err(ImageError::Ended { pid: tid, change }) => {
-                self.handle(tid, change);
-                return false;
-            }
-            Err(error) => {
-                let pid = process.pid;
-                tracing::debug!("shared memory of process {pid} is compared whole: {error}");
-                None
-            }
+        let mut end = None;
+        let make = || {
+            let made = watch(outer, process).inspect_err(|error| match error {
+                ImageError::Ended { pid, change } => end = Some((*pid, *change)),
+                _ => tracing::debug!("no watch for process {}: {error}", process.pid),
+            });
+            made.ok()
         };
-        self.supervisor.objects.set_watch(process.outer, watch);
-        true
+        self.supervisor.objects.watch(process.outer, make);
+        end.map(|(tid, change)| self.handle(tid, change)).is_none()
     }
 }
 

@@ -50,7 +50,7 @@ fn ends_well(running: Running) {
     assert_eq!(outcome.status.as_shell(), 0, "{said}");
 }
 
-fn passes(script: &str) {
+pub(super) fn passes(script: &str) {
     ends_well(Running::start(&case(script), Way::Native));
 }
 

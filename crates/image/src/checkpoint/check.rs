@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::checkpoint::credentials::GROUPS_MAX;
 use crate::checkpoint::schema::{
     Address, Checkpoint, DESCRIPTOR_MAX, DEVICES, Extent, Fingerprint, Kin, Owned, Process,
-    RegularFile, Role, TIMER_ID_MAX, Target, shared_file,
+    RegularFile, Role, TIMER_ID_MAX, Target, Temporary, TemporaryKind, shared_file,
 };
 use crate::schema::segment_of;
 
@@ -54,6 +54,20 @@ impl Checkpoint {
         require(
             self.files.iter().all(is_usable),
             "it has files that cannot be made",
+        )?;
+        let can_make = |entry: &Temporary| {
+            is_path(&entry.path)
+                && match &entry.kind {
+                    TemporaryKind::File {
+                        bytes,
+                        copy: Some(copy),
+                    } => fit(copy, *bytes, contents),
+                    _ => true,
+                }
+        };
+        require(
+            self.temporary.iter().all(can_make),
+            "it has temporary files that cannot be made",
         )?;
         for pipe in &self.pipes {
             let fits = u64::try_from(pipe.capacity).is_ok_and(|room| pipe.content.bytes <= room);

@@ -26,9 +26,9 @@ use crate::schema::{Backing, Image, PAGE_BYTES, PageRun};
 /// First bytes of every checkpoint.
 pub const MAGIC: [u8; 8] = *b"\x89HmNode\n";
 /// Version of the file's layout; a later one is refused.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 /// Number of lists that each version from 3 on has added at the end of the head.
-const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3];
+const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3, 1];
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
 /// Bytes of the prefix.
@@ -95,6 +95,11 @@ impl<W: Write + Seek> Writer<W> {
         };
         self.offset += extent.bytes;
         Ok(extent)
+    }
+
+    /// Has all that is appended so far reach the file.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
     }
 
     /// Appends the pages of `image`, from its stopped process. Pages of zeros are taken out of the image
@@ -339,6 +344,7 @@ mod tests {
             credentials: Vec::new(),
             owners: Vec::new(),
             signal_driven: Vec::new(),
+            temporary: Vec::new(),
             pipes: vec![Pipe {
                 path: None,
                 capacity: 4096,

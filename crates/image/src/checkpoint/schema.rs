@@ -62,6 +62,8 @@ pub struct Checkpoint {
     pub owners: Vec<Owner>,
     /// Open files that send signals.
     pub signal_driven: Vec<SignalDriven>,
+    /// What the job has made in temporary directories, each directory before its entries.
+    pub temporary: Vec<Temporary>,
 }
 
 impl Checkpoint {
@@ -431,8 +433,44 @@ pub struct RegularFile {
     pub role: Role,
     /// Tells whether the file at that path is still the same.
     pub fingerprint: Fingerprint,
-    /// Its content, without holes: offsets in the file, and data. With it a missing file is made again.
+    /// Its content, without holes: offsets in the file, and data. With it a missing file is made again, and an output that has
+    /// been overwritten is reset.
     pub copy: Option<Vec<(u64, Extent)>>,
+}
+
+/// An entry that the job has made in a temporary directory. A restart makes it again if it is missing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Temporary {
+    /// Path.
+    pub path: Vec<u8>,
+    /// What it is.
+    pub kind: TemporaryKind,
+    /// Permissions.
+    pub mode: u32,
+    /// User and group.
+    pub owner: (u32, u32),
+    /// Time of the last modification, in seconds and nanoseconds.
+    pub modified: (i64, i64),
+    /// Whether a file that has changed gets its content back. Otherwise it may be another program's, or is among the open ones.
+    pub is_reset: bool,
+}
+
+/// Kinds of such entries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TemporaryKind {
+    /// A directory.
+    Directory,
+    /// A symbolic link with this target.
+    Link(Vec<u8>),
+    /// A FIFO.
+    Fifo,
+    /// A regular file.
+    File {
+        /// Length.
+        bytes: u64,
+        /// As [`RegularFile::copy`]. `None`: it is too large, and must be unchanged.
+        copy: Option<Vec<(u64, Extent)>>,
+    },
 }
 
 /// Use of a regular file, which decides what a restart does with it.

@@ -160,6 +160,7 @@ impl Head {
             credentials: Vec::new(),
             owners: Vec::new(),
             signal_driven: Vec::new(),
+            temporary: Vec::new(),
         }
     }
 }

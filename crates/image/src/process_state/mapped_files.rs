@@ -3,6 +3,7 @@
 
 mod digest;
 mod remembered;
+mod version;
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -11,7 +12,6 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::statfs;
 use serde::{Deserialize, Serialize};
@@ -20,12 +20,10 @@ use sys::thread::lock;
 
 pub use crate::schema::FileIdentity;
 use remembered::Remembered;
+use version::{LASTING_BYTES, Version, proves_content};
 
 /// Largest file that is identified by content, and that a host copies whole.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Age from which the times of a file show every change: a write through a mapping updates them only if its page is
-/// clean, which it is after 30 seconds (vm.dirty_expire_centisecs).
-const WRITTEN_BACK: Duration = Duration::from_secs(60);
 
 impl FileIdentity {
     /// Identifies an open file of this node, which is home.
@@ -34,14 +32,24 @@ impl FileIdentity {
     /// As [`Digests::of`].
     pub fn of(file: &File, digests: &Digests) -> io::Result<FileIdentity> {
         let known = digests.known(file)?;
-        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        Ok(FileIdentity {
+        let identity = FileIdentity {
             digest: known.digest,
             bytes: known.bytes,
-            path: path.to_string_lossy().into_owned(),
+            path: String::new(),
             device: known.mapped.device,
             inode: known.mapped.inode,
-        })
+        };
+        identity.with_path_of(file)
+    }
+
+    /// The same with the name that `file` has now.
+    ///
+    /// # Errors
+    /// That name cannot be read.
+    pub fn with_path_of(self, file: &File) -> io::Result<FileIdentity> {
+        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+        let path = path.to_string_lossy().into_owned();
+        Ok(FileIdentity { path, ..self })
     }
 
     /// Whether a host fetches only those parts of the file that its guests touch.
@@ -80,44 +88,6 @@ pub enum Mappable {
     AtHome(String),
 }
 
-/// Changes whenever the file does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Version {
-    device: u64,
-    inode: u64,
-    bytes: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
-}
-
-impl Version {
-    fn of(m: &Metadata) -> Version {
-        Version {
-            device: m.dev(),
-            inode: m.ino(),
-            bytes: m.len(),
-            modified: (m.mtime(), m.mtime_nsec()),
-            changed: (m.ctime(), m.ctime_nsec()),
-        }
-    }
-
-    /// Digest of a large file, which [`inode_of_large`] reads.
-    fn digest(&self) -> [u8; 32] {
-        let ((modified, modified_ns), (changed, changed_ns)) = (self.modified, self.changed);
-        let state = [
-            self.bytes as i64,
-            modified,
-            modified_ns,
-            changed,
-            changed_ns,
-        ];
-        let mut digest = *blake3::hash(state.map(i64::to_le_bytes).as_flattened()).as_bytes();
-        let inode = [self.device, self.inode].map(u64::to_le_bytes);
-        digest[..16].copy_from_slice(inode.as_flattened());
-        digest
-    }
-}
-
 /// Facts that hold as long as a file's [`Version`] is the same.
 #[derive(Debug, Clone, Copy)]
 struct Known {
@@ -133,20 +103,13 @@ pub struct Digests {
     remembered: Option<Remembered>,
 }
 
-/// Whether any later change of `file` will change its version. On tmpfs no page is ever clean.
-fn is_lasting(file: &File, version: &Version) -> bool {
-    let changed = UNIX_EPOCH + Duration::from_secs(version.changed.0.max(0) as u64);
-    changed.elapsed().is_ok_and(|age| age >= WRITTEN_BACK)
-        && statfs::fstatfs(file).is_ok_and(|system| system.filesystem_type() != statfs::TMPFS_MAGIC)
-}
-
 /// Hashes `file`, which has this version.
 fn examine(file: &File, version: &Version) -> io::Result<Known> {
     let digest = match version.bytes > FILE_BYTES_MAX {
-        true => version.digest(),
+        true => version.digest_of_large(file),
         false => digest::of_content(file, version.bytes)?,
     };
-    if Version::of(&file.metadata()?) != *version {
+    if Version::anywhere(&file.metadata()?) != version.without_mount() {
         return Err(io::Error::other("the file changes while it is read"));
     }
     let mapped = match statfs::fstatfs(file)?.filesystem_type() {
@@ -180,17 +143,23 @@ impl Digests {
         self.known(file).map(|known| (known.digest, known.bytes))
     }
 
+    /// Whether `file` has the content that `saved` had, perhaps before a reboot. Of a large file only the metadata tell.
+    pub fn is_as_saved(&self, file: &File, saved: &FileIdentity) -> bool {
+        let compared = if saved.is_large() { LASTING_BYTES } else { 32 };
+        self.of(file).is_ok_and(|(digest, bytes)| {
+            bytes == saved.bytes && digest[..compared] == saved.digest[..compared]
+        })
+    }
+
     /// Returns the digest of a regular file that nobody is writing, and the numbers that maps shows for it. One of more
     /// than `hashed_max` bytes is read for that only if it has been [sent](Self::note_sent).
     pub fn of_unwritten(&self, file: &File, hashed_max: u64) -> Option<([u8; 32], MappedInode)> {
-        let version = Version::of(&file.metadata().ok()?);
+        let version = Version::of(file).ok()?;
         let remembered = self.remembered.as_ref();
-        let is_hashed =
-            || version.bytes <= hashed_max || remembered.is_some_and(|all| all.is_marked(&version));
-        let lasting = remembered.filter(|_| is_lasting(file, &version));
-        let known = lasting.and_then(|all| all.get(&version)).or_else(|| {
-            let known = is_hashed().then(|| examine(file, &version).ok())??;
-            lasting.inspect(|all| all.put(&version, &known));
+        let is_sent = || Some(remembered?.is_marked(&Version::anywhere(&file.metadata().ok()?)));
+        let known = remembered.and_then(|all| all.get(&version)).or_else(|| {
+            (version.bytes <= hashed_max || is_sent()?).then_some(())?;
+            let (known, _) = self.examine_and_remember(file, &version).ok()?;
             Some(known)
         });
         known
@@ -202,37 +171,46 @@ impl Digests {
     pub fn note_sent(&self, meta: &Metadata) {
         self.remembered
             .as_ref()
-            .inspect(|all| all.mark(&Version::of(meta)));
+            .inspect(|all| all.mark(&Version::anywhere(meta)));
     }
 
     fn known(&self, file: &File) -> io::Result<Known> {
-        self.known_by(file, self.remembered.as_ref())
-    }
-
-    fn known_by(&self, file: &File, remembered: Option<&Remembered>) -> io::Result<Known> {
-        let meta = file.metadata()?;
-        let version = Version::of(&meta);
-        if !meta.is_file() {
+        if !file.metadata()?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
+        let version = Version::of(file)?;
         // Programs that start at once wait for the one that reads the file.
         let entry = Arc::clone(lock(&self.of_job).entry(version).or_default());
         let mut entry = lock(&entry);
-        if let Some(known) = *entry {
-            return Ok(known);
-        }
-        let remembered = remembered.filter(|_| is_lasting(file, &version));
-        let known = match remembered.and_then(|all| all.get(&version)) {
-            Some(known) => known,
-            None => {
-                let known = examine(file, &version)?;
-                remembered.inspect(|all| all.put(&version, &known));
-                known
-            }
+        let remembered = || self.remembered.as_ref()?.get(&version);
+        let (known, is_proven) = match entry.or_else(remembered) {
+            Some(known) => (known, true),
+            None => self.examine_and_remember(file, &version)?,
         };
-        *entry = Some(known);
+        match is_proven {
+            true => *entry = Some(known),
+            false => drop(lock(&self.of_job).remove(&version)),
+        }
         Ok(known)
     }
+
+    /// Also returns whether the facts hold as long as the file has this `version`.
+    fn examine_and_remember(&self, file: &File, version: &Version) -> io::Result<(Known, bool)> {
+        let is_proven = proves_content(file, version);
+        let known = examine(file, version)?;
+        if let Some(all) = self.remembered.as_ref().filter(|_| is_proven) {
+            all.put(version, &known);
+        }
+        Ok((known, is_proven))
+    }
+}
+
+/// A file of this node that stands for one at home.
+#[derive(Clone)]
+struct Local {
+    file: Arc<File>,
+    /// Homenode has made it, and nobody changes it. Otherwise it is the node's own, and is checked at each use.
+    is_copy: bool,
 }
 
 /// Open files of this node that stand for files at home. Each file at home has its own, so that a
@@ -242,7 +220,7 @@ pub struct LocalFiles {
     digests: Digests,
     /// Whether only files that everybody may read are used: a job could probe for the content of others.
     only_public: bool,
-    open: Mutex<HashMap<FileIdentity, Arc<File>>>,
+    open: Mutex<HashMap<FileIdentity, Local>>,
     /// Files at home, by inode and name here.
     homes: Mutex<HashMap<(u64, String), FileIdentity>>,
 }
@@ -283,15 +261,15 @@ impl LocalFiles {
     /// copying another one.
     pub fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let known = lock(&self.open).get(wanted).cloned();
-        if let Some(file) = known
-            && self.has(&file, wanted)
+        if let Some(Local { file, is_copy }) = known
+            && (is_copy || self.has(&file, wanted))
         {
             return Some(file);
         }
         if let Some(file) = self.open_own(wanted)
             && self.has(&file, wanted)
         {
-            return self.insert(wanted, file).ok();
+            return self.insert(wanted, file, false).ok();
         }
         if wanted.is_large() {
             return None;
@@ -299,7 +277,7 @@ impl LocalFiles {
         let same = lock(&self.open)
             .iter()
             .find(|(identity, _)| identity.digest == wanted.digest)
-            .map(|(_, file)| Arc::clone(file))?;
+            .map(|(_, local)| Arc::clone(&local.file))?;
         let mut original = File::open(format!("/proc/self/fd/{}", same.as_raw_fd())).ok()?;
         let mut copy = sys::memfd::create(c"homenode-file").ok()?;
         io::copy(&mut original, &mut copy).ok()?;
@@ -313,23 +291,27 @@ impl LocalFiles {
 
     /// Adopts `file`, which is from home or from a cache, if it has the content of `wanted`.
     pub fn adopt(&self, wanted: &FileIdentity, file: File) -> io::Result<Arc<File>> {
-        let found = self.digests.known_by(&file, None)?;
+        let found = examine(&file, &Version::of(&file)?)?;
         if (found.digest, found.bytes) != (wanted.digest, wanted.bytes) {
             return Err(io::Error::other(format!(
                 "{} changed during the transfer",
                 wanted.path
             )));
         }
-        self.insert(wanted, file)
+        self.insert(wanted, file, true)
     }
 
-    fn insert(&self, wanted: &FileIdentity, file: File) -> io::Result<Arc<File>> {
+    fn insert(&self, wanted: &FileIdentity, file: File, is_copy: bool) -> io::Result<Arc<File>> {
         let name = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
         let here = maps::mapped_inode(file.as_fd())?.inode;
         let here = (here, name.to_string_lossy().into_owned());
         let file = Arc::new(file);
         lock(&self.homes).insert(here, wanted.clone());
-        lock(&self.open).insert(wanted.clone(), Arc::clone(&file));
+        let local = Local {
+            file: Arc::clone(&file),
+            is_copy,
+        };
+        lock(&self.open).insert(wanted.clone(), local);
         Ok(file)
     }
 

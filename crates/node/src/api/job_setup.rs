@@ -88,8 +88,8 @@ pub struct Setup {
     /// Whether the job has namespaces in which the ids and clocks of that checkpoint continue.
     #[serde(default)]
     pub keeps_ids: bool,
-    /// Every how many seconds a checkpoint is taken of the command, and where it is written.
-    pub checkpoint: Option<(u64, String)>,
+    /// Checkpoints that are taken of the command without a tool.
+    pub checkpoint: Option<Checkpoints>,
     /// The command and its arguments, for the statistics; no more of them than
     /// [`COMMAND_BYTES_MAX`].
     pub command: Vec<String>,
@@ -98,6 +98,17 @@ pub struct Setup {
     /// `None`: the job is not confined.
     #[serde(default)]
     pub confinement: Option<Confinement>,
+}
+
+/// When a job is saved, and where.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Checkpoints {
+    /// The file, by its whole path.
+    pub file: String,
+    /// Interval in seconds.
+    pub every_s: Option<u64>,
+    /// The signal at which it is saved and killed.
+    pub signal: Option<i32>,
 }
 
 /// What a confined job may use, and what its home proxy needs for it.

@@ -10,6 +10,12 @@ use serde::{Deserialize, Serialize};
 /// Bytes of an object that are compared at once. What differs in them fits into one message.
 pub const BLOCK_BYTES: usize = 16 << 10;
 
+/// Whether the object with this `path`, as maps shows it, is a file whose time of modification and whose closing tools such as make
+/// may look at. Otherwise it is only memory: it has no name, or is of shm_open(3) or sem_open(3).
+pub fn is_watchable(path: &str) -> bool {
+    !path.starts_with("/dev/shm/") && !path.ends_with(" (deleted)")
+}
+
 /// Bytes that one side has written in one block of an object: the other side may have written the
 /// bytes between.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -110,6 +116,8 @@ pub enum FromHost {
     },
     /// Its guests are better off at home: too much of it is compared.
     Costly,
+    /// A guest has stored into the object, but only the bytes that were there: the file gets a new time.
+    Touched,
 }
 
 #[cfg(test)]

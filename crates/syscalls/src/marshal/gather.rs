@@ -11,7 +11,10 @@ use crate::errno::Errno;
 use crate::memory::GuestMemory;
 use crate::row::{Arg, Route, Row, Size};
 use crate::splitting::{self, Pieces, pieces};
-use crate::wire::{CALL_BYTES_MAX, EXEC_BYTES_MAX, HOLE, USER_END, read_u32, read_u64};
+use crate::wire::{
+    CALL_BYTES_MAX, EXEC_BYTES_MAX, HOLE, LONG_BYTES_MAX, USER_END, WHOLE_BYTES_MAX, read_u32,
+    read_u64,
+};
 
 /// Longest path with its NUL, in bytes.
 const PATH_BYTES_MAX: usize = 4096;
@@ -102,6 +105,10 @@ pub(super) fn gather(
         call.bytes_max = EXEC_BYTES_MAX;
     }
     let pieces = pieces(row.nr);
+    let mut room = CALL_BYTES_MAX;
+    if call.is_whole && pieces == Pieces::Write {
+        (call.bytes_max, room) = (LONG_BYTES_MAX, WHOLE_BYTES_MAX);
+    }
     let mut gather = Gather {
         call,
         mem,
@@ -110,7 +117,7 @@ pub(super) fn gather(
         looks: pieces == Pieces::Read || UNDONE.contains(&row.nr),
         skip: done_bytes,
         is_rest: done_bytes > 0,
-        room: (CALL_BYTES_MAX as u64).min(MOVED_BYTES_MAX.saturating_sub(done_bytes)),
+        room: (room as u64).min(MOVED_BYTES_MAX.saturating_sub(done_bytes)),
         value_result: None,
     };
     for (index, value) in args.iter().enumerate() {

@@ -7,6 +7,7 @@ use foldhash::quality::FixedState;
 use foldhash::{HashMap, HashSet};
 
 use super::Source;
+use crate::listing::may_be_hidden;
 use crate::messages::{
     Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need,
 };
@@ -91,7 +92,7 @@ impl Dentries {
         }
         let (directory, name) = path::split(path)?;
         let is_listed = held(directory)?.names.as_ref()?.contains(&folded(name)?);
-        (!is_listed).then_some((Component::Absent, 0))
+        (!is_listed && !may_be_hidden(name)).then_some((Component::Absent, 0))
     }
 
     pub(super) fn source(&self, id: DelegationId) -> Option<Source> {
@@ -145,5 +146,33 @@ impl Dentries {
         }
         self.asked.insert(key, now);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listing::Listing;
+
+    #[test]
+    fn a_listing_proves_only_those_names_absent_that_no_file_system_hides() {
+        let (mut dentries, mut listing) = (Dentries::default(), Listing::default());
+        listing.push(b"Listed", 1);
+        let inode = Inode {
+            kind: Kind::Directory(Some(listing.into())),
+            is_executable: true,
+            is_open: false,
+            attrs: None,
+        };
+        let directory = Delegation {
+            id: DelegationId::default(),
+            path: Some(b"/pool".to_vec()),
+            inode: Some(inode),
+            is_recent: false,
+        };
+        dentries.insert(directory, 0);
+        let is_absent = |path: &str| dentries.component(path.as_bytes()).is_some();
+        let paths = ["/pool/other", "/pool/listed", "/pool/.zfs", "/pool/ü"];
+        assert_eq!(paths.map(is_absent), [true, false, false, false]);
     }
 }

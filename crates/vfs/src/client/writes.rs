@@ -223,6 +223,12 @@ impl Client {
         true
     }
 
+    /// Whether `fd` has credit, and appends or may share its offset with other processes.
+    pub fn may_share_offset(&mut self, table: TableId, fd: i32) -> bool {
+        let file = self.tables.get_mut(&table).and_then(|table| table.file(fd));
+        file.is_some_and(|file| file.credit.is_some() && file.offset.is_none())
+    }
+
     /// Returns the pipe or terminal for which a process has credit, and whether it has used that.
     pub fn stream(&self, table: TableId) -> Option<(i32, bool)> {
         let stream = self.tables.get(&table)?.stream.as_ref()?;

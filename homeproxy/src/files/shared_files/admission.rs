@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError};
 
 use image::schema::is_paged;
 use paging::shared_objects::Contents;
-use protocol::messages::shared_objects::FromHome;
+use protocol::messages::shared_objects::{FromHome, is_watchable};
 use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
@@ -15,6 +15,7 @@ use super::{
     BYTES_MAX, FILES_MAX, GROWN, Mapper, SharedFiles, WAIT_MAX, Wanted, link_to, open_again,
 };
 use crate::files::file_systems::is_local;
+use crate::files::watchers;
 use crate::files::writers::Identity;
 use crate::hosts::Host;
 
@@ -120,6 +121,11 @@ impl SharedFiles {
             return Err("other users may write it".to_owned());
         }
         self.check_room(meta.len(), by)?;
+        let path = std::fs::read_link(link_to(file)).unwrap_or_default();
+        let is_watchable = is_written && is_watchable(&path.to_string_lossy());
+        if let Some(other) = is_watchable.then(|| watchers::of_close(&path)).flatten() {
+            return Err(format!("process {other} watches for it to be closed"));
+        }
         let own = open_again(file, is_written)?;
         let identity = Identity::of(&own).map_err(|error| error.to_string())?;
         // Watch before the check: whoever opens it in between is noticed.
@@ -132,7 +138,6 @@ impl SharedFiles {
         if let Some(other) = identity.writer(is_guest) {
             return Err(format!("process {other} has it open, too"));
         }
-        let path = std::fs::read_link(link_to(file)).unwrap_or_default();
         let path = path.to_string_lossy().into_owned();
         // A lease does not tell who has such a file open: lease::take_whole.
         let is_memory_file = path.starts_with("/memfd:");

@@ -8,7 +8,7 @@ use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::Mappable;
 use protocol::{Frame, Kind};
 use sys::thread::lock;
-use syscalls::wire::{EXEC_WIRE_BYTES_MAX, WireCall};
+use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
 use vfs::messages::Ask;
 
 use crate::delegations::{asks, replay};
@@ -95,7 +95,7 @@ impl Server<'_> {
 
     /// Keeps a part of a request that is longer than a frame.
     fn part(&mut self, frame: &Frame<'_>) -> Result<(), End> {
-        if self.parts.len() + frame.payload.len() > EXEC_WIRE_BYTES_MAX {
+        if self.parts.len() + frame.payload.len() > LONG_WIRE_BYTES_MAX {
             return Err(End::Malformed("a request that is too long"));
         }
         self.parts.extend_from_slice(frame.payload);

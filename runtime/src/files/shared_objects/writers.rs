@@ -2,7 +2,7 @@
 //! are compared.
 //!
 //! A guest that has a large object mapped gets a watch of its own, a [`WriteWatch`], when one of its calls
-//! returns. What is not known counts as written: all of an object where a mapping is new, has changed or
+//! returns; for a timed object, when it has mapped that. What is not known counts as written: all of an object where a mapping is new, has changed or
 //! is gone, is of a part only, or belongs to a guest without a watch.
 
 use std::collections::{BTreeMap, HashSet};
@@ -49,7 +49,7 @@ enum Watch {
     Refused,
 }
 
-/// Large objects, by the inode of their copies.
+/// Large and timed objects, by the inode of their copies.
 type Large<'a> = BTreeMap<u64, &'a mut Object>;
 
 impl Writers {
@@ -66,7 +66,7 @@ impl Writers {
         let mut large = Large::new();
         let can_watch = watches_writes();
         for object in objects.values_mut() {
-            match can_watch && object.copy.bytes() > WHOLE_BYTES_MAX {
+            match can_watch && (object.is_timed || object.copy.bytes() > WHOLE_BYTES_MAX) {
                 true => drop(large.insert(object.inode, object)),
                 false => object.copy.suspect_all(),
             }
@@ -106,11 +106,37 @@ impl Writers {
         writer.is_some_and(|writer| matches!(writer.watch, Watch::Wanted))
     }
 
-    /// Gives guest `pid` its watch. `None`: the kernel has refused it.
-    pub(super) fn set_watch(&mut self, pid: i32, watch: Option<WriteWatch>) {
-        if let Some(writer) = self.0.get_mut(&pid) {
-            writer.watch = watch.map_or(Watch::Refused, Watch::Is);
+    /// Whether guest `pid` has no watch, and has not been refused one.
+    pub(super) fn lacks_watch(&self, pid: i32) -> bool {
+        let writer = self.0.get(&pid);
+        writer.is_none_or(|writer| matches!(writer.watch, Watch::None | Watch::Wanted))
+    }
+
+    /// Gives guest `pid` the watch that was `made`, if any, and registers its mappings of timed objects with its watch. From then
+    /// on a load leaves their pages protected, so that the first store faults.
+    pub(super) fn watch(
+        &mut self,
+        pid: i32,
+        made: Option<Option<WriteWatch>>,
+        objects: &BTreeMap<u64, Object>,
+    ) {
+        let has_room = self.0.len() < WRITERS_MAX;
+        let new = || has_room.then(|| Writer::open(pid).ok())?;
+        let Some(mut writer) = self.0.remove(&pid).or_else(new) else {
+            return;
+        };
+        if let Some(made) = made {
+            writer.watch = made.map_or(Watch::Refused, Watch::Is);
         }
+        if let Watch::Is(watch) = &writer.watch {
+            let areas = maps::shared_areas(pid, writer.maps.as_fd()).unwrap_or_default();
+            let is_timed = |inode| objects.values().any(|of| of.is_timed && of.inode == inode);
+            for area in areas.iter().filter(|area| is_timed(area.inode)) {
+                // EPERM: it can never be written.
+                let _ = watch.register(area.start, area.end - area.start);
+            }
+        }
+        self.0.insert(pid, writer);
     }
 
     /// Forgets guest `pid`, and ends its watch.

@@ -69,14 +69,10 @@ impl Remembered {
         self.0.read_exact_at(&mut sum, offset(version)).is_ok() && sum == checksum(version, MARK)
     }
 
-    /// Marks the slot of `version`, unless it has the digest.
+    /// Marks the slot of `version`.
     pub(super) fn mark(&self, version: &Version) {
-        if self.get(version).is_none() {
-            // After an error the file is sent again.
-            let _ = self
-                .0
-                .write_all_at(&checksum(version, MARK), offset(version));
-        }
+        // After an error the file is sent again.
+        let _ = (self.0).write_all_at(&checksum(version, MARK), offset(version));
     }
 
     pub(super) fn put(&self, version: &Version, Known { digest, mapped, .. }: &Known) {
@@ -102,7 +98,7 @@ mod tests {
     #[test]
     fn only_an_undamaged_slot_of_the_same_version_is_found() -> std::io::Result<()> {
         let table = Remembered(sys::memfd::create(c"test")?);
-        let version = Version::of(&table.0.metadata()?);
+        let version = Version::of(&table.0)?;
         let mapped = MappedInode {
             device: (8, 1),
             inode: 7,
@@ -121,14 +117,8 @@ mod tests {
                 .map(|known| (known.digest, known.mapped)),
             Some(([5; 32], mapped))
         );
-        assert!(
-            table
-                .get(&Version {
-                    changed: (1, 1),
-                    ..version
-                })
-                .is_none()
-        );
+        assert!(table.get(&version.without_mount()).is_none());
+        assert!(table.get(&Version::of(&table.0)?).is_none());
         table.0.write_all_at(b"x", offset(&version))?;
         assert!(table.get(&version).is_none());
         Ok(())

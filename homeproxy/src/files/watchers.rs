@@ -1,0 +1,48 @@
+//! Processes at home that wait for a written file to be closed: inotify(7), fanotify(7).
+//!
+//! Natively a mapping keeps its open file, so they hear of it when the mapping has gone. A host's mapping cannot do that.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::writers::processes;
+
+/// IN_CLOSE_WRITE, and FAN_CLOSE_WRITE.
+const CLOSE_WRITE: u64 = 8;
+
+/// Returns another process that would hear that the file at `path` is closed. Those of other users cannot be checked without privilege.
+pub(crate) fn of_close(path: &Path) -> Option<i32> {
+    let watched = [Some(path), path.parent()].into_iter().flatten();
+    let inodes = Vec::from_iter(watched.filter_map(|path| Some(fs::metadata(path).ok()?.ino())));
+    let watches = |pid: &i32| {
+        let links = fs::read_dir(format!("/proc/{pid}/fd"));
+        links.into_iter().flatten().flatten().any(|link| {
+            let target = fs::read_link(link.path()).unwrap_or_default();
+            let marks = || format!("/proc/{pid}/fdinfo/{}", link.file_name().display());
+            matches!(
+                target.to_str(),
+                Some("anon_inode:inotify" | "anon_inode:[fanotify]")
+            ) && sys::proc_text::read(marks()).is_ok_and(|marks| has_mark(&marks, &inodes))
+        })
+    };
+    // Home proxies watch for writers, and find them by other means as well.
+    let is_proxy = |pid: &i32| {
+        let name = sys::proc_text::read(format!("/proc/{pid}/comm"));
+        name.is_ok_and(|name| name == "homenode-homepr\n")
+    };
+    processes().find(|pid| watches(pid) && !is_proxy(pid))
+}
+
+/// Whether a text of proc_pid_fdinfo(5) has such a watch on one of `inodes`. Its devices are not those of stat(2) on every file system, so
+/// they are not compared.
+fn has_mark(marks: &str, inodes: &[u64]) -> bool {
+    marks.lines().any(|line| {
+        let field = |name| {
+            let digits = line.split(' ').find_map(|field| field.strip_prefix(name))?;
+            u64::from_str_radix(digits, 16).ok()
+        };
+        field("ino:").is_some_and(|inode| inodes.contains(&inode))
+            && field("mask:").is_some_and(|mask| mask & CLOSE_WRITE != 0)
+    })
+}
