@@ -124,16 +124,27 @@ fn ending() -> SigSet {
         .collect()
 }
 
+/// Signals by which batch systems warn a job. They are not meant for the daemon, and stay pending.
+fn warnings() -> SigSet {
+    use Signal::{SIGALRM, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU};
+    SigSet::from_iter([
+        SIGUSR1, SIGUSR2, SIGXCPU, SIGALRM, SIGQUIT, SIGVTALRM, SIGPROF, SIGIO, SIGPWR,
+    ])
+}
+
 /// Keeps signals that end a daemon for the thread that waits for them. To be called before there
 /// are threads. Programs that are started get no such mask.
 pub(crate) fn hold_signals() -> anyhow::Result<()> {
-    ending().thread_block().context("block signals")
+    (ending() | warnings())
+        .thread_block()
+        .context("block signals")
 }
 
 pub(crate) fn await_signal(daemon: &Daemon, end: &End) {
     if let Ok(signal) = ending().wait() {
         tracing::info!("the daemon ends, by {signal}");
-        if signal == Signal::SIGTERM {
+        // Slurm kills all processes of a step when its task has ended.
+        if signal == Signal::SIGTERM || matches!(daemon.purpose, Purpose::SlurmStep) {
             daemon.closed.store(true, Ordering::SeqCst);
             if let Err(left) = expel::all(daemon, expel::AT_END_WITHIN) {
                 tracing::warn!("guests that have not left: {}", left.len());
@@ -322,6 +333,15 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 "this node takes no more guests"
             } else {
                 "this node takes guests again"
+            });
+            Ok(Reply::Done)
+        }
+        Request::Sleep { asleep } => {
+            daemon.asleep.store(asleep, Ordering::SeqCst);
+            daemon.event(if asleep {
+                "this node is about to sleep, and takes no guests"
+            } else {
+                "this node is awake"
             });
             Ok(Reply::Done)
         }

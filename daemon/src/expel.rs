@@ -12,7 +12,7 @@ use crate::{Daemon, guests};
 
 /// Interval at which the runtimes are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Longest wait of a daemon that ends: systemd kills it after 90 seconds.
+/// Longest wait of a daemon that ends: the units and the manifest in `packaging/` have it killed after 90 seconds.
 pub(crate) const AT_END_WITHIN: Duration = Duration::from_secs(85);
 
 /// Returns when the last page has left, or after `longest` the guests that are still here. They go on leaving.

@@ -71,7 +71,9 @@ pub(crate) fn serve(daemon: &Daemon, stream: &mut UnixStream) -> anyhow::Result<
     let reply = match &daemon.purpose {
         Purpose::Slurm(job) => job.await_nodes(daemon).map(|()| Reply::Done),
         Purpose::SshHome(hosts) => hosts.await_nodes(stream).map(Reply::Held),
-        Purpose::Node | Purpose::SshHost(_) => return api::tell(stream, &Ok(Reply::Done)),
+        Purpose::Node | Purpose::SlurmStep | Purpose::SshHost(_) => {
+            return api::tell(stream, &Ok(Reply::Done));
+        }
     };
     api::tell(stream, &reply.map_err(|error| format!("{error:#}")))?;
     stream.set_read_timeout(None)?;

@@ -49,6 +49,7 @@ mod measure;
 pub mod members;
 mod metrics;
 mod node_permissions;
+mod oom_guard;
 mod own_address;
 mod own_load;
 mod peers;
@@ -145,6 +146,8 @@ struct Daemon {
     /// Nodes that are to receive datagrams until then.
     knocks: Mutex<HashMap<NodeId, Instant>>,
     closed: AtomicBool,
+    /// Between `mosctl sleep` and `mosctl wake`, which leave `closed` as its owner has set it.
+    asleep: AtomicBool,
     /// Why no guest can run on this machine; `None`: guests can.
     unable: Option<String>,
     /// Set when this node leaves its cluster and must not join again.
@@ -180,6 +183,8 @@ enum Purpose {
     Node,
     /// Home in the cluster of a Slurm job.
     Slurm(JobCluster),
+    /// Another node of that cluster, the task of a job step.
+    SlurmStep,
     /// Home of a job with `--ssh`, and one of its hosts.
     SshHome(ssh::home::Hosts),
     SshHost(ssh::host::Home),
@@ -216,6 +221,7 @@ impl Daemon {
             instance: placement::random()?.next_u64(),
             knocks: Mutex::default(),
             closed: AtomicBool::new(false),
+            asleep: AtomicBool::new(false),
             unable: unable(),
             leaves: AtomicBool::new(false),
             keeper: Mutex::new(Keeper::new(&learned)),
@@ -332,7 +338,7 @@ impl Daemon {
 
     /// Whether this node takes no guests.
     fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::SeqCst)
+        self.closed.load(Ordering::SeqCst) || self.asleep.load(Ordering::SeqCst)
     }
 
     fn event(&self, what: &str) {
@@ -467,6 +473,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     if nix::unistd::geteuid().is_root() {
         daemon.spawn("cache", |daemon| cache::watch(daemon))?;
     }
+    daemon.spawn("memory", |daemon| oom_guard::run(daemon))?;
     daemon.start_balancing()?;
     let (end, ended) = mpsc::channel();
     let (found, original) = mpsc::channel();

@@ -64,6 +64,9 @@ fn config(args: &Args) -> anyhow::Result<Config> {
 }
 
 fn main() -> ExitCode {
+    if let Some(status) = daemon::ssh::assist() {
+        return status;
+    }
     let args = Args::parse();
     // Of whoever started the daemon: a lock taken with flock(2) would be held as long as it runs.
     sys::process::close_from(3);

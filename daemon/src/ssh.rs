@@ -1,11 +1,12 @@
 //! The cluster of `mosexec --ssh`: a star of ssh connections, which lasts as long as its job.
 //!
-//! mosexec starts a daemon at home (`home.rs`), which runs ssh for each host (`connect.rs`). A shell script there
+//! mosexec starts a daemon at home (`home.rs`), which runs ssh for each host (`command.rs`, `connect.rs`). A shell script there
 //! (`start.sh`) fetches the programs unless it has them (`bundle.rs`), and starts the host's daemon (`host.rs`). A tunnel
 //! over standard input and output (`tunnel.rs`) carries the connections of both daemons and of the job, and the host's load
 //! in place of gossip.
 
 mod bundle;
+mod command;
 mod connect;
 pub(crate) mod home;
 pub(crate) mod host;
@@ -20,6 +21,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::PublicKey;
+pub use command::assist;
 
 /// Silence after which home gives a host up.
 const SILENCE_MAX: Duration = Duration::from_secs(20);

@@ -122,6 +122,7 @@ is_away
 until HOMENODE_SOCKET=/run/homenode/beta mosctl status; do sleep 0.1; done
 systemctl start homenode-sleep
 pgrep homenode-runtim && exit 1
+systemctl stop homenode-sleep
 until migrate $job beta; do sleep 0.1; done
 systemctl stop homenode
 pgrep homenode-runtim && exit 1

@@ -175,3 +175,37 @@ fn no_signal_of_a_stranger_is_the_programs() {
         );
     }
 }
+
+#[test]
+fn no_guest_comes_between_sleep_and_wake_and_a_drain_outlasts_both() {
+    let (cluster, job) = locked_job();
+    let (home, host) = (cluster.node(1), cluster.node(2));
+    let takes_guests = || home.run("mosexec", &["--on", "n2", "true"]).status == 0;
+    let _ = host.mosctl(&["sleep"]).ok();
+    assert_eq!(place(home, &job), "-");
+    assert!(!takes_guests());
+    let _ = host.mosctl(&["wake"]).ok();
+    wait_for(takes_guests, || "it does not wake".to_owned());
+    for verb in ["drain", "sleep", "wake"] {
+        let _ = host.mosctl(&[verb]).ok();
+    }
+    assert!(!takes_guests());
+    ends_right(home, job);
+}
+
+#[test]
+fn a_warning_does_not_end_the_daemon() {
+    let (cluster, job) = locked_job();
+    let daemon = daemon_of(cluster.node(2));
+    for warning in [
+        Signal::SIGUSR1,
+        Signal::SIGUSR2,
+        Signal::SIGXCPU,
+        Signal::SIGALRM,
+    ] {
+        signal(daemon, warning);
+    }
+    assert_eq!(daemon_of(cluster.node(2)), daemon);
+    assert!(place(cluster.node(1), &job).ends_with("n2"));
+    ends_right(cluster.node(1), job);
+}

@@ -121,6 +121,14 @@ pub(crate) enum Verb {
     },
     /// Accept guests again
     Undrain,
+    /// Before a suspend: accept no guests until wake, and do what expel does
+    Sleep {
+        /// Timeout of the wait
+        #[arg(long, value_name = "SECONDS")]
+        within: Option<u64>,
+    },
+    /// After a suspend: accept guests again, unless the node is drained
+    Wake,
     /// Move all your processes home (root: everybody's)
     ///
     /// The node daemon may move them away again, unless it is configured otherwise (`[balance] migrate`).

@@ -79,6 +79,11 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         }
         Verb::Expel { within } => drain::expel(client(cli, &config)?, *within),
         Verb::Undrain => tell(Request::Drain { closed: false }),
+        Verb::Sleep { within } => {
+            tell(Request::Sleep { asleep: true })?;
+            drain::expel(client(cli, &config)?, *within)
+        }
+        Verb::Wake => tell(Request::Sleep { asleep: false }),
         Verb::Bring => bring(),
         Verb::Revoke {
             node,

@@ -51,7 +51,7 @@ pub fn run() -> anyhow::Result<()> {
         members,
         shared: Some(SharedSecret::parse(secret.as_bytes())?),
         port,
-        purpose: Purpose::Node,
+        purpose: Purpose::SlurmStep,
         needed: Some(Box::new(|_| {
             // An error is an end, too.
             let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,14 +12,13 @@ use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use node::api::job::shown;
 use node::supervisor_process::{children, each_line};
 use sys::thread::lock;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 
 use super::bundle::Bundle;
+use super::command::{self, Attempt, VARIABLE};
 use super::tunnel::Pipes;
 use crate::identity::PublicKey;
 
-/// Names a command to use instead of ssh. A shell reads it.
-const VARIABLE: &str = "HOMENODE_SSH";
 /// Signals of the terminal, which are the job's: ssh shares its process group, in order to prompt.
 const IGNORED: [i32; 6] = [
     Signal::SIGINT as i32,
@@ -28,6 +27,14 @@ const IGNORED: [i32; 6] = [
     Signal::SIGTSTP as i32,
     Signal::SIGTTIN as i32,
     Signal::SIGTTOU as i32,
+];
+/// What ssh says when it is refused, and when it is dropped.
+const REFUSALS: [&str; 2] = ["Permission denied (", "Too many authentication failures"];
+const DROPS: [&str; 4] = [
+    "_exchange_identification",
+    "Connection reset by",
+    "Connection closed by",
+    "MaxStartups",
 ];
 /// Most bytes that start-up files may print before each line of ours.
 const BANNER_BYTES_MAX: u64 = 1 << 20;
@@ -78,27 +85,13 @@ impl Drop for Ssh {
 
 impl Ssh {
     /// Starts ssh with a shell on `host`.
-    pub(super) fn start(host: &str) -> anyhow::Result<(Ssh, Pipes)> {
-        let is_set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let may_prompt = terminal().is_some()
-            || ["SSH_ASKPASS", "DISPLAY"]
-                .into_iter()
-                .any(|name| is_set(name).is_some());
-        let mut command = Command::new(if is_set(VARIABLE).is_some() {
-            "/bin/sh"
-        } else {
-            "ssh"
-        });
-        match is_set(VARIABLE) {
-            Some(mut line) => {
-                line.push(" \"$@\"");
-                command.arg("-c").arg(line).arg(VARIABLE)
-            }
-            // Otherwise ssh would try empty passwords, and may get the account locked.
-            None => command.args((!may_prompt).then_some("-oBatchMode=yes")),
-        };
+    pub(super) fn start(
+        host: &str,
+        overrides: &[&str],
+        attempt: Attempt,
+    ) -> anyhow::Result<(Ssh, Pipes)> {
+        let mut command = command::shell_on(host, overrides, attempt);
         command
-            .args(["-T", host, "sh"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -114,7 +107,7 @@ impl Ssh {
         let ssh = Ssh {
             child,
             host: host.to_owned(),
-            may_prompt,
+            may_prompt: attempt.may_prompt,
             said: Arc::default(),
             active: Mutex::new(Instant::now()),
         };
@@ -154,8 +147,9 @@ impl Ssh {
         );
         // If ssh has ended, the next line shows it.
         let _ = pipes.output.write_all(script.as_bytes()).await;
+        let mut next = next_line(&mut pipes.input, key).await;
         for _ in 0..=bundle.files.len() {
-            let Some(line) = next_line(pipes, key).await else {
+            let Some(line) = next.take() else {
                 break;
             };
             let elsewhere = "make it a link to a directory elsewhere, or set XDG_CACHE_HOME there";
@@ -168,12 +162,12 @@ impl Ssh {
                         .iter()
                         .find(|(own, _)| own == name)
                         .context("it asks for an unknown file")?;
-                    for part in file.1.chunks(64 << 10) {
-                        *lock(&self.active) = Instant::now();
-                        if pipes.output.write_all(part).await.is_err() {
-                            break;
-                        }
-                    }
+                    // If ssh has ended, the next line shows it.
+                    let (sent, heard) = (
+                        pipes.output.write_all(&file.1),
+                        self.follow_upload(&mut pipes.input, key, file.1.len()),
+                    );
+                    next = tokio::join!(sent, heard).1;
                 }
                 ("machine", machine) => {
                     bail!("it is {machine}, and guests need Linux x86_64: use another machine")
@@ -201,12 +195,47 @@ impl Ssh {
         }
     }
 
-    /// Whether the host has refused the user. Another attempt would fail, too.
+    /// Returns the next line that does not only say how many of so many `bytes` have arrived. That is the progress of an upload: the
+    /// buffers of ssh take minutes of a slow link.
+    async fn follow_upload(
+        &self,
+        input: &mut (impl AsyncBufRead + Unpin),
+        key: PublicKey,
+        bytes: usize,
+    ) -> Option<String> {
+        let mut arrived = 0;
+        *lock(&self.active) = Instant::now();
+        loop {
+            let line = next_line(input, key).await?;
+            let Some(count) = line.strip_prefix("have") else {
+                *lock(&self.active) = Instant::now();
+                return Some(line);
+            };
+            if let Some(count) = count
+                .trim()
+                .parse()
+                .ok()
+                .filter(|now| (arrived + 1..=bytes).contains(now))
+            {
+                (arrived, *lock(&self.active)) = (count, Instant::now());
+            }
+        }
+    }
+
+    /// Whether the host has refused the user. Another attempt would fail, too, and might get the user locked out.
     pub(super) fn is_denied(&self) -> bool {
-        lock(&self.said)
-            .lines
-            .iter()
-            .any(|line| line.contains("Permission denied ("))
+        let is_refusal = |line: &String| REFUSALS.iter().any(|words| line.contains(words));
+        lock(&self.said).lines.iter().any(is_refusal)
+    }
+
+    /// Whether an sshd has closed the connection before its greeting, as it does when many log in at once (`MaxStartups`).
+    pub(super) fn is_dropped(&self) -> bool {
+        let said = lock(&self.said);
+        let has = |words: &str| said.lines.iter().any(|line| line.contains(words));
+        // The ssh behind a jump host says the same whatever has kept it from the host.
+        let first = said.lines.iter().find(|line| !line.starts_with("Warning:"));
+        !has("open failed")
+            && first.is_some_and(|line| DROPS.iter().any(|words| line.contains(words)))
     }
 
     /// Returns the last line of an ssh that is ending, but for those that only say so.
@@ -275,8 +304,8 @@ fn is_prompting(pid: u32, depth: u32) -> bool {
 }
 
 /// Returns the next line that begins with `key`, without that. Others come from start-up files of the user's shell.
-async fn next_line(pipes: &mut Pipes, key: PublicKey) -> Option<String> {
-    let (mut input, mark) = ((&mut pipes.input).take(BANNER_BYTES_MAX), format!("{key} "));
+async fn next_line(input: &mut (impl AsyncBufRead + Unpin), key: PublicKey) -> Option<String> {
+    let (mut input, mark) = (input.take(BANNER_BYTES_MAX), format!("{key} "));
     loop {
         let mut line = Vec::new();
         input

@@ -23,6 +23,8 @@ use crate::state::State;
 use crate::{Daemon, Purpose, api, peers, program_profiles};
 
 const HOSTS_MAX: usize = 256;
+/// Most hosts that are connected at once. The sshd of a jump host drops connections while ten are logging in.
+const LOGINS_MAX: usize = 8;
 /// Interval at which waits are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Longest wait for a host to end.
@@ -214,7 +216,8 @@ impl Hosts {
 
     /// Starts the thread of each host.
     fn connect(&self, daemon: &Arc<Daemon>) {
-        let in_turn = terminal().is_some();
+        // On a terminal their prompts would mix.
+        let at_once = terminal().map_or(LOGINS_MAX, |_| 1);
         for (index, host) in self.all.iter().enumerate() {
             let started = daemon.spawn("ssh", move |daemon| {
                 let hosts = hosts_of(daemon);
@@ -229,11 +232,14 @@ impl Hosts {
             if let Err(error) = started {
                 self.set(host, Status::Down(format!("{error:#}")));
             }
-            while in_turn
-                && !self.wait(LOOK_EVERY, || {
-                    !matches!(*lock(&host.status), Status::Connecting)
-                })
-            {}
+            let has_room = || {
+                let started = self.statuses().take(index + 1);
+                started
+                    .filter(|status| matches!(status, Status::Connecting))
+                    .count()
+                    < at_once
+            };
+            while !self.wait(LOOK_EVERY, has_room) {}
         }
     }
 }

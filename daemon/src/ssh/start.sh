@@ -17,13 +17,18 @@ unset LD_PRELOAD
 names=
 for file in $files; do names="$names ${file%:*}"; done
 if [ "$part" = host ] && ! intact 2> /dev/null; then
-    trap 'rm -f new.$$' EXIT
+    # Tells home that a slow upload goes on. It ends with the connection at the latest.
+    while sleep 1 > /dev/null && say have $(wc -c < new.$$); do :; done < /dev/null 2> /dev/null &
+    teller=$!
+    trap 'rm -f new.$$; kill $teller' EXIT
     trap 'exit 1' HUP PIPE TERM
     for file in $files; do
         say send "${file%:*}"
         head -c "${file#*:}" > new.$$ && [ $(wc -c < new.$$) = "${file#*:}" ] && chmod 700 new.$$ && mv -f new.$$ "${file%:*}" ||
             { rm -f $names; fail full "$cache"; }
     done
+    trap - EXIT
+    kill $teller; wait $teller 2> /dev/null
     intact || { rm -f $names; fail noexec "$cache"; }
 fi
 LD_LIBRARY_PATH=. exec ./mosd --ssh-job "$part" "$key" "$number"

@@ -58,6 +58,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 /// Options in the text that belong to programs of others, or to `./test.sh`.
 const OPTIONS_OF_OTHERS: &[&str] = &[
     "--init",
+    "--signal",
     "--long",
     "--timer",
     "--git",

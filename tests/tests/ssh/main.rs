@@ -1,6 +1,7 @@
 //! `mosexec --ssh`, against a real sshd.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
+mod configurations;
 mod site;
 
 use std::io::{BufRead, BufReader, Write};

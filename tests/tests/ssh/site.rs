@@ -52,7 +52,7 @@ impl Site {
                 "mkdir /run/sshd /run/user && chown 1234 /run/user && \
                  printf '%s\\n' 'sshd:x:99:99::/run/sshd:/bin/false' 'user:{PASSWORD}:1234:1234::/run/user:/bin/bash' > /run/passwd && \
                  mount --bind /run/passwd /etc/passwd && \
-                 /usr/sbin/sshd -f /dev/null -h {shown}/key -oAuthorizedKeysFile={shown}/key.pub -oStrictModes=no -oPidFile=none \
+                 /usr/sbin/sshd -f /dev/null -h {shown}/key -oAuthorizedKeysFile={shown}/key.pub -oStrictModes=no -oPidFile=none -E /run/sshd.log \
                  -oAllowTcpForwarding={forwards} -oAllowStreamLocalForwarding=no && until ss -Htln | grep -q :22; do sleep 0.01; done"
             ));
         }

@@ -96,6 +96,11 @@ pub enum Request {
         /// Whether guests are refused.
         closed: bool,
     },
+    /// Take no guests while the machine sleeps. Waking up does not end a drain.
+    Sleep {
+        /// `false`: it has woken up.
+        asleep: bool,
+    },
     /// Send all guests home. The reply is [`Reply::Done`] when the last page has left, else the guests that are still here.
     Expel {
         /// Longest wait.

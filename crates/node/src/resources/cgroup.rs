@@ -73,6 +73,14 @@ impl Cgroups {
         bounds.collect()
     }
 
+    /// Whether the kernel kills all processes of one of them when it kills any for lack of memory.
+    pub fn are_killed_whole(&self) -> bool {
+        let is_set = |path: &PathBuf| {
+            fs::read(path.join("memory.oom.group")).is_ok_and(|text| text == b"1\n")
+        };
+        self.directories.iter().any(is_set)
+    }
+
     /// Text in the form of `/proc/pressure/memory` for the innermost cgroup; `None`: the kernel
     /// does not count it.
     pub fn pressure(&self) -> Option<String> {

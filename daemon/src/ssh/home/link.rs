@@ -17,7 +17,8 @@ use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
 use crate::members::proof::Terms;
 use crate::members::{Member, Membership};
 use crate::ssh::bundle::Bundle;
-use crate::ssh::connect::Ssh;
+use crate::ssh::command::{Attempt, has_askpass, overrides};
+use crate::ssh::connect::{Ssh, terminal};
 use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
 use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
 use crate::{Daemon, unix_seconds};
@@ -25,16 +26,20 @@ use crate::{Daemon, unix_seconds};
 /// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const ALSO_WITHIN: Duration = Duration::from_secs(8);
-/// On a terminal hosts are connected in turn, so that their prompts do not mix. One that is idle for so long loses its turn.
+/// Hosts are connected in turn. One that is idle for so long loses its turn.
 const TURN: Duration = Duration::from_secs(2);
 /// Silence after which another connection is tried beside the present one, and the pause between such attempts.
 const DOUBT: Duration = Duration::from_secs(4);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Times that a first connection is tried again which an sshd has dropped.
+const DROPS_MAX: u32 = 4;
 
 struct Link<'a> {
     daemon: &'a Daemon,
     hosts: &'a Hosts,
     host: &'a Host,
+    /// Options for each ssh.
+    overrides: Vec<&'static str>,
     tunnel: Arc<Tunnel>,
     /// Stands for the port of the host's daemon.
     entrance: SocketAddr,
@@ -51,6 +56,7 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
         daemon,
         hosts,
         host,
+        overrides: overrides(&host.name),
         tunnel: Tunnel::new(hosts.exit),
         entrance: entrance.local_addr()?,
         node: Cell::default(),
@@ -98,7 +104,21 @@ impl Link<'_> {
 
     /// Makes the first connection.
     async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
-        let (ssh, mut pipes) = Ssh::start(&self.host.name)?;
+        let attempt = Attempt {
+            may_prompt: terminal().is_some() || has_askpass(),
+            may_share: true,
+        };
+        let mut pauses = (0..DROPS_MAX).map(|count| RETRY_AFTER / 2 * (1 << count));
+        loop {
+            let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
+            match (self.log_in(&ssh, &mut pipes).await, pauses.next()) {
+                (Err(_), Some(pause)) if ssh.is_dropped() => sleep(pause).await,
+                (logged_in, _) => return logged_in.map(|()| (ssh, pipes)),
+            }
+        }
+    }
+
+    async fn log_in(&self, ssh: &Ssh, pipes: &mut Pipes) -> anyhow::Result<()> {
         let give_up = async {
             loop {
                 sleep(LOOK_EVERY).await;
@@ -123,10 +143,10 @@ impl Link<'_> {
             }
         };
         tokio::select! {
-            started = ssh.bootstrap(&mut pipes, self.bundle()?, (self.daemon.me, self.entrance.port()), "host") => ensure!(started?, "its daemon has ended"),
+            started = ssh.bootstrap(pipes, self.bundle()?, (self.daemon.me, self.entrance.port()), "host") => ensure!(started?, "its daemon has ended"),
             seconds = give_up => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
         }
-        Ok((ssh, pipes))
+        Ok(())
     }
 
     /// Returns if a host whose daemon has answered does not come up.
@@ -166,9 +186,14 @@ impl Link<'_> {
         }
     }
 
+    /// Tries connections of its own, since a shared one may be the one that is silent. If it is refused, that one is left.
     async fn reconnect(&self) -> anyhow::Result<(Ssh, Pipes)> {
+        let mut attempt = Attempt {
+            may_prompt: false,
+            may_share: false,
+        };
         loop {
-            let (ssh, mut pipes) = Ssh::start(&self.host.name)?;
+            let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
             match timeout(
                 ALSO_WITHIN,
                 ssh.bootstrap(
@@ -182,7 +207,8 @@ impl Link<'_> {
             {
                 Ok(Ok(true)) => return Ok((ssh, pipes)),
                 Ok(Ok(false)) => bail!("its daemon has ended"),
-                _ if ssh.is_denied() => std::future::pending().await,
+                _ if ssh.is_denied() && attempt.may_share => std::future::pending().await,
+                _ if ssh.is_denied() => attempt.may_share = true,
                 _ => sleep(RETRY_AFTER).await,
             }
         }
