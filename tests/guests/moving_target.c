@@ -53,9 +53,9 @@ int main(void)
         OKAY(clock_gettime(CLOCK_MONOTONIC, &now));
         CHECK(now.tv_sec > start.tv_sec || now.tv_nsec > start.tv_nsec);
         start = now;
-        /* Without anybody who moves it, it ends by itself. */
+        /* Unless a test says when, it ends by itself. */
         static int rounds;
-        if (++rounds == 100)
+        if (++rounds == 100 && !getenv("WAITS"))
             make_file("over", "");
     }
     over = true;

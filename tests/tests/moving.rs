@@ -23,7 +23,7 @@ fn stays(pid: &str, to: &str, why: &str) {
 
 #[test]
 fn to_and_fro_by_command() {
-    let case = guest("moving_target");
+    let case = guest("moving_target").env("WAITS", "1");
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();
@@ -37,8 +37,7 @@ fn to_and_fro_by_command() {
     stays(&pid, "nowhere", "there is no node nowhere");
     stays("1", "home", "process 1 was not started by mosexec");
     assert_eq!(migrate(&["--job", &pid, "home"]), (Some(0), String::new()));
-    // Not there for the program, which has made it by itself if all of this took long.
-    let _ = fs::write(running.work().join("over"), "");
+    fs::write(running.work().join("over"), "").expect("a file of our own");
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 0, "{:?}", outcome.stderr);
@@ -553,7 +552,9 @@ fn files_that_the_host_lacks_are_copied(suite: InSuite) {
 /// The files are there before the process is stopped.
 #[test]
 fn files_go_ahead_of_a_process_that_is_to_move() {
-    let case = guest("moving_target").env("HOMENODE_LOG", "info");
+    let case = guest("moving_target")
+        .env("WAITS", "1")
+        .env("HOMENODE_LOG", "info");
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
     let pid = running.pid().to_string();

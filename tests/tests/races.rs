@@ -45,7 +45,7 @@ fn a_process_moves_at_the_given_calls() {
 fn a_process_is_killed_while_home_passes_it_to_another_host() {
     // Only the end of a process with one thread can be reaped right then.
     is_killed_on_its_way(Case::script("sh", "echo ready; while :; do :; done"));
-    is_killed_on_its_way(guest("moving_target"));
+    is_killed_on_its_way(guest("moving_target").env("WAITS", "1"));
 }
 
 fn is_killed_on_its_way(case: Case) {
@@ -70,13 +70,14 @@ fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
         Ok(quota) => quota,
         Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
     };
+    // The signals are counted, or on a slow machine their events would displace the others.
     let script = "import os, signal, subprocess\n\
         memory = memoryview(bytearray(b'x') * (32 << 20))\n\
-        signal.signal(signal.SIGALRM, lambda *_: None)\n\
-        signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)\n\
+        signal.signal(signal.SIGALRM, lambda *_: next(ticks, None) or signal.setitimer(signal.ITIMER_REAL, 0))\n\
         zero = os.open('/dev/zero', os.O_RDONLY)\n\
         for node in 'home', '2':\n    \
             subprocess.run([os.environ['MIGRATE'], str(os.getpid()), node], stderr=subprocess.DEVNULL)\n    \
+            ticks = iter(range(1, 100)); signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)\n    \
             for page in range(8191, 0, -8): os.readv(zero, [memory[page << 12:][:99]])\n\
         signal.setitimer(signal.ITIMER_REAL, 0)\n\
         print(bytes(memory).count(0))";
