@@ -4,7 +4,6 @@ mod complaints;
 mod examples;
 mod metrics;
 mod peers;
-pub(crate) mod text;
 mod web;
 
 use std::collections::BTreeMap;
@@ -15,7 +14,8 @@ use anyhow::{Context, bail};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
-use node::api::paths::{directory, socket, state};
+use node::api::paths::{socket, state};
+use node::config_file::{self, Allow, below_home, usual};
 use node::resources::baseline::Baseline;
 use node::resources::memory::{LIMIT_WORDS, limit};
 
@@ -24,8 +24,6 @@ pub use peers::Peer;
 
 /// Port of the node daemon, TCP and UDP.
 pub const PORT: u16 = 7746;
-/// Name of the configuration file.
-const FILE: &str = "mosd.toml";
 
 /// The configuration file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -68,6 +66,8 @@ pub struct Config {
     pub survive: bool,
     /// Nodes that only confined jobs may use; `*`: all.
     pub confine: Vec<String>,
+    /// What confined jobs get. mosexec reads that itself.
+    pub allow: Allow,
     /// Limits for guests of other nodes.
     pub guests: Guests,
     /// Decisions about where programs run.
@@ -129,6 +129,7 @@ impl Default for Config {
             processor: None,
             survive: false,
             confine: Vec::new(),
+            allow: Allow::default(),
             guests: Guests::default(),
             balance: Balance::default(),
             users: BTreeMap::new(),
@@ -163,23 +164,7 @@ impl Config {
     /// # Errors
     /// It cannot be read, or a value is not allowed: with file, line and what is allowed.
     pub fn load(file: Option<&Path>) -> anyhow::Result<Config> {
-        let usual = usual();
-        let (path, must_exist) = match file {
-            Some(path) => (path, true),
-            None => (usual.as_path(), false),
-        };
-        match std::fs::read(path) {
-            Ok(bytes) => String::from_utf8(text::without_mark(bytes))
-                .context("is not UTF-8 text: save it as UTF-8")
-                .and_then(|text| Config::parse(&text))
-                .with_context(|| path.display().to_string()),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_exist => {
-                Ok(Config::default())
-            }
-            Err(error) => {
-                Err(error).with_context(|| format!("read the configuration {}", path.display()))
-            }
-        }
+        config_file::read(file, Config::parse)
     }
 
     /// The configuration in this text.
@@ -265,11 +250,6 @@ impl Config {
     }
 }
 
-/// The file that is read if the command line names none.
-fn usual() -> PathBuf {
-    directory("XDG_CONFIG_HOME", ".config", "/etc").join(FILE)
-}
-
 /// A file beside the place of the configuration that has another name, and so is not read.
 pub fn misnamed() -> Option<PathBuf> {
     let usual = usual();
@@ -280,14 +260,6 @@ pub fn misnamed() -> Option<PathBuf> {
         let name = name.to_lowercase();
         name.starts_with("mosd.") && !name.ends_with('~')
     })
-}
-
-/// A path that begins with `~/`, which is the user's home directory to a shell only.
-fn below_home(path: &Path) -> PathBuf {
-    match (path.strip_prefix("~"), std::env::var_os("HOME")) {
-        (Ok(rest), Some(home)) => Path::new(&home).join(rest),
-        _ => path.to_owned(),
-    }
 }
 
 /// An address, with [`PORT`] if it names none.

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use protocol::Secret;
 use protocol::transport::key_bytes::random_bytes;
 
-use crate::config::text::without_mark;
+use node::config_file::without_mark;
 
 /// Fewest and most bytes of a secret. An eavesdropper can test guesses against the handshake, so
 /// the secret must not be guessable.

@@ -1,5 +1,6 @@
 //! The home proxy's part in a [confined](confine) job.
 
+use std::fs::File;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
@@ -16,6 +17,8 @@ pub(crate) struct Confined {
     pub(crate) supervisor: Arc<Supervisor>,
     /// Starts runtimes on this machine, one at a time.
     pub(crate) warden: Mutex<UnixStream>,
+    /// Standard error as the command has got it, and only as long as that lives: its reader waits for the end.
+    errors: Mutex<Option<File>>,
 }
 
 impl Confined {
@@ -29,21 +32,21 @@ impl Confined {
         let supervisor = Arc::new(Supervisor::new(job, take(job.listener)?));
         sys::confinement::add_filter_of_job();
         let serving = Arc::clone(&supervisor);
-        // As the command has got it, and only as long as that lives: its reader waits for the end.
-        let errors = Arc::new(Mutex::new(user_message::standard_error(target).ok()));
-        let (held, warden) = (Arc::clone(&errors), Mutex::new(take(job.warden)?.into()));
-        sys::thread::spawn("command-end", sys::thread::SMALL_STACK_BYTES, move || {
-            pidfd::await_end(&[pidfd.as_fd()]);
-            lock(&held).take();
-        })?;
-        let say = move |tid, line: &str| match lock(&errors).as_mut() {
-            // A reader that is gone wants no message.
-            Some(errors) => drop(user_message::write_to(errors, line)),
-            None => _ = user_message::write(tid, line),
-        };
-        sys::thread::spawn("confine", sys::thread::STACK_BYTES, move || {
-            serving.run(say)
-        })?;
-        Ok(Some(Confined { supervisor, warden }))
+        sys::thread::spawn("confine", sys::thread::STACK_BYTES, move || serving.run())?;
+        Ok(Some(Confined {
+            supervisor,
+            warden: Mutex::new(take(job.warden)?.into()),
+            errors: Mutex::new(user_message::standard_error(target).ok()),
+        }))
+    }
+
+    /// Tells the user what was denied, once, if it `matters`: programs try much that they can do without.
+    pub(crate) fn command_ends(&self, matters: bool) {
+        if let Some(mut errors) = lock(&self.errors).take().filter(|_| matters) {
+            for line in self.supervisor.hints() {
+                // A reader that is gone wants no message.
+                let _ = user_message::write_to(&mut errors, &line);
+            }
+        }
     }
 }

@@ -130,7 +130,7 @@ impl Job {
                 cache
                     .iter()
                     .cloned()
-                    .chain([confine::supervisor::SHM.into()])
+                    .chain([confine::own_shm::SHM.into()])
                     .collect(),
             );
         }

@@ -588,7 +588,7 @@ impl Tracer {
 
 /// Returns the tracing options of a process that runs at home.
 fn home_options(job: &Job) -> i32 {
-    if job.journal.keeps_statistics() || job.setup.best {
+    if job.journal.keeps_statistics() || job.setup.best || job.confined.is_some() {
         HOME_OPTIONS | options::EXIT
     } else {
         HOME_OPTIONS

@@ -6,9 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use confine::supervisor::SHM;
+use confine::own_shm::SHM;
 use confine::{domain, grants, warden};
 use node::api::job_setup::{Confinement, Right};
+use node::config_file::Allow;
 use sys::process;
 
 use crate::args::Args;
@@ -31,7 +32,12 @@ pub(crate) fn begin(
         );
     }
     let mut all = grants::usual();
-    all.push(here);
+    all.push(here.clone());
+    let stored = Allow::of_user()?;
+    for (paths, right) in [(&stored.write, Right::All), (&stored.read, Right::Read)] {
+        // One configuration may serve several machines.
+        all.extend(paths.iter().filter_map(|path| grants::of(path, right).ok()));
+    }
     let command = args
         .command
         .first()
@@ -72,7 +78,8 @@ pub(crate) fn begin(
         .and_then(|cache| node::cache::private_directory(cache.join("confined")));
     let confinement = Confinement {
         grants: all,
-        net: args.allow_net,
+        net: args.allow_net || stored.net,
+        work: here.0,
         tmp: tmp.into(),
         shm: shm.map(Into::into),
         cache: cache

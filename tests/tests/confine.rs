@@ -155,21 +155,20 @@ fn a_hostile_host_obtains_nothing_of_a_confined_job() {
 }
 
 #[test]
-fn a_denial_is_named_once_with_the_option_that_lifts_it() {
+fn a_job_that_fails_ends_with_the_options_that_it_lacks() {
     let Some(site) = Site::new() else { return };
-    let script = "exec 3>&2; try() { \"$@\" > /dev/null 2>&1 && echo yes || echo no; }; for _ in 1 2; do \
+    let script = "exec 2> /dev/null; try() { \"$@\" > /dev/null && echo yes || echo no; }; for _ in 1 2; do \
                   try cat $OUTSIDE/secret; try mkdir -p $OUTSIDE/new; try chmod 600 $OUTSIDE/mode; try cat $OUTSIDE/none; \
                   try perl -e 'socket S, 2, 1, 0 or die'; done";
     for place in [AT_HOME, ELSEWHERE] {
         let said = site.run(place, script);
-        assert_eq!(
-            said.stderr,
-            "mosexec: reading /outside/secret is not allowed: add --allow-read /outside/secret\n\
-             mosexec: writing /outside is not allowed: add --allow /outside\n\
-             mosexec: writing /outside/mode is not allowed: add --allow /outside/mode\n\
-             mosexec: the network is not allowed: add --allow-net\n"
-        );
+        assert_eq!(said.stderr, "");
         assert_eq!(said.ok(), "no\n".repeat(10));
+        assert_eq!(
+            site.run(place, &format!("{script}; exit 1")).stderr,
+            "mosexec: --confine has denied writing /outside, writing /outside/mode, reading /outside/secret, and 1 more: \
+             if the job needs that, add --allow /outside --allow-net\n"
+        );
         let reading = site.run(
             &[place, &["--allow-read", "../outside/secret"]].concat(),
             script,
@@ -177,13 +176,121 @@ fn a_denial_is_named_once_with_the_option_that_lifts_it() {
         assert_eq!(reading.ok(), "yes\nno\nno\nno\nno\n".repeat(2));
         let all = site.run(
             &[place, &["--allow", "../outside", "--allow-net"]].concat(),
-            script,
+            &format!("{script}; exit 1"),
         );
         assert_eq!(
             (&*all.stderr, &*all.stdout),
             ("", &*"yes\nyes\nyes\nno\nyes\n".repeat(2))
         );
         fs::remove_dir(site.path("outside/new")).unwrap();
+    }
+}
+
+#[test]
+fn a_file_that_was_replaced_is_named() {
+    let Some(site) = Site::new() else { return };
+    let script = ": > begun; until [ -e saved ]; do sleep 0.1; done; cat $OUTSIDE/secret";
+    let mut job = site.command(mosexec());
+    job.args([
+        "--confine",
+        "--home",
+        "--allow-read",
+        "../outside/secret",
+        "sh",
+        "-c",
+        script,
+    ]);
+    let job = job.spawn().unwrap();
+    wait_for(|| site.path("work/begun").exists(), String::new);
+    fs::rename(site.path("outside/mode"), site.path("outside/secret")).unwrap();
+    fs::write(site.path("work/saved"), "").unwrap();
+    let said = Said::at_end_of(job);
+    assert!(
+        said.stderr.contains("outside/secret, which was replaced"),
+        "{said:?}"
+    );
+}
+
+#[test]
+fn programs_without_tmpdir_have_a_place_to_write() {
+    let Some(site) = Site::new() else { return };
+    fs::write(site.path("work/a.c"), "int main(void) { return 0; }").unwrap();
+    let script = "env -i PATH=/usr/bin:/bin cc a.c && ./a.out && cd $(env -i mktemp -d) && env -i A=1 env | cut -d / -f 1";
+    for place in [AT_HOME, ELSEWHERE] {
+        assert_eq!(site.run(place, script).ok(), "TMPDIR=\nA=1\n");
+    }
+}
+
+#[test]
+fn git_reads_its_settings_and_not_its_credentials() {
+    let Some(site) = Site::new() else { return };
+    fs::write(site.path("outside/.gitconfig"), "[user]\nname = A\n").unwrap();
+    fs::write(
+        site.path("outside/.git-credentials"),
+        "https://a:b@example.org",
+    )
+    .unwrap();
+    let mut job = site.command(mosexec());
+    job.env("HOME", site.path("outside"))
+        .env_remove("XDG_CONFIG_HOME")
+        .arg("--confine")
+        .args(ELSEWHERE);
+    let said = Said::of(
+        job.args(["sh", "-c", "git config user.name; cat ~/.git-credentials"])
+            .output()
+            .unwrap(),
+    );
+    assert!(
+        said.stdout == "A\n"
+            && said.stderr.contains("your keys")
+            && !said.stderr.contains("--allow"),
+        "{said:?}"
+    );
+}
+
+#[test]
+fn the_jobs_own_shared_memory_is_consistent() {
+    const SCRIPT: &str = r#"
+import multiprocessing, os
+a, b = (f"/dev/shm/{name}-{os.getpid()}" for name in "ab")
+def show(): print([(os.path.exists(name), os.access(name, os.W_OK), os.path.basename(name) in os.listdir("/dev/shm")) for name in (a, b)], flush=True)
+show()
+with open(a, "w") as file: file.write("abc"); file.flush(); print(os.fstat(file.fileno())[:7] == os.lstat(a)[:7])
+os.truncate(a, 2); os.chmod(a, 0o640); os.utime(a, (1, 2)); show(); os.system(f"stat -c '%s %a %Y' {a}")
+os.rename(a, b); show(); os.link(b, a); print(os.stat(a).st_nlink); os.unlink(a); os.unlink(b); show()
+with multiprocessing.get_context("spawn").Pool(4) as pool: print(pool.map(abs, [-1, -2]))
+"#;
+    if can_confine() {
+        let script = format!("exec({SCRIPT:?}) if __name__ == '__main__' else 0");
+        for way in [Way::AtHome, Way::Elsewhere] {
+            check(
+                way,
+                &Case::script("python3", &script)
+                    .says("2 640 2")
+                    .option("--confine"),
+            );
+        }
+    }
+}
+
+#[test]
+fn an_open_of_shared_memory_waits_for_a_lease() {
+    const SCRIPT: &str = r#"
+import fcntl, os, signal, subprocess
+name = f"/dev/shm/leased-{os.getpid()}"
+fd = os.open(name, os.O_CREAT | os.O_RDONLY, 0o600)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO]); fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+writer = subprocess.Popen(["sh", "-c", f"echo written > {name}"])
+signal.sigwait([signal.SIGIO]); open("/dev/null"); fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+print(writer.wait(), os.read(fd, 9)); os.unlink(name)
+"#;
+    if can_confine() {
+        check(
+            Way::AtHome,
+            &Case::script("python3", SCRIPT)
+                .says("written")
+                .option("--confine"),
+        );
     }
 }
 
@@ -275,7 +382,6 @@ fn nothing_can_be_typed_into_the_terminal() {
     }
 }
 
-/// Calls that the supervisor makes, or holds up, give the native results, also under a storm of signals.
 #[test]
 fn a_denial_sends_neither_the_program_nor_its_user_round_in_circles() {
     const SCRIPT: &str = r#"
@@ -283,6 +389,7 @@ import ctypes, errno
 c = ctypes.CDLL(None, use_errno=True)
 print(c.shmget(0, 4096, 0o600), errno.errorcode[ctypes.get_errno()])
 print(c.open(b"/proc/self/comm", 1), c.open(b"/proc/self/coredump_filter", 1))
+exit(1)
 "#;
     if can_confine() {
         let case = Case::script("python3", SCRIPT).option("--confine");
@@ -293,6 +400,7 @@ print(c.open(b"/proc/self/comm", 1), c.open(b"/proc/self/coredump_filter", 1))
     }
 }
 
+/// Calls that the supervisor makes, or holds up, give the native results, also under a storm of signals.
 fn programs_give_the_native_results(suite: InSuite) {
     const SCRIPT: &str = r#"
 import ctypes, errno, multiprocessing, os, signal

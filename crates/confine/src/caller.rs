@@ -41,6 +41,14 @@ impl Caller {
         }
     }
 
+    pub(crate) fn write(&self, address: u64, words: &[u64]) -> io::Result<()> {
+        let bytes = Vec::from_iter(words.iter().flat_map(|word| word.to_ne_bytes()));
+        match sys::vm::write(self.tid, address, &bytes)? == bytes.len() {
+            true => Ok(()),
+            false => Err(Errno::EFAULT.into()),
+        }
+    }
+
     pub(crate) fn string(&self, address: u64) -> io::Result<Vec<u8>> {
         let mut string = Vec::new();
         while string.len() < PATH_MAX {

@@ -3,8 +3,9 @@
 use libc::*;
 use sys::seccomp::watch::When::{self, Always, Is, IsNot};
 
-use self::Action::{Change, Execute, Names, Open, Process, Refuse};
+use self::Action::{Change, Execute, Inquire, Names, Open, Process, Refuse};
 use self::Attribute::{Mode, Owner, RemoveXattr, SetXattr, Times};
+use self::Inquiry::{Access, Stat, Statx};
 use self::Name::{Make, Remove, Replace};
 use crate::caller::Caller;
 
@@ -20,7 +21,7 @@ pub(crate) struct At {
     pub(crate) follows: bool,
 }
 
-const fn path(index: usize) -> At {
+pub(crate) const fn path(index: usize) -> At {
     At {
         start: None,
         path: Some(index),
@@ -58,6 +59,7 @@ pub(crate) enum OpenFlags {
     In(usize),
     /// In the `struct open_how` that this argument points to.
     How(usize),
+    /// The mode is the second argument.
     Fixed(i32),
 }
 
@@ -66,6 +68,8 @@ pub(crate) enum OpenFlags {
 pub(crate) enum Name {
     Make,
     Remove,
+    /// Its file gets another name, which needs the same right.
+    Link,
     Replace,
 }
 
@@ -80,12 +84,23 @@ pub(crate) enum Attribute {
     RemoveXattr,
 }
 
+/// A question about a file, with the index of its further argument.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Inquiry {
+    Access(usize),
+    Stat(usize),
+    Statx,
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Action {
     // Landlock decides these. The supervisor only names what it will deny.
     Open(At, OpenFlags),
+    Truncate,
     Execute(At),
     Names(&'static [(At, Name)]),
+    /// Allowed everywhere. The supervisor answers for the job's own `/dev/shm`.
+    Inquire(At, Inquiry),
     /// Landlock does not cover it: the supervisor makes the change, if the job may write that file.
     Change(At, Attribute),
     /// Allowed for processes of the job. The index is that of the pid.
@@ -98,7 +113,10 @@ pub(crate) enum Action {
     Filter,
     /// A process enters a Landlock domain of its own.
     Restrict,
-    Refuse(i32),
+    /// With this error. The words are for the user.
+    Refuse(i32, &'static str),
+    /// Programs fall back to an older call.
+    Absent,
 }
 
 pub(crate) struct Row {
@@ -120,8 +138,21 @@ const fn only(nr: i64, when: When, action: Action) -> Row {
 }
 
 const fn ioctl(command: u32) -> Row {
-    only(SYS_ioctl, Is(1, command), Refuse(EPERM))
+    only(
+        SYS_ioctl,
+        Is(1, command),
+        Refuse(
+            EPERM,
+            "an ioctl that changes a file's flags or the terminal",
+        ),
+    )
 }
+
+pub(crate) const OTHER_PROCESSES: &str = "changing other processes";
+const OTHERS: Action = Refuse(EPERM, OTHER_PROCESSES);
+const KEYRINGS: Action = Refuse(ENOSYS, "keyrings");
+const IO_URING: Action = Refuse(ENOSYS, "io_uring");
+const MOUNTS: Action = Refuse(EPERM, "mounts");
 
 const IOPRIO_WHO_PROCESS: u32 = 1;
 const SYS_SETXATTRAT: i64 = 463;
@@ -135,8 +166,8 @@ pub(crate) const ROWS: &[Row] = &[
     row(SYS_openat, Open(at(0), OpenFlags::In(2))),
     row(SYS_open, Open(path(0), OpenFlags::In(1))),
     row(SYS_openat2, Open(at(0), OpenFlags::How(2))),
-    row(SYS_creat, Open(path(0), OpenFlags::Fixed(O_WRONLY | O_CREAT))),
-    row(SYS_truncate, Open(path(0), OpenFlags::Fixed(O_WRONLY))),
+    row(SYS_creat, Open(path(0), OpenFlags::Fixed(O_WRONLY | O_CREAT | O_TRUNC))),
+    row(SYS_truncate, Action::Truncate),
     row(SYS_execve, Execute(path(0))),
     row(SYS_execveat, Execute(flagged(4))),
     row(SYS_mkdir, Names(&[(path(0), Make)])),
@@ -145,14 +176,23 @@ pub(crate) const ROWS: &[Row] = &[
     row(SYS_mknodat, Names(&[(at(0), Make)])),
     row(SYS_symlink, Names(&[(path(1), Make)])),
     row(SYS_symlinkat, Names(&[(at(1), Make)])),
-    row(SYS_link, Names(&[(path(0), Remove), (path(1), Make)])),
-    row(SYS_linkat, Names(&[(at(2), Make)])),
+    row(SYS_link, Names(&[(path(0), Name::Link), (path(1), Make)])),
+    row(SYS_linkat, Names(&[(at(0), Name::Link), (at(2), Make)])),
     row(SYS_unlink, Names(&[(path(0), Remove)])),
     row(SYS_unlinkat, Names(&[(at(0), Remove)])),
     row(SYS_rmdir, Names(&[(path(0), Remove)])),
     row(SYS_rename, Names(&[(path(0), Remove), (path(1), Replace)])),
     row(SYS_renameat, Names(&[(at(0), Remove), (at(2), Replace)])),
     row(SYS_renameat2, Names(&[(at(0), Remove), (at(2), Replace)])),
+
+    // These flags alone stand for fstat(2).
+    only(SYS_newfstatat, IsNot(3, AT_EMPTY_PATH as u32), Inquire(flagged(3), Stat(2))),
+    only(SYS_statx, IsNot(2, AT_EMPTY_PATH as u32), Inquire(flagged(2), Statx)),
+    row(SYS_stat, Inquire(path(0), Stat(1))),
+    row(SYS_lstat, Inquire(LINK, Stat(1))),
+    row(SYS_access, Inquire(path(0), Access(1))),
+    row(SYS_faccessat, Inquire(at(0), Access(2))),
+    row(SYS_faccessat2, Inquire(flagged(3), Access(2))),
 
     row(SYS_chmod, Change(path(0), Mode)),
     row(SYS_fchmod, Change(FD, Mode)),
@@ -172,10 +212,9 @@ pub(crate) const ROWS: &[Row] = &[
     row(SYS_removexattr, Change(path(0), RemoveXattr)),
     row(SYS_lremovexattr, Change(LINK, RemoveXattr)),
     row(SYS_fremovexattr, Change(FD, RemoveXattr)),
-    // Programs fall back to those above.
-    row(SYS_SETXATTRAT, Refuse(ENOSYS)),
-    row(SYS_REMOVEXATTRAT, Refuse(ENOSYS)),
-    row(SYS_FILE_SETATTR, Refuse(ENOSYS)),
+    row(SYS_SETXATTRAT, Action::Absent),
+    row(SYS_REMOVEXATTRAT, Action::Absent),
+    row(SYS_FILE_SETATTR, Action::Absent),
     // A descriptor for reading suffices for these: FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR, FS_IOC_SETVERSION, ext4's own
     // version of it, FS_IOC_ENABLE_VERITY and FS_IOC_SET_ENCRYPTION_POLICY.
     ioctl(0x4008_6602), ioctl(0x401c_5820), ioctl(0x4008_7602), ioctl(0x4008_6604), ioctl(0x4080_6685), ioctl(0x800c_6613),
@@ -188,9 +227,9 @@ pub(crate) const ROWS: &[Row] = &[
     only(SYS_sched_setscheduler, IsNot(0, 0), Process(0)),
     only(SYS_sched_setparam, IsNot(0, 0), Process(0)),
     only(SYS_sched_setattr, IsNot(0, 0), Process(0)),
-    only(SYS_setpriority, IsNot(0, 0), Refuse(EPERM)),
+    only(SYS_setpriority, IsNot(0, 0), OTHERS),
     only(SYS_setpriority, IsNot(1, 0), Process(1)),
-    only(SYS_ioprio_set, IsNot(0, IOPRIO_WHO_PROCESS), Refuse(EPERM)),
+    only(SYS_ioprio_set, IsNot(0, IOPRIO_WHO_PROCESS), OTHERS),
     only(SYS_ioprio_set, IsNot(1, 0), Process(1)),
 
     row(SYS_socket, Action::Socket),
@@ -201,12 +240,12 @@ pub(crate) const ROWS: &[Row] = &[
     row(SYS_mq_open, Action::Ipc), row(SYS_mq_unlink, Action::Ipc),
 
     // The user's keyrings.
-    row(SYS_add_key, Refuse(ENOSYS)), row(SYS_request_key, Refuse(ENOSYS)), row(SYS_keyctl, Refuse(ENOSYS)),
+    row(SYS_add_key, KEYRINGS), row(SYS_request_key, KEYRINGS), row(SYS_keyctl, KEYRINGS),
     // Its operations pass no filter.
-    row(SYS_io_uring_setup, Refuse(ENOSYS)), row(SYS_io_uring_enter, Refuse(ENOSYS)), row(SYS_io_uring_register, Refuse(ENOSYS)),
+    row(SYS_io_uring_setup, IO_URING), row(SYS_io_uring_enter, IO_URING), row(SYS_io_uring_register, IO_URING),
     // A detached mount would give files other paths.
-    row(SYS_open_tree, Refuse(EPERM)), row(SYS_OPEN_TREE_ATTR, Refuse(EPERM)), row(SYS_fsopen, Refuse(EPERM)),
-    row(SYS_bpf, Refuse(EPERM)), row(SYS_perf_event_open, Refuse(EACCES)),
+    row(SYS_open_tree, MOUNTS), row(SYS_OPEN_TREE_ATTR, MOUNTS), row(SYS_fsopen, MOUNTS),
+    row(SYS_bpf, Refuse(EPERM, "bpf")), row(SYS_perf_event_open, Refuse(EACCES, "perf events")),
     // Once the home proxy has ended, a listener of the job's own could let all of these pass.
     only(SYS_seccomp, IsNot(1, 0), Action::Filter),
     row(SYS_landlock_restrict_self, Action::Restrict),

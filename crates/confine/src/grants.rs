@@ -26,7 +26,7 @@ const SYSTEM: [&str; 14] = [
     "/var/cache/fontconfig",
     "/run/systemd/resolve",
 ];
-const SETTINGS: &str = "/etc";
+pub(crate) const SETTINGS: &str = "/etc";
 const DEVICES: [&str; 6] = [
     "/dev/null",
     "/dev/zero",
@@ -53,7 +53,7 @@ pub fn of(path: &Path, right: Right) -> anyhow::Result<Grant> {
     Ok((found.into(), right))
 }
 
-/// Returns what every job gets: the system's files, and those that this process has inherited.
+/// Returns what every job gets: the system's files, the settings of git, and the files that this process has inherited.
 pub fn usual() -> Vec<Grant> {
     let system = SYSTEM
         .iter()
@@ -71,8 +71,22 @@ pub fn usual() -> Vec<Grant> {
         false => grants.push((SETTINGS.into(), Right::Read)),
     }
     grants.push((SETTINGS.into(), Right::List));
+    if let Some(home) = std::env::home_dir() {
+        let config =
+            std::env::var_os("XDG_CONFIG_HOME").map_or_else(|| home.join(".config"), PathBuf::from);
+        let files = crate::git_settings::harmless(&home, &config);
+        grants.extend(files.iter().filter_map(|file| of(file, Right::Read).ok()));
+    }
     grants.extend(inherited());
     grants
+}
+
+/// Whether `path` is among the system's programs or devices.
+pub(crate) fn is_of_system(path: &Path) -> bool {
+    SYSTEM
+        .iter()
+        .chain(&["/dev"])
+        .any(|system| path.starts_with(system))
 }
 
 /// Returns as few grants as cover all below `path` that everybody may read.
@@ -130,15 +144,24 @@ fn inherited() -> Vec<Grant> {
         .collect()
 }
 
-/// Grants, for lookups by path.
-pub(crate) struct Index(HashMap<PathBuf, Vec<Right>>);
+/// Grants, for lookups. They belong to inodes, as the rules of Landlock do: a file keeps its right under another name, and one that
+/// takes its place has none.
+pub(crate) struct Index(HashMap<(u64, u64), Vec<Right>>);
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    fs::symlink_metadata(path)
+        .ok()
+        .map(|meta| (meta.dev(), meta.ino()))
+}
 
 impl Index {
     pub(crate) fn of(grants: &[Grant]) -> Index {
         let mut index: HashMap<_, Vec<_>> = HashMap::new();
-        grants
-            .iter()
-            .for_each(|(path, right)| index.entry(path.into()).or_default().push(*right));
+        for (path, right) in grants {
+            if let Some(inode) = inode(path.as_ref()) {
+                index.entry(inode).or_default().push(*right);
+            }
+        }
         Index(index)
     }
 
@@ -150,7 +173,7 @@ impl Index {
                 || (*right, wanted) == (Right::Read, Right::List)
         };
         path.ancestors()
-            .filter_map(|above| self.0.get(above))
+            .filter_map(|above| self.0.get(&inode(above)?))
             .flatten()
             .any(includes)
     }

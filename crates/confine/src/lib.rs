@@ -10,10 +10,12 @@
 //!
 //! | file | concept |
 //! |---|---|
-//! | `grants.rs` | which files a job gets |
+//! | `grants.rs`, `git_settings.rs` | which files a job gets |
 //! | `domain.rs` | the two Landlock domains |
 //! | `calls.rs` | the table of calls that the filter notifies |
-//! | `supervisor.rs` | their answers: what Landlock does not cover, and the names of denied paths |
+//! | `supervisor.rs` | their answers: what Landlock does not cover |
+//! | `hints.rs` | what was denied, and the options that would allow it |
+//! | `own_shm.rs`, `tmpdir.rs` | the job's own `/dev/shm` and temporary directory |
 //! | `caller.rs`, `attributes.rs` | arguments of such a call; changes of modes, owners and times |
 //! | `warden.rs` | the process outside |
 #![forbid(unsafe_code)]
@@ -22,6 +24,10 @@ mod attributes;
 mod caller;
 pub mod calls;
 pub mod domain;
+mod git_settings;
 pub mod grants;
+mod hints;
+pub mod own_shm;
 pub mod supervisor;
+pub mod tmpdir;
 pub mod warden;

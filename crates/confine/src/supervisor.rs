@@ -3,9 +3,8 @@
 //! A call proceeds only if Landlock judges it, or if its registers alone decide. Whatever rests on a path, and is not covered
 //! by Landlock, the supervisor does itself.
 
-use std::collections::{HashMap, HashSet};
-use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::collections::HashMap;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
@@ -16,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::sys::stat::Mode;
-use node::api::job::shown;
 use node::api::job_setup::{Confinement, Right};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
@@ -24,12 +22,11 @@ use sys::thread::lock;
 use crate::caller::{Caller, link_to, path_of};
 use crate::calls::{self, Action, At, Name, OpenFlags};
 use crate::grants::Index;
+use crate::hints::{Denial, Denials, Layout, quoted};
+use crate::own_shm::{self, SHM};
 use crate::{attributes, domain};
 
-/// Most denials that are named.
-const NAMED_MAX: usize = 20;
-/// The directory in which the C library makes semaphores and shared memory.
-pub const SHM: &str = "/dev/shm";
+const UNIX_SOCKETS: &str = "Unix sockets, which only Linux 7.1 can confine";
 
 /// The supervisor of one job.
 pub struct Supervisor {
@@ -38,8 +35,7 @@ pub struct Supervisor {
     job: Confinement,
     has_unix_sockets: bool,
     has_inner_domain: AtomicBool,
-    /// What has been said.
-    named: Mutex<HashSet<String>>,
+    denials: Mutex<Denials>,
     /// Files of the home proxy that a deputy's thread is about to open, by its id.
     loans: Mutex<HashMap<i32, File>>,
 }
@@ -47,15 +43,20 @@ pub struct Supervisor {
 enum Answer {
     Proceed,
     Done,
-    /// An open file, and the flags of its open.
-    Opened(OwnedFd, i32),
+    Open(Opening),
+}
+
+/// An open that the supervisor makes instead of the caller.
+struct Opening {
+    path: PathBuf,
+    flags: OFlag,
+    mode: Mode,
 }
 
 /// One call that is being answered.
 struct Call<'a> {
     of: &'a Supervisor,
     caller: Caller,
-    say: &'a dyn Fn(i32, &str),
 }
 
 impl Supervisor {
@@ -67,7 +68,7 @@ impl Supervisor {
             job: job.clone(),
             has_unix_sockets: domain::covers_unix_sockets(),
             has_inner_domain: AtomicBool::new(false),
-            named: Mutex::default(),
+            denials: Mutex::default(),
             loans: Mutex::default(),
         }
     }
@@ -88,44 +89,77 @@ impl Supervisor {
         opened
     }
 
-    /// Serves until the job's last process has ended. `say` writes a line for the user, on behalf of a thread.
-    pub fn run(&self, say: impl Fn(i32, &str)) {
-        let may_lose_answers = sys::features::loses_answers();
-        loop {
-            match self.listener.receive() {
-                Ok(call) => {
-                    if may_lose_answers {
-                        self.listener.hold(call.id);
-                    }
-                    self.serve(&call, &say);
-                }
-                Err(_) if self.listener.is_over() => return,
-                Err(_) => {}
-            }
-        }
+    /// Returns lines that tell the user what has been denied, and how to allow it.
+    pub fn hints(&self) -> Vec<String> {
+        let layout = Layout::of(self.job.work.clone().into());
+        lock(&self.denials).lines(&layout, &self.grants)
     }
 
-    fn serve(&self, notified: &Notification, say: &dyn Fn(i32, &str)) {
+    /// Serves until the job's last process has ended.
+    pub fn run(&self) {
+        let may_lose_answers = sys::features::loses_answers();
+        std::thread::scope(|scope| {
+            loop {
+                match self.listener.receive() {
+                    Ok(call) => {
+                        if may_lose_answers {
+                            self.listener.hold(call.id);
+                        }
+                        self.serve(&call, scope);
+                    }
+                    Err(_) if self.listener.is_over() => return,
+                    Err(_) => {}
+                }
+            }
+        });
+    }
+
+    fn serve<'a>(&'a self, notified: &Notification, scope: &'a std::thread::Scope<'a, '_>) {
         let Notification {
             id, tid, nr, args, ..
         } = *notified;
         let call = Call {
             of: self,
             caller: Caller { tid, args },
-            say,
         };
         let answer = match calls::action(nr.into(), &args).filter(|_| notified.is_native()) {
             Some(action) => call.answer(nr.into(), action),
-            None => call.deny(
-                "system calls of 32-bit programs are not allowed: run them without --confine",
-                Errno::ENOSYS,
-            ),
+            None => call.deny("the calls of 32-bit programs", Errno::ENOSYS),
         };
         let sent = answer.and_then(|answer| match answer {
             Answer::Proceed => self.listener.proceed(id),
             Answer::Done => self.listener.answer(id, 0),
-            Answer::Opened(file, flags) => self.listener.answer_with(id, file.as_fd(), flags),
+            // Neither a FIFO nor a lease may block the supervisor: its holder may have to make calls.
+            Answer::Open(opening) => match self.open(id, &opening, OFlag::O_NONBLOCK) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock
+                        && !opening.flags.contains(OFlag::O_NONBLOCK) =>
+                {
+                    let wait = move || self.fail(id, self.open(id, &opening, OFlag::empty()));
+                    std::thread::Builder::new()
+                        .spawn_scoped(scope, wait)
+                        .map(drop)
+                }
+                sent => sent,
+            },
         });
+        self.fail(id, sent);
+    }
+
+    /// Answers call `id` with a file.
+    fn open(&self, id: u64, opening: &Opening, more: OFlag) -> io::Result<()> {
+        let file = open(
+            &opening.path,
+            opening.flags | more | OFlag::O_CLOEXEC,
+            opening.mode,
+        )?;
+        fcntl(&file, FcntlArg::F_SETFL(opening.flags))?;
+        self.listener
+            .answer_with(id, file.as_fd(), opening.flags.bits())
+    }
+
+    /// Answers call `id` with the error, if there is one.
+    fn fail(&self, id: u64, sent: io::Result<()>) {
         if let Err(error) = sent {
             // ENOENT: the caller was killed.
             let _ = self
@@ -139,10 +173,24 @@ impl Call<'_> {
     fn answer(&self, nr: i64, action: Action) -> io::Result<Answer> {
         let (caller, job) = (&self.caller, &self.of.job);
         let [first, second] = [0, 1].map(|index| caller.args[index] as i32);
-        let allowed_if =
-            |may: bool, errno: Errno| may.then_some(Answer::Proceed).ok_or(errno.into());
+        let allowed_if = |may: bool, what: &str, errno| match may {
+            true => Ok(Answer::Proceed),
+            false => self.deny(what, errno),
+        };
+        let lacks = |denial, errno: Errno| {
+            self.note(denial);
+            Err(errno.into())
+        };
         match action {
             Action::Open(at, flags) => self.open(at, flags).unwrap_or(Ok(Answer::Proceed)),
+            Action::Truncate => self.truncate().unwrap_or(Ok(Answer::Proceed)),
+            Action::Inquire(at, inquiry) => {
+                match caller.path(at).ok().and_then(|path| self.in_own_shm(&path)) {
+                    Some(own) => own_shm::answer(caller, inquiry, &caller.open(at, &own)?)
+                        .map(|()| Answer::Done),
+                    None => Ok(Answer::Proceed),
+                }
+            }
             Action::Execute(at) => {
                 let _ = caller
                     .path(at)
@@ -151,7 +199,8 @@ impl Call<'_> {
             }
             Action::Names(names) => self.names(nr, names).unwrap_or(Ok(Answer::Proceed)),
             Action::Change(at, attribute) => {
-                let file = caller.open(at, &caller.path(at)?)?;
+                let path = caller.path(at)?;
+                let file = caller.open(at, &self.in_own_shm(&path).unwrap_or(path))?;
                 let kind = file.metadata()?.file_type();
                 if kind.is_char_device()
                     || kind.is_block_device()
@@ -161,40 +210,42 @@ impl Call<'_> {
                 }
                 attributes::change(caller, at, attribute, &file).map(|()| Answer::Done)
             }
-            Action::Process(index) => {
-                allowed_if(is_of_job(caller.args[index] as i32)?, Errno::EPERM)
-            }
+            Action::Process(index) => allowed_if(
+                is_of_job(caller.args[index] as i32)?,
+                calls::OTHER_PROCESSES,
+                Errno::EPERM,
+            ),
             Action::Socket => match first {
-                libc::AF_UNIX => allowed_if(self.of.has_unix_sockets, Errno::EACCES),
-                libc::AF_INET | libc::AF_INET6 if !job.net => {
-                    self.deny("the network is not allowed: add --allow-net", Errno::EACCES)
+                libc::AF_UNIX => allowed_if(self.of.has_unix_sockets, UNIX_SOCKETS, Errno::EACCES),
+                libc::AF_INET | libc::AF_INET6 | libc::AF_NETLINK if job.net => Ok(Answer::Proceed),
+                libc::AF_INET | libc::AF_INET6 | libc::AF_NETLINK => {
+                    lacks(Denial::Network, Errno::EACCES)
                 }
-                libc::AF_INET | libc::AF_INET6 => Ok(Answer::Proceed),
-                family => allowed_if(family == libc::AF_NETLINK && job.net, Errno::EACCES),
+                _ => self.deny("sockets of other families than Unix and IP", Errno::EACCES),
             },
             // One of datagrams could send to any path.
             Action::SocketPair => {
                 let is_connected = matches!(second & 0xf, libc::SOCK_STREAM | libc::SOCK_SEQPACKET);
                 allowed_if(
                     first == libc::AF_UNIX && (is_connected || self.of.has_unix_sockets),
+                    UNIX_SOCKETS,
                     Errno::EACCES,
                 )
             }
             Action::Ipc if self.of.grants.allows(SHM.as_ref(), Right::Write) => Ok(Answer::Proceed),
             // EACCES would mean that this key is taken: PostgreSQL tries the next one for ever.
-            Action::Ipc => self.deny(
-                "System V IPC and message queues are not allowed: add --allow /dev/shm",
-                Errno::ENOSYS,
-            ),
+            Action::Ipc => lacks(Denial::Ipc, Errno::ENOSYS),
             Action::Filter => allowed_if(
                 second as u64 & libc::SECCOMP_FILTER_FLAG_NEW_LISTENER == 0,
+                "a seccomp filter with a listener",
                 Errno::EBUSY,
             ),
             Action::Restrict => {
                 self.of.has_inner_domain.store(true, SeqCst);
                 Ok(Answer::Proceed)
             }
-            Action::Refuse(errno) => Err(io::Error::from_raw_os_error(errno)),
+            Action::Refuse(errno, what) => self.deny(what, Errno::from_raw(errno)),
+            Action::Absent => Err(Errno::ENOSYS.into()),
         }
     }
 
@@ -210,23 +261,19 @@ impl Call<'_> {
                 i32::from_ne_bytes(*caller.bytes(caller.args[index], 4).ok()?.first_chunk()?),
                 None,
             ),
-            OpenFlags::Fixed(flags) => (flags, None),
+            OpenFlags::Fixed(flags) => {
+                (flags, Some(Mode::from_bits_truncate(caller.args[1] as u32)))
+            }
         };
         (flags & libc::O_PATH == 0).then_some(())?;
-        let instead = |path: &Path, more: OFlag, mode| {
-            // A FIFO must not block the supervisor.
-            let file = open(
-                path,
-                OFlag::from_bits_retain(flags) | more | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC,
-                mode,
-            )?;
-            fcntl(&file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags)))?;
-            Ok(Answer::Opened(file, flags))
+        let instead = |path, more: OFlag, mode| {
+            let flags = OFlag::from_bits_retain(flags) | more;
+            Ok(Answer::Open(Opening { path, flags, mode }))
         };
         if let Some(lent) = lock(&self.of.loans).get(&caller.tid)
             && flags & libc::O_ACCMODE == libc::O_RDONLY
         {
-            return Some(instead(&link_to(lent), OFlag::empty(), Mode::empty()));
+            return Some(instead(link_to(lent), OFlag::empty(), Mode::empty()));
         }
         // tmpfile(3) ignores TMPDIR.
         let is_nameless = path == Path::new("/tmp") && flags & libc::O_TMPFILE == libc::O_TMPFILE;
@@ -235,7 +282,7 @@ impl Call<'_> {
             .or(is_nameless.then(|| self.of.job.tmp.clone().into()))
             .zip(mode)
         {
-            return Some(instead(&own, OFlag::O_NOFOLLOW, mode));
+            return Some(instead(own, OFlag::O_NOFOLLOW, mode));
         }
         let rights: &[Right] = match flags & libc::O_ACCMODE {
             libc::O_RDONLY if flags & libc::O_DIRECTORY != 0 => &[Right::List],
@@ -265,30 +312,34 @@ impl Call<'_> {
             .map(|(at, _)| self.caller.path(*at).ok())
             .collect::<Option<Vec<_>>>()?;
         let own: Option<Vec<_>> = paths.iter().map(|path| self.in_own_shm(path)).collect();
-        match (nr, own.as_deref()) {
-            (libc::SYS_unlink | libc::SYS_unlinkat, Some([name])) => {
-                Some(fs::remove_file(name).map(|()| Answer::Done))
-            }
-            (libc::SYS_link, Some([from, to])) => {
-                Some(fs::hard_link(from, to).map(|()| Answer::Done))
-            }
-            _ => {
-                names
-                    .iter()
-                    .zip(&paths)
-                    .for_each(|((at, name), path)| self.check_name(*at, path, *name));
-                None
-            }
+        if let Some(changed) = own.and_then(|own| own_shm::change(nr, &self.caller.args, &own)) {
+            return Some(changed.map(|()| Answer::Done));
         }
+        for ((at, name), path) in names.iter().zip(&paths) {
+            self.check_name(*at, path, *name);
+        }
+        None
     }
 
-    /// Returns the job's own file for a name of shm_open(3) or sem_open(3): those of other processes are not its business.
+    /// Returns the answer to truncate(2); `None`: it is the kernel's.
+    fn truncate(&self) -> Option<io::Result<Answer>> {
+        let (caller, at) = (&self.caller, calls::path(0));
+        let path = caller.path(at).ok()?;
+        let Some(own) = self.in_own_shm(&path) else {
+            let _ = self.check(&caller.open(at, &path).ok()?, &[Right::Write]);
+            return None;
+        };
+        let file = open(
+            &own,
+            OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC,
+            Mode::empty(),
+        );
+        let cut = file.and_then(|file| nix::unistd::ftruncate(file, caller.args[1].cast_signed()));
+        Some(cut.map(|()| Answer::Done).map_err(Into::into))
+    }
+
     fn in_own_shm(&self, path: &Path) -> Option<PathBuf> {
-        let name = path
-            .file_name()
-            .filter(|_| path.parent() == Some(SHM.as_ref()))?;
-        let own = Path::new(self.of.job.shm.as_ref()?);
-        (own != path).then(|| own.join(name))
+        own_shm::translated(self.of.job.shm.as_ref()?.as_ref(), path)
     }
 
     /// Names the directory of `path`, if the job may not change this name in it.
@@ -310,7 +361,7 @@ impl Call<'_> {
             .and_then(|directory| path_of(&directory));
         if let Ok(Some(directory)) = directory
             && !self.of.grants.allows(&directory, Right::Write)
-            && (name == Name::Replace || exists() == (name == Name::Remove))
+            && (name == Name::Replace || exists() == (name != Name::Make))
         {
             self.name(&directory, Right::Write);
         }
@@ -328,52 +379,27 @@ impl Call<'_> {
     }
 
     fn name(&self, path: &Path, right: Right) {
-        if path.starts_with("/proc") {
+        let was_granted =
+            |(granted, has): &(_, Right)| path == granted && [right, Right::All].contains(has);
+        self.note(match (right, path.parent()) {
             // Pids differ in the next run, and a right to all of /proc would reach other processes.
-            return self.tell(
-                "writing in /proc is not allowed: run it without --confine if it needs that",
-            );
-        }
-        let path = quoted(path.as_os_str());
-        self.tell(&match right {
-            Right::List | Right::Read => {
-                format!("reading {path} is not allowed: add --allow-read {path}")
+            _ if path.starts_with("/proc") => Denial::Other("writing in /proc".to_owned()),
+            (_, Some(directory)) if self.of.job.grants.iter().any(was_granted) => {
+                let (path, directory) = (quoted(path), quoted(directory));
+                Denial::Other(format!("{path}, which was replaced while the job ran, without a right to all of {directory}"))
             }
-            Right::Write | Right::All => {
-                format!("writing {path} is not allowed: add --allow {path}")
-            }
+            (Right::List | Right::Read, _) => Denial::Read(path.to_owned()),
+            (Right::Write | Right::All, _) => Denial::Write(path.to_owned()),
         });
     }
 
-    fn deny(&self, why: &str, errno: Errno) -> io::Result<Answer> {
-        self.tell(why);
+    fn deny(&self, what: &str, errno: Errno) -> io::Result<Answer> {
+        self.note(Denial::Other(what.to_owned()));
         Err(errno.into())
     }
 
-    fn tell(&self, line: &str) {
-        let mut named = lock(&self.of.named);
-        if named.len() <= NAMED_MAX && named.insert(line.to_owned()) {
-            (self.say)(
-                self.caller.tid,
-                if named.len() > NAMED_MAX {
-                    "further denials are not named"
-                } else {
-                    line
-                },
-            );
-        }
-    }
-}
-
-/// Returns a path as a shell takes it: the job chooses the name, and the user may paste the line.
-fn quoted(path: &OsStr) -> String {
-    let text = shown(&path.to_string_lossy());
-    match text
-        .chars()
-        .all(|c| c.is_alphanumeric() || "/._-+".contains(c))
-    {
-        true => text,
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    fn note(&self, denial: Denial) {
+        lock(&self.of.denials).note(denial);
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `api/slurm.rs` | the daemon of a Slurm job |
 //! | `api/server.rs` | a thread for each connection, within bounds |
 //! | `api/paths.rs` | directories and sockets |
+//! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |
 //! | `listen.rs` | listening to other nodes |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
@@ -20,6 +21,7 @@
 
 pub mod api;
 pub mod cache;
+pub mod config_file;
 pub mod listen;
 pub mod release;
 pub mod resources;

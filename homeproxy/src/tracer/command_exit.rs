@@ -1,5 +1,5 @@
-//! The command is stopped at its end until its statistics are written. Without statistics nothing
-//! stops at its end.
+//! The command is stopped at its end until its statistics, or the hints of `--confine`, are written. Without
+//! either nothing stops at its end.
 
 use std::time::{Duration, Instant};
 
@@ -125,6 +125,9 @@ impl Tracer {
     /// Writes the statistics of the command, which ends with `status`.
     pub(super) fn finish_journal(&self, status: i32) {
         self.note_cpu_time(self.command);
+        if let Some(confined) = &self.job.confined {
+            confined.command_ends(status != 0 || self.job.setup.verbose);
+        }
         self.job.finish_profile();
         if let Err(error) = self.job.journal.finish(self.command, status) {
             self.message(self.command, &error);

@@ -36,6 +36,10 @@ impl Tracer {
         {
             return self.restart(pid, restart);
         }
+        if let Some(job) = &self.job.setup.confinement {
+            // Fails if the process was killed, or its memory cannot be read.
+            let _ = confine::tmpdir::supply(pid, &job.tmp);
+        }
         let former = ptrace::event_message(pid)? as i32;
         let caller = self.tracees.get(&former);
         if let Some(mask) = caller.and_then(|t| t.program_mask.or(t.own_mask)) {

@@ -118,6 +118,8 @@ pub struct Confinement {
     pub grants: Vec<(OsString, Right)>,
     /// Whether it may use the network.
     pub net: bool,
+    /// The directory in which it has started.
+    pub work: OsString,
     /// Its own directories that stand for `/tmp` and `/dev/shm`.
     pub tmp: OsString,
     /// `None`: it may use the real one, or there is none.
