@@ -361,7 +361,9 @@ impl Call<'_> {
             .and_then(|directory| path_of(&directory));
         if let Ok(Some(directory)) = directory
             && !self.of.grants.allows(&directory, Right::Write)
-            && (name == Name::Replace || exists() == (name != Name::Make))
+            // That is how an `O_TMPFILE` gets its name, open(2).
+&& !(name == Name::Link && directory.starts_with("/proc"))
+&& (name == Name::Replace || exists() == (name != Name::Make))
         {
             self.name(&directory, Right::Write);
         }
