@@ -22,7 +22,7 @@ use sys::thread::lock;
 
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
-use crate::files::cache_writer::{Arrived, CacheWriter};
+use crate::files::cache_writer::CacheWriter;
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
 use crate::files::large::LargeFiles;
@@ -67,7 +67,7 @@ pub(crate) struct Supervisor {
     /// Whether statistics are kept.
     pub(crate) stats: bool,
     /// Whether lanes report how long their threads have waited.
-    times_waits: bool,
+    pub(crate) times_waits: bool,
     /// Whether single calls are timed, for statistics or the log.
     pub(crate) observed: bool,
     /// Home's vDSO, if it differs from this node's.
@@ -176,6 +176,7 @@ impl Supervisor {
                 || protocol::fault_injection::point("answers").is_err(),
             userfaults,
             contents: Contents {
+                locks: Mutex::default(),
                 files: Arc::clone(&files),
                 cache: store.map(CacheWriter::new),
             },
@@ -272,14 +273,13 @@ impl Supervisor {
         link: &mut Link,
         wanted: &FileIdentity,
     ) -> Result<Arc<File>, LaneError> {
+        if !wanted.is_large() {
+            return self.contents.find_or_fetch(wanted, |progress| {
+                link.copy_file(&self.files, wanted, progress)
+            });
+        }
         if let Some(file) = self.contents.find(wanted) {
             return Ok(file);
-        }
-        if !wanted.is_large() {
-            let copy = link.copy_file(&self.files, wanted)?;
-            self.contents
-                .keep(Arrived::Copy(wanted.clone(), Arc::clone(&copy)));
-            return Ok(copy);
         }
         let opened = self.large_files.open(wanted).and_then(|file| {
             self.files.stands_for(&file, wanted.clone())?;

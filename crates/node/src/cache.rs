@@ -3,12 +3,13 @@
 //! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves nothing half written. A
 //! host has one *partition* for each user of each home, and one size limit for all.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
 use protocol::transport::key_bytes::to_hex;
@@ -20,6 +21,9 @@ const SPARED_BYTES: u64 = 256 << 20;
 /// Part of the limit that may be added before the oldest entries are evicted, and that one entry may take.
 const SLACK_PART: u64 = 16;
 const ENTRY_PART: u64 = 4;
+/// Time without progress after which a [`Claim`] is ignored, and the interval at which it is checked.
+const CLAIM_IDLE_MAX: Duration = Duration::from_secs(5);
+const CLAIM_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Makes a directory that only this user can enter. `None`: it belongs to another one, or cannot be made.
 pub fn private_directory(path: PathBuf) -> Option<PathBuf> {
@@ -45,7 +49,48 @@ pub struct Store {
     added: AtomicU64,
 }
 
+/// The right to fetch an entry, so that several jobs do not do that at once: a lock on a file beside it.
+pub struct Claim {
+    file: File,
+    path: PathBuf,
+}
+
+impl Claim {
+    /// Shows those who wait that the transfer goes on.
+    pub fn renew(&self) {
+        // After a failure they fetch the entry themselves.
+        let _ = self.file.set_modified(SystemTime::now());
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // An earlier holder may have removed it.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
 impl Store {
+    /// Waits while another job fetches an entry, which may be there afterwards. `None`: that job makes no progress, as when its home
+    /// sleeps.
+    pub fn claim(&self, name: &[u8; 32]) -> Option<Claim> {
+        let path = self.directory.join(to_hex(name)).with_extension("claim");
+        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+        let file = File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .custom_flags(flags.bits())
+            .open(&path)
+            .ok()?;
+        while let Err(TryLockError::WouldBlock) = file.try_lock() {
+            let idle = file.metadata().ok()?.modified().ok()?.elapsed();
+            (idle.unwrap_or_else(|ahead| ahead.duration()) < CLAIM_IDLE_MAX).then_some(())?;
+            std::thread::sleep(CLAIM_INTERVAL);
+        }
+        Some(Claim { file, path }).inspect(Claim::renew)
+    }
+
     /// Opens the partition in `directory`. `None`: the limit is 0, or the directory cannot be used.
     pub fn open(directory: PathBuf, bytes_max: u64) -> Option<Store> {
         let directory = private_directory(Some(directory).filter(|_| bytes_max > 0)?)?;

@@ -1,13 +1,10 @@
-//! Writes content that has come from home into the host's cache. Only later jobs gain by that, so it takes the time that
+//! Writes files that guests have read into the host's cache. Only later jobs gain by that, so it takes the time that
 //! guests leave idle, and what remains when the job has ended.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::os::fd::AsRawFd;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use image::process_state::mapped_files::FileIdentity;
 use node::cache::Store;
 use sys::thread::{lock, spawn};
 use vfs::client::Piece;
@@ -21,36 +18,20 @@ const FINISH_WITHIN: Duration = Duration::from_secs(2);
 const LOWEST_PRIORITY: u8 = 19;
 
 /// The content of one file.
-pub(crate) enum Arrived {
-    /// As guests read it.
-    Pieces(Vec<Piece>),
-    /// As guests map it.
-    Copy(FileIdentity, Arc<File>),
-}
+struct Arrived(Vec<Piece>);
 
 impl Arrived {
-    /// Memory that it holds only for the cache: a copy stays for the whole job anyway.
     fn bytes(&self) -> u64 {
-        match self {
-            Arrived::Pieces(pieces) => pieces.iter().map(|piece| piece.len() as u64).sum(),
-            Arrived::Copy(..) => 0,
-        }
+        self.0.iter().map(|piece| piece.len() as u64).sum()
     }
 
     fn write(&self, store: &Store) {
-        match self {
-            Arrived::Pieces(pieces) => {
-                let content = Vec::from_iter(pieces.iter().map(|piece| &**piece)).concat();
-                let digest = blake3::hash(&content);
-                store.put(digest.as_bytes(), content.len() as u64, content.as_slice());
-            }
-            // Opened again for an offset of its own.
-            Arrived::Copy(identity, copy) => {
-                if let Ok(content) = File::open(format!("/proc/self/fd/{}", copy.as_raw_fd())) {
-                    store.put(&identity.digest, identity.bytes, content);
-                }
-            }
-        }
+        let content = Vec::from_iter(self.0.iter().map(|piece| &**piece)).concat();
+        store.put(
+            blake3::hash(&content).as_bytes(),
+            content.len() as u64,
+            content.as_slice(),
+        );
     }
 }
 
@@ -78,7 +59,8 @@ impl CacheWriter {
         })
     }
 
-    pub(crate) fn add(self: &Arc<Self>, file: Arrived) {
+    pub(crate) fn add(self: &Arc<Self>, pieces: Vec<Piece>) {
+        let file = Arrived(pieces);
         let mut queue = lock(&self.queue);
         if queue.bytes + file.bytes() > WAITING_BYTES_MAX {
             return;

@@ -1,20 +1,26 @@
 //! Content that this host has without home: its own files, and its cache. Whatever is found is checked against its digest.
 
+use std::collections::HashMap;
 use std::fs::File;
+use std::io::Seek;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
+use node::cache::Claim;
+use sys::thread::lock;
 use vfs::client::Source;
 use vfs::messages::DATA_MAX;
 
-use super::cache_writer::{Arrived, CacheWriter};
+use super::cache_writer::CacheWriter;
 
 pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
     pub(crate) cache: Option<Arc<CacheWriter>>,
+    /// A lock for each digest, held while that content is searched or fetched.
+    pub(crate) locks: Mutex<HashMap<[u8; 32], Arc<Mutex<()>>>>,
 }
 
 /// Returns what a mapping of `source` shows.
@@ -47,9 +53,47 @@ fn read_part(file: &File, part: Range<u64>) -> Option<Vec<u8>> {
 impl Contents {
     /// Returns a file with the content of `wanted`, to be mapped.
     pub(crate) fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
-        if let Some(file) = has_own_files().then(|| self.files.find(wanted)).flatten() {
-            return Some(file);
-        }
+        self.in_turn(wanted, || self.search(wanted))
+    }
+
+    /// The same, for which `fetch` makes a copy if there is none. It reports its progress to its argument. Meanwhile the other guests
+    /// of this job, and the other jobs of this user, wait for that copy.
+    pub(crate) fn find_or_fetch<E>(
+        &self,
+        wanted: &FileIdentity,
+        fetch: impl FnOnce(&dyn Fn()) -> Result<Arc<File>, E>,
+    ) -> Result<Arc<File>, E> {
+        self.in_turn(wanted, || {
+            if let Some(file) = self.search(wanted) {
+                return Ok(file);
+            }
+            let store = self.cache.as_ref().map(|cache| &cache.store);
+            let claim = store.and_then(|store| store.claim(&wanted.digest));
+            if let Some(file) = self.cached(wanted) {
+                return Ok(file);
+            }
+            let copy = fetch(&|| claim.iter().for_each(Claim::renew))?;
+            if let Some(store) = store
+                && (&*copy).rewind().is_ok()
+            {
+                store.put(&wanted.digest, wanted.bytes, &*copy);
+            }
+            Ok(copy)
+        })
+    }
+
+    fn in_turn<T>(&self, wanted: &FileIdentity, work: impl FnOnce() -> T) -> T {
+        let own = Arc::clone(lock(&self.locks).entry(wanted.digest).or_default());
+        let _turn = lock(&own);
+        work()
+    }
+
+    fn search(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        let own = has_own_files().then(|| self.files.find(wanted));
+        own.flatten().or_else(|| self.cached(wanted))
+    }
+
+    fn cached(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let store = &self.cache.as_ref()?.store;
         let mut stored = store.get(&wanted.digest)?;
         if sys::executable::try_map(stored.as_fd()).is_err() || self.files.has_other_name(wanted) {
@@ -86,7 +130,7 @@ impl Contents {
     }
 
     /// Keeps content for later jobs.
-    pub(crate) fn keep(&self, file: Arrived) {
+    pub(crate) fn keep(&self, file: Vec<vfs::client::Piece>) {
         if let Some(cache) = &self.cache {
             cache.add(file);
         }

@@ -11,7 +11,6 @@ use sys::thread::spawn;
 use vfs::Client;
 use vfs::client::Source;
 
-use super::cache_writer::Arrived;
 use crate::background::STACK_BYTES;
 use crate::forwarding::round_trip;
 use crate::supervisor::Supervisor;
@@ -60,7 +59,7 @@ fn receive(
                 let _ = prefetches.try_send(chores.wanted);
             }
             for pieces in chores.arrived {
-                supervisor.contents.keep(Arrived::Pieces(pieces));
+                supervisor.contents.keep(pieces);
             }
         }
     }

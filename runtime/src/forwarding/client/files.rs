@@ -99,6 +99,7 @@ impl Link {
         &mut self,
         files: &LocalFiles,
         wanted: &FileIdentity,
+        progress: &dyn Fn(),
     ) -> Result<Arc<File>, LaneError> {
         let io = |source| LaneError::Io {
             doing: "copy a file from home",
@@ -130,6 +131,7 @@ impl Link {
             // Read all answers even after a failure: the lane serves further calls. `adopt` notices a short part.
             written = written.and_then(|()| copy.write_all(frame.payload));
             offset += u64::from(PART_BYTES_MAX);
+            progress();
         }
         written.map_err(io)?;
         files.adopt(wanted, copy).map_err(io)
