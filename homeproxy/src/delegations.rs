@@ -9,6 +9,7 @@ pub(crate) mod history;
 mod inotify_seats;
 pub(crate) mod log;
 mod mounts;
+mod network_mounts;
 mod notifier;
 pub(crate) mod outbox;
 mod private_descriptors;

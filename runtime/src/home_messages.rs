@@ -34,6 +34,7 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files, &supervisor.home);
+                crate::news::add();
                 supervisor.objects.hear(object, news, files, home);
             }
             Ok(ToHost::Heartbeat) => {}

@@ -37,6 +37,7 @@ mod home;
 mod home_messages;
 mod lock_order;
 mod migration;
+mod news;
 mod nobody;
 mod pipes;
 mod procfs;

@@ -204,6 +204,7 @@ fn inject_first(
         }
     }
     process.arrivals.fetch_add(1, Ordering::SeqCst);
+    crate::news::add();
     let signalled = match receiver {
         Some(thread) => {
             receivers.sends(thread.outer, signal, tid == 0);

@@ -125,6 +125,15 @@ def write_leases():
     fcntl.fcntl(os.open(path, os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_WRLCK)
 
 
+def listing_into_the_last_address():
+    os.mkdir("listed")
+    settle()
+    cache(os.listdir, "listed")
+    libc = ctypes.CDLL(None, use_errno=True)
+    assert libc.getdents64(os.open("listed", os.O_RDONLY), ctypes.c_void_p(-1), 4096) == -1
+    assert ctypes.get_errno() == errno.EFAULT
+
+
 def holes():
     def seeks(path):
         fd, found = os.open(path, os.O_RDONLY), []

@@ -158,3 +158,30 @@ fn the_configuration_turns_it_off() {
     assert!(read_all(&cluster) > FILES * FILE_BYTES);
     assert_eq!(cached_files(cluster.node(2)), 0);
 }
+
+#[test]
+fn a_library_crosses_once_for_all_processes_and_jobs() {
+    let cluster = Cluster::of(2, "");
+    let script = r#"umask 077; head -c 24M /dev/urandom > blob
+        echo '__asm__(".section .rodata; .incbin \"blob\"; .text"); int f(void) { return 0; }' | gcc -shared -o libbig.so -x c -
+        echo 'int f(void); int main(void) { return f(); }' | gcc -o tool -x c - -L. -lbig -Wl,-rpath,$PWD
+        for job in 1 2; do seq 3 | mosexec --on n2 --lock --report xargs -P3 -n1 ./tool 2> report$job & done; wait
+        awk '$2 == "carried" && $4 == "MiB" { sum += $3 } END { print int(sum / 24) }' report?"#;
+    assert_eq!(in_work(&cluster, script), "1\n");
+}
+
+/// The tree has more files than the home proxy may have open.
+#[test]
+fn a_walk_gets_attributes_ahead_and_sees_later_changes() {
+    let script = r#"set -e; for d in $(seq 100); do mkdir -p tree/$d; (cd tree/$d; seq 30 | xargs touch); done; sleep 1.1
+        ulimit -n 2048
+        walk='find tree -type f -printf "%p %s\n"'
+        mosexec --on n2 --lock --report sh -c "$walk > first; cat tree/*/7; echo a | tee tree/9?/9 > /dev/null; $walk > second" 2> report
+        eval "$walk" | cmp - second
+        sed -n 's/.*round trips: //p' report"#;
+    let round_trips: u32 = in_work(&Cluster::of(2, ""), script)
+        .trim()
+        .parse()
+        .expect("a count");
+    assert!(round_trips < 700, "{round_trips}");
+}

@@ -40,6 +40,11 @@ fn every_change_of_a_cached_status_is_seen() {
 }
 
 #[test]
+fn a_cached_listing_meets_a_wild_pointer() {
+    run("listing_into_the_last_address", "", "");
+}
+
+#[test]
 fn holes_are_found_where_they_are() {
     run("holes", "", "");
 }

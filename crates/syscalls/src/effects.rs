@@ -120,6 +120,16 @@ impl Row {
         }
     }
 
+    /// Whether the result of a call can tell that another process has got to some point.
+    pub fn may_inform(&self, args: &[u64; 6]) -> bool {
+        let is_about_itself = match self.name {
+            "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
+            "close" | "rt_sigaction" | "uname" | "sched_getaffinity" => true,
+            _ => matches!(self.needs, Some(Needs::View | Needs::Snapshot)),
+        };
+        !is_about_itself
+    }
+
     /// Whether a call has no effect at all, so that it may be made twice.
     pub fn only_looks(&self, args: &[u64; 6]) -> bool {
         const LOOKS: [&str; 12] = [

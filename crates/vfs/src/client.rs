@@ -10,6 +10,7 @@ mod lookups;
 mod readahead;
 mod reads;
 mod snapshot;
+mod validity;
 mod writes;
 
 use std::collections::hash_map::Entry;
@@ -54,6 +55,9 @@ pub struct Caller {
     /// A number that changes with each signal, if the process has one thread and no shared memory: then it learns and
     /// tells nothing but by its calls.
     pub epoch: Option<u64>,
+    /// A number that changes with all that the process may learn other than by its calls: by signals, and through shared memory.
+    /// `None`: that cannot be counted.
+    pub signals: Option<u64>,
 }
 
 /// A client's answer to a call.
@@ -217,6 +221,11 @@ impl Client {
             ..*caller
         };
         let shared = &mut self.shared;
+        table.note_signals(caller);
+        if table.is_stale(shared, caller, call) {
+            table.stamp(shared, caller);
+            return Err(Ask::default());
+        }
         match *call {
             Call::Lookup { query, .. } if !self.options.resolves_paths => {
                 Err(table.ask_for_result(query))
@@ -260,6 +269,7 @@ impl Client {
                         .extend(size.and_then(|size| blocks.whole(id, size)));
                 }
                 Update::Data { .. } => {}
+                Update::Valid(id, stamp) => dentries.validate(id, stamp),
                 Update::RevokeCredit => self.revoke_credit(),
             }
         }

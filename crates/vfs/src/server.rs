@@ -1,6 +1,8 @@
 //! Home's side: which host holds which delegation, and what a change recalls.
 
 mod prefetch;
+mod revalidation;
+mod walk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +21,28 @@ const SMALL_LISTING_MAX: usize = 32 << 10;
 /// Number of a host within its job.
 pub type HostId = u64;
 
-/// Home's file system. Whatever it returns is watched first, so [`changes`](Self::changes) reports every later change.
+/// Home's file system. Whatever it returns is watched first, so [`changes`](Self::changes) reports every later change
+/// that is made at home.
 pub trait FileSystem {
     /// Examines a canonical path whose directory is watched, as delegation `id`. The result has no attributes, listing
-    /// or digest. `None`: it cannot be delegated.
-    fn examine(&mut self, id: DelegationId, path: &[u8]) -> Option<Delegation>;
+    /// or digest. `None`: it cannot be delegated, or it `is_guess` and might make home wait for a server that the job does not use.
+    fn examine(
+        &mut self,
+        id: DelegationId,
+        path: &[u8],
+        need: Need,
+        is_guess: bool,
+    ) -> Option<Delegation>;
+    /// Examines a delegation with a term again. Returns whether the path names the same, unchanged but for a directory's entries.
+    fn is_unchanged(&mut self, id: DelegationId) -> bool;
     /// Returns the attributes, unless they keep changing.
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs>;
     /// Whether a directory has not changed lately, so that its entries are worth a delegation.
     fn is_settled(&self, id: DelegationId) -> bool;
     /// Returns the entries of a directory, unless they exceed `bytes_max`.
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing>;
-    /// Identifies the content of a regular file.
-    fn content(&mut self, id: DelegationId) -> Content;
+    /// Identifies the content of a regular file. Also returns whether hosts [may open](Inode::is_open) it now.
+    fn content(&mut self, id: DelegationId) -> (Content, bool);
     /// Whether anybody may read a file: only those are sent without being asked for.
     fn is_public(&self, id: DelegationId) -> bool;
     /// Ends the watch.
@@ -65,6 +76,8 @@ struct Granted {
     absent: Vec<Vec<u8>>,
     /// For a directory: the limit that its listing has exceeded.
     too_large: usize,
+    /// It is a regular file that has to be examined anew to be opened.
+    is_attrs_only: bool,
 }
 
 /// Updates that a host has not been sent.
@@ -87,6 +100,8 @@ pub struct Server<F> {
     batches: HashMap<HostId, Batch>,
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
+    walk: walk::Walk,
+    revalidation: revalidation::Revalidation,
 }
 
 impl Delegation {
@@ -115,15 +130,33 @@ impl<F: FileSystem> Server<F> {
             batches: HashMap::default(),
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
+            walk: walk::Walk::default(),
+            revalidation: revalidation::Revalidation::default(),
         }
     }
 
     /// Grants `host` what resolves an absolute path. Returns the file that the path leads to.
     pub fn grant(&mut self, host: HostId, text: &[u8], need: Need) -> Option<DelegationId> {
+        // A host that holds a directory holds those above it, too.
+        let is_held = |directory: &[u8]| {
+            self.by_path.get(directory).is_some_and(|id| {
+                self.is_held_by(host, *id)
+                    && self
+                        .inode(*id)
+                        .is_some_and(|inode| matches!(inode.kind, Kind::Directory(_)))
+            })
+        };
+        let has_terms = !self.revalidation.is_empty();
+        let (start, rest) = path::split(text)
+            .filter(|(directory, _)| !has_terms && is_held(directory))
+            .unwrap_or((b"", text));
         let mut last = Vec::new();
-        let resolved = path::resolve(b"", text, true, |at| {
+        let resolved = path::resolve(start, rest, true, |at| {
             at.clone_into(&mut last);
-            let id = self.find(at)?;
+            if has_terms && let Some(&id) = self.by_path.get(at) {
+                self.revalidate(id);
+            }
+            let id = self.find(at, need, false)?;
             let component = self.granted.get(&id)?.delegation.component();
             if matches!(component, Component::Symlink(_)) {
                 self.complete(id, Need::Attrs);
@@ -158,23 +191,34 @@ impl<F: FileSystem> Server<F> {
         self.last_id += 1;
         let id = self.last_id;
         let inode = Some(examine(&mut self.files, id)?);
-        self.insert(Delegation {
-            id,
-            path: None,
-            inode,
-            is_recent: false,
-        });
+        self.insert(
+            Need::Open,
+            Delegation {
+                id,
+                path: None,
+                inode,
+                is_recent: false,
+                term: None,
+            },
+        );
         self.send(host, id);
         Some(id)
     }
 
     /// Returns the delegation of a canonical path, which is examined if it has none.
-    fn find(&mut self, at: &[u8]) -> Option<DelegationId> {
-        if let Some(id) = self.by_path.get(at) {
-            return Some(*id);
+    fn find(&mut self, at: &[u8], need: Need, is_guess: bool) -> Option<DelegationId> {
+        match self.by_path.get(at) {
+            Some(&id) if need == Need::Open && self.granted.get(&id)?.is_attrs_only => {
+                self.recall(id)
+            }
+            Some(&id) => return Some(id),
+            None => {}
         }
         self.last_id += 1;
-        let delegation = self.files.examine(self.last_id, at)?;
+        let delegation = self.files.examine(self.last_id, at, need, is_guess)?;
+        if delegation.term.is_some() {
+            self.revalidation.add(self.last_id);
+        }
         if let (None, Some((directory, name))) = (&delegation.inode, path::split(at))
             && let Some(parent) = self
                 .by_path
@@ -184,11 +228,15 @@ impl<F: FileSystem> Server<F> {
             parent.absent.push(name.to_vec());
         }
         self.by_path.insert(at.to_vec(), self.last_id);
-        self.insert(delegation);
+        self.insert(need, delegation);
         Some(self.last_id)
     }
 
-    fn insert(&mut self, delegation: Delegation) {
+    fn insert(&mut self, need: Need, delegation: Delegation) {
+        let is_closed = |inode: &Inode| !inode.is_open && matches!(inode.kind, Kind::File { .. });
+        let is_attrs_only = need == Need::Attrs
+            && delegation.term.is_none()
+            && delegation.inode.as_ref().is_some_and(is_closed);
         let id = delegation.id;
         self.granted.insert(
             id,
@@ -197,6 +245,7 @@ impl<F: FileSystem> Server<F> {
                 holders: Vec::new(),
                 absent: Vec::new(),
                 too_large: 0,
+                is_attrs_only,
             },
         );
     }
@@ -249,8 +298,10 @@ impl<F: FileSystem> Server<F> {
                 size,
                 content: Content::Unexamined,
             }) => {
-                let content = self.files.content(id);
-                self.upgrade(id, |inode| inode.kind = Kind::File { size, content });
+                let (content, is_open) = self.files.content(id);
+                self.upgrade(id, |inode| {
+                    (inode.kind, inode.is_open) = (Kind::File { size, content }, is_open)
+                });
             }
             _ if need == Need::Open => self.list(id, LISTING_MAX),
             _ => {}
@@ -267,14 +318,17 @@ impl<F: FileSystem> Server<F> {
         let Some(granted) = self.granted.get_mut(&id) else {
             return false;
         };
-        if granted.holders.contains(&(host, true)) {
-            return false;
+        let is_due = !granted.holders.contains(&(host, true));
+        if is_due {
+            granted.holders.retain(|(holder, _)| *holder != host);
+            granted.holders.push((host, true));
+            let update = Update::Grant(Box::new(granted.delegation.clone()));
+            self.push(host, update);
         }
-        granted.holders.retain(|(holder, _)| *holder != host);
-        granted.holders.push((host, true));
-        let update = Update::Grant(Box::new(granted.delegation.clone()));
-        self.push(host, update);
-        true
+        if let Some(stamp) = self.revalidation.take_stamp(host, id) {
+            self.push(host, Update::Valid(id, stamp));
+        }
+        is_due
     }
 
     /// Adds an update to the next batch of `host`.
@@ -393,6 +447,7 @@ impl<F: FileSystem> Server<F> {
             return;
         };
         self.files.unwatch(id);
+        self.revalidation.remove(id);
         delegation
             .path
             .as_ref()

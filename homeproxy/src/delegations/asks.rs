@@ -72,7 +72,20 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         fs::metadata(&link)
             .is_ok_and(|meta| meta.file_type().is_fifo() || meta.file_type().is_char_device())
     };
-    (is_local || asked.streams && is_stream()).then_some(())?;
+    let reads_network = || {
+        // The link has the mode of the descriptor.
+        fs::symlink_metadata(&link)
+            .ok()
+            .filter(|meta| meta.permissions().readonly())?;
+        let mount = super::files::attrs_at(&std::ffi::CString::new(link.as_str()).ok()?)?.mount();
+        sys::thread::lock(&job.delegations.state)
+            .server
+            .files
+            .mounts
+            .get(mount)?
+            .term
+    };
+    (is_local || asked.streams && is_stream() || reads_network().is_some()).then_some(())?;
     let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     let flags = fcntl(&theirs, FcntlArg::F_GETFL)
         .ok()
@@ -143,8 +156,8 @@ fn for_reading(
     let (id, ours, is_hashed) = job.delegations.grant(host, |server| {
         let named = path
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
-        let named =
-            named.filter(|id| server.files.is_same(*id, attrs) && server.files.file(*id).is_some());
+        let named = named
+            .filter(|id| server.files.is_same(*id, attrs) && server.files.readable(*id).is_some());
         let id = named.or_else(|| {
             (attrs.kind() == libc::S_IFREG).then_some(())?;
             server.grant_open(host.number, |files, id| {
@@ -158,7 +171,7 @@ fn for_reading(
                 ..
             }
         );
-        Some((id, server.files.file(id)?, is_hashed))
+        Some((id, server.files.readable(id)?, is_hashed))
     })?;
     // A file with a digest is fetched whole or not at all, so that the host can store it.
     let bytes = match attrs.size().saturating_sub(offset) {

@@ -1,6 +1,8 @@
 //! Home's file system, as the [`vfs::Server`] sees it. Everything is watched before it is examined, and its directory
 //! before it.
 
+mod network;
+
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::{self, File};
@@ -19,10 +21,13 @@ use nix::unistd::{AccessFlags, Whence, access, geteuid, lseek};
 use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::{Listing, may_be_hidden};
-use vfs::messages::{Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind};
+use vfs::messages::{
+    Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need,
+};
 use vfs::server::{Change, FileSystem};
 
 use super::Neighbours;
+use super::files::network::NetworkPath;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
 use crate::files::writers;
@@ -33,6 +38,8 @@ const SETTLED: Duration = Duration::from_secs(1);
 const TRUSTED: Duration = Duration::from_secs(60);
 /// Part of the home proxy's limit of open files that delegations may use.
 const FILES_PART: u64 = 2;
+/// Number of open files from which none stays open whose attributes alone are needed.
+const UNASKED_FILES_MAX: usize = 512;
 /// Most delegations for each watch: a path that names nothing needs none.
 const PATHS_PER_WATCH: usize = 3;
 
@@ -86,9 +93,13 @@ pub(crate) struct Files {
     by_watch: HashMap<WatchDescriptor, Vec<DelegationId>>,
     /// A guest may have these open before its deputy has, which has to get the very same file.
     open: HashMap<DelegationId, Arc<File>>,
+    /// Those on network file systems, and the bytes of their copies.
+    network: HashMap<DelegationId, NetworkPath>,
+    copied_bytes: u64,
     /// Number of delegations, and most watches and open files.
     count: usize,
     most: usize,
+    files_max: usize,
 }
 
 /// Returns the attributes of what `path` leads to, without waiting for a server.
@@ -169,8 +180,11 @@ impl Files {
             watched: HashMap::new(),
             by_watch: HashMap::new(),
             open: HashMap::new(),
+            network: HashMap::new(),
+            copied_bytes: 0,
             count: 0,
             most: 0,
+            files_max: 0,
         }
     }
 
@@ -178,13 +192,25 @@ impl Files {
     pub(super) fn begin(&mut self, watches_max: usize) {
         let files_max =
             limits::get(0, limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft / FILES_PART);
-        self.most = watches_max.min(files_max as usize);
+        (self.most, self.files_max) = (watches_max, watches_max.min(files_max as usize));
         self.mounts.have_changed();
     }
 
     /// Returns an open file, also after its recall.
     pub(super) fn file(&self, id: DelegationId) -> Option<Arc<File>> {
-        self.open.get(&id).cloned()
+        self.original(id)
+            .or_else(|| self.network.get(&id)?.substitute())
+    }
+
+    /// The same for reading its content.
+    pub(super) fn readable(&self, id: DelegationId) -> Option<Arc<File>> {
+        let copy = self.network.get(&id).and_then(|known| known.copy.clone());
+        copy.or_else(|| self.original(id))
+    }
+
+    fn original(&self, id: DelegationId) -> Option<Arc<File>> {
+        let kept = self.open.get(&id).cloned();
+        kept.or_else(|| self.network.get(&id)?.open().map(Arc::new))
     }
 
     /// Whether delegation `id` is of the file with these attributes.
@@ -218,7 +244,7 @@ impl Files {
         file: Option<File>,
         check: impl FnOnce(&mut Files, &CStr) -> Option<(Attrs, Kind)>,
     ) -> Option<Inode> {
-        (self.watched.len() < self.most && self.open.len() < self.most + self.most / 4)
+        (self.watched.len() < self.most && self.open.len() < self.files_max + self.files_max / 4)
             .then_some(())?;
         let watch = self.notifier.watch(&path, events | ALWAYS)?;
         self.by_watch.entry(watch).or_default().push(id);
@@ -264,10 +290,14 @@ impl Files {
         before: &Attrs,
         is_kept: bool,
     ) -> Option<Inode> {
-        let is_own = geteuid().is_root() || geteuid().as_raw() == before.uid();
+        let is_own = [0, before.uid()].contains(&geteuid().as_raw());
         let is_trusted =
             before.mode() & 0o022 == 0 && (before.uid() == 0 || age(before) >= TRUSTED);
-        let is_overlay = self.mounts.get(before.mount())?.is_overlay;
+        let is_overlay = self
+            .mounts
+            .get(before.mount())
+            .filter(|mount| mount.term.is_none())?
+            .is_overlay;
         ((is_own || is_trusted) && !self.is_shared(&path)).then_some(())?;
         let (file, watcher) = (mapped_files::open(os(&path)).ok()?, self.watcher()?);
         let watch = match (is_own, is_kept) {
@@ -276,7 +306,10 @@ impl Files {
                 TIMES | Events::IN_CLOSE_WRITE | Events::IN_OPEN,
                 OnOpen::Probe,
             ),
-            (true, false) => (TIMES | Events::IN_OPEN, OnOpen::Recall),
+            (true, false) => (
+                Events::IN_ACCESS | Events::IN_MODIFY | Events::IN_OPEN,
+                OnOpen::Recall,
+            ),
         };
         // The link that an open file was found by ends with the caller's descriptor.
         let path = if path.to_bytes().starts_with(b"/proc/") {
@@ -308,7 +341,7 @@ impl Files {
     ) -> Option<Inode> {
         let mut inode = self.add_regular(id, link_to(theirs)?, attrs, true)?;
         if attrs.size() > DATA_MAX {
-            inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id));
+            inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id).0);
         }
         inode.attrs = self.watched.get(&id).map(|watched| watched.attrs);
         self.count += 1;
@@ -379,7 +412,13 @@ impl Files {
 }
 
 impl FileSystem for Files {
-    fn examine(&mut self, id: DelegationId, canonical: &[u8]) -> Option<Delegation> {
+    fn examine(
+        &mut self,
+        id: DelegationId,
+        canonical: &[u8],
+        need: Need,
+        is_guess: bool,
+    ) -> Option<Delegation> {
         (self.notifier.is_on() && self.count < PATHS_PER_WATCH * self.most).then_some(())?;
         (!canonical.split(|byte| *byte == b'/').any(may_be_hidden)).then_some(())?;
         let path = c_path(canonical)?;
@@ -389,12 +428,27 @@ impl FileSystem for Files {
             .any(|directory| Path::new(os(&path)).starts_with(directory)))
         .then_some(())?;
         let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
-        let (before, is_absent) = match link_attrs(&path) {
+        let (mut before, is_absent) = match link_attrs(&path) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (parent()?, true),
             found => (found.ok()?, false),
         };
         let mount = self.mounts.get(before.mount())?;
-        let (is_recent, is_busy) = (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
+        let (mut is_recent, is_busy) =
+            (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
+        let mut on_network = None;
+        if mount.term.is_some() {
+            let parent = parent().filter(|parent| !is_guess || parent.mount() == before.mount())?;
+            if !is_absent {
+                before = network::fresh_attrs(&path).ok()?;
+            }
+            // A rename may leave a time only in the directory.
+            is_recent = age(&before).min(age(&parent)) < network::SETTLED;
+            on_network = Some(NetworkPath::new(
+                path.clone(),
+                (!is_absent).then_some(before),
+                mount.is_fuse,
+            ));
+        }
         let own = Events::IN_DONT_FOLLOW;
         let inode = match before.kind() {
             _ if is_absent => None,
@@ -405,7 +459,11 @@ impl FileSystem for Files {
                 let check = |_: &mut Files, path: &CStr| {
                     Some((link_attrs(path).ok()?, Kind::Directory(None)))
                 };
-                Some(self.add((id, path), (own | ENTRIES, OnOpen::Ignore), file, check)?)
+                let mut inode =
+                    self.add((id, path), (own | ENTRIES, OnOpen::Ignore), file, check)?;
+                inode.is_open =
+                    inode.is_open || on_network.as_ref().and_then(NetworkPath::open).is_some();
+                Some(inode)
             }
             libc::S_IFLNK if mount.follows_links => {
                 // fs.protected_symlinks.
@@ -415,9 +473,17 @@ impl FileSystem for Files {
                 let check = |_: &mut Files, _: &CStr| Some((before, Kind::Symlink(target)));
                 Some(self.add((id, path), (own | TIMES, OnOpen::Ignore), None, check)?)
             }
+            libc::S_IFREG if on_network.is_some() => {
+                (age(&before) >= network::SETTLED && !self.is_shared(&path)).then_some(())?;
+                let check =
+                    |_: &mut Files, _: &CStr| Some((before, regular(before, Content::Unexamined)));
+                let events = own | Events::IN_MODIFY | Events::IN_CLOSE_WRITE;
+                Some(self.add((id, path), (events, OnOpen::Ignore), None, check)?)
+            }
             libc::S_IFREG if !is_recent => {
                 // Others get the space of a deleted file one RTT late, so only programs and libraries may be large.
                 let is_kept = is_busy
+                    && (need == Need::Open || self.open.len() < UNASKED_FILES_MAX)
                     && (before.size() <= DATA_MAX
                         || before.mode() & libc::S_IXUSR != 0 && before.size() <= KEPT_MAX
                         || memchr::memmem::find(canonical, b".so").is_some());
@@ -426,12 +492,18 @@ impl FileSystem for Files {
             _ => return None,
         };
         self.count += 1;
+        self.network.extend(on_network.map(|known| (id, known)));
         Some(Delegation {
+            term: mount.term,
             id,
             path: Some(canonical.to_vec()),
             inode,
             is_recent,
         })
+    }
+
+    fn is_unchanged(&mut self, id: DelegationId) -> bool {
+        self.network.get(&id).is_some_and(NetworkPath::is_unchanged)
     }
 
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs> {
@@ -455,7 +527,12 @@ impl FileSystem for Files {
     }
 
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing> {
-        let mut directory = &**self.open.get(&id)?;
+        // A network file system revalidates a listing at the open.
+        let opened = match self.network.get(&id) {
+            Some(known) => known.open()?.into(),
+            None => self.original(id)?,
+        };
+        let mut directory = &*opened;
         attrs_of(directory).filter(|attrs| attrs.size() <= 2 * bytes_max as u64)?;
         directory.rewind().ok()?;
         let (mut records, mut room) = (Vec::new(), vec![0; 32 << 10]);
@@ -468,9 +545,20 @@ impl FileSystem for Files {
         None
     }
 
-    fn content(&mut self, id: DelegationId) -> Content {
+    fn content(&mut self, id: DelegationId) -> (Content, bool) {
+        let file = match self.network.get_mut(&id) {
+            Some(known) => known
+                .read()
+                .map(Arc::new)
+                .inspect(|_| self.copied_bytes += known.copied_bytes()),
+            None => self.original(id),
+        };
+        let has_copy = self
+            .network
+            .get(&id)
+            .is_some_and(|known| known.copy.is_some());
         let mut hash = || {
-            let (attrs, file) = (self.watched.get(&id)?.attrs, self.open.get(&id)?);
+            let (attrs, file) = (self.watched.get(&id)?.attrs, file.as_ref()?);
             let mount = self.mounts.get(attrs.mount())?;
             let (hash, mapped) = self.digests.of_unwritten(file, DATA_MAX)?;
             Some(Digest {
@@ -481,11 +569,14 @@ impl FileSystem for Files {
                 is_dense: lseek(file, 0, Whence::SeekHole) == Ok(attrs.size() as i64),
             })
         };
-        hash().map_or(Content::Unhashed, Content::Hashed)
+        (
+            hash().map_or(Content::Unhashed, Content::Hashed),
+            has_copy || self.open.contains_key(&id),
+        )
     }
 
     fn is_public(&self, id: DelegationId) -> bool {
-        self.open.contains_key(&id)
+        (self.open.contains_key(&id) || self.network.contains_key(&id))
             && self
                 .watched
                 .get(&id)
@@ -501,10 +592,19 @@ impl FileSystem for Files {
 
     fn close(&mut self, id: DelegationId) {
         self.open.remove(&id);
+        self.copied_bytes -= self
+            .network
+            .remove(&id)
+            .map_or(0, |known| known.copied_bytes());
     }
 
     fn load(&self) -> f64 {
-        self.watched.len().max(self.count / PATHS_PER_WATCH) as f64 / self.most.max(1) as f64
+        let watches =
+            self.watched.len().max(self.count / PATHS_PER_WATCH) as f64 / self.most.max(1) as f64;
+        let files = self.open.len().min(self.watched.len()) as f64 / self.files_max.max(1) as f64;
+        watches
+            .max(files)
+            .max(self.copied_bytes as f64 / network::COPIES_BYTES_MAX as f64)
     }
 
     fn changes(&mut self) -> Vec<Change> {

@@ -28,6 +28,8 @@ const BYTES_MAX: usize = 16 << 20;
 const PATHS_MIN: usize = 8;
 /// Paths that are granted under one lock, and in one frame of a file.
 const AT_ONCE: usize = 128;
+/// Time between two such parts. The lock is not fair: without it replies would wait for the whole history.
+const PAUSE: std::time::Duration = std::time::Duration::from_micros(50);
 
 pub(crate) struct History {
     store: Option<Store>,
@@ -215,6 +217,11 @@ fn replay(delegations: &Arc<Delegations>, host: &Arc<Host>, cwd: Vec<u8>, parts:
     };
     if parts.next().is_some_and(&grant) && parts.len() > 0 {
         // Without a thread the program asks for each path.
-        let _ = sys::thread::spawn("history", SMALL_STACK_BYTES, move || parts.all(grant));
+        let _ = sys::thread::spawn("history", SMALL_STACK_BYTES, move || {
+            parts.all(|part| {
+                std::thread::sleep(PAUSE);
+                grant(part)
+            })
+        });
     }
 }

@@ -79,13 +79,13 @@ fn apply(
     rtt: impl Fn() -> Duration,
 ) -> Result<(), &'static str> {
     let (delegations, deputy) = (&job.delegations, |pid| job.deputies.deputy_at(host, pid));
-    let file = |id| {
+    let open = |id, how: fn(&super::Files, DelegationId) -> Option<Arc<File>>| {
         let server = &lock(&delegations.state).server;
         server
-            .files
-            .file(id)
-            .filter(|_| server.is_known_to(host.number, id))
+            .is_known_to(host.number, id)
+            .then(|| how(&server.files, id))?
     };
+    let file = |id| open(id, super::Files::file);
     match op {
         Op::Want(want) if want.path.len() > 2 * PATH_MAX => return Err("a path that is too long"),
         Op::Want(_) if !host.may_resolve.load(SeqCst) => {
@@ -100,8 +100,13 @@ fn apply(
             bytes,
         } => {
             deputy(pid).inspect(|deputy| deputy.traffic.add_bytes(bytes, 0));
-            file(id).inspect(|file| read(job, host, (id, file), offset, bytes));
+            match open(id, super::Files::readable) {
+                Some(file) => read(job, host, (id, &file), offset, bytes),
+                // It has lost its name on a network file system.
+                None => delegations.with(|state| state.server.recall(id)),
+            }
         }
+        Op::Stamp(stamp) => lock(&delegations.state).server.stamp(host.number, stamp),
         Op::Forget(id) => delegations.with(|state| state.server.forget(host.number, id)),
         Op::Write {
             pid,

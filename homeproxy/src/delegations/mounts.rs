@@ -21,52 +21,61 @@ pub(super) struct Mount {
     pub(super) follows_links: bool,
     /// A lease misses [some writers](writers::has_hidden_writer) there.
     pub(super) is_overlay: bool,
+    /// For a network file system: the term of its delegations.
+    pub(super) term: Option<Duration>,
+    /// Its times do not show every write.
+    pub(super) is_fuse: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Mounts {
-    local: Option<HashMap<u64, Mount>>,
+    /// Those that have been looked up; `None` for one whose files are not delegated.
+    known: HashMap<u64, Option<Mount>>,
     /// Mounts that are busy anyway, so that files may stay open there after guests have closed them.
     busy: HashSet<u64>,
     /// When the inodes were listed that somebody may write through a mapping, and those.
     written: Option<(Instant, HashSet<u64>)>,
 }
 
-fn parse(line: &str) -> Option<(u64, Mount)> {
+fn parse(line: &str) -> Option<Mount> {
     let (own, system) = line.split_once(" - ")?;
-    let kind = system
-        .split(' ')
-        .next()
-        .filter(|kind| LOCAL.contains(kind))?;
-    let mut fields = own.split(' ');
-    let (id, options) = (fields.next()?.parse().ok()?, fields.nth(4)?);
+    let [kind, source, of_system] = *Vec::from_iter(system.split(' ')).first_chunk()?;
+    let [_, _, _, _, point, options] = *Vec::from_iter(own.split(' ')).first_chunk()?;
     let lacks = |option| options.split(',').all(|given| given != option);
-    Some((
-        id,
-        Mount {
-            may_execute: lacks("noexec"),
-            follows_links: lacks("nosymfollow"),
-            is_overlay: kind == "overlay",
+    Some(Mount {
+        may_execute: lacks("noexec"),
+        follows_links: lacks("nosymfollow"),
+        is_overlay: kind == "overlay",
+        is_fuse: kind.starts_with("fuse"),
+        term: match LOCAL.contains(&kind) {
+            true => None,
+            false => Some(super::network_mounts::term(kind, source, point, of_system)?),
         },
-    ))
+    })
 }
 
 impl Mounts {
-    /// Returns a mount, if it is local.
+    /// Returns a mount whose files can be delegated.
     pub(super) fn get(&mut self, id: u64) -> Option<Mount> {
-        if self.local.is_none() {
-            let text = sys::proc_text::read("/proc/self/mountinfo").ok()?;
-            self.local = Some(text.lines().filter_map(parse).collect());
+        if self.known.is_empty() {
             let home = std::env::var_os("HOME").and_then(|home| CString::new(home.into_vec()).ok());
             let usual = [c"/", c"/usr", c"/tmp"].into_iter().chain(home.as_deref());
             self.busy
                 .extend(usual.filter_map(attrs_at).map(|attrs| attrs.mount()));
         }
-        self.local.as_ref()?.get(&id).copied()
+        *self.known.entry(id).or_insert_with(|| {
+            let (text, start) = (
+                sys::proc_text::read("/proc/self/mountinfo").ok()?,
+                format!("{id} "),
+            );
+            text.lines()
+                .find(|line| line.starts_with(&start))
+                .and_then(parse)
+        })
     }
 
     pub(super) fn have_changed(&mut self) {
-        self.local = None;
+        self.known.clear();
     }
 
     /// Records that the job keeps a mount busy.
@@ -94,16 +103,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_local_mounts_are_known() {
-        let found = |line| parse(line).map(|(id, mount)| (id, mount.may_execute, mount.is_overlay));
+    fn only_mounts_that_can_be_cached_are_known() {
+        let found = |line| {
+            parse(line).map(|mount| (mount.term.is_some(), mount.may_execute, mount.is_overlay))
+        };
         assert_eq!(
             found("36 35 8:1 / /a\\040b rw,noexec shared:1 - ext4 /dev/sda1 rw"),
-            Some((36, false, false))
+            Some((false, false, false))
         );
         assert_eq!(
             found("7 1 0:5 / / rw - overlay none rw,noexec"),
-            Some((7, true, true))
+            Some((false, true, true))
         );
-        assert_eq!(found("8 1 0:6 / /ext4 rw - nfs4 ext4:/ rw"), None);
+        assert_eq!(
+            found("8 1 0:6 / /ext4 rw - nfs4 ext4:/ rw"),
+            Some((true, true, false))
+        );
+        assert_eq!(found("8 1 0:6 / /ext4 rw - 9p ext4 rw"), None);
     }
 }

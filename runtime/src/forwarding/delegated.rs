@@ -28,11 +28,16 @@ pub(crate) struct Miss {
     pub(crate) ask: Ask,
     /// Bytes that it has transferred here.
     pub(super) done: u64,
+    /// What it is, if it is about files.
+    pub(super) call: Option<Call>,
 }
 
 impl From<Ask> for Miss {
     fn from(ask: Ask) -> Miss {
-        Miss { ask, done: 0 }
+        Miss {
+            ask,
+            ..Miss::default()
+        }
     }
 }
 
@@ -46,6 +51,11 @@ impl Supervisor {
             // Through paged memory it could tell another host of a write that is still in the log.
             may_write: process.apart().is_none(),
             epoch: None,
+            signals: match self.shares_memory(thread) {
+                false => Some(process.arrivals.load(SeqCst)),
+                // Inverted, so that it differs from the number before it has shared memory.
+                true => process.apart().is_none().then(|| !crate::news::count()),
+            },
         }
     }
 
@@ -120,7 +130,9 @@ impl Worker {
             Call::Write { .. }
             | Call::Probe(_)
             | Call::Descriptor(_, Command::IsTerminal | Command::Close) => {
-                caller.epoch = self.supervisor.epoch(thread)
+                caller.epoch = caller
+                    .signals
+                    .filter(|_| thread.process.is_alone() && !self.supervisor.shares_memory(thread))
             }
             Call::Lookup { path, .. } if names_descriptors(path) => self.supervisor.catch_up_all(),
             _ => {}
@@ -130,7 +142,10 @@ impl Worker {
             Call::Read { bytes, .. } | Call::Write { bytes, .. } if bytes > DATA_MAX => {
                 self.answer_in_pieces(thread, &caller, &call, at)
             }
-            _ => Ok(self.answer(thread, &caller, &call, at)?),
+            _ => self.answer(thread, &caller, &call, at).map_err(|ask| Miss {
+                call: Some(call),
+                ..ask.into()
+            }),
         }
     }
 
@@ -345,22 +360,13 @@ impl Worker {
     }
 }
 
-impl Supervisor {
-    /// Returns the number of signals that the process has got, if only its calls show how far `thread` is.
-    fn epoch(&self, thread: &Thread) -> Option<u64> {
-        let process = &thread.process;
-        (process.is_alone() && !self.shares_memory(thread)).then(|| process.arrivals.load(SeqCst))
-    }
-}
-
 /// Copies `pieces` to address `at`. Returns how many bytes, and whether those were all.
 fn copy(pieces: &[Piece], memory: &dyn GuestMemory, at: u64) -> (u64, bool) {
     let mut copied = 0;
     let is_whole = pieces.iter().all(|piece| {
+        let is_written = memory.write(at + copied, piece).is_ok();
         copied += piece.len() as u64;
-        memory
-            .write(at + copied - piece.len() as u64, piece)
-            .is_ok()
+        is_written
     });
     (copied, is_whole)
 }

@@ -217,16 +217,31 @@ fn execute(
     if i64::from(row.nr) != libc::SYS_mmap {
         worker.supervisor.report_unmapped(thread);
     }
+    let (mut may_inform, mut missed) = (true, None);
     let verdict = worker.through_pipe(thread, row, args).unwrap_or_else(|| {
-        let Miss { ask, done } = match worker.answer_here(thread, row, args) {
-            Ok(result) => return Verdict::Answer(result),
+        let Miss { ask, done, call } = match worker.answer_here(thread, row, args) {
+            Ok(result) => {
+                may_inform = false;
+                return Verdict::Answer(result);
+            }
             Err(miss) => miss,
         };
+        missed = call;
         worker.at_home(thread, (row, args), ask, |worker| match done {
             0 => route(worker, thread, listener, row, notified),
             _ => worker.more_pieces(thread, row, args, done),
         })
     });
+    if may_inform && matches!(verdict, Verdict::Answer(_)) && row.may_inform(args) {
+        let caller = worker.supervisor.caller(thread);
+        if worker
+            .supervisor
+            .delegations
+            .with(|client| client.inform(&caller, missed.as_ref()))
+        {
+            crate::news::add();
+        }
+    }
     lock(&thread.state).making = None;
     verdict
 }

@@ -279,7 +279,9 @@ impl Tracer {
         }
         process.has_threads = (links.len() > 1).into();
         let delegations = &self.supervisor.delegations;
+        crate::news::add();
         let caller = Caller {
+            signals: None,
             table: 0,
             now: delegations.now(),
             rtt: round_trip::time(),

@@ -111,6 +111,7 @@ fn updates(bytes: &[u8]) {
     });
     client.apply(1, batch::decode::<Update>(rest).unwrap_or_default());
     let mut caller = Caller {
+        signals: Some(0),
         table: 0,
         now: Duration::ZERO,
         rtt: Duration::ZERO,

@@ -105,7 +105,9 @@ impl FdTable {
                 self.close(shared, fd);
                 0
             }
-            Command::Dup { lowest, cloexec } if is_replaceable && may_reopen && inode.is_some() => {
+            Command::Dup { lowest, cloexec }
+                if is_replaceable && may_reopen && inode.is_some_and(|inode| inode.is_open) =>
+            {
                 let new = self.allocate(lowest)?;
                 self.slots.insert(
                     new,

@@ -63,6 +63,9 @@ pub(super) struct FdTable {
     pub(super) program: Option<u32>,
     /// The last [`Granted::seen`](crate::messages::Granted::seen).
     pub(super) seen: u64,
+    /// When the process was last [informed](super::validity), and its count of signals then.
+    pub(super) informed_at: std::time::Duration,
+    pub(super) signals: Option<u64>,
     pub(super) view: Option<View>,
     /// All open descriptors, if they are known.
     pub(super) open: Option<BTreeSet<i32>>,

@@ -58,7 +58,7 @@ impl FdTable {
     }
 
     /// Returns the canonical path of the directory `base`.
-    fn start(&mut self, shared: &Shared, base: i32) -> Result<Vec<u8>, Ask> {
+    pub(super) fn start(&mut self, shared: &Shared, base: i32) -> Result<Vec<u8>, Ask> {
         let path = |id| {
             let held = shared.dentries.get(id)?;
             matches!(held.inode.as_ref()?.kind, Kind::Directory(_)).then(|| held.path.clone())?
@@ -129,11 +129,12 @@ impl FdTable {
         if let Some(program) = self.program {
             shared.log.note_used(program, &start, text, need);
         }
-        let mut since = 0;
+        let (mut since, mut is_stale) = (0, false);
         let resolved = path::resolve(&start, text, follows, |at| {
-            let (component, batch) = shared.dentries.component(at)?;
+            let (component, batch, id) = shared.dentries.component(at)?;
             since = since.max(batch);
-            Some(component)
+            is_stale = !self.may_use(shared, caller, id);
+            (!is_stale).then_some(component)
         });
         let updates = Ask {
             updates: true,
@@ -158,9 +159,14 @@ impl FdTable {
                 }
             }
         };
-        if !shared.dentries.may_ask(missing, need, caller.now) {
+        let may_ask = match is_stale {
+            true => caller.signals.is_some(),
+            false => shared.dentries.may_ask(missing, need, caller.now),
+        };
+        if !may_ask {
             return Err(Ask::default());
         }
+        self.stamp(shared, caller);
         shared.log.push(Op::Want(want(&start, text, need)));
         Err(updates)
     }

@@ -28,7 +28,7 @@ const VISITS_PER_FILE: usize = 16;
 const LEARNED_MAX: usize = 256;
 /// [Loads](FileSystem::load) at which prefetching ends, at which a history is cut short, and at which a miss recalls
 /// everything. The rest is for files that guests have open.
-const FULL_FOR_GUESSES: f64 = 0.7;
+pub(super) const FULL_FOR_GUESSES: f64 = 0.7;
 const FULL_FOR_HISTORY: f64 = 0.9;
 const FULL: f64 = 0.95;
 
@@ -36,7 +36,7 @@ const FULL: f64 = 0.95;
 pub(super) struct Prefetcher {
     misses: usize,
     /// Grants by guess since all was recalled for lack of room.
-    guesses: usize,
+    pub(super) guesses: usize,
     /// Endings of the directories that guests have opened.
     listed: HashSet<Vec<u8>>,
     /// Endings of the files that guests have opened. Only the content of such files is prefetched.
@@ -89,13 +89,28 @@ impl<F: FileSystem> Server<F> {
             self.recall_all();
             self.prefetcher.guesses = 0;
         }
+        let granted_before = self.last_id;
+        self.revalidation.last = None;
         let id = self.grant(host, &want.path, want.need);
+        if let Some(last) = self
+            .revalidation
+            .last
+            .filter(|_| self.last_id == granted_before)
+        {
+            return self.revalidate_after(host, last, rtt);
+        }
         let found = id.and_then(|id| self.granted.get(&id)?.delegation.path.clone());
         let kind = id.and_then(|id| self.inode(id)).map(|inode| &inode.kind);
         let (is_opened, is_directory) = (
             want.need == Need::Open && kind.is_some(),
             matches!(kind, Some(Kind::Directory(_))),
         );
+        if found
+            .as_ref()
+            .is_some_and(|at| self.follow_walk(host, at, is_opened && !is_directory))
+        {
+            return;
+        }
         let (at, prefetcher) = (found.as_ref().unwrap_or(&want.path), &mut self.prefetcher);
         let parent = path::split(at).map_or(&[][..], |(parent, _)| parent);
         let learn = |learned: &mut HashSet<Vec<u8>>, new: &[u8]| {
@@ -202,7 +217,10 @@ impl<F: FileSystem> Server<F> {
         bytes: &mut u64,
         queue: &mut VecDeque<Vec<u8>>,
     ) -> bool {
-        let Some(id) = self.find(at).filter(|_| at.len() < path::PATH_MAX) else {
+        let Some(id) = self
+            .find(at, Need::Open, true)
+            .filter(|_| at.len() < path::PATH_MAX)
+        else {
             return true;
         };
         let mut need = Need::Attrs;

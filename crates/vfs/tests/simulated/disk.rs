@@ -60,12 +60,20 @@ impl Tree {
     }
 }
 
+/// A file with its content, or an errno.
+type Named = Result<(Number, Option<Vec<u8>>), i32>;
+
 pub(crate) struct Disk {
     /// The last one is the present.
     pub(crate) states: Vec<Tree>,
     watched: BTreeMap<DelegationId, Number>,
     pub(crate) open: HashMap<DelegationId, Number>,
     changes: Vec<Change>,
+    /// On a network file system: the term, and what each delegated path named.
+    pub(crate) term: Option<std::time::Duration>,
+    examined: HashMap<DelegationId, (String, Named)>,
+    /// Changes are made by another machine, and not reported.
+    pub(crate) is_silent: bool,
 }
 
 impl Disk {
@@ -76,11 +84,19 @@ impl Disk {
             watched: BTreeMap::new(),
             open: HashMap::new(),
             changes: Vec::new(),
+            term: None,
+            examined: HashMap::new(),
+            is_silent: false,
         }
     }
 
     pub(crate) fn now(&self) -> &Tree {
         self.states.last().unwrap()
+    }
+
+    fn named(&self, path: &str) -> Named {
+        let number = self.now().find(path, false)?;
+        Ok((number, self.now().content(number).map(Vec::from)))
     }
 
     fn change(
@@ -95,7 +111,7 @@ impl Disk {
         let watchers = self
             .watched
             .iter()
-            .filter(|(_, watched)| **watched == number);
+            .filter(|(_, watched)| **watched == number && !self.is_silent);
         self.changes.extend(watchers.map(|(id, _)| report(*id)));
     }
 
@@ -149,7 +165,20 @@ impl Disk {
 }
 
 impl FileSystem for Disk {
-    fn examine(&mut self, id: DelegationId, path: &[u8]) -> Option<Delegation> {
+    fn is_unchanged(&mut self, id: DelegationId) -> bool {
+        let (path, named) = &self.examined[&id];
+        self.named(path) == *named
+    }
+
+    fn examine(
+        &mut self,
+        id: DelegationId,
+        path: &[u8],
+        _: vfs::messages::Need,
+        _: bool,
+    ) -> Option<Delegation> {
+        let text = str::from_utf8(path).unwrap();
+        self.examined.insert(id, (text.into(), self.named(text)));
         let inode = match self.now().find(str::from_utf8(path).unwrap(), false) {
             Ok(number) => Some(self.add(id, number)),
             Err(libc::ENOENT) => None,
@@ -160,6 +189,7 @@ impl FileSystem for Disk {
             path: Some(path.into()),
             inode,
             is_recent: false,
+            term: self.term,
         })
     }
 
@@ -184,8 +214,8 @@ impl FileSystem for Disk {
         Some(listing)
     }
 
-    fn content(&mut self, _: DelegationId) -> Content {
-        Content::Unhashed
+    fn content(&mut self, _: DelegationId) -> (Content, bool) {
+        (Content::Unhashed, true)
     }
 
     fn is_public(&self, _: DelegationId) -> bool {

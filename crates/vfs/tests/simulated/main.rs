@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod disk;
+mod network;
 mod world;
 
 use world::{Fault, World};
@@ -39,4 +40,16 @@ fn a_message_that_overtakes_is_found() {
             "{fault:?}"
         );
     }
+}
+
+#[test]
+fn changes_by_other_machines_show_within_the_term_or_when_told() {
+    let run =
+        |seed| network::run(seed, 3000, true).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let hits: usize = (0..100).map(run).sum();
+    assert!(hits > 10_000, "only {hits} calls were answered on hosts");
+    assert!(
+        (0..100).any(|seed| network::run(seed, 3000, false).is_err()),
+        "the checker finds nothing"
+    );
 }

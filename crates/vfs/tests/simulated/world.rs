@@ -14,7 +14,7 @@ use vfs::{Client, Server};
 
 use super::disk::{Disk, Node, Number, Tree};
 
-const PATHS: [&str; 9] = [
+pub(crate) const PATHS: [&str; 9] = [
     "/a", "/a/d", "/a/d/x", "/a/d/y", "/a/d/z", "/a/x", "/l", "/l/x", "/l/y",
 ];
 /// The descriptor of a file that the process only writes, and that nobody else changes.
@@ -130,20 +130,20 @@ enum Thread {
     },
 }
 
-struct Host {
-    client: Client,
-    caller: Caller,
+pub(crate) struct Host {
+    pub(crate) client: Client,
+    pub(crate) caller: Caller,
     thread: Thread,
     /// A reply to another thread, which says only that the disk has had this state; and the batch that it follows.
     news: Option<(usize, u64)>,
     /// The newest state that the process could have learned of.
-    known: usize,
+    pub(crate) known: usize,
     /// The tables that the process could have, by what it has been told. An open does not show which file it has got.
     tables: Vec<Table>,
     deputy: Table,
-    log: VecDeque<Op>,
+    pub(crate) log: VecDeque<Op>,
     applied: u64,
-    batches: VecDeque<(Vec<Update>, usize)>,
+    pub(crate) batches: VecDeque<(Vec<Update>, usize)>,
     /// Numbers of the last batch that was sent, that recalls, and that was applied.
     sent: u64,
     recalled: u64,
@@ -161,13 +161,14 @@ pub(crate) struct World {
 
 type Checked = Result<(), String>;
 
-fn host() -> Host {
+pub(crate) fn host() -> Host {
     let mut client = Client::new(Options {
         is_on: true,
         resolves_paths: true,
         writes_back: true,
     });
     let mut caller = Caller {
+        signals: Some(0),
         table: 0,
         now: Duration::ZERO,
         rtt: RTT,

@@ -1,0 +1,15 @@
+//! Counts what the guests of this host learn from elsewhere. One that shares memory may learn any of it without a call, and must
+//! then not use what is cached of a network file system.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+static COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// Counts a result, a signal, a new guest, or home's writes into shared memory.
+pub(crate) fn add() {
+    COUNT.fetch_add(1, SeqCst);
+}
+
+pub(crate) fn count() -> u64 {
+    COUNT.load(SeqCst)
+}

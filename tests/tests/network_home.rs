@@ -1,0 +1,71 @@
+//! A home whose files are on a network file system: sshfs over a pipe. Writing into its server's directory stands for another
+//! machine.
+
+use homenode_tests::cluster::Cluster;
+
+const MOUNT: &str = r#"set -e
+mkdir -p server/sub mounted
+for n in $(seq 20); do echo old > server/sub/$n; done
+find server | xargs touch -d 2020-01-01
+printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server\n' > sftp; chmod +x sftp
+sshfs -o ssh_command=$PWD/sftp,$1 here:$PWD/server mounted
+trap 'umount -l mounted' EXIT
+mosexec --on n2 --lock --report python3 -c "$2" 2> report || { cat report >&2; exit 1; }
+sed -n 's/.*round trips: //p' report
+"#;
+const WARM: &str = "
+import os, shutil, time
+def read(name): return open(f'mounted/sub/{name}').read()
+for _ in range(50):
+    assert {read(name) for name in os.listdir('mounted/sub')} == {'old\\n'} and not os.path.exists('mounted/sub/made')
+";
+
+/// Runs Python on a host, which opens the files 1,000 times and `then` does more. Returns its round trips.
+fn round_trips(options: &str, then: &str) -> Option<u32> {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("NOT RUN: mounts need root");
+        return None;
+    }
+    let (cluster, program) = (Cluster::of(2, ""), format!("{WARM}{then}"));
+    let script = format!("cd {}; {MOUNT}", cluster.directory().display());
+    let [script, program] = [script, program].map(|text| text.replace('\'', "'\\''"));
+    let said = cluster.node(1).script(&format!(
+        "unshare --mount bash -c '{script}' bash {options} '{program}'"
+    ));
+    Some(said.ok().trim().parse().expect("a count"))
+}
+
+#[test]
+fn files_are_cached_unless_the_mount_forbids_it() {
+    let Some(cached) = round_trips("rw", "") else {
+        return;
+    };
+    assert!(cached < 1000, "{cached}");
+    assert!(round_trips("attr_timeout=0", "") > Some(4000));
+}
+
+#[test]
+fn an_open_sees_what_another_machine_has_closed() {
+    // The first change leaves length and times as they were.
+    let changes = "
+os.system('cd server/sub; echo new > 1; touch -d 2020-01-01 1; echo made > made; rm 2')
+assert (read(1), read('made')) == ('new\\n', 'made\\n')
+try: assert not read(2)
+except FileNotFoundError: pass
+os.system('(sleep 0.3; echo new > server/sub/3) &')
+while read(3) != 'new\\n': time.sleep(0.01)";
+    round_trips("rw", changes);
+}
+
+#[test]
+fn changes_at_home_show_at_once_and_leave_no_hidden_file() {
+    let changes = "
+with open('mounted/sub/1', 'w') as file: file.write('own')
+assert read(1) == 'own'
+with open('mounted/sub/2') as kept:
+    os.rename('mounted/sub/2', 'mounted/renamed')
+    assert kept.read() == 'old\\n'
+shutil.rmtree('mounted/sub')
+assert os.listdir('mounted') == ['renamed']";
+    round_trips("rw", changes);
+}
