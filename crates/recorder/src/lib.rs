@@ -43,6 +43,15 @@ struct Recorder {
 
 /// Starts to record for this process, which is that of `node`. Until then events are dropped.
 pub fn start(node: &str) {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        panic
+            .location()
+            .inspect(|at| record_event(format_args!("panic at {at}")));
+        usual(panic);
+        // As in a release build. The end of one thread would leave its guest waiting for ever.
+        std::process::abort();
+    }));
     let name = format!("{node}:{}", std::process::id());
     let file = env::var_os(DIRECTORY).and_then(|directory| {
         create(directory.as_ref(), &name)
