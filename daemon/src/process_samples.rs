@@ -160,10 +160,11 @@ impl Looks {
                 memory: process.memory.unwrap_or(expected.memory),
                 traffic: match process.tied {
                     true => TIED,
-                    false => record
-                        .rate
-                        .filter(|_| !is_usual)
-                        .unwrap_or(expected.traffic),
+                    false => match record.rate {
+                        // One script's past says nothing against another that makes fewer calls.
+                        Some(rate) if is_usual => rate.zip(expected.traffic, f64::min),
+                        rate => rate.unwrap_or(expected.traffic),
+                    },
                 },
                 ..expected
             },
@@ -420,6 +421,14 @@ pub(crate) mod tests {
         let then = look(&mut looks, &process(0.0), &far, 48, 101);
         assert!(then.need.cpu > 0.0 && then.used > 0.0);
         assert_eq!(then.need.traffic.round_trips, 2400.0);
+    }
+
+    #[test]
+    fn a_guest_that_makes_fewer_calls_than_its_program_did_is_judged_by_those() {
+        let (mut looks, far) = (Looks::default(), load(FAR, 1.0));
+        let _ = look(&mut looks, &process(0.0), &far, 0, 100);
+        let then = look(&mut looks, &process(0.5), &far, 1, 101);
+        assert_eq!(then.need.traffic.round_trips, 1.0);
     }
 
     #[test]
