@@ -238,6 +238,7 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
         | Request::Guests
         | Request::Start { .. }
         | Request::Place { .. }
+        | Request::Cores { .. }
         | Request::Why { .. }
         | Request::Recovered { .. }
         | Request::Ran { .. } => Ok(()),
@@ -306,6 +307,10 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 allowed,
                 &context,
             ))
+        }
+        Request::Cores { nodes, confined } => {
+            let allowed = node_permissions::nodes(daemon, user, confined, nodes.as_deref());
+            Ok(Reply::Cores(placement::cores(daemon, allowed.as_deref())))
         }
         Request::Why { pid } => Ok(Reply::Why(
             balancer::explain(daemon, pid).filter(|_| balancer::owner(pid).is_some_and(may_see)),

@@ -68,6 +68,9 @@ pub struct Config {
     pub confine: Vec<String>,
     /// What confined jobs get. mosexec reads that itself.
     pub allow: Allow,
+    /// Hosts for `mosexec --jobs` and `--best` where there is no cluster. mosexec reads them itself.
+    #[serde(deserialize_with = "node::ssh_hosts::deserialize")]
+    pub ssh: Vec<String>,
     /// Limits for guests of other nodes.
     pub guests: Guests,
     /// Decisions about where programs run.
@@ -129,6 +132,7 @@ impl Default for Config {
             processor: None,
             survive: false,
             confine: Vec::new(),
+            ssh: Vec::new(),
             allow: Allow::default(),
             guests: Guests::default(),
             balance: Balance::default(),

@@ -98,6 +98,13 @@ impl CoreDemand {
         });
     }
 
+    /// Whether any of the processes has wanted a core of `node` lately.
+    pub(crate) fn was_on(&self, node: NodeId) -> bool {
+        self.history
+            .get(&node)
+            .is_some_and(|history| history.told.exported() > 0.5)
+    }
+
     /// Processes of others that wanted a core of a node, by its report of time `taken`.
     pub(crate) fn of_others(&self, load: &Load, taken: Duration) -> f32 {
         let past = self.history.get(&load.node).map(|history| &history.past);

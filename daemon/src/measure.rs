@@ -142,11 +142,19 @@ fn state_and_cpu(stat: &str) -> Option<(char, u16)> {
     Some((state, cpu))
 }
 
-/// Whether the leading thread of process `pid` runs or could, and its parent; `None`: it has ended.
+/// Whether a thread of process `pid` runs or could, and its parent; `None`: it has ended.
 pub(crate) fn runs_and_parent(pid: i32) -> Option<(bool, i32)> {
     let stat = sys::proc_text::read(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()? == "R", fields.next()?.parse().ok()?))
+    let (state, parent, threads) = (
+        fields.next()?,
+        fields.next()?.parse().ok()?,
+        fields.nth(15)?,
+    );
+    Some((
+        state == "R" || threads != "1" && !running_threads(&pid.to_string()).is_empty(),
+        parent,
+    ))
 }
 
 /// Threads of process `pid` that run or could, each with its CPU.

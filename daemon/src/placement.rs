@@ -15,7 +15,7 @@ use cluster::random::Random;
 use cluster::settings::Settings;
 use nix::errno::Errno;
 use nix::unistd::Pid;
-use node::api::daemon::{Reply, StartContext};
+use node::api::daemon::{Cores, Reply, StartContext};
 use node::api::reason;
 use sys::thread::lock;
 
@@ -52,12 +52,40 @@ pub(crate) fn known(daemon: &Daemon) -> Vec<Known> {
     alive
         .map(|(id, (load, taken))| {
             let taken = now.saturating_sub(taken.elapsed());
-            let (mut load, others) = (*load, demand.of_others(load, taken));
+            let (mut load, mut others) = (*load, demand.of_others(load, taken));
+            if load.guests <= 1 && demand.was_on(*id) {
+                // Its guests are ours, however many threads they and their runtime have had.
+                others = others.min(load.runnable_own);
+            }
             load.runnable = others + ours.get(id).map_or(0.0, |ours| *ours as f32);
             load.runnable_own = load.runnable_own.min(others);
             Known { load, taken }
         })
         .collect()
+}
+
+/// Returns the cores of this node, and of those that take its guests and are `allowed`.
+pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
+    let Some(own) = lock(&daemon.view).own else {
+        return Cores::alone();
+    };
+    let is_open = |load: &Load| {
+        !own.closed
+            && !load.closed
+            && load.guests_max > 0
+            && load.version == own.version
+            && allowed.is_none_or(|allowed| allowed.contains(&load.node))
+    };
+    let open = known(daemon)
+        .into_iter()
+        .map(|known| known.load)
+        .filter(is_open);
+    Cores {
+        home: own.cores.into(),
+        hosts: open
+            .filter_map(|load| Some((name(daemon, load.node)?, load.cores.into())))
+            .collect(),
+    }
 }
 
 /// The links to these nodes, as this node's guests share them now.
@@ -160,6 +188,8 @@ pub(crate) fn place(
             hosts: &hosts,
             warm: &warm,
             lacking: &lacking,
+            is_parallel: context.is_parallel,
+            has_peers: context.has_peers,
         },
         rules: &Rules {
             allowed,
@@ -192,9 +222,15 @@ pub(crate) fn place(
         lock(&daemon.demand).set(pid, demand);
     }
     // Its memory counts there until that node's next vector.
-    if let Some((load, _)) = lock(&daemon.view).loads.get_mut(&place) {
+    let mut view = lock(&daemon.view);
+    let load = match place == own.node {
+        true => view.own.as_mut().filter(|_| context.has_peers),
+        false => view.loads.get_mut(&place).map(|(load, _)| load),
+    };
+    if let Some(load) = load {
         load.memory_free = load.memory_free.saturating_sub(need.memory);
     }
+    drop(view);
     let why = words(daemon, own.node, &decision);
     tracing::debug!("{executable} starts on node {place}: {why}");
     Reply::Place {

@@ -32,7 +32,7 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
         home: home.name.clone(),
         listed: home.address.map(|address| address.ip()),
         keep_s: match daemon.purpose {
-            Purpose::SshHost(_) => ssh::host::KEEP.as_secs(),
+            Purpose::SshHost(_) => ssh::host::keep_time(&daemon.config).as_secs(),
             _ => 60 * u64::from(daemon.config.guests.keep_minutes),
         },
         tunnel: match &daemon.purpose {

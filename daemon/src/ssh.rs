@@ -50,7 +50,9 @@ enum Message {
 pub fn run(words: &[String]) -> anyhow::Result<()> {
     let key = |text: &str| PublicKey::try_from(text.to_owned()).map_err(anyhow::Error::msg);
     match Vec::from_iter(words.iter().map(String::as_str))[..] {
-        ["home", socket, ..] => home::run(socket, &words[2..]),
+        [part @ ("home" | "home-listed"), socket, ..] => {
+            home::run(socket, &words[2..], part != "home")
+        }
         ["check", digest, ref names @ ..] => bundle::check(digest, names),
         ["host", home, number] => host::run(key(home)?, number),
         ["resume", home, number] => host::resume(key(home)?, number),

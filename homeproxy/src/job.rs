@@ -33,6 +33,7 @@ use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::postcopy_in::Arrivals;
 use crate::migration::precopy_in::Approaches;
 use crate::migration::precopy_out::Precopies;
+use crate::parallelism::Parallelism;
 use crate::pending_signals::SignalWatch;
 use crate::placement::program_files::ProgramFiles;
 use crate::procfs::Procfs;
@@ -44,6 +45,8 @@ pub(crate) struct Job {
     pub(crate) setup: Setup,
     /// `None`: it is not confined.
     pub(crate) confined: Option<Confined>,
+    /// `None`: it does not have `--jobs`.
+    pub(crate) parallelism: Option<Arc<Parallelism>>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
@@ -156,6 +159,7 @@ impl Job {
                 accounts: Arc::clone(&accounts),
             },
             debuggers: debuggers::Known::default(),
+            parallelism: Parallelism::start(&setup, cache.as_deref()),
             history: History::new(cache.as_deref()),
             cache,
             confined,
@@ -191,6 +195,29 @@ impl Job {
         let name = |node| self.hosts.nodes.name(node);
         let lines = self.journal.finish_profile(self.setup.target, &name);
         self.narrator.conclude(lines);
+    }
+
+    /// Tells the user that process `pid` moves to `node`, and counts that for the report. Call this before the journal learns of it.
+    /// `forced`: why it has had to come home.
+    pub(crate) fn announce_move(&self, pid: i32, node: u32, forced: Option<&str>) {
+        // To its user the near host is home.
+        let Some(from) = self
+            .journal
+            .stay(pid)
+            .map(|stay| stay.node)
+            .filter(|from| *from != node)
+        else {
+            return;
+        };
+        self.journal.count_move(forced);
+        match forced {
+            Some(why) => self.narrator.say_of(pid, || format!("moved home: {why}")),
+            None => self.narrator.say_moved(
+                pid,
+                &self.hosts.nodes.name(from),
+                &self.hosts.nodes.name(node),
+            ),
+        }
     }
 
     /// Returns a number for another migration to a host.

@@ -13,6 +13,7 @@
 //! | | `deputies.rs`, `deputy.rs` | processes whose user code is elsewhere |
 //! | | `pending_signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
 //! | | `confined.rs` | the supervisor of a job with `--confine` |
+//! | | `parallelism` | the number of processes under `--jobs` |
 //! | | `recovery` | snapshots, from which guests continue when their host is lost |
 //! | | `delegations` | what hosts may do with files, and their logs |
 //! | | `files` | mapped files, shared objects, shortcuts of pipes |
@@ -34,6 +35,7 @@ mod inbox;
 mod job;
 mod lock_order;
 mod migration;
+mod parallelism;
 mod pending_signals;
 mod placement;
 mod procfs;
@@ -82,12 +84,15 @@ pub fn run() -> anyhow::Result<()> {
         setup.node = HOME_NODE;
     }
     let mut why = String::new();
-    if setup.best && refusal.is_none() {
+    if setup.jobs.is_some() {
+        setup.first_reason = Some(tracer::DRIVES.to_owned());
+    } else if setup.best && refusal.is_none() {
         let nodes = hosts::nodes::Nodes::of(&setup);
         let (node, reason) = placement::ask_daemon::first(&setup, &nodes);
         tracing::info!("the command begins on {}: {reason}", nodes.name(node));
         setup.node = node;
         why = format!(": {reason}");
+        setup.first_reason = Some(reason);
     }
     let bell = Bell::new().context("prepare to wait for processes")?;
     let confined = confined::Confined::start(&setup)
@@ -135,7 +140,12 @@ pub fn run() -> anyhow::Result<()> {
             if job.setup.shuffle_ms.is_some() {
                 hosts::launch::start_all(&job);
             }
+            let hosts = job.parallelism.iter().flat_map(|all| all.hosts());
+            for node in hosts.filter_map(|name| job.hosts.nodes.find(&name).ok()) {
+                hosts::launch::start_soon(&job, node);
+            }
             tracer.run()?;
+            job.parallelism.iter().for_each(|all| all.finish());
             job.inbox.close();
             answers.finish();
             // A command that something else traces has not ended here.

@@ -71,6 +71,7 @@ use crate::deputy::DeputyThread;
 use crate::job::Job;
 use crate::placement::program_usage::Needs;
 use crate::user_message;
+pub(crate) use exec::DRIVES;
 use process::Processes;
 use tracee::{Held, PassingStop, Signals, Tracee};
 
@@ -157,7 +158,7 @@ impl Tracer {
                 (interval, Instant::now() + interval)
             }),
             random: Random::new(setup.seed),
-            origin: Origin::of(setup.target, restart.as_ref().map(|of| &of.checkpoint)),
+            origin: Origin::of(setup, restart.as_ref().map(|of| &of.checkpoint)),
             restart: restart.map(Box::new),
             saving: None,
             has_placed: false,
@@ -390,6 +391,10 @@ impl Tracer {
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);
             self.needs.forget(tid);
+            self.job
+                .parallelism
+                .iter()
+                .for_each(|all| all.ended(tid, status));
             let is_last = self.tracees.is_empty();
             self.job.journal.ended(tid, status, is_last);
             let why = "it has ended";

@@ -10,7 +10,7 @@ use clap::Parser;
 use nix::sys::signal::Signal;
 use node::api::daemon::{Client, Status};
 use node::api::job::{HOME_NODE, Kept};
-use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster};
+use node::api::job_setup::{COMMAND_BYTES_MAX, Cluster, JOBS_MAX};
 use node::api::{job_daemon, slurm};
 use node::resources::baseline::{self, Baseline, Features};
 
@@ -28,7 +28,7 @@ const TESTING: &str = "Testing";
 const EXAMPLES: &str = "\
 Examples:
   mosexec -v --ssh bigbox ./compute   run on a machine that has sshd
-  mosexec --best make -j8             spread a build over the cluster
+  mosexec -j make                     use the cores of all nodes
   mosexec --embedded 2 --on 2 ls      try it on this machine, without a cluster";
 
 const STATUS_AND_ENVIRONMENT: &str = "\
@@ -38,6 +38,7 @@ Exit status:
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
+  HOMENODE_SSH_HOSTS lists hosts for -j and --best where there is no cluster.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
 /// Runs COMMAND on other nodes, while its pid, files and terminal stay here.
@@ -46,8 +47,12 @@ Environment:
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{STATUS_AND_ENVIRONMENT}"))]
 #[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
 pub(crate) struct Args {
+    /// Spread builds and pools over all cores, or N
+    #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["on", "home", "restart"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
+    pub(crate) jobs: Option<Option<u32>>,
     /// Start each program where it finishes soonest
-    #[arg(long, help_heading = WHERE)]
+    #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
     /// Start on this node
     #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"], help_heading = WHERE)]
@@ -59,7 +64,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "embedded", help_heading = WHERE, hide_short_help = true)]
     pub(crate) slurm: bool,
     /// Use these machines; they need nothing but sshd
-    #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = ssh_host)]
+    #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
     #[arg(conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
     ssh: Vec<String>,
     /// Make N private nodes here; node 1 is home
@@ -199,7 +204,7 @@ impl Args {
         self.on.as_ref().or(self
             .ssh
             .first()
-            .filter(|_| is_only && !self.best && !self.home))
+            .filter(|_| is_only && !self.best() && !self.home))
     }
 
     /// Nodes to which the cluster may move the processes, each once.
@@ -221,7 +226,12 @@ impl Args {
 
     /// Whether each program begins where it is best.
     pub(crate) fn best(&self) -> bool {
-        self.best || (self.slurm && !self.home && self.on.is_none())
+        self.best || self.jobs.is_some() || (self.slurm && !self.home && self.on.is_none())
+    }
+
+    /// Whether the user wants other nodes, and has not said which.
+    pub(crate) fn seeks_nodes(&self) -> bool {
+        self.best() && self.ssh.is_empty() && !self.slurm && self.embedded.is_none()
     }
 
     /// Whether a report or a timeline is wanted.
@@ -388,17 +398,5 @@ fn is_host(word: &str) -> Result<bool, String> {
         "off" => Ok(false),
         "host" | "compilers" | "all" => Ok(true),
         _ => Err("expected off, host, compilers or all".to_owned()),
-    }
-}
-
-/// Checks the name of a host: it must be no option to ssh, nor code to a shell that ssh's configuration hands it to.
-fn ssh_host(name: &str) -> Result<String, String> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-@:%/[]".contains(c);
-    let are_parts_names = name
-        .split('@')
-        .all(|part| !part.is_empty() && !part.starts_with('-'));
-    match are_parts_names && name.len() <= 255 && name.chars().all(is_plain) {
-        true => Ok(name.to_owned()),
-        false => Err("expected [USER@]HOST, of letters, digits and ._-:%/[], with no - in front; give others an alias in ~/.ssh/config".to_owned()),
     }
 }

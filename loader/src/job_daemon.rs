@@ -22,17 +22,28 @@ const ATTEMPTS: u32 = 20;
 /// Makes or joins the job's own cluster, if the user asks for one. It lasts until the result is dropped.
 pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
     match args.ssh() {
+        [] if args.seeks_nodes() => match &listed_hosts()[..] {
+            [] => Ok(None),
+            hosts => over_ssh(&programs()?, "home-listed", hosts).map(Some),
+        },
         [] => args.slurm.then(|| of_slurm(&programs()?)).transpose(),
-        hosts => over_ssh(&programs()?, hosts).map(Some),
+        hosts => over_ssh(&programs()?, "home", hosts).map(Some),
     }
 }
 
-fn over_ssh(programs: &Path, hosts: &[String]) -> anyhow::Result<Held> {
+/// A list that cannot be read is like one whose hosts fail: the job does without.
+fn listed_hosts() -> Vec<String> {
+    node::ssh_hosts::listed()
+        .inspect_err(|error| eprintln!("mosexec: no ssh host is used: {error:#}"))
+        .unwrap_or_default()
+}
+
+fn over_ssh(programs: &Path, part: &str, hosts: &[String]) -> anyhow::Result<Held> {
     let name = format!(
         "{SSH}{:016x}",
         RandomState::new().hash_one(std::process::id())
     );
-    let mut words = vec!["--ssh-job", "home", &name];
+    let mut words = vec!["--ssh-job", part, &name];
     words.extend(hosts.iter().map(String::as_str));
     start(programs, &words)?;
     let held = hold(&name)?.context("the daemon that runs ssh has ended")?;

@@ -10,6 +10,7 @@ mod args;
 mod confinement;
 mod guard;
 mod job_daemon;
+mod jobs;
 mod namespaces;
 mod orphan;
 mod proxy;
@@ -32,11 +33,12 @@ const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
 fn main() {
-    let mut args = Args::try_parse().unwrap_or_else(|error| {
-        // Help and version are no failure.
-        let _ = error.print();
-        exit(if error.use_stderr() { FAILED } else { 0 })
-    });
+    let mut args = Args::try_parse_from(jobs::respell(std::env::args_os().collect()))
+        .unwrap_or_else(|error| {
+            // Help and version are no failure.
+            let _ = error.print();
+            exit(if error.use_stderr() { FAILED } else { 0 })
+        });
     let started = match args.restart.clone() {
         Some(path) => restart(&mut args, &path),
         None => proxy::start(&args, false, None),

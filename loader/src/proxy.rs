@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use nix::sys::signal::{SigSet, Signal};
-use node::api::daemon::JOB_DAEMON;
+use node::api::daemon::{Client, JOB_DAEMON};
 use node::api::job::Sharers;
 use node::api::job_daemon::Held;
-use node::api::job_setup::{Channel, Checkpoints, DESCRIPTOR, Setup, UNABLE};
+use node::api::job_setup::{Channel, Checkpoints, Cluster, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
 use sys::process;
 
 use crate::args::{Args, Place};
-use crate::{confinement, guard, job_daemon, orphan};
+use crate::{confinement, guard, job_daemon, jobs, orphan};
 
 const PROXY: &str = "homenode-homeproxy";
 const RUNTIME: &str = "homenode-runtime";
@@ -40,6 +40,9 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             eprintln!(
                 "mosexec: no report and no timeline of a command within another job: ask the outer mosexec for them"
             );
+        }
+        if let Some(number) = args.jobs {
+            jobs::join(number);
         }
         Ok(args.withheld(None))
     };
@@ -74,6 +77,9 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         withheld,
         survive,
     } = args.place(held.as_ref().map(|held| held.name.clone()))?;
+    if args.seeks_nodes() && held.is_none() {
+        warn_if_alone(args, cluster.as_ref());
+    }
     let log = std::env::var("HOMENODE_LOG")
         .ok()
         .filter(|filter| !filter.is_empty());
@@ -91,6 +97,8 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         memory_per_node: args.memory_per_node,
         cluster,
         best: args.best(),
+        first_reason: None,
+        jobs: args.jobs.map(jobs::begin),
         kept: args.kept(),
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,
@@ -163,6 +171,18 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             unable => bail!("{}", unable.unwrap_or(why)),
         },
     }
+}
+
+fn warn_if_alone(args: &Args, cluster: Option<&Cluster>) {
+    let cores = || Client::connect()?.cores(args.allowed(), args.confine);
+    let remedy = match cluster {
+        Some(cluster) if !cluster.others.is_empty() => match cores() {
+            Ok(cores) if cores.hosts.is_empty() => "see `mosctl nodes`",
+            _ => return,
+        },
+        _ => "list hosts in HOMENODE_SSH_HOSTS, or make a cluster with `mosctl init`",
+    };
+    eprintln!("mosexec: no other node can be used, so the command runs here: {remedy}");
 }
 
 /// Whether this process belongs to a job, or has another tracer.

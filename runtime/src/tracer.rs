@@ -149,7 +149,9 @@ impl Tracer {
     /// Traces until home is lost or ends the job. Remaining bodies end with init.
     pub(crate) fn run(mut self) {
         loop {
-            while let Ok(Some((outer, change, usage))) = ptrace::wait_counting(-1, true) {
+            while let Ok(Some((outer, change, usage))) =
+                ptrace::wait_counting(self.report_queued().unwrap_or(-1), true)
+            {
                 if outer == self.init.pid
                     && matches!(change, Change::Exited(_) | Change::Killed { .. })
                 {

@@ -61,6 +61,8 @@ pub(crate) enum Verb {
     Status,
     /// Show all nodes and their load
     Nodes,
+    /// Print the number of cores that mosexec -j would use
+    Cores,
     /// Show the cache of guests' files on this node
     Cache {
         /// Empty it

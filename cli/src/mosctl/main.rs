@@ -21,14 +21,15 @@ mod own_addresses;
 mod service;
 mod show;
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
 use clap::Parser;
 use daemon::config::Config;
 use daemon::shared_secret::SharedSecret;
 use daemon::state::State;
-use node::api::daemon::{Client, Reply, Request};
+use node::api::daemon::{Client, Cores, Reply, Request};
 
 use args::{Cli, Verb};
 
@@ -67,6 +68,7 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Stop => service::stop(cli, &config),
         Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
         Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
+        Verb::Cores => cores(cli, &config),
         Verb::Cache { clear } => show::cache(cli, &config, *clear),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
@@ -95,6 +97,24 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
             Err(_) => State::at(&config.state).remove(),
         },
     }
+}
+
+fn cores(cli: &Cli, config: &Config) -> anyhow::Result<()> {
+    if cli.config.is_none() && !node::ssh_hosts::listed()?.is_empty() {
+        // Only a job connects to them.
+        let mosexec = std::env::current_exe()?.with_file_name("mosexec");
+        let error = Command::new(&mosexec)
+            .args(["-j", "nproc"])
+            .env_remove("OMP_NUM_THREADS")
+            .env_remove("OMP_THREAD_LIMIT")
+            .exec();
+        return Err(error).with_context(|| format!("start {}", mosexec.display()));
+    }
+    let cores = match client(cli, config) {
+        Err(_) if cli.config.is_none() => Cores::alone(),
+        daemon => daemon?.cores(None, false)?,
+    };
+    print_json(&cores.total())
 }
 
 fn revoke(cli: &Cli, daemon: Client, name: &str, with_admitted: bool) -> anyhow::Result<()> {

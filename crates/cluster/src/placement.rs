@@ -17,6 +17,8 @@ use crate::settings::Settings;
 const MUCH_FASTER: f32 = 2.0;
 /// Most memory that a program is expected to have when a wrong placement is noticed, in bytes.
 const EARLY_MEMORY: u64 = 32 << 20;
+/// Seconds by which a [parallel](Job::is_parallel) job counts as older when it invests in a host.
+const PARALLEL_AGE: f64 = 20.0;
 
 /// The job that a new program belongs to.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,6 +33,10 @@ pub struct Job<'a> {
     pub warm: &'a [NodeId],
     /// Nodes that lack only this share of the files that the program maps. Others lack all.
     pub lacking: &'a [(NodeId, f64)],
+    /// Its user has said that it has work for all nodes, so preparing them pays.
+    pub is_parallel: bool,
+    /// It is such a job, and runs this program in another process, too.
+    pub has_peers: bool,
 }
 
 impl Job<'_> {
@@ -61,8 +67,9 @@ impl Job<'_> {
             }
             _ => 0.0,
         };
-        let granted = (settings.risk * self.age).max(settings.investment * need.untried);
-        (invested - settings.investment * self.age).max(0.0) + (trial - granted).max(0.0)
+        let age = self.age + if self.is_parallel { PARALLEL_AGE } else { 0.0 };
+        let granted = (settings.risk * age).max(settings.investment * need.untried);
+        (invested - settings.investment * age).max(0.0) + (trial - granted).max(0.0)
     }
 
     /// Seconds by which a program may be done later elsewhere. While the job keeps home's cores busy without it, its
@@ -153,7 +160,8 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
         return stay(Why::HomeIdle, figures);
     }
     // Most unknown programs are short and make many calls. A long one loses little by being sampled at home first.
-    let may_try = crowded || need.basis != Basis::Guess;
+    let is_surplus = start.job.has_peers && start.job.at_home >= f64::from(home.cores);
+    let may_try = crowded || is_surplus || need.basis != Basis::Guess;
     let is_open = |known: &&Known| may_try || known.load.speed >= MUCH_FASTER * home.speed;
     if !start.known.is_empty() && !start.known.iter().any(|known| is_open(&known)) {
         return stay(Why::Unknown, figures);
@@ -347,6 +355,35 @@ mod tests {
         assert_eq!(over(lan, &compiler, aged(0.0)), Why::Sooner);
         assert_eq!(over(wan, &compiler, aged(1000.0)), Why::TooFar);
         assert_eq!(over(wan, &compressor, aged(0.0)), Why::Sooner);
+    }
+
+    #[test]
+    fn a_parallel_job_sends_new_programs_away_once_home_is_full() {
+        let (lan, new) = (
+            Link::new(2.0, 1000.0),
+            Need {
+                basis: Basis::Guess,
+                ..cc1()
+            },
+        );
+        let parallel = |has_peers| Job {
+            is_parallel: true,
+            has_peers,
+            ..aged(0.0)
+        };
+        assert_eq!(over(lan, &new, parallel(false)), Why::Unknown);
+        assert_eq!(over(lan, &new, parallel(true)), Why::Sooner);
+        let large = Need {
+            cpu: 0.5,
+            files: 400 * MIB,
+            ..cc1()
+        };
+        assert_eq!(over(lan, &large, aged(0.0)), Why::TooFar);
+        assert_eq!(over(lan, &large, parallel(true)), Why::Sooner);
+        assert_eq!(
+            over(Link::new(2.0, 100.0), &large, parallel(true)),
+            Why::TooFar
+        );
     }
 
     #[test]

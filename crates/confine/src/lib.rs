@@ -15,7 +15,7 @@
 //! | `calls.rs` | the table of calls that the filter notifies |
 //! | `supervisor.rs` | their answers: what Landlock does not cover |
 //! | `hints.rs` | what was denied, and the options that would allow it |
-//! | `own_shm.rs`, `tmpdir.rs` | the job's own `/dev/shm` and temporary directory |
+//! | `own_shm.rs` | the job's own `/dev/shm` |
 //! | `caller.rs`, `attributes.rs` | arguments of such a call; changes of modes, owners and times |
 //! | `warden.rs` | the process outside |
 #![forbid(unsafe_code)]
@@ -29,5 +29,5 @@ pub mod grants;
 mod hints;
 pub mod own_shm;
 pub mod supervisor;
-pub mod tmpdir;
+
 pub mod warden;

@@ -10,6 +10,7 @@
 //! | `api/server.rs` | a thread for each connection, within bounds |
 //! | `api/paths.rs` | directories and sockets |
 //! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |
+//! | `ssh_hosts.rs` | the user's list of ssh hosts |
 //! | `listen.rs` | listening to other nodes |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
@@ -25,4 +26,5 @@ pub mod config_file;
 pub mod listen;
 pub mod release;
 pub mod resources;
+pub mod ssh_hosts;
 pub mod supervisor_process;

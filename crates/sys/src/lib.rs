@@ -20,6 +20,7 @@ pub mod futex;
 pub mod guard_pages;
 pub mod huge_pages;
 pub mod inherited;
+pub mod invocation;
 pub mod lease;
 pub mod limits;
 pub mod maps;

@@ -31,3 +31,13 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
         Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
     })
 }
+
+/// Returns for how long thread `tid` has been runnable without a core; 0 if the kernel does not count that.
+pub fn queued_us(tid: i32) -> u64 {
+    let text = read(format!("/proc/{tid}/schedstat")).unwrap_or_default();
+    text.split(' ')
+        .nth(1)
+        .and_then(|ns| ns.parse().ok())
+        .unwrap_or(0)
+        / 1000
+}

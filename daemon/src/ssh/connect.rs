@@ -75,6 +75,10 @@ impl Drop for Ssh {
     fn drop(&mut self) {
         // SIGTERM first: at a prompt ssh has to restore the terminal. Both fail if it has ended.
         let (since, pid) = (Instant::now(), Pid::from_raw(self.child.id().cast_signed()));
+        // The shell that runs the user's own command would leave that behind.
+        for child in children(self.child.id()) {
+            let _ = kill(Pid::from_raw(child.cast_signed()), Signal::SIGTERM);
+        }
         let _ = kill(pid, Signal::SIGTERM);
         while matches!(self.child.try_wait(), Ok(None)) && since.elapsed() < END_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
@@ -224,8 +228,27 @@ impl Ssh {
 
     /// Whether the host has refused the user. Another attempt would fail, too, and might get the user locked out.
     pub(super) fn is_denied(&self) -> bool {
-        let is_refusal = |line: &String| REFUSALS.iter().any(|words| line.contains(words));
-        lock(&self.said).lines.iter().any(is_refusal)
+        self.has_said(&REFUSALS)
+    }
+
+    /// Whether the host has answered, but takes a password or a look at its key.
+    pub(super) fn needs_user(&self) -> bool {
+        self.is_denied() || self.has_said(&["Host key verification"])
+    }
+
+    /// Whether this machine has no network.
+    pub(super) fn is_offline(&self) -> bool {
+        self.has_said(&[
+            "Network is unreachable",
+            "Temporary failure in name resolution",
+        ])
+    }
+
+    fn has_said(&self, any: &[&str]) -> bool {
+        lock(&self.said)
+            .lines
+            .iter()
+            .any(|line| any.iter().any(|words| line.contains(words)))
     }
 
     /// Whether an sshd has closed the connection before its greeting, as it does when many log in at once (`MaxStartups`).

@@ -1,12 +1,13 @@
 //! The daemon at home of a job with `--ssh`. It has a thread for each host.
 
 mod link;
+mod unreachable;
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::load::MEASURE_EVERY;
@@ -19,6 +20,7 @@ use super::connect::terminal;
 use super::listen_on_loopback;
 use crate::config::Config;
 use crate::own_load::OwnLoad;
+use crate::ssh::home::unreachable::Unreachable;
 use crate::state::State;
 use crate::{Daemon, Purpose, api, peers, program_profiles};
 
@@ -27,12 +29,18 @@ const HOSTS_MAX: usize = 256;
 const LOGINS_MAX: usize = 8;
 /// Interval at which waits are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Longest wait of a job for listed hosts that were unreachable the last time. They may join later.
+const RETURN_TIMEOUT: Duration = Duration::from_millis(700);
 /// Longest wait for a host to end.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The hosts that the user has named.
 pub(crate) struct Hosts {
     all: Vec<Host>,
+    /// They are from the user's list, not from the command line: the job can do without them.
+    are_optional: bool,
+    unreachable: Unreachable,
+    began: Instant,
     /// Notified when the status of one changes.
     changed: (Mutex<()>, Condvar),
     /// Where their tunnels lead.
@@ -42,6 +50,8 @@ pub(crate) struct Hosts {
 
 struct Host {
     name: String,
+    /// It is optional, and was unreachable the last time.
+    was_unreachable: bool,
     status: Mutex<Status>,
     end: Notify,
 }
@@ -66,13 +76,17 @@ pub(crate) struct Route {
 }
 
 /// Runs until nobody holds the daemon any more. Closes its standard error once it can be connected to at `socket`.
-pub(super) fn run(socket: &str, names: &[String]) -> anyhow::Result<()> {
+pub(super) fn run(socket: &str, names: &[String], are_optional: bool) -> anyhow::Result<()> {
     api::hold_signals()?;
+    let kept =
+        node::cache::of_user().and_then(|cache| node::cache::private_directory(cache.join("ssh")));
+    let unreachable = Unreachable(kept.clone());
     let mut all: Vec<Host> = Vec::new();
     for name in names {
         if all.iter().all(|host| host.name != *name) {
             all.push(Host {
                 name: name.clone(),
+                was_unreachable: are_optional && unreachable.has(name),
                 status: Mutex::default(),
                 end: Notify::new(),
             });
@@ -105,15 +119,17 @@ pub(super) fn run(socket: &str, names: &[String]) -> anyhow::Result<()> {
     let name = config.own_name().ok().filter(|own| !names.contains(own));
     let founder = State::founder(&config, name.as_deref().unwrap_or("this-machine"), None)?;
     // Only what programs need is kept.
-    let kept =
-        node::cache::of_user().and_then(|cache| node::cache::private_directory(cache.join("ssh")));
     let state = kept.map_or_else(State::of_job, |directory| State::at(&directory));
     let (local, exit) = (
         api::Listener::abstract_name(socket).context("listen for tools")?,
         listen_on_loopback()?,
     );
+    all.sort_by_key(|host| host.was_unreachable);
     let hosts = Hosts {
         all,
+        are_optional,
+        unreachable,
+        began: Instant::now(),
         changed: Default::default(),
         exit: exit.local_addr()?,
         bundle: OnceLock::new(),
@@ -177,11 +193,15 @@ impl Hosts {
         }
         let failure = |host: &Host| match &*lock(&host.status) {
             Status::Down(why) => Some(format!("cannot use {}: {why}", host.name)),
-            _ => None,
+            Status::Up(_) => None,
+            _ => Some(format!(
+                "{} is still unreachable; it is used if it answers later",
+                host.name
+            )),
         };
         let failures = Vec::from_iter(self.all.iter().filter_map(failure));
         ensure!(
-            failures.len() < self.all.len(),
+            self.are_optional || failures.len() < self.all.len(),
             "{}",
             failures.join("\nmosexec: ")
         );
@@ -195,8 +215,11 @@ impl Hosts {
     }
 
     fn are_settled(&self) -> bool {
-        self.statuses()
-            .all(|status| matches!(status, Status::Up(_) | Status::Down(_)))
+        let is_late = self.began.elapsed() > RETURN_TIMEOUT;
+        self.all.iter().all(|host| {
+            host.was_unreachable && is_late
+                || matches!(*lock(&host.status), Status::Up(_) | Status::Down(_))
+        })
     }
 
     /// Waits until something `is_true` of the hosts, but not `longer`. Returns whether it is.
@@ -239,7 +262,7 @@ impl Hosts {
                     .count()
                     < at_once
             };
-            while !self.wait(LOOK_EVERY, has_room) {}
+            while !host.was_unreachable && !self.wait(LOOK_EVERY, has_room) {}
         }
     }
 }

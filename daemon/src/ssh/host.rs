@@ -31,8 +31,8 @@ use crate::own_load::OwnLoad;
 use crate::state::State;
 use crate::{Daemon, Purpose, api, peers};
 
-/// Silence of home after which nothing is left here: longer than home tries to come back.
-pub(crate) const KEEP: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
+/// Shortest silence of home after which nothing is left here: longer than home tries to come back.
+const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
 /// Time in which sshd closes both directions of a lost connection.
 const CLOSED_WITHIN: Duration = Duration::from_millis(500);
 /// Longest wait for runtimes to end by themselves after their job.
@@ -148,7 +148,7 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
         tunnel.open(entrance, 1)?;
         tokio::select! {
             is_over = keep(&tunnel, Pipes::new(input, output)?, arrived) => is_over,
-            () = tunnel.silence(KEEP) => Ok(false),
+            () = tunnel.silence(keep_time(&daemon.config)) => Ok(false),
             () = end.notified() => Ok(false),
         }
     });
@@ -158,6 +158,11 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     }
     remove_unused_beside(&bundle);
     is_over.map(drop)
+}
+
+/// Returns how long the daemon and its guests wait for a home that is silent: it may be a laptop that sleeps.
+pub(crate) fn keep_time(config: &Config) -> Duration {
+    KEEP_MIN.max(Duration::from_mins(config.guests.keep_minutes.into()))
 }
 
 /// Sends this node's load now, and once a second.

@@ -119,10 +119,15 @@ impl Tunnel {
         self.has_output.notify_one();
     }
 
+    /// Returns the time since something has arrived.
+    pub(super) fn silent_for(&self) -> Duration {
+        lock(&self.state).heard.elapsed()
+    }
+
     /// Returns when nothing has arrived for this long.
     pub(super) async fn silence(&self, time: Duration) {
         loop {
-            let left = time.saturating_sub(lock(&self.state).heard.elapsed());
+            let left = time.saturating_sub(self.silent_for());
             if left.is_zero() {
                 return;
             }

@@ -52,6 +52,15 @@ pub(crate) fn advice(figures: &Figures) -> String {
         "leave out --shuffle: moves cost most".to_owned()
     } else if figures.options.no_post_copy {
         "leave out --no-post-copy: processes were stopped while their memory was copied".to_owned()
+    } else if figures.moves.forced > 0
+        && (figures.options.lock || 2 * figures.moves.forced >= figures.moves.all)
+    {
+        format!(
+            "--home, or work that can stay away: processes had to come home ({})",
+            figures.moves.reason
+        )
+    } else if figures.options.lock {
+        "fewer calls of migrate: moves cost most".to_owned()
     } else {
         "--lock, which keeps processes where they start: moves cost most".to_owned()
     }
@@ -59,13 +68,17 @@ pub(crate) fn advice(figures: &Figures) -> String {
 
 /// Advises a job that the distance has cost little.
 fn without_distance(figures: &Figures) -> String {
-    let (cores, options) = (figures.cores(), figures.options);
+    let queued = figures.queued_us as f64 / figures.elapsed_us.max(1) as f64;
+    let (cores, options) = (figures.cores() + queued, figures.options);
     if cores < BUSY_CORES_MIN {
         return "nothing about nodes: the command mostly waits, as it would at home".to_owned();
     }
     if figures.cpu_away_us.is_empty() {
         if !options.best && !options.begins_away {
-            return "--best, with several programs at a time: everything ran at home".to_owned();
+            return "-j, which uses the cores of all nodes: everything ran at home".to_owned();
+        }
+        if !options.jobs && options.best && queued < BUSY_CORES_MIN {
+            return "-j, with which builds and pools count the cores of all nodes: home had a core for every process".to_owned();
         }
         if let Some((program, reason)) = &figures.totals.busiest_at_home {
             let (reason, _) = node::api::reason::split(reason);
@@ -73,6 +86,13 @@ fn without_distance(figures: &Figures) -> String {
         }
     }
     match cores < PARALLEL_CORES_MIN {
+        _ if queued > figures.cores() => format!(
+            "more nodes, or idle ones: processes waited {} for a core",
+            time(figures.queued_us)
+        ),
+        true if !options.jobs => {
+            "more programs at a time (mosexec -j): about one core was busy".to_owned()
+        }
         true => "more programs at a time (make -j, xargs -P): about one core was busy".to_owned(),
         false => "more nodes, and programs for them: the distance cost little".to_owned(),
     }
@@ -175,13 +195,36 @@ mod tests {
         let at_home = |best| {
             after(|f| {
                 f.cpu_away_us.clear();
-                f.options.best = best;
+                (f.options.best, f.options.jobs) = (best, best);
                 f.totals.busiest_at_home = Some(("old".into(), "it is a 32-bit program".into()));
             })
         };
-        begins(&at_home(false), "--best");
+        begins(&at_home(false), "-j");
+        begins(&after(|f| f.cpu_away_us.clear()), "-j");
         let expected = "work that can leave: old ran at home (it is a 32-bit program)";
         assert_eq!(at_home(true), expected);
+    }
+
+    #[test]
+    fn waiting_for_a_core_is_not_idleness() {
+        begins(
+            &after(|f| (f.elapsed_us, f.queued_us) = (100 * SECOND, 90 * SECOND)),
+            "more nodes, or idle",
+        );
+    }
+
+    #[test]
+    fn a_lock_is_advised_only_against_the_balancer() {
+        let with = |lock, forced| {
+            after(|f| {
+                (f.options.lock, f.totals.downtime_us) = (lock, 5 * SECOND);
+                (f.moves.all, f.moves.forced) = (4, forced);
+            })
+        };
+        begins(&with(false, 1), "--lock");
+        begins(&with(false, 2), "--home");
+        begins(&with(true, 1), "--home");
+        begins(&with(true, 0), "fewer calls of migrate");
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub(crate) struct Journal {
 #[derive(Debug, Clone)]
 pub(crate) struct Stay {
     /// The node.
-    node: u32,
+    pub(crate) node: u32,
     /// When the process began, or arrived there.
     pub(crate) since: Instant,
     /// Number of earlier moves.
@@ -298,6 +298,22 @@ impl Journal {
     pub(crate) fn running(&self, pid: i32) {
         self.note(|statistics, now_us| statistics.running(pid, now_us));
         self.note_in_timeline(|timeline, now_us| timeline.running(pid, now_us));
+    }
+
+    /// Counts a move for the report. `forced`: why the process has had to come home.
+    pub(crate) fn count_move(&self, forced: Option<&str>) {
+        self.note_in_profile(|profile| {
+            profile.moves.all += 1;
+            if let Some(why) = forced {
+                profile.moves.forced += 1;
+                why.clone_into(&mut profile.moves.reason);
+            }
+        });
+    }
+
+    /// Records for how long a thread that ends has waited for a core.
+    pub(crate) fn queued(&self, us: impl FnOnce() -> u64) {
+        self.note_in_profile(|profile| profile.queued_us = profile.queued_us.saturating_add(us()));
     }
 
     /// Counts a request of a host that waits for the answer.

@@ -3,6 +3,7 @@
 //!
 //! A thread of its own writes: the reader may be slow, or a process that waits for the tracer.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, SyncSender, sync_channel};
@@ -24,6 +25,8 @@ pub(crate) struct Narrator(Option<Writer>);
 
 struct Writer {
     is_verbose: bool,
+    /// Why processes are about to move, by pid; `None` stands for all.
+    reasons: Mutex<HashMap<Option<i32>, String>>,
     /// Whether lines keep the figures behind a decision.
     has_figures: bool,
     /// Whether the command is process 1. Its end kills the home proxy at once, so a line cannot be written later.
@@ -62,6 +65,7 @@ impl Narrator {
         let written = Mutex::new(written);
         Narrator(started.ok().map(|_| Writer {
             is_verbose: setup.verbose,
+            reasons: Mutex::default(),
             has_figures: setup.figures,
             is_urgent: setup.target == 1,
             lines,
@@ -87,6 +91,29 @@ impl Narrator {
             // Fails if the process has ended.
             let name = sys::proc_text::read(format!("/proc/{pid}/comm")).unwrap_or_default();
             format!("{}[{pid}] {}", name.trim_end(), predicate())
+        });
+    }
+
+    /// Sets or removes the reason for the next move of a process, or of all.
+    pub(crate) fn set_reason(&self, pid: Option<i32>, why: Option<&str>) {
+        let Some(writer) = &self.0 else { return };
+        match why {
+            Some(why) => lock(&writer.reasons).insert(pid, why.to_owned()),
+            None => lock(&writer.reasons).remove(&pid),
+        };
+    }
+
+    /// Says that a process has moved between two nodes.
+    pub(crate) fn say_moved(&self, pid: i32, from: &str, to: &str) {
+        let Some(writer) = &self.0 else { return };
+        let reasons = lock(&writer.reasons);
+        let why = reasons
+            .get(&Some(pid))
+            .or(reasons.get(&None))
+            .map(|why| format!(": {why}"));
+        drop(reasons);
+        self.say_of(pid, || {
+            format!("moved {from} → {to}{}", why.unwrap_or_default())
         });
     }
 

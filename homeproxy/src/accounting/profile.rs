@@ -13,7 +13,7 @@ use node::api::job_setup::Setup;
 use protocol::Traffic;
 use sys::pidfd;
 
-use crate::accounting::report::{Figures, Options};
+use crate::accounting::report::{Figures, Moves, Options};
 use crate::accounting::stats::Totals;
 use crate::accounting::timeline::Timeline;
 use crate::accounting::waits::Waits;
@@ -26,6 +26,8 @@ pub(crate) struct Profile {
     /// The file for the timeline.
     file: Option<io::Result<File>>,
     pub(super) waits: Waits,
+    pub(super) moves: Moves,
+    pub(super) queued_us: u64,
     /// CPU time of bodies that have ended or left, by node.
     pub(super) cpu_us: BTreeMap<u32, u64>,
     /// Bytes of all lanes to other nodes.
@@ -37,6 +39,8 @@ impl Profile {
     pub(super) fn of(setup: &Setup) -> Option<Profile> {
         let options = Options {
             best: setup.best,
+            jobs: setup.jobs.is_some(),
+            lock: setup.kept == node::api::job::Kept::Locked,
             begins_away: setup.node != HOME_NODE,
             shuffle: setup.shuffle_ms.is_some(),
             no_path_cache: !setup.path_cache,
@@ -50,6 +54,8 @@ impl Profile {
             timeline: setup.timeline.map(|_| Timeline::default()),
             file: setup.timeline.map(take),
             waits: Waits::default(),
+            moves: Moves::default(),
+            queued_us: 0,
             cpu_us: BTreeMap::new(),
             traffic: Arc::default(),
         })
@@ -84,6 +90,8 @@ impl Profile {
             cpu_away_us,
             cpu_proxy_us,
             totals,
+            moves: self.moves,
+            queued_us: self.queued_us,
             calls: self.waits.by_call(),
             targets: self.waits.by_target(),
             sent_bytes: self.traffic.sent_bytes(),

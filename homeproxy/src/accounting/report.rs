@@ -18,6 +18,9 @@ pub(crate) struct Figures {
     /// CPU time of the home proxy.
     pub(crate) cpu_proxy_us: u64,
     pub(crate) totals: Totals,
+    pub(crate) moves: Moves,
+    /// Time for which threads were runnable without a core, on any node.
+    pub(crate) queued_us: u64,
     /// Cost of the distance by call, the costliest first.
     pub(crate) calls: Vec<(&'static str, CallCost)>,
     /// The same by directory.
@@ -27,10 +30,21 @@ pub(crate) struct Figures {
     pub(crate) options: Options,
 }
 
+/// The moves that `--verbose` names.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Moves {
+    pub(crate) all: u64,
+    /// Those of processes that have had to come home, and the last reason for that.
+    pub(crate) forced: u64,
+    pub(crate) reason: String,
+}
+
 /// The options of mosexec that the advice depends on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Options {
     pub(crate) best: bool,
+    pub(crate) jobs: bool,
+    pub(crate) lock: bool,
     /// Whether the command was to begin on another node.
     pub(crate) begins_away: bool,
     pub(crate) shuffle: bool,
@@ -83,7 +97,7 @@ impl Figures {
         });
         let targets = self.targets.iter();
         let targets = targets.map(|(target, us)| format!("{} {}", name(target), time(*us)));
-        let (starts, moves) = (totals.starts, totals.moves);
+        let (starts, moves) = (totals.starts, self.moves.all);
         let (sent, received) = (size(self.sent_bytes), size(self.received_bytes));
         let (distance, proxy) = (time(waited.distance_us), time(self.cpu_proxy_us));
         let (start, downtime) = (time(totals.start_us), time(totals.downtime_us));
@@ -169,12 +183,17 @@ mod tests {
             home: "near".into(),
             cpu_away_us: vec![("far".into(), 3_500_000)],
             cpu_proxy_us: 250_000,
+            moves: Moves {
+                all: 1,
+                ..Moves::default()
+            },
+            queued_us: 0,
             totals: Totals {
                 processes: 104,
                 cpu_home_us: 4_500_000,
                 starts: 12,
                 start_us: 90_000,
-                moves: 1,
+
                 downtime_us: 8_500,
                 ..Totals::default()
             },

@@ -87,8 +87,7 @@ pub(crate) struct Totals {
     /// Programs that were started on hosts, and the time until they ran.
     pub(crate) starts: u64,
     pub(crate) start_us: u64,
-    /// Moves of running processes, and the time for which these were stopped.
-    pub(crate) moves: u64,
+    /// Time for which running processes were stopped to move.
     pub(crate) downtime_us: u64,
     /// The program with the most CPU time among those that stayed at home, and why it stayed.
     pub(crate) busiest_at_home: Option<(String, String)>,
@@ -341,7 +340,7 @@ impl Statistics {
             cpu_home_us: sum(|process| process.all_cpu_home_us),
             starts: sum(|process| process.starts),
             start_us: sum(|process| process.start_us),
-            moves: sum(|process| process.migrations.into()),
+
             downtime_us: sum(|process| process.downtime_us - process.start_us),
             busiest_at_home: busiest.map(|(process, why)| (process.comm.clone(), why.clone())),
         }
@@ -519,7 +518,7 @@ mod tests {
             cpu_home_us: 12,
             starts: 1,
             start_us: 30,
-            moves: 1,
+
             downtime_us: 70,
             busiest_at_home: Some(("cat".into(), "setuid".into())),
         };

@@ -13,7 +13,7 @@ use node::api::job::{HOME_NODE, Migrated, Sharers};
 use crate::api::process_list;
 use crate::hosts::host::Host;
 use crate::hosts::launch;
-use crate::inbox::{Destination, Movers, Order, Seen};
+use crate::inbox::{Destination, Movers, Order};
 use crate::job::Job;
 use crate::placement::ask_daemon;
 use crate::tracer::parting;
@@ -65,39 +65,21 @@ pub(crate) fn migrate(
 
 /// Migrates processes to `to`, as [`migrate`] does.
 fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> Migrated {
-    let home = job.hosts.nodes.name(HOME_NODE);
-    let place = match &to {
-        Destination::Home => &home,
-        Destination::Host(host) => &host.name,
-    };
     if let Destination::Host(host) = &to {
         copy_files(job, who.pid, who.all, host);
     }
-    let hosts = match job.setup.verbose {
-        true => hosts_of_guests(job),
-        false => HashMap::new(),
-    };
+    let movers = (!who.all).then_some(who.pid);
+    job.narrator
+        .set_reason(movers, why.or(Some("requested by the user")));
     let mut answer = Migrated::default();
     for (pid, outcome) in order(job, who, &to) {
         match outcome {
-            Ok(()) => {
-                let why = why.unwrap_or("requested by the user");
-                let from = hosts.get(&pid).unwrap_or(&home);
-                job.narrator
-                    .say_of(pid, || format!("moved {from} → {place}: {why}"));
-                answer.moved.push(pid);
-            }
+            Ok(()) => answer.moved.push(pid),
             Err(why) => answer.stayed.push((pid, why)),
         }
     }
+    job.narrator.set_reason(movers, None);
     answer
-}
-
-/// Returns the name of the host of each guest of the job, by pid.
-fn hosts_of_guests(job: &Job) -> HashMap<i32, String> {
-    let seen = process_list::seen(&job.inbox).unwrap_or_default();
-    let host = |process: Seen| Some((process.pid, process.deputy?.host.name.clone()));
-    seen.into_iter().filter_map(host).collect()
 }
 
 /// Has the tracer move processes, and returns the outcome for each. One that is to leave others behind

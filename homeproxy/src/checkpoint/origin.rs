@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use image::checkpoint::schema::{Checkpoint, DEVICES};
 use nix::time::{ClockId, clock_gettime};
+use node::api::job_setup::Setup;
 
 use super::descriptors::{self, Found};
 use super::home_state::Stat;
@@ -25,10 +26,14 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Reads them from process `pid`, which has not executed the command yet. Other regular files than the outputs
+    /// Reads them from mosexec, which has not executed the command yet. Other regular files than the outputs
     /// are left out: they are opened again by name.
-    pub(crate) fn of(pid: i32, restarted: Option<&Checkpoint>) -> Origin {
-        let numbers = descriptors::numbers(pid).unwrap_or_default();
+    pub(crate) fn of(setup: &Setup, restarted: Option<&Checkpoint>) -> Origin {
+        let (pid, jobservers) = (setup.target, setup.jobs.and_then(|jobs| jobs.pipes));
+        let mut numbers = descriptors::numbers(pid).unwrap_or_default();
+        // Those are saved with their tokens.
+        numbers
+            .retain(|number| jobservers.is_none_or(|ends| !ends.as_flattened().contains(number)));
         let found = numbers
             .into_iter()
             .filter_map(|number| Found::read(pid, number).ok());

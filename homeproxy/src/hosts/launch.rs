@@ -56,6 +56,9 @@ pub(crate) fn ready_within(
             Ok(_) => host.await_start(longest),
             Err(error) => host.lose(&format!("no thread to start node {}: {error}", host.name)),
         }
+    } else if job.parallelism.is_some() {
+        // All hosts start with such a job. Its first programs would otherwise all begin at home.
+        host.await_start((2 * longest).saturating_sub(job.began.elapsed()));
     }
     host.check().map(|()| host)
 }

@@ -38,6 +38,10 @@ pub(crate) fn host(job: &Arc<Job>, pid: i32) -> Result<Arc<Host>, String> {
     let (executable, arguments) = program(pid);
     let context = StartContext {
         pid: Some(pid),
+        has_peers: job
+            .parallelism
+            .as_ref()
+            .is_some_and(|all| all.has_peers(pid, &executable)),
         ..context(job, &executable)
     };
     let (name, why) = ask(&executable, arguments, &job.setup, context).map_err(|stays| {
@@ -64,6 +68,8 @@ fn context(job: &Job, executable: &Path) -> StartContext {
     let hosts = job.hosts.others_started().into_iter();
     StartContext {
         pid: None,
+        is_parallel: job.parallelism.is_some(),
+        has_peers: false,
         proxy: std::process::id().cast_signed(),
         age: job.began.elapsed().as_secs_f64(),
         hosts: hosts

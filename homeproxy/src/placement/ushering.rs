@@ -280,9 +280,8 @@ impl Usher {
             },
         };
         let why = reason::of(&order.decision, &format!("node {from}"));
-        let what = format!("moves {from} → {to}: {why}");
-        tracing::info!("process {pid} {what}");
-        self.job.narrator.say_of(pid, || what);
+        tracing::info!("process {pid} moves {from} → {to}: {why}");
+        self.job.narrator.set_reason(Some(pid), Some(&why));
         self.prints.leaves(order.process, to, now);
         self.ordered.insert(pid, number);
         self.job.inbox.order(Order::Move {

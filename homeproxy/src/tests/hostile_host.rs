@@ -64,6 +64,8 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         best: false,
         shuffle_ms: None,
         move_at: Vec::new(),
+        jobs: None,
+        first_reason: None,
         seed: 0,
         allowed: None,
         kept: Default::default(),

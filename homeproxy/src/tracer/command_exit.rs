@@ -42,6 +42,7 @@ impl Tracer {
             self.ends_here(tid);
         }
         self.note_cpu_time(tid);
+        self.job.journal.queued(|| sys::proc_text::queued_us(tid));
         let tracee = self.tracees.get_mut(&tid);
         let of_command = tracee.is_some_and(|tracee| {
             tracee.exiting = Some(status);

@@ -20,6 +20,7 @@ use super::process::Phase;
 use super::{Result, Tracer, home_options};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::hosts::Host;
+use crate::parallelism::Role;
 use crate::pending_signals::set::{self, Waiting};
 use crate::placement::ask_daemon;
 use crate::procfs::open_files::OpenFiles;
@@ -27,6 +28,8 @@ use crate::recovery::Recovery;
 
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
+/// The same for a tool under `--jobs`: the children of a guest would all start on its host.
+pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 
 impl Tracer {
     /// Handles a successful execve.
@@ -36,10 +39,7 @@ impl Tracer {
         {
             return self.restart(pid, restart);
         }
-        if let Some(job) = &self.job.setup.confinement {
-            // Fails if the process was killed, or its memory cannot be read.
-            let _ = confine::tmpdir::supply(pid, &job.tmp);
-        }
+        let role = self.complete_invocation(pid);
         let former = ptrace::event_message(pid)? as i32;
         let caller = self.tracees.get(&former);
         if let Some(mask) = caller.and_then(|t| t.program_mask.or(t.own_mask)) {
@@ -59,7 +59,10 @@ impl Tracer {
         self.needs.executed(pid);
         // Stop signals that were deferred while it was recalled. ESRCH: killed meanwhile.
         let _ = resend(pid, &stops.unwrap_or_default());
-        let placed = self.place(pid, caller.as_deref());
+        let placed = match role {
+            Some(Role::Driver | Role::Client) if self.has_placed => Err(DRIVES.to_owned()),
+            _ => self.place(pid, caller.as_deref()),
+        };
         let better = match &placed {
             Ok(host) if host.begins_at_home() => Some(Arc::clone(host)),
             _ => None,
@@ -131,6 +134,28 @@ impl Tracer {
         }
     }
 
+    /// Gives a new program the variables that the job's options call for. Returns its role under `--jobs`.
+    fn complete_invocation(&self, pid: i32) -> Option<Role> {
+        let (parallelism, confinement) = (
+            self.job.parallelism.as_ref(),
+            self.job.setup.confinement.as_ref(),
+        );
+        let tool = parallelism.and_then(|all| all.executed(pid));
+        if tool.is_some() || confinement.is_some() {
+            // Fails if the process was killed, or its memory cannot be read.
+            let _ = sys::invocation::edit(pid, |call| {
+                if let Some(job) = confinement {
+                    // With a cleaned environment it would turn to `/tmp`, where the job cannot write.
+                    call.set_default("TMPDIR", job.tmp.as_encoded_bytes());
+                }
+                if let Some((all, tool)) = parallelism.zip(tool) {
+                    all.tell(pid, tool, call);
+                }
+            });
+        }
+        tool.map(|tool| tool.role)
+    }
+
     /// Removes the threads of a process that has executed a program, after which only the caller is
     /// left, with the leader's id.
     pub(super) fn forget_threads_of(&mut self, pid: i32, former: i32) {
@@ -161,7 +186,13 @@ impl Tracer {
         match self.node {
             _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
             _ if self.job.setup.best && !is_first => ask_daemon::host(&self.job, pid),
-            HOME_NODE => Err(self.job.hosts.refusal().unwrap_or(HOME_REASON).to_owned()),
+            HOME_NODE => Err(self
+                .job
+                .hosts
+                .refusal()
+                .or(self.job.setup.first_reason.as_deref())
+                .unwrap_or(HOME_REASON)
+                .to_owned()),
             node => self.job.hosts.ready(node),
         }
     }

@@ -32,6 +32,10 @@ impl Tracer {
                     false => self.end_thread(tid),
                 }
             }
+            ToHome::Queued { us } => {
+                self.job.journal.queued(|| us);
+                Ok(())
+            }
             // The process may have come home or executed a program since.
             ToHome::Used {
                 pid,

@@ -360,16 +360,15 @@ impl Tracer {
         self.job.delegations.end_credit(pid);
         let joined = self.job.mapped.shared.joined(&image.shared);
         self.job.mapped.shared.runs_at_home(pid);
-        let journal = &self.job.journal;
-        journal.came_home(pid, &recall.reason, page_bytes, recall.asked);
         // A recovery has a message of its own.
-        let is_quiet =
-            |of: &Arc<DeputyThread>| of.deputy.host.is_near() || of.deputy.recovery.is_frozen();
-        if recall.reason != ASKED && !threads.iter().any(is_quiet) {
-            let reason = &recall.reason;
-            let narrator = &self.job.narrator;
-            narrator.say_of(pid, || format!("moved home: {reason}"));
+        if !threads.iter().any(|of| of.deputy.recovery.is_frozen()) {
+            let forced = Some(recall.reason.as_str()).filter(|why| *why != ASKED);
+            self.job
+                .announce_move(pid, node::api::job::HOME_NODE, forced);
         }
+        self.job
+            .journal
+            .came_home(pid, &recall.reason, page_bytes, recall.asked);
         self.has_arrived(pid);
         if recall.to.is_none() {
             self.moved(pid, &Ok(()));

@@ -87,6 +87,7 @@ impl Tracer {
             None => (None, None, Vec::new()),
         };
         let offer = offer.filter(|_| !image.later.is_empty());
+        self.job.announce_move(pid, to.node, None);
         self.job.journal.passed_on(
             pid,
             to.node,

@@ -387,6 +387,7 @@ impl Tracer {
             .map_err(step("open the process"))
             .map_err(untouched)?;
         let proc_files = OpenFiles::find(pid);
+        self.job.announce_move(pid, to.node, None);
         self.job
             .journal
             .departs(pid, to.node, image.page_bytes() + before_bytes, since);

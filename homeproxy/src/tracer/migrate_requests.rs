@@ -95,6 +95,9 @@ impl Tracer {
         if let Err(why) = result {
             self.job.journal.refused(pid, why);
         }
+        if result.is_ok() {
+            self.job.narrator.set_reason(Some(pid), None);
+        }
         let process = self.processes.get_mut(pid);
         let movers = process.map(|process| {
             process.sharing.leaves = Sharers::Together;

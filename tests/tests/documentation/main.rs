@@ -86,6 +86,7 @@ run! {
     checkpoints: "docs/checkpoints.md"
     cluster: "docs/cluster.md"
     guide: "docs/guide.md"
+    parallel: "docs/parallel.md"
     security: "docs/security.md"
     ssh: "docs/ssh.md"
     surviving: "docs/surviving.md"

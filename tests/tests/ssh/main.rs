@@ -273,3 +273,64 @@ fn a_host_needs_no_c_library_and_any_shell_will_do() {
     assert_eq!(site.sh(1, job), "HOST\nbox\n42\n");
     site.await_nothing_left(&[1]);
 }
+
+#[test]
+fn listed_hosts_serve_a_job_and_it_can_do_without_them() {
+    let Some(site) = Site::of(1) else { return };
+    let alone: u32 = site.sh(1, "mosctl cores").trim().parse().unwrap();
+    let both = site.sh(
+        1,
+        "export HOMENODE_SSH_HOSTS=h2; mosctl cores; mosexec -j nproc",
+    );
+    assert_eq!(both, format!("{0}\n{0}\n", 2 * alone));
+    let configured = "mkdir -p upper/homenode; printf '\\xef\\xbb\\xbfssh = [\"h2\"]\\r\\n' > upper/homenode/mosd.toml; \
+                      HOMENODE_SSH='ssh -F config' unshare -m sh -c 'mount -t overlay etc -o lowerdir=upper:/etc /etc; mosctl cores'";
+    assert_eq!(site.sh(1, configured), format!("{}\n", 2 * alone));
+    let said = site.run(
+        1,
+        "HOMENODE_SSH=false HOMENODE_SSH_HOSTS=off mosexec -j nproc",
+    );
+    assert!(said.stderr.contains("cannot use off"), "{said:?}");
+    assert_eq!(said.ok(), format!("{alone}\n"));
+    let said = site.run(
+        1,
+        "HOMENODE_SSH='sleep 999 #' HOMENODE_SSH_HOSTS=off mosexec --best true",
+    );
+    assert!(
+        said.status == 0 && said.stderr.contains("off is still unreachable"),
+        "{said:?}"
+    );
+    site.await_nothing_left(&[1, 2]);
+}
+
+/// Its processes stand still, and its connections are gone when it wakes.
+#[test]
+fn a_job_goes_on_when_its_home_has_slept() {
+    let Some(site) = Site::of(1) else { return };
+    for is_direct in [true, false] {
+        if !is_direct {
+            site.network.firewall(1, "");
+        }
+        let mut job = site.spawn(
+            1,
+            "exec mosexec --lock --ssh h2 -- sh -c 'echo $$ > pid; read line; echo $line'",
+        );
+        site.sh(1, "until [ -s pid ]; do sleep 0.05; done; rm pid");
+        // All processes that this host shows are the test's own.
+        let pids = site.sh(
+            1,
+            "echo $(grep -lxE 'mosd|ssh|homenode-homepr' /proc/*/comm | cut -d / -f 3)",
+        );
+        site.sh(1, &format!("kill -STOP {pids}"));
+        site.network.cut(1);
+        site.sh(
+            2,
+            "ss -K -Htn state established '( sport = :22 )'; sleep 30",
+        );
+        site.network.mend(1);
+        site.sh(1, &format!("kill -CONT {pids}"));
+        job.stdin.take().unwrap().write_all(b"awake\n").unwrap();
+        assert_eq!(Said::at_end_of(job).ok(), "awake\n");
+        site.await_nothing_left(&[1, 2]);
+    }
+}

@@ -1,6 +1,7 @@
 //! Requests of this node's tools and jobs to its daemon: one JSON line in, one out, on a Unix
 //! socket.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -71,6 +72,13 @@ pub enum Request {
         /// Its process and job.
         #[serde(default)]
         context: StartContext,
+    },
+    /// Asks how many cores a job of this user can use.
+    Cores {
+        /// The nodes that the job may use; `None`: all.
+        nodes: Option<Vec<String>>,
+        /// Whether the job is confined.
+        confined: bool,
     },
     /// Asks why this process of a job of this node stays where it is, or where it would go.
     Why {
@@ -150,6 +158,12 @@ pub struct StartContext {
     /// Those of them to which the files have been prefetched.
     #[serde(default)]
     pub prefetched: Vec<String>,
+    /// Whether the job has `--jobs`.
+    #[serde(default)]
+    pub is_parallel: bool,
+    /// Whether such a job runs this executable in another process, too.
+    #[serde(default)]
+    pub has_peers: bool,
 }
 
 /// A run of a program, which has ended.
@@ -197,6 +211,8 @@ pub enum Reply {
         #[serde(default)]
         prefetch: Option<String>,
     },
+    /// To [`Request::Cores`].
+    Cores(Cores),
     /// To [`Request::Why`]: the decision in words; `None`: nothing is known of the process.
     Why(Option<String>),
     /// To [`Request::Events`], oldest first.
@@ -217,6 +233,39 @@ pub enum Reply {
     Held(Vec<String>),
     /// The request was carried out.
     Done,
+}
+
+/// The cores that a job can use at present.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cores {
+    /// Those of its home.
+    pub home: u32,
+    /// Those of each node that takes its guests, by name.
+    pub hosts: BTreeMap<String, u32>,
+}
+
+impl Cores {
+    /// Returns those of this machine, where no daemon knows of others.
+    pub fn alone() -> Cores {
+        let home = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        Cores {
+            home,
+            hosts: BTreeMap::new(),
+        }
+    }
+
+    /// Returns their sum.
+    pub fn total(&self) -> u32 {
+        self.hosts
+            .values()
+            .copied()
+            .fold(self.home, u32::saturating_add)
+    }
+
+    /// Returns those of the smallest node.
+    pub fn fewest(&self) -> u32 {
+        self.hosts.values().copied().fold(self.home, u32::min)
+    }
 }
 
 /// Outcome of a revocation.
@@ -512,6 +561,17 @@ impl Client {
         let reply = serde_json::from_str::<Result<Reply, String>>(&reply)
             .unwrap_or_else(|_| Err(NOT_UNDERSTOOD.to_owned()));
         Ok((reply.map_err(release::explained)?, reader))
+    }
+
+    /// Asks for the cores of a job that may use these `nodes`, or all.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    pub fn cores(self, nodes: Option<Vec<String>>, confined: bool) -> anyhow::Result<Cores> {
+        match self.ask(&Request::Cores { nodes, confined })? {
+            Reply::Cores(cores) => Ok(cores),
+            _ => bail!("unexpected reply from the node daemon"),
+        }
     }
 
     /// Asks for the guests of other nodes that run here.

@@ -30,6 +30,9 @@ pub struct Setup {
     pub target: i32,
     /// Where its programs run: a node number, [`HOME_NODE`](super::job::HOME_NODE) for home.
     pub node: u32,
+    /// Why it is that node, if the home proxy has chosen it.
+    #[serde(skip)]
+    pub first_reason: Option<String>,
     /// Nodes of the private cluster.
     pub nodes: u32,
     /// Memory of each of those, in bytes; `None`: without a limit.
@@ -38,6 +41,9 @@ pub struct Setup {
     pub cluster: Option<Cluster>,
     /// Whether programs run where the node daemon finds it best.
     pub best: bool,
+    /// `None`: it does not have `--jobs`.
+    #[serde(default)]
+    pub jobs: Option<Jobs>,
     /// The user's wishes about where processes run.
     pub kept: Kept,
     /// The nodes that they may go to by themselves, besides home; `None`: all.
@@ -98,6 +104,21 @@ pub struct Setup {
     /// `None`: the job is not confined.
     #[serde(default)]
     pub confinement: Option<Confinement>,
+}
+
+/// Variable that is set within a job with `--jobs`: to the user's number, or to `auto`.
+pub const JOBS_VARIABLE: &str = "HOMENODE_JOBS";
+/// Most processes at a time under `--jobs`. Their tokens fit the smallest pipe.
+pub const JOBS_MAX: u32 = 4096;
+
+/// The option `--jobs`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Jobs {
+    /// The user's number; `None`: the cores of all nodes.
+    pub number: Option<u32>,
+    /// Two empty pipes that the command inherits: the jobservers for processes and for threads. `None`: its limit of open
+    /// files is too low.
+    pub pipes: Option<[[RawFd; 2]; 2]>,
 }
 
 /// When a job is saved, and where.

@@ -307,6 +307,7 @@ pub enum ToHome {
         /// Most memory that it has had there at any time, in bytes.
         peak_bytes: u64,
     },
+
     /// This process shares memory with a recalled one, which waits for it: recall it, too.
     GoesAlong {
         /// The process.
@@ -360,6 +361,11 @@ pub enum ToHome {
         pid: i32,
         /// Number of the signal.
         signal: i32,
+    },
+    /// For the report: a thread has ended that has waited so long for a core.
+    Queued {
+        /// Microseconds.
+        us: u64,
     },
 }
 

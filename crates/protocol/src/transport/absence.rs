@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::time::{ClockId, clock_gettime};
 
 /// Time for joining a network, and for the other node to hear of a new address.
-const RETURN_WITHIN: Duration = Duration::from_secs(300);
+pub const RETURN_WITHIN: Duration = Duration::from_secs(300);
 /// Shortest sleep that is told from the time between reading two clocks.
 const SLEEP_MIN: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,13 @@
 use std::cell::Cell;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use cluster::load::NodeId;
 use cluster::wire::{self, Datagram};
 use node::api::job::shown;
+use protocol::transport::absence::RETURN_WITHIN;
 use sys::thread::lock;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -47,6 +48,8 @@ struct Link<'a> {
     node: Cell<Option<NodeId>>,
     route: Cell<Route>,
     is_ending: Cell<bool>,
+    /// The last attempt to connect again has found this machine without a network.
+    is_offline: Cell<bool>,
 }
 
 /// Returns when the job is over, or with the reason why the host cannot be used.
@@ -62,6 +65,7 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
         node: Cell::default(),
         route: Cell::default(),
         is_ending: false.into(),
+        is_offline: false.into(),
     };
     let served = block_on(async {
         link.tunnel.open(entrance, 0)?;
@@ -105,7 +109,8 @@ impl Link<'_> {
     /// Makes the first connection.
     async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
         let attempt = Attempt {
-            may_prompt: terminal().is_some() || has_askpass(),
+            // Otherwise the terminal may be the job's by then.
+            may_prompt: !self.host.was_unreachable && (terminal().is_some() || has_askpass()),
             may_share: true,
         };
         let mut pauses = (0..DROPS_MAX).map(|count| RETRY_AFTER / 2 * (1 << count));
@@ -113,7 +118,12 @@ impl Link<'_> {
             let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
             match (self.log_in(&ssh, &mut pipes).await, pauses.next()) {
                 (Err(_), Some(pause)) if ssh.is_dropped() => sleep(pause).await,
-                (logged_in, _) => return logged_in.map(|()| (ssh, pipes)),
+                (logged_in, _) => {
+                    self.hosts
+                        .unreachable
+                        .set(&self.host.name, logged_in.is_err() && !ssh.needs_user());
+                    return logged_in.map(|()| (ssh, pipes));
+                }
             }
         }
     }
@@ -180,9 +190,31 @@ impl Link<'_> {
             connection = tokio::select! {
                 biased;
                 ended = carry => return ended,
-                () = self.tunnel.silence(SILENCE_MAX) => bail!("it has been silent for {} s", SILENCE_MAX.as_secs()),
+                () = self.await_loss() => bail!("it has been silent for {} s", SILENCE_MAX.as_secs()),
                 next = replace => next?,
             };
+        }
+    }
+
+    /// Returns when the host has been silent for too long. If this machine has slept or is offline, it gets time to join a network.
+    async fn await_loss(&self) {
+        let mut excused_until = Instant::now();
+        self.is_offline.set(false);
+        loop {
+            // Unlike `Instant`, this clock runs while the machine sleeps.
+            let before = SystemTime::now();
+            sleep(RETRY_AFTER).await;
+            if before.elapsed().is_ok_and(|took| took > DOUBT) {
+                excused_until = Instant::now() + RETURN_WITHIN;
+            }
+            let longest = if self.is_offline.get() {
+                RETURN_WITHIN
+            } else {
+                SILENCE_MAX
+            };
+            if self.tunnel.silent_for() >= longest && Instant::now() >= excused_until {
+                return;
+            }
         }
     }
 
@@ -209,7 +241,10 @@ impl Link<'_> {
                 Ok(Ok(false)) => bail!("its daemon has ended"),
                 _ if ssh.is_denied() && attempt.may_share => std::future::pending().await,
                 _ if ssh.is_denied() => attempt.may_share = true,
-                _ => sleep(RETRY_AFTER).await,
+                _ => {
+                    self.is_offline.set(ssh.is_offline());
+                    sleep(RETRY_AFTER).await;
+                }
             }
         }
     }

@@ -1,0 +1,101 @@
+//! Arguments and environment of a traced process that is stopped at the end of its execve(2).
+//!
+//! Its stack begins with argc, argv, a null, envp, a null, and the auxiliary vector (System V ABI, "Process Initialization").
+
+use std::collections::HashMap;
+use std::{fs, io};
+
+use crate::{ptrace, vm};
+
+/// The code segment of 64-bit programs.
+const USER_CS: u64 = 0x33;
+
+/// What a program is called with.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Invocation {
+    /// With `argv[0]`.
+    pub arguments: Vec<Vec<u8>>,
+    /// Each as `NAME=value`.
+    pub environment: Vec<Vec<u8>>,
+}
+
+fn value<'a>(entry: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+}
+
+impl Invocation {
+    /// Returns the value of a variable.
+    pub fn get(&self, name: &str) -> Option<&[u8]> {
+        self.environment.iter().find_map(|entry| value(entry, name))
+    }
+
+    /// Sets a variable.
+    pub fn set(&mut self, name: &str, new: impl AsRef<[u8]>) {
+        self.environment
+            .retain(|entry| value(entry, name).is_none());
+        self.environment
+            .insert(0, [name.as_bytes(), b"=", new.as_ref()].concat());
+    }
+
+    /// Sets a variable that is not set.
+    pub fn set_default(&mut self, name: &str, new: impl AsRef<[u8]>) {
+        if self.get(name).is_none() {
+            self.set(name, new);
+        }
+    }
+}
+
+fn strings(pid: i32, name: &str) -> io::Result<Vec<Vec<u8>>> {
+    let all = fs::read(format!("/proc/{pid}/{name}"))?;
+    let each = all.split_inclusive(|byte| *byte == 0);
+    Ok(each.map(|text| text[..text.len() - 1].to_vec()).collect())
+}
+
+/// Has `change` edit the invocation of process `pid`, unless it is a 32-bit program. `/proc` goes on showing the original, so
+/// call this only once for an execve.
+///
+/// # Errors
+/// The process was killed, or its memory cannot be read. It is unchanged then.
+pub fn edit(pid: i32, change: impl FnOnce(&mut Invocation)) -> io::Result<()> {
+    let mut registers = ptrace::registers(pid)?;
+    let old = Invocation {
+        arguments: strings(pid, "cmdline")?,
+        environment: strings(pid, "environ")?,
+    };
+    let mut new = old.clone();
+    change(&mut new);
+    if new == old || registers.cs != USER_CS {
+        return Ok(());
+    }
+    let mut pointers = vec![[0; 8]; old.arguments.len() + old.environment.len() + 2];
+    vm::read(pid, registers.rsp + 8, pointers.as_flattened_mut())?;
+    let (argv, envp) = pointers.split_at(old.arguments.len() + 1);
+    // New strings go below the old vectors, and the new vectors below those.
+    let (mut texts, mut stack) = (Vec::new(), new.arguments.len().to_ne_bytes().to_vec());
+    for (old, pointers, new) in [
+        (&old.arguments, argv, &new.arguments),
+        (&old.environment, envp, &new.environment),
+    ] {
+        // Each is used once: programs write into their arguments.
+        let mut unused: HashMap<_, Vec<_>> = HashMap::new();
+        for (text, pointer) in old.iter().zip(pointers).rev() {
+            unused.entry(text).or_default().push(*pointer);
+        }
+        for text in new {
+            stack.extend(unused.get_mut(text).and_then(Vec::pop).unwrap_or_else(|| {
+                texts.splice(..0, text.iter().copied().chain([0]));
+                (registers.rsp - texts.len() as u64).to_ne_bytes()
+            }));
+        }
+        stack.extend([0; 8]);
+    }
+    stack.extend(fs::read(format!("/proc/{pid}/auxv"))?);
+    stack.resize(
+        (stack.len() + texts.len()).next_multiple_of(16) - texts.len(),
+        0,
+    );
+    stack.extend(texts);
+    registers.rsp -= stack.len() as u64;
+    ptrace::poke(pid, registers.rsp, &stack)?;
+    ptrace::set_registers(pid, &registers)
+}
