@@ -69,3 +69,15 @@ shutil.rmtree('mounted/sub')
 assert os.listdir('mounted') == ['renamed']";
     round_trips("rw", changes);
 }
+
+#[test]
+fn a_mapping_shows_the_writes_of_a_descriptor_that_was_open_before() {
+    let changes = "
+import mmap
+writer = os.open('mounted/sub/1', os.O_RDWR)
+read(1)
+mapped = mmap.mmap(os.open('mounted/sub/1', os.O_RDONLY), 0, prot=mmap.PROT_READ)
+os.write(writer, b'new')
+assert mapped[:3] == b'new'";
+    round_trips("rw", changes);
+}
