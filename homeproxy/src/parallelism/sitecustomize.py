@@ -45,6 +45,6 @@ def _step_aside():
         sys.modules.setdefault(__name__, own)
 
 
-if os.environ.get("PYTHON_CPU_COUNT", "").isdigit() and "cpu_count" not in sys._xoptions:
+if os.environ.get("PYTHON_CPU_COUNT", "").isdigit() and "cpu_count" not in getattr(sys, "_xoptions", ()):
     _count(max(1, int(os.environ["PYTHON_CPU_COUNT"])))
 _step_aside()
