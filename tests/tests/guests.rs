@@ -113,6 +113,7 @@ fn every_guest_program_is_listed() {
     names.retain(|name| {
         ![
             "interrupted_calls",
+            "life_cycle",
             "moved_state",
             "moved_wait",
             "outgrown",

@@ -164,7 +164,6 @@ impl Injector {
         args: &[u64],
         mut listener: Option<&Listener>,
     ) -> io::Result<i64> {
-        recorder::event!("inject {} call {nr}", self.tid);
         let mut six = [0; 6];
         six[..args.len()].copy_from_slice(args);
         let mut regs = self.saved;
@@ -193,6 +192,7 @@ impl Injector {
             if let Some(listener) = listener.take() {
                 listener.proceed(listener.receive()?.id)?;
             }
+            recorder::event!("inject {} call {nr}", self.tid);
             let is_before_call = self.await_stop()?;
             let after = ptrace::registers(self.tid)?;
             if !is_before_call && after.rip == behind {
