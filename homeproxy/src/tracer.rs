@@ -56,12 +56,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cluster::random::Random;
+use image::ImageError;
 use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::{self, Unfinished, wait_start};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
-use sys::ptrace::{self, Change, EVENT_STOP, options};
+use sys::ptrace::{self, Change, EVENT_STOP, Stop, options};
 use sys::stub;
 use sys::thread::lock;
 
@@ -212,11 +213,11 @@ impl Tracer {
     /// Traces until no process of the job is left.
     pub(crate) fn run(mut self) -> anyhow::Result<()> {
         loop {
-            loop {
-                match ptrace::wait(-1, true) {
-                    Ok(Some((tid, change))) => self.handle(tid, change),
-                    Ok(None) => break,
-                    Err(_) => break,
+            while let Ok(Some((tid, change))) = ptrace::next_change() {
+                recorder::event!("stop {tid} {change:?}");
+                match change {
+                    Change::Ended(status) => self.ended(tid, status),
+                    Change::Stopped(stop) => self.handle(tid, stop),
                 }
             }
             for order in self.job.inbox.take() {
@@ -288,13 +289,12 @@ impl Tracer {
         left.as_millis() as i32 + 1
     }
 
-    fn handle(&mut self, tid: i32, change: Change) {
-        recorder::event!("stop {tid} {change:?}");
+    fn handle(&mut self, tid: i32, stop: Stop) {
         // Interrupt the thread again before it resumes: any stop uses up a pending interruption. If
         // the thread resumes after that very stop, a signal is due, which comes first.
         let is_interruption = matches!(
-            change,
-            Change::Event {
+            stop,
+            Stop::Event {
                 event: EVENT_STOP,
                 ..
             }
@@ -302,50 +302,40 @@ impl Tracer {
         if !is_interruption {
             self.interrupt_again(tid);
         }
-        let result = match change {
-            Change::Signal(_) | Change::Event { .. } if self.is_detaching(tid) => {
-                self.detach(tid, change)
-            }
-            Change::Exited(code) => {
-                self.ended(tid, code << 8);
-                Ok(())
-            }
-            Change::Killed { signal, core } => {
-                self.ended(tid, signal | if core { 0x80 } else { 0 });
-                Ok(())
-            }
-            Change::Signal(signal) => self.signal(tid, signal),
-            Change::Event {
+        let result = match stop {
+            _ if self.is_detaching(tid) => self.detach(tid, stop),
+            Stop::Signal(signal) => self.signal(tid, signal),
+            Stop::Event {
                 event: EVENT_STOP,
                 signal,
             } => self.stop(tid, signal),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_EXEC,
                 ..
             } => self.executed(tid),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_VFORK,
                 ..
             } if self.is_to_be_detached(tid) => self.detach_with_child(tid),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
                 ..
             } => self.born(tid),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_EXIT,
                 ..
             } => self.exiting(tid),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_SECCOMP,
                 ..
             } => self.stopped_by_filter(tid),
-            Change::Event { .. } => ptrace::resume(tid, 0),
+            Stop::Event { .. } => ptrace::resume(tid, 0),
         };
         if let Err(error) = result {
             // ESRCH: killed while stopped; its end is reported next.
-            tracing::debug!("thread {tid} at {change:?}: {error}");
+            tracing::debug!("thread {tid} at {stop:?}: {error}");
         }
-        debug_assert!(self.has_matching_phase(tid), "thread {tid} at {change:?}");
+        debug_assert!(self.has_matching_phase(tid), "thread {tid} at {stop:?}");
     }
 
     /// Returns whether the phase of a thread's process agrees with where the user code of the
@@ -583,6 +573,15 @@ impl Tracer {
         }
         tracee.interrupt = Some(request);
         ptrace::interrupt(tid)
+    }
+
+    /// Kills process `pid`, which cannot continue after `error`, and tells its user `what` has happened, unless it had been killed.
+    fn lose(&self, pid: i32, what: &str, error: &ImageError) {
+        if !error.has_ended() {
+            self.message(pid, &format!("process {pid} {what}: {error}"));
+        }
+        // ESRCH: it has ended.
+        let _ = ptrace::kill(pid, libc::SIGKILL);
     }
 
     /// Writes to the standard error of `pid`.

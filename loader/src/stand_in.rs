@@ -85,12 +85,14 @@ fn serve(command: i32, socket: UnixStream) -> io::Result<()> {
     let mut socket = Some(socket);
     let mut for_group = Vec::new();
     // ECHILD: nothing is left of the job.
-    while let Ok(ended) = ptrace::wait(-1, true) {
+    while let Ok(ended) = ptrace::next_change() {
         if let Some((pid, change)) = ended {
             let end = match change {
-                Change::Killed { signal, .. } => [KILLED, signal as u8],
-                Change::Exited(code) => [0, code as u8],
-                _ => continue,
+                Change::Ended(status) if libc::WIFSIGNALED(status) => {
+                    [KILLED, libc::WTERMSIG(status) as u8]
+                }
+                Change::Ended(status) => [0, libc::WEXITSTATUS(status) as u8],
+                Change::Stopped(_) => continue,
             };
             if let Some(mut socket) = socket.take_if(|_| pid == command) {
                 // Fails if mosexec has been killed.

@@ -41,7 +41,7 @@ use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
 use protocol::messages::control::{Apart, ToHost};
 use sys::limits::{self, UNLIMITED};
-use sys::ptrace::{self, Change, EVENT_STOP};
+use sys::ptrace::{self, Change, EVENT_STOP, Stop};
 use sys::thread::lock;
 use syscalls::row::Route;
 use syscalls::{filter, row};
@@ -149,19 +149,23 @@ impl Tracer {
     /// Traces until home is lost or ends the job. Remaining bodies end with init.
     pub(crate) fn run(mut self) {
         loop {
-            while let Ok(Some((outer, change, usage))) =
-                ptrace::wait_counting(self.report_queued().unwrap_or(-1), true)
+            while let Some((outer, change, usage)) =
+                ptrace::next_change_counting(self.report_queued().unwrap_or(-1))
             {
-                if outer == self.init.pid
-                    && matches!(change, Change::Exited(_) | Change::Killed { .. })
-                {
-                    tracing::error!("the init of the guests' namespaces has ended: {change:?}");
-                    return;
+                let tid = self.supervisor.threads.get(outer).map_or(0, |of| of.tid);
+                recorder::event!("stop {outer}={tid} {change:?}");
+                match change {
+                    Change::Ended(status) if outer == self.init.pid => {
+                        return tracing::error!(
+                            "the init of the guests' namespaces has ended with status {status:#x}"
+                        );
+                    }
+                    Change::Ended(status) => {
+                        self.has_used(outer, usage);
+                        self.ended(outer, status);
+                    }
+                    Change::Stopped(stop) => self.handle(outer, stop),
                 }
-                if matches!(change, Change::Exited(_) | Change::Killed { .. }) {
-                    self.has_used(outer, usage);
-                }
-                self.handle(outer, change);
                 self.supervisor.home.flush();
             }
             for order in self.supervisor.inbox.take() {
@@ -180,14 +184,12 @@ impl Tracer {
         }
     }
 
-    fn handle(&mut self, outer: i32, change: Change) {
-        let tid = self.supervisor.threads.get(outer).map_or(0, |of| of.tid);
-        recorder::event!("stop {outer}={tid} {change:?}");
+    fn handle(&mut self, outer: i32, stop: Stop) {
         // Any stop uses up a requested interruption, so request it again before the thread resumes.
         // If the thread resumes after the interruption itself, a signal is due, which comes first.
         let is_interruption = matches!(
-            change,
-            Change::Event {
+            stop,
+            Stop::Event {
                 event: EVENT_STOP,
                 ..
             }
@@ -195,36 +197,28 @@ impl Tracer {
         if !is_interruption {
             self.remind(outer);
         }
-        let result = match change {
-            Change::Exited(code) => {
-                self.ended(outer, code << 8);
-                Ok(())
-            }
-            Change::Killed { signal, core } => {
-                self.ended(outer, signal | if core { 0x80 } else { 0 });
-                Ok(())
-            }
-            Change::Signal(signal) => self.signal(outer, signal),
-            Change::Event {
+        let result = match stop {
+            Stop::Signal(signal) => self.signal(outer, signal),
+            Stop::Event {
                 event: EVENT_STOP,
                 signal,
             } => self.stop(outer, signal),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_SECCOMP,
                 ..
             } => self.stopped_by_filter(outer),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
                 ..
             } => self.born(outer),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_EXIT,
                 ..
             } => self.exiting(outer),
-            Change::Event { .. } => ptrace::resume(outer, 0),
+            Stop::Event { .. } => ptrace::resume(outer, 0),
         };
         if let Err(error) = result {
-            tracing::debug!("thread {outer} at {change:?}: {error}");
+            tracing::debug!("thread {outer} at {stop:?}: {error}");
         }
     }
 
@@ -258,10 +252,7 @@ impl Tracer {
             thread: thread.spent,
             ..Elsewhere::default()
         };
-        if let Some(end) = cpu_time::read_by(outer, &elsewhere)? {
-            self.handle(outer, end);
-            return Ok(());
-        }
+        cpu_time::read_by(outer, &elsewhere)?;
         self.remind(outer);
         ptrace::resume(outer, 0)
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use sys::limits::{self, Raised, UNLIMITED};
 use sys::pidfd;
-use sys::ptrace::{self, Change, Registers};
+use sys::ptrace::{self, Registers, Stop};
 use sys::window::{Call, Geometry, Slot, Window};
 
 use crate::ImageError;
@@ -208,17 +208,14 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
     if image.has_locks() {
         // Unlock before mapping the windows: otherwise they would be locked too.
         let unlocked = injector.call(libc::SYS_munlockall, &[]);
-        unlocked.map_err(injector.step("unlock its memory"))?;
+        unlocked.map_err(step("unlock its memory"))?;
     }
     let windows = (0..count as u64)
         .map(|index| map_window_by(&mut injector, pid, first + index * WINDOW_STRIDE))
         .collect::<Result<Vec<_>, _>>();
-    if let Err(ended @ ImageError::Ended { .. }) = windows {
-        return Err(ended);
-    }
     if windows.is_err() {
         let locked = memory_locks::restore_by(&mut injector, image);
-        locked.map_err(injector.step("lock its memory"))?;
+        locked.map_err(step("lock its memory"))?;
     }
     injector.end_keeping_signals(pid)?;
     let windows = windows?;
@@ -348,7 +345,7 @@ pub(crate) fn map_window_by(
     let mut call = |nr, args: &[u64], doing| match injector.call(nr, args) {
         Ok(result) if result >= 0 => Ok(result as u64),
         Ok(errno) => Err(no_window(pid, doing, errno)),
-        Err(error) => Err(injector.step(doing)(error)),
+        Err(error) => Err(ImageError::step(doing, injector.tid())(error)),
     };
     let flags = u64::from(sys::memfd::flags());
     let fd = call(libc::SYS_memfd_create, &[at, flags], "make the window")?;
@@ -461,9 +458,7 @@ fn map_window(
     }
     ptrace::poke(pid, old.rip, &code).map_err(step("write to the entry point"))?;
     let result = run_to_trap(pid, signals);
-    if !matches!(result, Err(ImageError::Ended { .. })) {
-        ptrace::poke(pid, old.rip, &saved).map_err(step("restore the entry point"))?;
-    }
+    ptrace::poke(pid, old.rip, &saved).map_err(step("restore the entry point"))?;
     let regs = result?;
     if regs.rax != address {
         return Err(no_window(pid, "map the window", regs.rax as i64));
@@ -477,22 +472,14 @@ fn map_window(
 
 fn run_to_trap(pid: i32, signals: &mut Vec<i32>) -> Result<Registers, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
-    ptrace::resume(pid, 0).map_err(step("run"))?;
     loop {
-        match ptrace::wait(pid, false).map_err(step("wait"))? {
-            Some((_, Change::Signal(libc::SIGTRAP))) => {
+        ptrace::resume(pid, 0).map_err(step("run"))?;
+        match ptrace::await_stop(pid).map_err(step("wait"))? {
+            Stop::Signal(libc::SIGTRAP) => {
                 return ptrace::registers(pid).map_err(step("read the registers"));
             }
-            Some((_, Change::Signal(signal))) => {
-                signals.push(signal);
-                ptrace::resume(pid, 0).map_err(step("run"))?;
-            }
-            Some((_, Change::Event { .. })) | None => {
-                ptrace::resume(pid, 0).map_err(step("run"))?
-            }
-            Some((_, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                return Err(ImageError::Ended { pid, change });
-            }
+            Stop::Signal(signal) => signals.push(signal),
+            Stop::Event { .. } => {}
         }
     }
 }

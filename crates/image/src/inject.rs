@@ -10,7 +10,7 @@ pub(crate) mod batches;
 use std::io;
 
 use sys::confinement;
-use sys::ptrace::{self, Change, Registers};
+use sys::ptrace::{self, Registers, Stop};
 use sys::seccomp::{Listener, NOWHERE};
 use sys::vm;
 
@@ -109,11 +109,20 @@ pub(crate) fn ask_thread<T>(
 ) -> Result<T, ImageError> {
     let mut injector =
         Injector::begin(tid, loan).map_err(ImageError::step("take over a thread", tid))?;
-    let asked = ask(&mut injector).map_err(injector.step(doing));
-    if !matches!(asked, Err(ImageError::Ended { .. })) {
-        injector.end_keeping_signals(pid)?;
-    }
+    let asked = ask(&mut injector).map_err(ImageError::step(doing, tid));
+    injector.end_keeping_signals(pid)?;
     asked
+}
+
+/// Lets thread `tid` make the call before which a filter has stopped it; the call must neither wait nor fork. Returns
+/// its registers at the end of the call, where it is stopped.
+///
+/// # Errors
+/// The thread has ended.
+pub fn finish_call(tid: i32) -> io::Result<Registers> {
+    ptrace::resume_to_call_end(tid, 0)?;
+    ptrace::await_stop(tid)?;
+    ptrace::registers(tid)
 }
 
 /// A stopped thread that makes calls for the tracer. [`Injector::end`] restores its state.
@@ -128,8 +137,6 @@ pub struct Injector {
     scratch: Option<[u8; SCRATCH_BYTES]>,
     /// Signals that cannot be blocked: SIGSTOP.
     taken: Vec<i32>,
-    /// End of the thread, if this injector has seen it.
-    ended: Option<Change>,
 }
 
 impl Injector {
@@ -145,7 +152,6 @@ impl Injector {
             mask,
             scratch: None,
             taken: Vec::new(),
-            ended: None,
         })
     }
 
@@ -208,20 +214,13 @@ impl Injector {
 
     /// Waits until the thread stops. Returns whether a filter has stopped it before a call.
     fn await_stop(&mut self) -> io::Result<bool> {
-        match ptrace::wait(self.tid, false)? {
-            Some((_, Change::Event { event, .. })) => Ok(event == libc::PTRACE_EVENT_SECCOMP),
-            Some((_, Change::Signal(signal))) => {
-                if signal != libc::SIGTRAP {
-                    self.taken.push(signal);
-                }
-                Ok(false)
-            }
-            Some((_, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                self.ended = Some(change);
-                Err(io::Error::from_raw_os_error(libc::ESRCH))
-            }
-            None => Ok(false),
+        let stop = ptrace::await_stop(self.tid)?;
+        if let Stop::Signal(signal) = stop
+            && signal != libc::SIGTRAP
+        {
+            self.taken.push(signal);
         }
+        Ok(matches!(stop, Stop::Event { event, .. } if event == libc::PTRACE_EVENT_SECCOMP))
     }
 
     /// Makes a call that writes `N` words to the scratch memory; argument `at` is replaced by its
@@ -314,16 +313,6 @@ impl Injector {
     /// Signal mask before the thread was taken over.
     pub fn mask(&self) -> u64 {
         self.mask
-    }
-
-    /// For `map_err` of a call's error: names the step, or reports the end of the thread if this
-    /// injector has seen it.
-    pub fn step(&self, doing: &'static str) -> impl FnOnce(io::Error) -> ImageError {
-        let (pid, ended) = (self.tid, self.ended);
-        move |source| match ended {
-            Some(change) => ImageError::Ended { pid, change },
-            None => ImageError::Step { doing, pid, source },
-        }
     }
 
     /// Restores the thread. Returns the signals that arrived although they were blocked, to be sent

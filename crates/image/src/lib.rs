@@ -20,12 +20,11 @@ pub mod restore;
 pub mod schema;
 
 pub use schema::Image;
-use sys::ptrace::Change;
 
 /// Reason why a migration failed. The process is where it was before, unless it has ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// A step on the process failed; usually it has ended meanwhile.
+    /// A step on the process failed; usually it [has ended](ImageError::has_ended) meanwhile.
     #[error("{doing} of process {pid}: {source}")]
     Step {
         /// The failed step.
@@ -43,14 +42,6 @@ pub enum ImageError {
         /// Reason, for the user.
         reason: String,
     },
-    /// The process has ended and was reaped here: no other waiter will see its end.
-    #[error("process {pid} has ended")]
-    Ended {
-        /// Pid on this node.
-        pid: i32,
-        /// How it ended.
-        change: Change,
-    },
     /// The image is damaged, of another version, or no image.
     #[error("image refused: {0}")]
     Refused(String),
@@ -62,14 +53,9 @@ impl ImageError {
         move |source| ImageError::Step { doing, pid, source }
     }
 
-    /// Whether the error is temporary, such as the end of a process, and not due to what the
-    /// process has.
-    pub fn is_passing(&self) -> bool {
-        match self {
-            ImageError::Step { source, .. } => source.raw_os_error() == Some(libc::ESRCH),
-            ImageError::Ended { .. } | ImageError::Refused(_) => true,
-            ImageError::Stays { .. } => false,
-        }
+    /// Whether a thread was killed during the step. The main loop of its tracer learns of its end.
+    pub fn has_ended(&self) -> bool {
+        matches!(self, ImageError::Step { source, .. } if source.raw_os_error() == Some(libc::ESRCH))
     }
 
     /// Reason for the user, without the process id.

@@ -5,7 +5,6 @@
 //! `std::io::Error` with the kernel's errno; callers add what was tried, on
 //! which pid, and what to do.
 
-mod alarm;
 pub mod atomic_words;
 pub mod confinement;
 pub mod errno;

@@ -8,10 +8,6 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
-
-use crate::alarm::Alarm;
-use crate::process::has_lost_leader;
 
 /// General-purpose registers, as the kernel lays them out.
 pub type Registers = libc::user_regs_struct;
@@ -38,18 +34,18 @@ pub mod options {
 /// A change of a tracee, as reported by `waitpid`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Ended by exit with this code.
-    Exited(i32),
-    /// Ended by this signal.
-    Killed {
-        /// Signal number.
-        signal: i32,
-        /// Whether a core was dumped.
-        core: bool,
-    },
-    /// Stopped; about to receive `signal`.
+    /// It has ended with this wait status, and is reaped.
+    Ended(i32),
+    /// It has stopped.
+    Stopped(Stop),
+}
+
+/// A stop of a tracee.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// It is about to receive this signal. SIGTRAP also marks both ends of a traced call.
     Signal(i32),
-    /// Stopped at a `PTRACE_EVENT_*`; `signal` is SIGTRAP or, for
+    /// At a `PTRACE_EVENT_*`; `signal` is SIGTRAP or, for
     /// `PTRACE_EVENT_STOP`, the stopping signal of a group-stop.
     Event {
         /// One of `libc::PTRACE_EVENT_*`.
@@ -59,20 +55,26 @@ pub enum Change {
     },
 }
 
+impl Stop {
+    fn of(code: i32) -> Stop {
+        match (code >> 8, code & 0xff) {
+            (0, signal) => Stop::Signal(signal),
+            (event, signal) => Stop::Event { event, signal },
+        }
+    }
+}
+
 /// `PTRACE_EVENT_STOP`: newborn, group-stop or interrupted tracee.
 pub const EVENT_STOP: i32 = 128;
 
-/// Waits for a change of `pid`, or of any child or tracee with -1.
+/// Returns the next change of any child or tracee, and reaps it if it has ended. Only the main loop of a tracer
+/// calls this, so that no end is lost: every other wait is one for a stop ([`await_stop`]).
 ///
-/// `None`: nothing to report yet (only with `nohang`). `ECHILD`: no child or tracee is left. `ESRCH` (only without
-/// `nohang`): `pid` is a leading thread that has ended. The kernel reports that only after the ends of all other threads.
-pub fn wait(pid: i32, nohang: bool) -> io::Result<Option<(i32, Change)>> {
+/// `None`: there is nothing to report. `ECHILD`: no child or tracee is left.
+pub fn next_change() -> io::Result<Option<(i32, Change)>> {
     // No usage: to determine the CPU time the kernel walks all threads of a process.
-    wait_with(pid, nohang, None)
+    wait4(-1, libc::WNOHANG, None)
 }
-
-/// Interval at which a wait checks that its thread can still change.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Resources used by a process: all of them at the end of its leading thread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,10 +85,10 @@ pub struct Usage {
     pub peak_bytes: u64,
 }
 
-/// As [`wait`], with what the process has used.
-pub fn wait_counting(pid: i32, nohang: bool) -> io::Result<Option<(i32, Change, Usage)>> {
+/// As [`next_change`] for thread `tid`, or any with -1, with what its process has used.
+pub fn next_change_counting(tid: i32) -> Option<(i32, Change, Usage)> {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-    let waited = wait_with(pid, nohang, Some(&mut usage))?;
+    let (tid, change) = wait4(tid, libc::WNOHANG, Some(&mut usage)).ok()??;
     // SAFETY: zeros are a valid value, and so is what the kernel writes.
     let usage = unsafe { usage.assume_init() };
     let us = |t: libc::timeval| t.tv_sec as u64 * 1_000_000 + t.tv_usec as u64;
@@ -95,53 +97,84 @@ pub fn wait_counting(pid: i32, nohang: bool) -> io::Result<Option<(i32, Change, 
         // The kernel reports KiB.
         peak_bytes: (usage.ru_maxrss.max(0) as u64).saturating_mul(1024),
     };
-    Ok(waited.map(|(pid, change)| (pid, change, used)))
+    Some((tid, change, used))
 }
 
-fn wait_with(
-    pid: i32,
-    nohang: bool,
-    usage: Option<&mut std::mem::MaybeUninit<libc::rusage>>,
-) -> io::Result<Option<(i32, Change)>> {
-    let mut status = 0;
-    let usage = usage.map_or(std::ptr::null_mut(), |usage| usage.as_mut_ptr());
-    // It fails if the user may have no more timers. Then the wait has no check.
-    let _alarm = (pid > 0 && !nohang).then(|| Alarm::start(LEADER_CHECK_INTERVAL));
-    let mut has_ended = false;
+/// Waits for the end of a thread that is ending, and reaps it. For threads that the main loop of their tracer does not know.
+/// The kernel reports the end of a leader only after those of the other threads.
+pub fn reap(tid: i32) {
+    // ECHILD: it has been reaped.
+    while let Ok(Some((_, Change::Stopped(_)))) = wait4(tid, 0, None) {
+        let _ = resume(tid, 0);
+    }
+}
+
+/// Waits until thread `tid` stops.
+///
+/// # Errors
+/// `ESRCH`: the thread is ending. Its end, and its stop at `PTRACE_EVENT_EXIT`, are left for [`next_change`].
+pub fn await_stop(tid: i32) -> io::Result<Stop> {
     loop {
-        let flags = libc::__WALL
-            | if nohang || has_ended {
-                libc::WNOHANG
-            } else {
-                0
-            };
-        // SAFETY: `status` is a live local; `usage` is null, or lives as long as this call.
-        let got = unsafe { libc::wait4(pid, &mut status, flags, usage) };
-        match crate::check(i64::from(got)) {
-            Ok(0) if has_ended => return Err(io::Error::from_raw_os_error(libc::ESRCH)),
-            Ok(0) => return Ok(None),
-            Ok(pid) => return Ok(Some((pid as i32, decode(status)))),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                has_ended = has_lost_leader(pid);
-            }
-            Err(error) => return Err(error),
+        if let Some(stop) = take_stop(tid, 0)? {
+            return Ok(stop);
         }
     }
 }
 
-fn decode(status: i32) -> Change {
-    if libc::WIFEXITED(status) {
-        Change::Exited(libc::WEXITSTATUS(status))
-    } else if libc::WIFSIGNALED(status) {
-        Change::Killed {
-            signal: libc::WTERMSIG(status),
-            core: libc::WCOREDUMP(status),
-        }
-    } else {
-        let signal = (status >> 8) & 0xff;
-        match status >> 16 {
-            0 => Change::Signal(signal),
-            event => Change::Event { event, signal },
+/// As [`await_stop`], without waiting. `None`: the thread runs.
+pub fn poll_stop(tid: i32) -> io::Result<Option<Stop>> {
+    take_stop(tid, libc::WNOHANG)
+}
+
+fn take_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
+    let is_exit =
+        |stop| matches!(stop, Stop::Event { event, .. } if event == libc::PTRACE_EVENT_EXIT);
+    let ending = || io::Error::from_raw_os_error(libc::ESRCH);
+    match wait_for_stop(tid, flags | libc::WNOWAIT)? {
+        Some(stop) if is_exit(stop) => Err(ending()),
+        Some(_) => match wait_for_stop(tid, libc::WNOHANG)? {
+            // It was killed between the two waits, and no other waiter will see this stop.
+            Some(stop) if is_exit(stop) => resume(tid, 0).and(Err(ending())),
+            stop => Ok(stop),
+        },
+        None => Ok(None),
+    }
+}
+
+/// waitid(2) without `WEXITED`: it reaps nothing, and fails as soon as the thread has ended, even if that is a leader
+/// whose other threads live.
+fn wait_for_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
+    // SAFETY: all zeros are a valid `siginfo_t`.
+    let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
+    let flags = flags | libc::WSTOPPED | libc::__WALL;
+    // SAFETY: `info` is a live local.
+    let result = unsafe { libc::waitid(libc::P_PID, tid as libc::id_t, &mut info, flags) };
+    match crate::check(i64::from(result)) {
+        Ok(_) if info.si_signo == 0 => Ok(None),
+        // SAFETY: waitid has written the fields of SIGCHLD.
+        Ok(_) => Ok(Some(Stop::of(unsafe { info.si_status() }))),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+        Err(_) => Err(io::Error::from_raw_os_error(libc::ESRCH)),
+    }
+}
+
+fn wait4(
+    pid: i32,
+    flags: i32,
+    usage: Option<&mut std::mem::MaybeUninit<libc::rusage>>,
+) -> io::Result<Option<(i32, Change)>> {
+    let mut status = 0;
+    let usage = usage.map_or(std::ptr::null_mut(), |usage| usage.as_mut_ptr());
+    loop {
+        // SAFETY: `status` is a live local; `usage` is null, or lives as long as this call.
+        let got = unsafe { libc::wait4(pid, &mut status, flags | libc::__WALL, usage) };
+        let change = match libc::WIFSTOPPED(status) {
+            true => Change::Stopped(Stop::of(status >> 8)),
+            false => Change::Ended(status),
+        };
+        match crate::check(i64::from(got)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            got => return got.map(|pid| (pid != 0).then_some((pid as i32, change))),
         }
     }
 }
@@ -477,7 +510,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::zombie_processes, reason = "reaped as a tracee")]
-    fn the_wait_for_a_killed_leader_ends_before_its_threads_are_reaped() -> io::Result<()> {
+    fn the_wait_for_a_killed_thread_ends_and_leaves_its_end() -> io::Result<()> {
         let script = "import signal, threading; threading.Thread(target=signal.pause).start(); print(flush=True)";
         let mut python = Command::new("python3");
         let python = python.args(["-c", script]).stdout(Stdio::piped());
@@ -490,12 +523,15 @@ mod tests {
         seize(leader, 0).and_then(|()| seize(other, 0))?;
         kill(pid, libc::SIGKILL)?;
 
-        let error = wait(leader, false).expect_err("no report yet");
-        assert_eq!(error.raw_os_error(), Some(libc::ESRCH));
-        let (signal, core) = (libc::SIGKILL, false);
+        for tid in [leader, other] {
+            let error = await_stop(tid).expect_err("no stop");
+            assert_eq!(error.raw_os_error(), Some(libc::ESRCH));
+        }
         for tid in [other, leader] {
-            let end = (tid, Change::Killed { signal, core });
-            assert_eq!(wait(tid, false)?, Some(end));
+            assert_eq!(
+                wait4(tid, 0, None)?,
+                Some((tid, Change::Ended(libc::SIGKILL)))
+            );
         }
         Ok(())
     }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use image::ImageError;
 use node::api::job::MOVE_TIMEOUT;
 use protocol::messages::control::SNAPSHOT;
 use sys::ptrace;
@@ -154,14 +153,7 @@ impl Tracer {
             Ok(None) => self.saving = Some(saving),
             Ok(Some(members)) => {
                 let taken = take(&self.job, &self.origin, &members, &saving.spool);
-                let end = match taken.as_ref().map_err(|error| error.downcast_ref()) {
-                    Err(Some(ImageError::Ended { pid, change })) => Some((*pid, *change)),
-                    _ => None,
-                };
                 self.finish_saving(saving, taken.map_err(|error| format!("{error:#}")));
-                if let Some((tid, change)) = end {
-                    self.handle(tid, change);
-                }
             }
             Err(why) => self.finish_saving(saving, Err(why)),
         }

@@ -14,7 +14,7 @@
 use image::Image;
 use image::capture::status_field;
 use image::interrupted_calls::{self, Unfinished};
-use sys::ptrace::{self, Change, EVENT_STOP};
+use sys::ptrace::{self, EVENT_STOP, Stop};
 
 use super::process::Phase;
 use super::tracee::{Tracee, Watched};
@@ -91,7 +91,7 @@ impl Tracer {
     /// Detaches the process of thread `parent`, which is stopped at its vfork(2), and the child.
     pub(super) fn detach_with_child(&mut self, parent: i32) -> Result<()> {
         let pid = self.tracees.get(&parent).map_or(parent, |t| t.pid);
-        let birth = Change::Event {
+        let birth = Stop::Event {
             event: libc::PTRACE_EVENT_VFORK,
             signal: libc::SIGTRAP,
         };
@@ -188,8 +188,8 @@ impl Tracer {
         let is_before = regs.rax as i64 == -i64::from(libc::ENOSYS);
         let is_to_trace = is_before && regs.orig_rax as i64 == libc::SYS_ptrace;
         if is_to_trace && let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
-            let change = Change::Signal(libc::SIGTRAP);
-            postcopy.postponed.push((tid, change));
+            let stop = Stop::Signal(libc::SIGTRAP);
+            postcopy.postponed.push((tid, stop));
             return Ok(true);
         }
         watched.stops_left -= 1;
@@ -221,26 +221,26 @@ impl Tracer {
     }
 
     /// Detaches a stopped thread, and the child that it has just made.
-    pub(super) fn detach(&mut self, tid: i32, change: Change) -> Result<()> {
+    pub(super) fn detach(&mut self, tid: i32, stop: Stop) -> Result<()> {
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));
         let is_watched = self.is_watched(tid);
         let mut deliver = 0;
-        match change {
-            Change::Signal(libc::SIGTRAP) if asked => {}
-            Change::Signal(libc::SIGTRAP) if is_watched && is_at_call(tid)? => {}
-            Change::Signal(signal) => {
+        match stop {
+            Stop::Signal(libc::SIGTRAP) if asked => {}
+            Stop::Signal(libc::SIGTRAP) if is_watched && is_at_call(tid)? => {}
+            Stop::Signal(signal) => {
                 self.shortenings.signalled(tid)?;
                 deliver = signal;
             }
-            Change::Event {
+            Stop::Event {
                 event: EVENT_STOP, ..
             } => drop(self.shortenings.interrupted(tid)?),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_EXEC,
                 ..
             } => self.forget_threads_of(tid, tid),
-            Change::Event {
+            Stop::Event {
                 event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
                 ..
             } => {

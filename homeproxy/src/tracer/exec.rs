@@ -90,11 +90,10 @@ impl Tracer {
                 }
                 Ok(())
             }
-            Err(ImageError::Ended { change, .. }) => {
+            Err(error) if error.has_ended() => {
                 // The body, if there is one, waits for the result of its execve.
                 self.adopt(pid, pid, caller);
-                self.handle(pid, change);
-                Ok(())
+                ptrace::kill(pid, libc::SIGKILL)
             }
             Err(error) => {
                 self.job.journal.stays(pid, &error.reason());

@@ -24,7 +24,7 @@ use image::restore::pages::Pages;
 use image::restore::remove_window;
 use image::{Image, ImageError};
 use protocol::messages::control::{GROUP_CHANGED, ToHost};
-use sys::ptrace::{self, Change, options};
+use sys::ptrace::{self, options};
 use sys::seccomp;
 use sys::thread::{RankedGuard, lock};
 use sys::userfault::Userfault;
@@ -176,24 +176,19 @@ impl Tracer {
         remains
     }
 
-    /// Refuses an image because of an error, which may be the end of one of the threads.
+    /// Refuses an image because of an error.
     pub(super) fn refuse_for(&mut self, returned: Returned, error: ImageError) -> Result<()> {
         self.refuse_all(vec![returned], error)
     }
 
     /// Refuses all of these images because of an error with one.
     fn refuse_all(&mut self, all: Vec<Returned>, error: ImageError) -> Result<()> {
-        let ended = end_seen(&error);
-        let reason = match error.is_passing() && all.len() > 1 {
+        let reason = match error.has_ended() && all.len() > 1 {
             true => GROUP_CHANGED.to_owned(),
             false => error.reason(),
         };
         let refuse = |returned| self.refuse(returned, reason.clone());
-        let refused = all.into_iter().map(refuse).fold(Ok(()), Result::and);
-        if let Some((tid, change)) = ended {
-            self.handle(tid, change);
-        }
-        refused
+        all.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
 
     /// Restores one process at home, or all that share memory: all of them or none.
@@ -231,18 +226,12 @@ impl Tracer {
                 Err(error) => {
                     let made = userfaults.len();
                     drop(userfaults);
-                    let undone = all.iter().zip(&mut deputies).take(made);
-                    let undone = undone.map(|(returned, deputy)| deputy.undo(&returned.image));
-                    let ended: Vec<_> = undone
-                        .filter_map(|undone| end_seen(&undone.err()?))
-                        .collect();
+                    for (returned, deputy) in all.iter().zip(&mut deputies).take(made) {
+                        deputy.undo(&returned.image);
+                    }
                     drop(deputies);
                     drop(slots);
-                    let refused = self.refuse_all(all, error);
-                    for (tid, change) in ended {
-                        self.handle(tid, change);
-                    }
-                    return refused;
+                    return self.refuse_all(all, error);
                 }
             }
         }
@@ -446,12 +435,7 @@ impl Tracer {
     fn hold_signals_now(&mut self, tid: i32, stops: &mut Vec<i32>) -> Result<()> {
         let (thread, since) = (self.job.deputies.thread(tid), Instant::now());
         loop {
-            if let Err(error) = remove_window::stop_and_hold(tid, stops) {
-                if let Some((tid, change)) = end_seen(&error) {
-                    self.handle(tid, change);
-                }
-                return Err(std::io::Error::other(error));
-            }
+            remove_window::stop_and_hold(tid, stops).map_err(std::io::Error::other)?;
             let is_busy = thread
                 .as_ref()
                 .is_some_and(|of| of.place.window.is_busy(of.slot_index));
@@ -508,12 +492,8 @@ impl Tracer {
                 Ok(())
             }
             Err(error) => {
-                if let Some((tid, change)) = end_seen(&error) {
-                    self.handle(tid, change);
-                    return Ok(());
-                }
-                self.message(pid, &format!("process {pid} is lost: {reason}; {error}"));
-                ptrace::kill(pid, libc::SIGKILL)
+                self.lose(pid, &format!("is lost, since {reason}"), &error);
+                Ok(())
             }
         }
     }
@@ -557,14 +537,14 @@ impl Tracer {
         };
         if let Err(fault) = protocol::fault_injection::point("restore") {
             drop(userfault);
-            deputy.undo(image)?;
+            deputy.undo(image);
             return Err(ImageError::step("make the process", pid)(fault));
         }
         if self.job.accounts.is_to_count(image) && !detach::is_to_trace(image, &self.job.debuggers)
         {
             match deputy.count(&seccomp::counting()) {
                 Ok(()) => self.job.accounts.count(pid),
-                Err(ended @ ImageError::Ended { .. }) => return Err(ended),
+                Err(error) if error.has_ended() => return Err(error),
                 Err(error) => {
                     tracing::warn!("CPU time of process {pid} elsewhere does not count: {error}")
                 }
@@ -582,17 +562,9 @@ impl Tracer {
         threads: &[Arc<DeputyThread>],
     ) -> std::result::Result<Vec<i32>, ImageError> {
         let pid = image.pid;
-        let stops = deputy.enter(image).inspect_err(|error| {
-            if end_seen(error).is_some() {
-                return;
-            }
-            self.message(
-                pid,
-                &format!("process {pid} was lost in transit to home: {error}"),
-            );
-            // ESRCH: it has ended.
-            let _ = ptrace::kill(pid, libc::SIGKILL);
-        })?;
+        let stops = deputy
+            .enter(image)
+            .inspect_err(|error| self.lose(pid, "was lost in transit to home", error))?;
         for thread in threads {
             // Wakes a lane that waits for its slot.
             thread.is_over.store(true, Ordering::SeqCst);
@@ -671,13 +643,4 @@ fn await_slots(
         }
     }
     Err(ImageError::Refused(IN_A_CALL.to_owned()))
-}
-
-/// Returns the end of a thread that was reported during another operation, and is not reported
-/// again.
-pub(super) fn end_seen(error: &ImageError) -> Option<(i32, Change)> {
-    match error {
-        ImageError::Ended { pid, change } => Some((*pid, *change)),
-        _ => None,
-    }
 }

@@ -28,6 +28,7 @@ use sys::{pidfd, process};
 
 use super::checkpoint::BEING_SAVED;
 use super::detach::BEGINS_TO_TRACE;
+use super::memory_groups::stays;
 use super::phases::{Goal, Stopping};
 use super::process::{Phase, Process};
 use super::tracee::{PassingStop, Signals};
@@ -221,7 +222,6 @@ impl Tracer {
         let left = match &stopping.goal {
             Goal::Precopy(to) => match self.begin_precopy_out(pid, to) {
                 Ok(()) => return self.resume_threads(&threads, &stopping.unfinished),
-                Err(ended @ ImageError::Ended { .. }) => Err(ended),
                 Err(why) => {
                     tracing::debug!("memory of process {pid} does not go ahead of it: {why}");
                     self.leave_home(pid, &threads, &stopping, to)
@@ -258,15 +258,7 @@ impl Tracer {
                 self.moved(pid, &Err(reason));
                 self.resume_threads(threads, &stopping.unfinished);
             }
-            ImageError::Ended { pid, change } => self.handle(pid, change),
-            lost => {
-                self.message(
-                    pid,
-                    &format!("process {pid} is lost while it left home: {lost}"),
-                );
-                // ESRCH: it has ended.
-                let _ = ptrace::kill(pid, libc::SIGKILL);
-            }
+            lost => self.lose(pid, "is lost while it left home", &lost),
         }
     }
 
@@ -573,11 +565,5 @@ fn is_program(pid: i32, line: &Line) -> bool {
 /// Marks an error as harmless: nothing has changed in process `pid`, which resumes here unless it
 /// has ended.
 fn still_whole(pid: i32, error: ImageError) -> ImageError {
-    match error {
-        ended @ ImageError::Ended { .. } => ended,
-        other => ImageError::Stays {
-            pid,
-            reason: other.reason(),
-        },
-    }
+    stays(pid, &error.reason())
 }

@@ -9,7 +9,7 @@ use image::capture::StoppedThread;
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::wait_start::Seen;
 use image::process_state::resend_signals::STOPS;
-use sys::ptrace::Change;
+use sys::ptrace::Stop;
 
 use crate::checkpoint::spool::Intake;
 use crate::hosts::Host;
@@ -78,7 +78,7 @@ pub(super) struct PostcopyIn {
     /// Where the process migrates as soon as it has its memory.
     pub(super) next: Option<Arc<Host>>,
     /// Stops of its threads that are handled as soon as it has its memory.
-    pub(super) postponed: Vec<(i32, Change)>,
+    pub(super) postponed: Vec<(i32, Stop)>,
 }
 
 impl PostcopyIn {

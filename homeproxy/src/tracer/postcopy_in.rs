@@ -49,8 +49,8 @@ impl Tracer {
                 continue;
             };
             self.job.journal.complete(pid);
-            for (tid, change) in postcopy.postponed {
-                self.handle(tid, change);
+            for (tid, stop) in postcopy.postponed {
+                self.handle(tid, stop);
             }
             if self.is_detaching(pid) || self.processes.get(pid).is_none() {
                 continue;

@@ -12,7 +12,7 @@ use sys::window::Slot;
 
 use super::Tracer;
 use super::detach::parent_of;
-use super::migrate_in::{end_seen, returning, take_slots};
+use super::migrate_in::{returning, take_slots};
 use super::tracee::Signals;
 use crate::deputy::{Deputy, DeputyThread};
 use crate::inbox::Returned;
@@ -58,15 +58,10 @@ impl Tracer {
         };
         // The last calls may have exposed one.
         self.covered_group(&deputy)?;
-        match self.restore_snapshots(&group, &threads, slots, loss) {
-            Ok(()) => Ok(Progress::Done),
-            Err(error) => {
-                if let Some((tid, change)) = end_seen(&error) {
-                    self.handle(tid, change);
-                }
-                Err(error.reason())
-            }
-        }
+        let restored = self.restore_snapshots(&group, &threads, slots, loss);
+        restored
+            .map(|()| Progress::Done)
+            .map_err(|error| error.reason())
     }
 
     /// Returns the processes that continue together with `deputy`.

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::{NO_PROCESSOR, ToHost};
 use sys::processor;
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Stop};
 use sys::refused_instruction::{self, Code};
 
 use super::phases::Goal;
@@ -70,7 +70,7 @@ impl Tracer {
         };
         match self.processes.get_mut(pid).map(Process::phase_mut) {
             Some(Phase::PostcopyIn(postcopy)) => {
-                let stop = (tid, Change::Signal(libc::SIGILL));
+                let stop = (tid, Stop::Signal(libc::SIGILL));
                 postcopy.postponed.push(stop);
                 return Ok(true);
             }

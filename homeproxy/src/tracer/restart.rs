@@ -1,14 +1,12 @@
 //! The command becomes the processes of a checkpoint when it has executed the first one's program.
 
-use std::time::Duration;
-
 use image::checkpoint::restart::{Resources, restart};
 use image::checkpoint::schema::Checkpoint;
 use image::process_state::resend_signals::resend;
 use image::{ImageError, capture, deputy};
 use node::api::job::HOME_NODE;
 use sys::process::threads;
-use sys::ptrace::{self, Change, options};
+use sys::ptrace::{self, options};
 
 use super::{Result, Tracer, home_options};
 use crate::checkpoint::reopen::Restarted;
@@ -96,18 +94,16 @@ impl Tracer {
     }
 }
 
-/// Kills a process that is half made, and waits for its end unless that has been reported.
+/// Kills a process that is half made, and reaps it: the tracer does not know its threads yet.
 fn end(pid: i32) {
-    // ECHILD: it has, and another process may have the pid.
-    while let Ok(None | Some((_, Change::Signal(_) | Change::Event { .. }))) =
-        ptrace::wait(pid, true)
-    {
-        // ESRCH: it is ending.
-        let _ = ptrace::kill(pid, libc::SIGKILL).and_then(|()| ptrace::resume(pid, 0));
-        std::thread::sleep(Duration::from_millis(1));
-        // The tracer does not know these threads yet, and the leader's end is reported after theirs.
-        for tid in threads(pid).into_iter().filter(|tid| *tid != pid) {
-            let _ = ptrace::wait(tid, true);
-        }
+    // ESRCH: it is not traced any more, and another process may have its pid.
+    if ptrace::interrupt(pid).is_err() {
+        return;
     }
+    let _ = ptrace::kill(pid, libc::SIGKILL);
+    threads(pid)
+        .into_iter()
+        .filter(|tid| *tid != pid)
+        .for_each(ptrace::reap);
+    ptrace::reap(pid);
 }

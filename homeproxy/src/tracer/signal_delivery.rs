@@ -6,7 +6,7 @@ use image::process_state::{fatal_signals, vdso};
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 
 use super::tracee::PassingStop;
@@ -127,16 +127,13 @@ impl Tracer {
                 && core_file::is_left_by(pid)
             {
                 // The core file would lack what has not arrived yet.
-                postcopy.postponed.push((tid, Change::Signal(signal)));
+                postcopy.postponed.push((tid, Stop::Signal(signal)));
                 return Ok(());
             }
             // An ignored signal must not keep the process at home until its wait is over.
             interrupted_calls::keep_endless(tid)?;
             let place = || vdso::place_at_home(pid);
-            if let Some(end) = vdso::leave_before_signal(pid, tid, signal, place)? {
-                self.handle(tid, end);
-                return Ok(());
-            }
+            vdso::leave_before_signal(pid, tid, signal, place)?;
             return self.receive_at_home(tid, signal);
         };
         // If the signal is due in the body, the host interrupts the call.

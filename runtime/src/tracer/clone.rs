@@ -8,7 +8,7 @@ use image::capacity;
 use protocol::Kind;
 use protocol::messages::control::ToHome;
 use sys::errno::ERESTARTNOINTR;
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 use syscalls::effects::Effect;
 
@@ -156,13 +156,9 @@ impl Tracer {
         birth.rewrite(&mut regs, memory);
         ptrace::set_registers(outer, &regs)?;
         ptrace::resume_to_call_end(outer, 0)?;
-        match ptrace::wait(outer, false)? {
-            Some((_, Change::Signal(libc::SIGTRAP))) => self.not_forked(outer, &birth, memory),
-            Some((_, change)) => {
-                self.handle(outer, change);
-                Ok(())
-            }
-            None => Ok(()),
+        match ptrace::await_stop(outer)? {
+            Stop::Signal(libc::SIGTRAP) => self.not_forked(outer, &birth, memory),
+            Stop::Signal(_) | Stop::Event { .. } => self.born(outer),
         }
     }
 

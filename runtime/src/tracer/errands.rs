@@ -30,7 +30,10 @@ impl Tracer {
                     own_filter::install(outer, thread, filter).map(|()| true)?
                 }
                 Errand::Guard => self.guard(outer, thread).map(|()| true)?,
-                Errand::WatchWrites => self.watch_writes(outer, &thread.process),
+                Errand::WatchWrites => {
+                    self.watch_writes(outer, &thread.process);
+                    true
+                }
                 // `mind_suspension` takes it, after all others.
                 Errand::Suspend(_) => true,
             };

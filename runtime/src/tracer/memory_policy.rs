@@ -7,10 +7,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use image::inject::finish_call;
 use image::interrupted_calls::SCRATCH_BELOW;
 use image::process_state::memory_policy::{ANSWER_BYTES, MPOL_F_ADDR, NODES_MAX, Place, Policy};
 use sys::errno::ERESTARTNOINTR;
-use sys::ptrace::{self, Change, Registers};
+use sys::ptrace::{self, Registers};
 use syscalls::memory::GuestMemory;
 use syscalls::row;
 
@@ -57,11 +58,11 @@ impl Tracer {
         let (nr, args) = (regs.orig_rax as u32, arguments(&regs));
         let result = match checked {
             Checked::Answer(ERESTARTNOINTR) => return repeat(outer, regs),
-            Checked::Answer(result) => Some(result),
+            Checked::Answer(result) => result,
             Checked::GoHome(what) => return self.park(outer, &thread, what),
             Checked::Set(policy) => {
                 let result = self.set_policy(&thread, &regs, policy)?;
-                if policy.is_some() && result.is_some_and(|r| r != 0 && r != EFAULT) {
+                if policy.is_some() && result != 0 && result != EFAULT {
                     let what = "mbind, which its host's kernel refuses";
                     ptrace::set_registers(outer, &regs)?;
                     return self.park(outer, &thread, what);
@@ -69,23 +70,18 @@ impl Tracer {
                 result
             }
             Checked::Tell { node } => match self.policy_at(&thread, &regs, args[3])? {
-                Some(Ok(policy)) => Some(tell(&thread, &args, policy, node)),
-                Some(Err(errno)) => Some(errno),
-                None => None,
+                Ok(policy) => tell(&thread, &args, policy, node),
+                Err(errno) => errno,
             },
             Checked::TakesHomeNode => match self.policy_at(&thread, &regs, args[0])? {
-                Some(Ok(Some(policy))) => {
+                Ok(Some(policy)) => {
                     let mode = policy.mode() & !MODE_FLAGS;
                     let takes_one = matches!(mode, MPOL_BIND | MPOL_PREFERRED_MANY);
-                    Some(if takes_one { 0 } else { EOPNOTSUPP })
+                    if takes_one { 0 } else { EOPNOTSUPP }
                 }
                 // The address has no policy, or is not mapped.
-                Some(_) => Some(ENOENT),
-                None => None,
+                _ => ENOENT,
             },
-        };
-        let Some(result) = result else {
-            return Ok(());
         };
         trace::call(&thread, nr, &args, Outcome::Result(result), started);
         regs.rax = result as u64;
@@ -95,20 +91,19 @@ impl Tracer {
         ptrace::resume(outer, 0)
     }
 
-    /// Has the thread make its mbind with this policy. Returns the result; `None`: the thread has
-    /// ended.
+    /// Has the thread make its mbind with this policy. Returns the result.
     fn set_policy(
         &mut self,
         thread: &Thread,
         regs: &Registers,
         policy: Option<Policy>,
-    ) -> Result<Option<i64>> {
+    ) -> Result<i64> {
         let [start, bytes, ..] = arguments(regs);
         let Some(policy) = policy else {
             return self.call_instead(thread, regs, libc::SYS_mbind, [start, bytes, 0, 0, 0, 0]);
         };
         let Some((mode, nodes)) = policy.arguments(Place::Host) else {
-            return Ok(Some(-i64::from(libc::EINVAL)));
+            return Ok(-i64::from(libc::EINVAL));
         };
         let common = &thread.process.memory_shared;
         common.has_policies.store(true, Ordering::SeqCst);
@@ -118,32 +113,31 @@ impl Tracer {
         self.call_instead(thread, regs, libc::SYS_mbind, args)
     }
 
-    /// Returns the policy of an address of the thread's memory, or an error; `None`: the thread has
-    /// ended.
+    /// Returns the policy of an address of the thread's memory, or an error.
     fn policy_at(
         &mut self,
         thread: &Thread,
         regs: &Registers,
         at: u64,
-    ) -> Result<Option<std::result::Result<Option<Policy>, i64>>> {
+    ) -> Result<std::result::Result<Option<Policy>, i64>> {
         let room = Room::take(thread, regs);
         let args = [room.at, room.at + 8, NODES_MAX, at, MPOL_F_ADDR, 0];
         let result = self.call_instead(thread, regs, libc::SYS_get_mempolicy, args)?;
-        Ok(result.map(|result| match result {
+        Ok(match result {
             0 => Ok(Policy::of_answer(&room.bytes(), Place::Host)),
             errno => Err(errno),
-        }))
+        })
     }
 
     /// Has a thread that is stopped before a call with `regs` make another one. The caller sets its
-    /// registers afterwards. Returns the result; `None`: the thread has ended.
+    /// registers afterwards. Returns the result.
     fn call_instead(
         &mut self,
         thread: &Thread,
         regs: &Registers,
         nr: i64,
         args: [u64; 6],
-    ) -> Result<Option<i64>> {
+    ) -> Result<i64> {
         let outer = thread.outer;
         let mut other = *regs;
         other.orig_rax = nr as u64;
@@ -151,17 +145,7 @@ impl Tracer {
             other.rdi, other.rsi, other.rdx, other.r10, other.r8, other.r9,
         ] = args;
         ptrace::set_registers(outer, &other)?;
-        ptrace::resume_to_call_end(outer, 0)?;
-        match ptrace::wait(outer, false)? {
-            Some((_, Change::Signal(libc::SIGTRAP))) => {
-                Ok(Some(ptrace::registers(outer)?.rax as i64))
-            }
-            Some((_, change)) => {
-                self.handle(outer, change);
-                Ok(None)
-            }
-            None => Ok(None),
-        }
+        Ok(finish_call(outer)?.rax as i64)
     }
 }
 

@@ -37,9 +37,8 @@ impl Tracer {
             change.unwrap_or_else(|| apart.begin_change()),
         ) {
             Ok(()) => return true,
-            Err(ImageError::Ended { pid, change }) => self.handle(pid, change),
             // It has been killed.
-            Err(_) if ptrace::registers(outer).is_err() => {}
+            Err(error) if error.has_ended() || ptrace::registers(outer).is_err() => {}
             Err(error) => {
                 // Home ends the body, and takes a process back that has not run yet.
                 let (pid, reason) = (process.pid, error.reason());

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
-use image::ImageError;
 use image::precopy::dirty_tracker::Tracker;
 use image::precopy::resident_bytes;
 use paging::precopy::Outgoing;
@@ -48,10 +47,6 @@ impl Tracer {
         // Smaller mappings travel with the image.
         let outgoing = match Tracker::begin(outer, bytes_min / 4) {
             Ok(tracker) => Arc::new(Outgoing::new(outer, tracker)),
-            Err(ImageError::Ended { pid: outer, change }) => {
-                self.handle(outer, change);
-                return true;
-            }
             Err(why) => {
                 tracing::debug!("memory of process {pid} is not pre-copied home: {why}");
                 return false;

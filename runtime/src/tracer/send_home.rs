@@ -48,12 +48,7 @@ impl Tracer {
             }
             match self.capture(&process, &threads, group, &mut memory) {
                 Ok(image) => images.push((process, threads, image)),
-                Err(ImageError::Ended { pid: outer, change }) => {
-                    let others: Vec<i32> = group.iter().copied().filter(|of| of != pid).collect();
-                    self.give_up_group(&others, GROUP_CHANGED);
-                    return self.handle(outer, change);
-                }
-                Err(error) if error.is_passing() && group.len() > 1 => {
+                Err(error) if error.has_ended() => {
                     return self.give_up_group(group, GROUP_CHANGED);
                 }
                 Err(error) => return self.give_up_group(group, &error.reason()),
@@ -153,7 +148,7 @@ impl Tracer {
         memory: &mut Group,
     ) -> Result<Image, ImageError> {
         process.captured.store(true, Ordering::SeqCst);
-        self.track_writes(process)?;
+        self.track_writes(process);
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
         for thread in threads {

@@ -123,10 +123,7 @@ impl Tracer {
             }
             Self::end_call(outer, thread)?;
             let place = || process.vdso.clone();
-            if let Some(end) = vdso::leave_before_signal(process.outer, outer, signal, place)? {
-                self.handle(outer, end);
-                return Ok(());
-            }
+            vdso::leave_before_signal(process.outer, outer, signal, place)?;
         }
         if self.leaves_core(outer, thread, signal)? {
             return Ok(());

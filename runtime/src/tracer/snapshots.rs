@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
+use image::Image;
 use image::page_runs;
 use image::postcopy::source::Source;
 use image::precopy::dirty_tracker::Tracker;
 use image::schema::{PAGE_BYTES, PageRun};
-use image::{Image, ImageError};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
@@ -30,12 +30,12 @@ pub(super) struct Baseline {
 
 impl Tracer {
     /// Tracks the writes of a stopped process, which is about to be captured, if home keeps its snapshots.
-    pub(super) fn track_writes(&mut self, process: &Process) -> Result<(), ImageError> {
+    pub(super) fn track_writes(&mut self, process: &Process) {
         if !self.supervisor.survive
             || self.baselines.contains_key(&process.pid)
             || !watches_writes()
         {
-            return Ok(());
+            return;
         }
         match Tracker::begin(process.outer, WATCHED_BYTES_MIN) {
             Ok(tracker) => drop(self.baselines.insert(
@@ -47,10 +47,8 @@ impl Tracer {
                     digests: HashMap::new(),
                 },
             )),
-            Err(ended @ ImageError::Ended { .. }) => return Err(ended),
             Err(why) => tracing::debug!("snapshots of process {} are whole: {why}", process.pid),
         }
-        Ok(())
     }
 
     /// Returns what home has asked of the snapshot of process `pid`: the number of its last one, of this one, and most bytes.

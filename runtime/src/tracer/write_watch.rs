@@ -11,18 +11,12 @@ use crate::guest::Process;
 
 impl Tracer {
     /// Begins to watch what `process` writes into shared objects. Its thread `outer` is stopped behind a
-    /// call. Returns whether the thread still exists.
-    pub(super) fn watch_writes(&mut self, outer: i32, process: &Process) -> bool {
-        let mut end = None;
-        let make = || {
-            let made = watch(outer, process).inspect_err(|error| match error {
-                ImageError::Ended { pid, change } => end = Some((*pid, *change)),
-                _ => tracing::debug!("no watch for process {}: {error}", process.pid),
-            });
-            made.ok()
-        };
+    /// call.
+    pub(super) fn watch_writes(&self, outer: i32, process: &Process) {
+        let log =
+            |error: &ImageError| tracing::debug!("no watch for process {}: {error}", process.pid);
+        let make = || watch(outer, process).inspect_err(log).ok();
         self.supervisor.objects.watch(process.outer, make);
-        end.map(|(tid, change)| self.handle(tid, change)).is_none()
     }
 }
 

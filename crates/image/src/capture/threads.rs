@@ -43,10 +43,7 @@ pub(crate) fn capture_threads(
             let process = capture_process(image, status, &mut injector);
             captured = process.and(captured);
         }
-        let captured = captured.map_err(injector.step("capture a thread"));
-        if let Err(ended @ ImageError::Ended { .. }) = captured {
-            return Err(ended);
-        }
+        let captured = captured.map_err(ImageError::step("capture a thread", thread.tid));
         injector.end_keeping_signals(pid)?;
         image.threads.push(captured?);
         let own =
@@ -72,10 +69,7 @@ fn add_signals_of_all(image: &mut Image, pid: i32, loan: Loan) -> Result<(), Ima
             true => {
                 let mut leader = Injector::begin(pid, loan).map_err(step("take over a thread"))?;
                 let asked = CpuTimers::ask(&mut leader);
-                let asked = asked.map_err(leader.step("ask for timers"));
-                if let Err(ended @ ImageError::Ended { .. }) = asked {
-                    return Err(ended);
-                }
+                let asked = asked.map_err(step("ask for timers"));
                 leader.end_keeping_signals(pid)?;
                 asked?
             }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Stop};
 use sys::seccomp::Listener;
 use sys::window::{BATCH_CALLS_MAX, Call, Slot};
 
@@ -141,18 +141,12 @@ impl<'a> Maker<'a> {
         let (tid, since) = (self.tid, Instant::now());
         let step = |error: io::Error| ImageError::step(doing, tid)(error);
         while !is_over(self.slot) {
-            match ptrace::wait(tid, true).map_err(step)? {
-                Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                    return Err(ImageError::Ended { pid, change });
-                }
-                Some((_, change)) => {
-                    if let Change::Signal(signal) = change {
+            match ptrace::poll_stop(tid).map_err(step)? {
+                Some(stop) => {
+                    if let Stop::Signal(signal) = stop {
                         self.taken.push(signal);
                     }
                     ptrace::resume(tid, 0).map_err(step)?;
-                }
-                None if sys::process::has_lost_leader(tid) => {
-                    return Err(step(io::Error::from_raw_os_error(libc::ESRCH)));
                 }
                 None if since.elapsed() > BATCH_TIMEOUT => {
                     return Err(step(io::ErrorKind::TimedOut.into()));

@@ -191,7 +191,7 @@ mod tests {
         };
         std::thread::sleep(time);
         ptrace::interrupt(pid)?;
-        ptrace::wait(pid, false)?;
+        ptrace::await_stop(pid)?;
         Ok(of_stopped(pid, Some(seen)))
     }
 

@@ -30,7 +30,7 @@ impl Tracker {
     /// leading thread, which the tracer has stopped, makes a few calls for that.
     ///
     /// # Errors
-    /// [`ImageError::Stays`]: the process has no such memory. [`ImageError::Ended`], or
+    /// [`ImageError::Stays`]: the process has no such memory. Otherwise it has ended, or
     /// the kernel has refused. The process is unchanged.
     pub fn begin(pid: i32, bytes_min: u64) -> Result<Tracker, ImageError> {
         let step = |doing| ImageError::step(doing, pid);
@@ -114,7 +114,7 @@ fn can_go_ahead(line: &Line) -> bool {
 /// makes, and of which it keeps no descriptor.
 ///
 /// # Errors
-/// [`ImageError::Ended`], or the kernel has refused. The process is unchanged.
+/// The process has ended, or the kernel has refused. The process is unchanged.
 pub fn watch(pid: i32, tid: i32, loan: Loan) -> Result<WriteWatch, ImageError> {
     WriteWatch::enable(userfault(pid, tid, loan)?)
         .map_err(ImageError::step("watch its writes", tid))
@@ -139,10 +139,7 @@ pub fn userfault(pid: i32, tid: i32, loan: Loan) -> Result<OwnedFd, ImageError> 
             thread.call(libc::SYS_close, &[number as u64])?;
             fetched
         });
-    let made = made.map_err(thread.step("make a userfaultfd"));
-    if let Err(ended @ ImageError::Ended { .. }) = made {
-        return Err(ended);
-    }
+    let made = made.map_err(step("make a userfaultfd"));
     thread.end_keeping_signals(pid)?;
     made
 }

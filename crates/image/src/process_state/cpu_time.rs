@@ -6,7 +6,7 @@
 
 use std::io;
 
-use sys::ptrace::{self, Change, Registers};
+use sys::ptrace::Registers;
 use sys::{proc_text, vm};
 
 use crate::inject::answers::Answers;
@@ -153,19 +153,12 @@ pub fn is_read_by(nr: u64) -> bool {
 }
 
 /// Lets thread `tid` make such a call, before which the filter has stopped it, and adds the CPU
-/// time on other nodes. Afterwards the thread is stopped at the end of the call. Returns its end,
-/// if it has ended instead.
+/// time on other nodes. Afterwards the thread is stopped at the end of the call.
 ///
 /// # Errors
 /// The thread has ended, or its memory cannot be accessed.
-pub fn read_by(tid: i32, elsewhere: &Elsewhere) -> io::Result<Option<Change>> {
-    ptrace::resume_to_call_end(tid, 0)?;
-    match ptrace::wait(tid, false)? {
-        Some((_, Change::Signal(libc::SIGTRAP))) => {}
-        Some((_, change)) => return Ok(Some(change)),
-        None => return Ok(None),
-    }
-    add_to_result(tid, &ptrace::registers(tid)?, elsewhere).map(|()| None)
+pub fn read_by(tid: i32, elsewhere: &Elsewhere) -> io::Result<()> {
+    add_to_result(tid, &crate::inject::finish_call(tid)?, elsewhere)
 }
 
 /// Adds CPU time on other nodes to the result of a call. Thread `tid` is stopped at the end of that

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use sys::limits::{self, Limit, Raised, UNLIMITED};
 use sys::window::BATCH_CALLS_MAX;
 
-use crate::ImageError;
 use crate::capture::maps::Line;
 use crate::inject::Injector;
 use crate::inject::batches::Maker;
@@ -247,17 +246,14 @@ pub(crate) const ALL: Held = Held {
 };
 
 /// Locks the memory of a process as in `image`, as far as `held` says. All pages must be in place, and all mappings made.
-///
-/// # Errors
-/// [`ImageError::Ended`].
-pub(crate) fn restore(maker: &mut Maker<'_>, image: &Image, held: Held) -> Result<(), ImageError> {
+/// A lock that the kernel refuses changes no result of the program.
+pub(crate) fn restore(maker: &mut Maker<'_>, image: &Image, held: Held) {
     for part in image.locking(held).chunks(BATCH_CALLS_MAX) {
         for (nr, args) in part {
             maker.add(*nr, args, "lock memory");
         }
-        keep_end(maker.run())?;
+        let _ = maker.run();
     }
-    Ok(())
 }
 
 /// As [`restore`], by calls of a stopped thread.
@@ -272,21 +268,11 @@ pub(crate) fn restore_by(thread: &mut Injector, image: &Image) -> io::Result<()>
 }
 
 /// Unlocks the present and future memory of a process made of `image`.
-///
-/// # Errors
-/// [`ImageError::Ended`].
-pub(crate) fn release(maker: &mut Maker<'_>, image: &Image) -> Result<(), ImageError> {
+pub(crate) fn release(maker: &mut Maker<'_>, image: &Image) {
     if image.has_locks() {
         maker.add(libc::SYS_munlockall, &[], "unlock memory");
-        return keep_end(maker.run());
-    }
-    Ok(())
-}
-
-fn keep_end(done: Result<(), ImageError>) -> Result<(), ImageError> {
-    match done {
-        Err(ended @ ImageError::Ended { .. }) => Err(ended),
-        _ => Ok(()),
+        // Fails only if the process has ended.
+        let _ = maker.run();
     }
 }
 

@@ -185,10 +185,7 @@ pub fn restore(
         Ok(result) => Err(io::Error::from_raw_os_error(-result as i32)),
         Err(error) => Err(error),
     };
-    let installed = installed.map_err(leader.step("install the program's own filter"));
-    if let Err(ended @ ImageError::Ended { .. }) = installed {
-        return Err(ended);
-    }
+    let installed = installed.map_err(step("install the program's own filter"));
     let signals = leader.end().map_err(step("release a thread"))?;
     resend(pid, &signals).map_err(step("send a signal again"))?;
     installed

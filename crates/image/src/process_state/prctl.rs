@@ -55,10 +55,7 @@ impl MemorySettings {
     pub(crate) fn set(self, maker: &mut Maker<'_>) -> Result<(), ImageError> {
         let mut set = |what, flags, doing| {
             maker.add(libc::SYS_prctl, &[what, 1, flags, 0, 0], doing);
-            match maker.run() {
-                Err(ended @ ImageError::Ended { .. }) => Err(ended),
-                _ => Ok(()),
-            }
+            maker.try_all().map(drop)
         };
         if self.no_huge_pages != 0 {
             set(

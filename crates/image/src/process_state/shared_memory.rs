@@ -247,10 +247,7 @@ pub(crate) fn pages(
     let asked = page_runs::without(&all, &own)
         .into_iter()
         .try_for_each(|gap| add_resident(gap, &mut leader, &mut others));
-    let asked = asked.map_err(leader.step("ask for shared memory"));
-    if let Err(ended @ ImageError::Ended { .. }) = asked {
-        return Err(ended);
-    }
+    let asked = asked.map_err(ImageError::step("ask for shared memory", pid));
     leader.end_keeping_signals(pid)?;
     asked?;
     Ok(page_runs::united(&own, &others))

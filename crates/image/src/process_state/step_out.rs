@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use sys::ptrace::{self, Breakpoint, Change, Registers};
+use sys::ptrace::{self, Breakpoint, Registers, Stop};
 
 use crate::ImageError;
 use crate::process_state::resend_signals::resend;
@@ -54,14 +54,11 @@ pub(crate) fn step_out(
     for _ in 0..STEPS_MAX {
         let stop = match runs_until.filter(|until| Instant::now() < *until) {
             Some(until) => run(tid, until),
-            None => ptrace::step(tid).and_then(|()| ptrace::wait(tid, false)),
+            None => ptrace::step(tid).and_then(|()| ptrace::await_stop(tid)),
         };
         match stop.map_err(step)? {
-            Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                return Err(ImageError::Ended { pid, change });
-            }
             // Only this stop ends the loop: after another one it would still come.
-            Some((_, Change::Signal(libc::SIGTRAP))) => {
+            Stop::Signal(libc::SIGTRAP) => {
                 let regs = ptrace::registers(tid).map_err(step)?;
                 if !is_inside(regs.rip) {
                     stepped.is_inside = false;
@@ -75,12 +72,9 @@ pub(crate) fn step_out(
                 }
             }
             // The fault occurs again when the thread resumes.
-            Some((_, Change::Signal(signal))) if is_fault(tid, signal) => break,
-            Some((_, Change::Signal(signal))) => taken.push(signal),
-            Some((_, Change::Event { event, .. })) => {
-                stepped.is_told |= event == ptrace::EVENT_STOP
-            }
-            None => {}
+            Stop::Signal(signal) if is_fault(tid, signal) => break,
+            Stop::Signal(signal) => taken.push(signal),
+            Stop::Event { event, .. } => stepped.is_told |= event == ptrace::EVENT_STOP,
         }
     }
     if runs_until.is_some() {
@@ -93,16 +87,16 @@ pub(crate) fn step_out(
 }
 
 /// Resumes thread `tid` and returns its next stop, which is forced at `until`.
-fn run(tid: i32, until: Instant) -> io::Result<Option<(i32, Change)>> {
+fn run(tid: i32, until: Instant) -> io::Result<Stop> {
     ptrace::resume(tid, 0)?;
     while Instant::now() < until {
-        if let Some(stop) = ptrace::wait(tid, true)? {
-            return Ok(Some(stop));
+        if let Some(stop) = ptrace::poll_stop(tid)? {
+            return Ok(stop);
         }
         std::thread::sleep(Duration::from_micros(50));
     }
     ptrace::interrupt(tid)?;
-    ptrace::wait(tid, false)
+    ptrace::await_stop(tid)
 }
 
 /// Whether thread `tid` has itself caused `signal`, which it is about to receive: `si_code` is positive.

@@ -21,7 +21,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sys::ptrace::{self, Change, Registers};
+use sys::ptrace::{self, Registers};
 use sys::{memfd, vm};
 
 use crate::ImageError;
@@ -381,8 +381,7 @@ pub fn place_at_home(pid: i32) -> Range<u64> {
 
 /// Lets thread `tid` of process `pid`, which is about to receive `signal`, return from the vDSO first: the
 /// process may move while a handler runs, and the vDSO be another one when that returns. Afterwards the
-/// thread is about to receive the signal again. Returns its end, if it has ended instead. `place`: see
-/// [`place`].
+/// thread is about to receive the signal again. `place`: see [`place`].
 ///
 /// # Errors
 /// The thread has ended.
@@ -391,7 +390,7 @@ pub fn leave_before_signal(
     tid: i32,
     signal: i32,
     place: impl FnOnce() -> Range<u64>,
-) -> io::Result<Option<Change>> {
+) -> io::Result<()> {
     /// Signals of faults. One that the vDSO itself has caused would only occur again.
     const FAULTS: [i32; 5] = [
         libc::SIGSEGV,
@@ -401,7 +400,7 @@ pub fn leave_before_signal(
         libc::SIGTRAP,
     ];
     if FAULTS.contains(&signal) {
-        return Ok(None);
+        return Ok(());
     }
     /// Calls that functions of the vDSO make where they have no answer themselves.
     const CALLS: [i64; 6] = [
@@ -416,12 +415,12 @@ pub fn leave_before_signal(
     let (rip, call) = (regs.rip, regs.orig_rax as i64);
     if call >= 0 && !CALLS.contains(&call) {
         // Most signals end a wait.
-        return Ok(None);
+        return Ok(());
     }
     // The host's own vDSO, to which the functions of home's lead.
     let is_in_own = |at: u64| (at..at + 2 * BYTES_MAX).contains(&rip);
     if !PLACES.into_iter().any(is_in_own) && !place().contains(&rip) {
-        return Ok(None);
+        return Ok(());
     }
     let info = ptrace::signal_info(tid)?;
     match leave(pid, tid, &maps::read(tid)?) {
@@ -430,9 +429,8 @@ pub fn leave_before_signal(
             if is_told {
                 ptrace::interrupt(tid)?;
             }
-            Ok(None)
+            Ok(())
         }
-        Err(ImageError::Ended { change, .. }) => Ok(Some(change)),
         Err(ImageError::Step { source, .. }) => Err(source),
         Err(error) => Err(io::Error::other(error)),
     }

@@ -155,7 +155,7 @@ impl Returning<'_> {
         }
         let _limits = raise_limits(self.pid())?;
         self.make(image, pages, files, userfaults, came)
-            .or_else(|error| self.undo(image).and(Err(error)))
+            .inspect_err(|_| self.undo(image))
     }
 
     /// As [`Returning::prepare`], for a deputy that still has its memory.
@@ -166,20 +166,17 @@ impl Returning<'_> {
         self.hold_signals()?;
         self.make_state(image)?;
         let _limits = raise_limits(self.pid())?;
-        self.lock_memory(image)
+        self.lock_memory(image);
+        Ok(())
     }
 
     /// Locks memory. This must be the last change to it.
-    fn lock_memory(&mut self, image: &Image) -> Result<(), ImageError> {
+    fn lock_memory(&mut self, image: &Image) {
         let pid = self.pid();
-        let leader = self.threads.first_mut();
-        leader.map_or(Ok(()), |leader| {
-            memory_locks::restore(
-                &mut Maker::new(pid, leader.place, leader.slot),
-                image,
-                memory_locks::ALL,
-            )
-        })
+        if let Some(leader) = self.threads.first_mut() {
+            let mut maker = Maker::new(pid, leader.place, leader.slot);
+            memory_locks::restore(&mut maker, image, memory_locks::ALL);
+        }
     }
 
     /// Restores dispositions, state of the threads, and pending signals: first the image's, then
@@ -200,7 +197,7 @@ impl Returning<'_> {
         let made = made.and_then(|()| self.make_threads(image));
         let own = image.pending.iter().filter(|_| made.is_ok());
         let waiting: Vec<PendingSignal> = own.chain(&came).cloned().collect();
-        both(made, self.queue_signals(&waiting))
+        made.and(self.queue_signals(&waiting))
     }
 
     /// Blocks all signals: otherwise a thread would receive those that arrive or are queued during the restore, and their siginfo would be lost.
@@ -265,10 +262,12 @@ impl Returning<'_> {
         for fd in descriptors.iter().chain(&numbers) {
             maker.add(libc::SYS_close, &[*fd], "close a descriptor");
         }
-        let userfault = both(made, maker.run())?;
+        let closed = maker.run();
+        let userfault = made?;
+        closed?;
         image.settings.register(&mut maker)?;
         self.make_state(image)?;
-        self.lock_memory(image)?;
+        self.lock_memory(image);
         page_sums::check(image, pid);
         Ok(userfault)
     }
@@ -315,19 +314,16 @@ impl Returning<'_> {
         self.threads.iter_mut().try_for_each(queue)
     }
 
-    /// Makes the process a deputy again, wherever [`Returning::prepare`] has stopped.
-    ///
-    /// # Errors
-    /// [`ImageError::Ended`]: the process has ended, and no other waiter will see its end.
-    pub fn undo(&mut self, image: &Image) -> Result<(), ImageError> {
+    /// Makes the process a deputy again, wherever [`Returning::prepare`] has stopped. Its steps fail only if
+    /// they have nothing to undo, or the process has ended.
+    pub fn undo(&mut self, image: &Image) {
         const SIG_IGN: u64 = 1;
         let kept = self.kept();
-        let mut end = Ok(());
         for (own, thread) in self.threads.iter_mut().zip(&image.threads) {
             let mut maker = Maker::new(own.tid, own.place, own.slot);
             // EINVAL: the thread has not registered one yet.
             maker.unregister_sequences(thread);
-            note_end(&mut end, maker.run());
+            let _ = maker.run();
         }
         let handled = image.actions.iter().filter(|a| a.action[0] != SIG_IGN);
         let default: Vec<SignalAction> = handled
@@ -336,20 +332,17 @@ impl Returning<'_> {
                 action: [0; 4],
             })
             .collect();
-        // Fails only if the process has ended, as all steps that follow.
-        let waiting = self.take_signals(forgotten(&default));
-        let waiting = note_end(&mut end, waiting).unwrap_or_default();
+        let waiting = self.take_signals(forgotten(&default)).unwrap_or_default();
         if let Some(leader) = self.threads.first_mut() {
             let mut maker = Maker::new(leader.tid, leader.place, leader.slot);
-            note_end(&mut end, image.cpu_timers.disarm(&mut maker));
+            let _ = image.cpu_timers.disarm(&mut maker);
             maker.set_actions(&default);
-            note_end(&mut end, maker.run());
+            let _ = maker.run();
             maker.unmap_all_but(&kept);
-            note_end(&mut end, maker.run());
-            note_end(&mut end, memory_locks::release(&mut maker, image));
+            let _ = maker.run();
+            memory_locks::release(&mut maker, image);
         }
-        note_end(&mut end, self.queue_signals(&waiting));
-        end
+        let _ = self.queue_signals(&waiting);
     }
 
     /// Installs `filter`, made by [`sys::seccomp::counting`]: the process and its future children
@@ -421,28 +414,6 @@ impl Returning<'_> {
         }
         own_filters::restore(pid, &image.filters, self.threads.len() == 1, None)?;
         Ok(stops)
-    }
-}
-
-/// Combines the results of two completed steps. The end of a thread takes precedence, because the
-/// kernel reports it only once; otherwise the first error is returned.
-fn both<T>(first: Result<T, ImageError>, second: Result<(), ImageError>) -> Result<T, ImageError> {
-    match (first, second) {
-        (Err(ended @ ImageError::Ended { .. }), _) | (_, Err(ended @ ImageError::Ended { .. })) => {
-            Err(ended)
-        }
-        (first, second) => first.and_then(|value| second.map(|()| value)),
-    }
-}
-
-/// Records the end of a thread if a step returns it, because the kernel reports it only once.
-fn note_end<T>(end: &mut Result<(), ImageError>, step: Result<T, ImageError>) -> Option<T> {
-    match step {
-        Err(ended @ ImageError::Ended { .. }) => {
-            *end = Err(ended);
-            None
-        }
-        other => other.ok(),
     }
 }
 

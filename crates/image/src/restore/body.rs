@@ -220,7 +220,7 @@ impl Builder {
             // The final limit is set at the end.
             limits::raise(pid, limits::RLIMIT_MEMLOCK, UNLIMITED)
                 .map_err(step("raise the limits"))?;
-            memory_locks::restore(leader, image, ground.locks)?;
+            memory_locks::restore(leader, image, ground.locks);
         }
         set_process_state(leader, image)?;
         self.make_threads(init, leader, &image.threads[1..])?;

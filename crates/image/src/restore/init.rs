@@ -8,11 +8,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use sys::process::has_lost_leader;
 use sys::process::{Ids, InitSpec};
-use sys::ptrace::{self, Change, options};
+use sys::ptrace::{self, Stop, options};
 use sys::window::{Call, Geometry, Slot, Window};
 use sys::{memfd, process, stub};
 
@@ -196,23 +195,16 @@ pub(crate) fn give_birth(
     }
     slot.data()[..88].copy_from_slice(&args);
     slot.post(&[Call::new(libc::SYS_clone3, &[at, 88])]);
-    let (mut child, since) = (0, Instant::now());
+    let mut child = 0;
     while child == 0 {
-        match ptrace::wait(parent, true).map_err(step("wait for the parent"))? {
-            Some((_, Change::Event { event, .. })) if event != ptrace::EVENT_STOP => {
+        match ptrace::poll_stop(parent).map_err(step("wait for the parent"))? {
+            Some(Stop::Event { event, .. }) if event != ptrace::EVENT_STOP => {
                 child = ptrace::event_message(parent).map_err(step("read the child's id"))? as i32;
                 ptrace::resume(parent, 0).map_err(step("resume the parent"))?;
-            }
-            Some((_, Change::Exited(_) | Change::Killed { .. })) => {
-                return Err(step("clone")(io::Error::other("the parent has ended")));
             }
             Some(_) => ptrace::resume(parent, 0).map_err(step("resume the parent"))?,
             // Either the event is about to arrive, or the call has failed.
             None if slot.wait(Some(Duration::from_micros(20))) => break,
-            // The end of a leader is not reported before those of its threads.
-            None if since.elapsed() > LOOK_INTERVAL && has_lost_leader(parent) => {
-                return Err(step("clone")(io::Error::from_raw_os_error(libc::ESRCH)));
-            }
             None => {}
         }
     }
@@ -227,13 +219,9 @@ pub(crate) fn give_birth(
 
 /// Waits for the stop of thread `tid`, which is about to stop.
 pub(crate) fn wait_stopped(tid: i32) -> Result<(), ImageError> {
-    let step = |doing| ImageError::step(doing, tid);
-    match ptrace::wait(tid, false).map_err(step("wait for a thread"))? {
-        Some((_, Change::Event { .. } | Change::Signal(_))) => Ok(()),
-        other => Err(step("wait for a thread")(io::Error::other(format!(
-            "{other:?}"
-        )))),
-    }
+    ptrace::await_stop(tid)
+        .map(drop)
+        .map_err(ImageError::step("wait for a thread", tid))
 }
 
 /// Ends a body and waits for the ends of its threads; the first is the leader.
@@ -245,10 +233,7 @@ pub(crate) fn end_all(threads: &[(i32, i32)]) {
     let _ = ptrace::kill(*leader, libc::SIGKILL);
     // The kernel reports the leader's end last.
     for (tid, _) in threads.iter().rev() {
-        while !matches!(
-            ptrace::wait(*tid, false),
-            Ok(Some((_, Change::Exited(_) | Change::Killed { .. }))) | Err(_)
-        ) {}
+        ptrace::reap(*tid);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use sys::ptrace::{self, Change, EVENT_STOP};
+use sys::ptrace::{self, EVENT_STOP, Stop};
 
 use super::at_home::HELD_SIGNALS;
 use crate::ImageError;
@@ -11,7 +11,7 @@ use crate::schema::{Backing, Image};
 
 /// Interrupts thread `tid` and waits until it has stopped.
 pub fn stop(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
-    stop_until(tid, |change| stands(tid, change, stops))
+    stop_until(tid, |stop| stands(tid, stop, stops))
 }
 
 /// As [`stop`], and has the thread block [`HELD_SIGNALS`]. One that it was about to receive is pending again, with its
@@ -22,8 +22,8 @@ pub fn stop_and_hold(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
     let can_wait = |signal| {
         ![libc::SIGSTOP, libc::SIGTRAP].contains(&signal) && HELD_SIGNALS >> (signal - 1) & 1 == 1
     };
-    stop_until(tid, |change| match change {
-        Some((_, Change::Signal(signal @ 1..=64))) if can_wait(signal) => {
+    stop_until(tid, |stop| match stop {
+        Stop::Signal(signal @ 1..=64) if can_wait(signal) => {
             hold()?;
             ptrace::resume(tid, signal).map_err(step("keep a signal"))?;
             Ok(false)
@@ -35,17 +35,17 @@ pub fn stop_and_hold(tid: i32, stops: &mut Vec<i32>) -> Result<(), ImageError> {
 
 fn stop_until(
     tid: i32,
-    mut is_stopped: impl FnMut(Option<(i32, Change)>) -> Result<bool, ImageError>,
+    mut is_stopped: impl FnMut(Stop) -> Result<bool, ImageError>,
 ) -> Result<(), ImageError> {
     let step = |doing| ImageError::step(doing, tid);
     loop {
         // Do not interrupt a stopped thread: it would stop again as soon as it is resumed.
-        let mut change = ptrace::wait(tid, true).map_err(step("stop a thread"))?;
-        if change.is_none() {
-            ptrace::interrupt(tid).map_err(step("stop a thread"))?;
-            change = ptrace::wait(tid, false).map_err(step("stop a thread"))?;
-        }
-        if is_stopped(change)? {
+        let stop = match ptrace::poll_stop(tid) {
+            Ok(None) => ptrace::interrupt(tid).and_then(|()| ptrace::await_stop(tid)),
+            Ok(Some(stop)) => Ok(stop),
+            Err(error) => Err(error),
+        };
+        if is_stopped(stop.map_err(step("stop a thread"))?)? {
             return Ok(());
         }
     }
@@ -53,30 +53,19 @@ fn stop_until(
 
 /// Whether a thread has made the stop that was requested. If not, resumes it, and adds a signal
 /// that it was about to receive to `stops`.
-pub(crate) fn stands(
-    tid: i32,
-    change: Option<(i32, Change)>,
-    stops: &mut Vec<i32>,
-) -> Result<bool, ImageError> {
-    match change {
-        Some((
-            _,
-            Change::Event {
-                event: EVENT_STOP,
-                signal,
-            },
-        )) => {
+pub(crate) fn stands(tid: i32, stop: Stop, stops: &mut Vec<i32>) -> Result<bool, ImageError> {
+    match stop {
+        Stop::Event {
+            event: EVENT_STOP,
+            signal,
+        } => {
             if signal != libc::SIGTRAP {
                 stops.push(signal);
             }
             return Ok(true);
         }
-        Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-            return Err(ImageError::Ended { pid, change });
-        }
-        Some((_, Change::Signal(signal))) => stops.push(signal),
-        Some((_, Change::Event { .. })) => {}
-        None => return Ok(false),
+        Stop::Signal(signal) => stops.push(signal),
+        Stop::Event { .. } => {}
     }
     ptrace::resume(tid, 0).map_err(ImageError::step("stop a thread", tid))?;
     Ok(false)
@@ -115,20 +104,17 @@ pub(crate) fn unmap_from_outside(
     // SIGTRAP, that would reset its disposition.
     loop {
         ptrace::resume_to_call_end(tid, 0).map_err(step)?;
-        match ptrace::wait(tid, false).map_err(step)? {
-            Some((_, Change::Signal(libc::SIGTRAP))) => break,
-            Some((_, Change::Signal(signal))) => stops.push(signal),
-            Some((pid, change @ (Change::Exited(_) | Change::Killed { .. }))) => {
-                return Err(ImageError::Ended { pid, change });
-            }
-            Some((_, Change::Event { .. })) | None => {}
+        match ptrace::await_stop(tid).map_err(step)? {
+            Stop::Signal(libc::SIGTRAP) => break,
+            Stop::Signal(signal) => stops.push(signal),
+            Stop::Event { .. } => {}
         }
     }
     // The call is not interruptible, so the thread stops behind it. Only from a stop of this kind
     // can a thread repeat the call in its registers.
     ptrace::interrupt(tid).map_err(step)?;
     ptrace::resume(tid, 0).map_err(step)?;
-    while !stands(tid, ptrace::wait(tid, false).map_err(step)?, stops)? {}
+    while !stands(tid, ptrace::await_stop(tid).map_err(step)?, stops)? {}
     let after = ptrace::registers(tid).map_err(step)?;
     if after.rip == at + 2 && after.rax == 0 {
         return Ok(());

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use sys::ptrace::{self, Change};
+use sys::ptrace::{self, Stop};
 use sys::stub;
 use sys::window::{Call, Slot, Window};
 
@@ -181,14 +181,15 @@ impl Nursery {
         ));
         start_stub(pid, self.address, &slot)?;
         slot.post(&calls);
-        loop {
-            let signal = match ptrace::wait(pid, false).map_err(step)? {
-                Some((_, Change::Exited(_) | Change::Killed { .. })) => return Ok(()),
-                Some((_, Change::Signal(signal))) => signal,
-                _ => 0,
+        while let Ok(stop) = ptrace::await_stop(pid) {
+            let signal = match stop {
+                Stop::Signal(signal) => signal,
+                Stop::Event { .. } => 0,
             };
             ptrace::resume(pid, signal).map_err(step)?;
         }
+        ptrace::reap(pid);
+        Ok(())
     }
 }
 

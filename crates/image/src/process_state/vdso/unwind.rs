@@ -83,11 +83,11 @@ mod tests {
         let is_inside = |rip| (vdso.start..vdso.end).contains(&rip);
         ptrace::seize(pid, ptrace::options::EXITKILL).unwrap();
         ptrace::interrupt(pid).unwrap();
-        ptrace::wait(pid, false).unwrap();
+        ptrace::await_stop(pid).unwrap();
         for _ in 0..3 {
             while !is_inside(ptrace::registers(pid).unwrap().rip) {
                 ptrace::step(pid).unwrap();
-                ptrace::wait(pid, false).unwrap();
+                ptrace::await_stop(pid).unwrap();
             }
             let caller = way_out(pid, &lines, &ptrace::registers(pid).unwrap());
             let slowly = |rip| {
