@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use image::capacity;
-use protocol::messages::control::{MORE_SIGNALS, ToHost};
+use protocol::messages::control::{BodyId, MORE_SIGNALS, ToHost};
 use sys::thread::{Ranked, lock};
 
 use crate::deputy::{Deputy, DeputyThread};
@@ -114,11 +114,10 @@ impl Deputies {
             || now.is_none_or(|now| !Arc::ptr_eq(&now.deputy, &thread.deputy))
     }
 
-    /// Drops the image of process `pid`, whose body runs on `host` after the migration with this
-    /// number. Returns `false` if the process is at home or elsewhere by now.
-    pub(crate) fn body_runs(&self, host: &Arc<Host>, pid: i32, placement: u64) -> bool {
-        let thread = self.thread_at(host, pid);
-        let current = thread.filter(|thread| thread.deputy.placement == placement);
+    /// Drops the image of a `body` that runs on `host`. Returns `false` if its process has another body by now, or none.
+    pub(crate) fn body_runs(&self, host: &Arc<Host>, body: BodyId) -> bool {
+        let thread = self.thread_at(host, body.pid);
+        let current = thread.filter(|thread| thread.deputy.body == body);
         match current {
             Some(thread) => {
                 *lock(&thread.deputy.image) = None;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use image::Image;
 use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
+use protocol::messages::control::BodyId;
 use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
@@ -81,8 +82,10 @@ pub(crate) struct Deputy {
     pub(crate) host: Arc<Host>,
     /// Descriptor of the process.
     pub(crate) pidfd: OwnedFd,
-    /// Number of the migration to its host; 0: it was born there.
-    pub(crate) placement: u64,
+    /// Its present body.
+    pub(crate) body: BodyId,
+    /// Number of the first body that it has had since it came to its host, or was born there.
+    pub(crate) first_body: u64,
     /// Windows mapped in it; children inherit them.
     pub(crate) places: Ranked<Vec<Place>>,
     /// Read-locked while a child is made, write-locked while a window is: a child inherits exactly
@@ -175,15 +178,21 @@ pub(crate) struct DeputyThread {
 }
 
 impl Deputy {
-    /// Returns the deputy of process `pid`, whose body is about to run on `host`. The other fields
+    /// Returns the deputy of a `body` that is about to run on `host`. The other fields
     /// have the values of a process that has just been born there; other callers set them with
     /// `..Deputy::new(...)`.
-    pub(crate) fn new(pid: i32, host: &Arc<Host>, pidfd: OwnedFd, places: Vec<Place>) -> Deputy {
+    pub(crate) fn new(
+        body: BodyId,
+        host: &Arc<Host>,
+        pidfd: OwnedFd,
+        places: Vec<Place>,
+    ) -> Deputy {
         Deputy {
-            pid,
+            pid: body.pid,
             host: Arc::clone(host),
             pidfd,
-            placement: 0,
+            body,
+            first_body: body.number,
             places: Ranked::new(&PLACES, places),
             births: RwLock::default(),
             signals: 0.into(),

@@ -9,6 +9,7 @@ use std::time::Instant;
 use image::Image;
 use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
+use protocol::messages::refusal::Refusal;
 use sys::ready::Bell;
 use sys::thread::lock;
 
@@ -92,6 +93,8 @@ pub(crate) enum Order {
 /// A process that has left its host, as the host has sent it.
 pub(crate) struct Returned {
     pub(crate) pid: i32,
+    /// Number of the recall that the image answers.
+    pub(crate) recall: u64,
     /// Deputy of the process when it left.
     pub(crate) deputy: Arc<Deputy>,
     pub(crate) image: Image,
@@ -103,7 +106,7 @@ pub(crate) struct Returned {
     /// When the whole image had arrived.
     pub(crate) since: Instant,
     /// Receives whether the process runs elsewhere.
-    pub(crate) answer: Sender<Result<(), String>>,
+    pub(crate) answer: Sender<Result<(), Refusal>>,
 }
 
 impl fmt::Debug for Returned {

@@ -428,7 +428,9 @@ impl Tracer {
             if let Some(thread) = &tracee.thread {
                 thread.is_stopped.store(true, Ordering::SeqCst);
                 if first && pid == tid {
-                    thread.deputy.host.tell(&ToHost::Freeze { pid });
+                    thread.deputy.host.tell(&ToHost::Freeze {
+                        body: thread.deputy.body,
+                    });
                 }
                 return ptrace::listen(tid);
             }
@@ -445,7 +447,9 @@ impl Tracer {
             thread.is_stopped.store(false, Ordering::SeqCst);
             let pid = tracee.pid;
             if was_stopped && pid == tid {
-                thread.deputy.host.tell(&ToHost::Thaw { pid });
+                thread.deputy.host.tell(&ToHost::Thaw {
+                    body: thread.deputy.body,
+                });
             }
         }
         self.resume_after_stop(tid)

@@ -1,5 +1,7 @@
 //! Processes and threads of guests as this host knows them.
 
+pub(crate) mod phase;
+
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs::File;
 use std::ops::Range;
@@ -12,7 +14,9 @@ use image::interrupted_calls::begun::BegunCall;
 use image::process_state::cpu_time::CpuTime;
 use image::process_state::memory_locks::{Right, Unheld};
 use image::process_state::own_filters::Filter;
-use protocol::messages::control::{BELOW_LOW_WATER, HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE};
+use protocol::messages::control::{
+    BELOW_LOW_WATER, BodyId, HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE,
+};
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
@@ -24,6 +28,7 @@ use crate::files::unmapped::MappedData;
 use crate::forwarding::client::Link;
 use crate::forwarding::latency::Calls;
 use crate::forwarding::workers::Pool;
+use crate::guest::phase::{AtomicPhase, Phase};
 use crate::guest_memory::{BodyMemory, Common, MemoryFiles};
 use crate::lock_order::LINK;
 use crate::migration::page_stage::Pages;
@@ -108,6 +113,8 @@ pub(crate) enum Received {
 pub(crate) struct Process {
     /// Pid at home and in the guest's namespace.
     pub(crate) pid: i32,
+    /// This body of the process.
+    pub(crate) body: BodyId,
     /// Pid on this node.
     pub(crate) outer: i32,
     /// Workers that serve the process's calls.
@@ -132,16 +139,10 @@ pub(crate) struct Process {
     pub(crate) said: Mutex<HashSet<String>>,
     /// Do not report the exit: the process has migrated, or home knows already.
     pub(crate) silent: AtomicBool,
-    /// The process is being captured: no call is started any more. Set after all its threads have
-    /// been told to stop.
-    pub(crate) leaving: AtomicBool,
-    /// All threads are stopped: their calls are internal, and executed here.
-    pub(crate) captured: AtomicBool,
+    pub(crate) phase: AtomicPhase,
     /// A thread that is to stop got a result before a signal that is pending at home: the process
     /// receives the signal there.
     pub(crate) is_owed_signal: AtomicBool,
-    /// Why the process cannot migrate home. Empty: it can, as far as is known.
-    pub(crate) remains: Mutex<String>,
     /// Instructions that no node's processor executes.
     pub(crate) refused: Mutex<HashSet<Code>>,
     /// Shared by all processes that have the same memory.
@@ -201,7 +202,7 @@ pub(crate) struct Executing {
 
 impl Process {
     pub(crate) fn new(
-        pid: i32,
+        body: BodyId,
         outer: i32,
         pool: Arc<Pool>,
         dispositions: Dispositions,
@@ -209,7 +210,8 @@ impl Process {
         stats: bool,
     ) -> Process {
         Process {
-            pid,
+            pid: body.pid,
+            body,
             outer,
             pool,
             dispositions: Mutex::new(dispositions),
@@ -223,10 +225,8 @@ impl Process {
             executing: Mutex::default(),
             said: Mutex::default(),
             silent: AtomicBool::new(false),
-            leaving: AtomicBool::new(false),
-            captured: AtomicBool::new(false),
+            phase: AtomicPhase::default(),
             is_owed_signal: AtomicBool::new(false),
-            remains: Mutex::default(),
             refused: Mutex::default(),
             memory_shared,
             borrows_memory: false,
@@ -355,7 +355,12 @@ impl Process {
 
     /// Whether the process is captured as soon as its threads are stopped.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::SeqCst)
+        self.phase.get() >= Phase::Stopping
+    }
+
+    /// Whether all its threads are stopped for a capture, or were.
+    pub(crate) fn is_captured(&self) -> bool {
+        self.phase.get() >= Phase::Stopped
     }
 }
 

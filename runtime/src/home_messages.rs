@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use node::resources::cpu_quota;
 use protocol::Receiver;
-use protocol::messages::control::{self, ToHome, ToHost};
+use protocol::messages::control::{self, BodyId, ToHome, ToHost};
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
@@ -29,7 +29,7 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             control::decode::<ToHost>(frame.payload)
         });
         match message {
-            Ok(ToHost::Place { pid }) => place(supervisor, pid),
+            Ok(ToHost::Place { body }) => place(supervisor, body),
             Ok(ToHost::Prepare { pid, departure }) => precopy::start(supervisor, pid, departure),
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
@@ -52,11 +52,13 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
 const CLOCKS_MAX: Duration = Duration::from_millis(2);
 
 /// Fetches a program that home wants to run here.
-fn place(supervisor: &Arc<Supervisor>, pid: i32) {
+fn place(supervisor: &Arc<Supervisor>, body: BodyId) {
     let own = Arc::clone(supervisor);
     let fetch = move || {
         let takes_later = own.userfaults.is_some() && cpu_quota::allows_post_copy();
-        let compared = own.compare_clocks(pid, CLOCKS_MAX, &|link| link.ask_for_image(takes_later));
+        let compared = own.compare_clocks(body.pid, CLOCKS_MAX, &|link| {
+            link.ask_for_image(takes_later)
+        });
         let arrived = compared.and_then(|(link, seen)| {
             let arrival = own.arrival(link)?;
             Ok(Arrival { seen, ..arrival })
@@ -64,14 +66,14 @@ fn place(supervisor: &Arc<Supervisor>, pid: i32) {
         match arrived {
             Ok(arrival) => own.inbox.send(Order::Arrive(Box::new(arrival))),
             Err(error) => own.home.tell(&ToHome::Cannot {
-                pid,
+                body,
                 reason: error.to_string(),
             }),
         }
     };
     if let Err(error) = sys::thread::spawn("migrate-in", STACK_BYTES, fetch) {
         supervisor.home.tell(&ToHome::Cannot {
-            pid,
+            body,
             reason: format!("cannot start a thread: {error}"),
         });
     }

@@ -338,7 +338,7 @@ impl Supervisor {
     pub(crate) fn migrate_home(&self, process: &Process, what: &str) -> Decision {
         let (decided, decision) = mpsc::channel();
         self.inbox.send(Order::GoHome {
-            pid: process.pid,
+            body: process.body,
             reason: format!("it called {what}"),
             decided,
         });

@@ -1,9 +1,9 @@
 //! The tracer: the one thread on the host that traces init and all bodies.
 
+mod body;
 mod body_exit;
 mod clone;
 mod crash;
-mod departure;
 mod errands;
 mod filters;
 mod fork_memory;
@@ -20,6 +20,7 @@ mod paged_memory;
 mod precopy_in;
 mod precopy_out;
 mod refused_instruction;
+mod requests;
 mod robust_futexes;
 mod segments;
 mod send_home;
@@ -39,7 +40,7 @@ use std::time::Instant;
 use image::interrupted_calls::resume::Shortenings;
 use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
-use protocol::messages::control::{Apart, ToHost};
+use protocol::messages::control::{BodyId, ToHost};
 use sys::limits::{self, UNLIMITED};
 use sys::ptrace::{self, Change, EVENT_STOP, Stop};
 use sys::thread::lock;
@@ -52,7 +53,7 @@ use crate::guest::{Errand, Process, Sent, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
-use departure::Leaving;
+use body::Body;
 use filters::Filters;
 
 type Result<T> = std::io::Result<T>;
@@ -89,21 +90,12 @@ pub(crate) struct Tracer {
     waiting: HashMap<i32, Vec<(i32, Sent)>>,
     /// Number of the last signal that home has sent for a process (pid at home).
     sent: HashMap<i32, u64>,
-    /// Processes (pid at home) that are frozen, and their threads that have stopped so far.
-    frozen: HashMap<i32, Vec<i32>>,
-    /// Processes by the outer id of their leader, until that is reaped.
-    leaders: HashMap<i32, Arc<Process>>,
+    /// Bodies whose processes are stopped at home, and their threads that have stopped so far. A body may still be in transit.
+    frozen: HashMap<BodyId, Vec<i32>>,
+    /// Bodies by pid at home, until their leaders are reaped.
+    bodies: HashMap<i32, Body>,
     /// Bodies that wait for their images, by pid at home.
     prepared: HashMap<i32, precopy_in::Waiting>,
-    /// Processes (pid at home) that are to migrate home.
-    leaving: HashMap<i32, Leaving>,
-    /// Processes (pid at home) to be recalled once home's last answer and all of their pages have
-    /// arrived, and which of their memory may be copied apart from the image.
-    recall_later: HashMap<i32, Apart>,
-    /// Processes (pid at home) whose memory is pre-copied home.
-    preceding: HashMap<i32, precopy_out::Preceding>,
-    /// Processes (pid at home) of which home has a snapshot.
-    baselines: HashMap<i32, snapshots::Baseline>,
     /// Threads that may wait for a signal under a temporary mask.
     suspended: HashMap<i32, suspension::Suspended>,
     /// Threads that repeat an interrupted call.
@@ -135,12 +127,8 @@ impl Tracer {
             waiting: HashMap::new(),
             sent: HashMap::new(),
             frozen: HashMap::new(),
-            leaders: HashMap::new(),
+            bodies: HashMap::new(),
             prepared: HashMap::new(),
-            leaving: HashMap::new(),
-            recall_later: HashMap::new(),
-            preceding: HashMap::new(),
-            baselines: HashMap::new(),
             suspended: HashMap::new(),
             shortenings: Shortenings::new(is_executed_here),
         }
@@ -259,7 +247,12 @@ impl Tracer {
 
     /// The process with this pid at home.
     fn process(&self, pid: i32) -> Option<Arc<Process>> {
-        self.leaders.values().find(|p| p.pid == pid).cloned()
+        Some(Arc::clone(&self.bodies.get(&pid)?.process))
+    }
+
+    /// The processes of all bodies.
+    fn processes(&self) -> impl Iterator<Item = &Arc<Process>> {
+        self.bodies.values().map(|body| &body.process)
     }
 
     /// PTRACE_EVENT_STOP: the thread is newborn, or was interrupted by the tracer.
@@ -280,7 +273,7 @@ impl Tracer {
         if !self.run_errands(outer, &thread, mappings, None)? {
             return Ok(());
         }
-        if let Some(held) = self.frozen.get_mut(&thread.process.pid) {
+        if let Some(held) = self.frozen.get_mut(&thread.process.body) {
             held.push(outer);
             return Ok(());
         }

@@ -443,7 +443,7 @@ pub fn set_arguments(regs: &mut Registers, args: &[u64; 6]) {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9] = *args;
 }
 
-/// Whether a thread with these registers is about to make call `nr`, or to repeat it.
+/// Whether a thread that is known to have been interrupted in call `nr` is still about to make it, or to repeat it.
 pub(crate) fn is_about_to_call(regs: &Registers, nr: u32) -> bool {
     let nr = u64::from(nr);
     if regs.orig_rax as i64 >= 0 {
@@ -514,9 +514,12 @@ pub fn end_before_signal(tid: i32, unfinished: &Unfinished) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a thread of an image is about to make call `nr`, or to repeat it.
+/// Whether a thread of an image is about to repeat call `nr`.
 pub fn will_call(thread: &Thread, nr: i64) -> bool {
-    u32::try_from(nr).is_ok_and(|nr| is_about_to_call(&from_words(&thread.registers), nr))
+    let regs = from_words(&thread.registers);
+    // A thread that computes may have any number in rax. `syscall` leaves the address behind it in rcx.
+    let has_called = regs.orig_rax as i64 >= 0 || regs.rcx == regs.rip.wrapping_add(2);
+    has_called && u32::try_from(nr).is_ok_and(|nr| is_about_to_call(&regs, nr))
 }
 
 /// Whether a thread of an image is about to make a process that shares its memory and that nobody

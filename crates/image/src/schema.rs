@@ -69,7 +69,7 @@ pub struct Image {
     /// keeps the memory until all of it has arrived. Processes that share memory have the same
     /// number.
     pub departure: u64,
-    /// Number of this migration to a host, unique within the job.
+    /// In an image for a host, the number of its body; in an image for home, that of the recall. Unique within the job.
     pub placement: u64,
     /// CPU time: in an image for a host, what the process has used before; in an image for home,
     /// what it has used on that host.

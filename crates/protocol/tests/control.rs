@@ -4,10 +4,28 @@
 use proptest::prelude::*;
 use protocol::LaneError;
 use protocol::messages::control::{
-    Apart, BUCKETS_MAX, Before, CONTROL_BYTES_MAX, Follow, Latencies, SIGINFO_BYTES, ToHome,
-    ToHost, decode, encode,
+    Apart, BUCKETS_MAX, Before, BodyId, CONTROL_BYTES_MAX, Follow, Latencies, SIGINFO_BYTES,
+    ToHome, ToHost, decode, encode,
 };
+use protocol::messages::refusal::Refusal;
 use protocol::messages::shared_objects::FromHost;
+
+const BODY: BodyId = BodyId {
+    pid: i32::MIN,
+    number: u64::MAX,
+};
+
+fn body() -> impl Strategy<Value = BodyId> {
+    any::<(i32, u64)>().prop_map(|(pid, number)| BodyId { pid, number })
+}
+
+fn refusal() -> impl Strategy<Value = Refusal> {
+    prop_oneof![
+        Just(Refusal::Stopped),
+        ".*".prop_map(Refusal::Busy),
+        ".*".prop_map(Refusal::Obstacle)
+    ]
+}
 
 fn follow() -> impl Strategy<Value = Follow> {
     (any::<u64>(), any::<u64>()).prop_map(|(number, bytes_min)| Follow { number, bytes_min })
@@ -26,7 +44,7 @@ fn to_host() -> impl Strategy<Value = ToHost> {
     let info = prop::collection::vec(any::<u8>(), SIGINFO_BYTES);
     let pid = any::<i32>;
     prop_oneof![
-        pid().prop_map(|pid| ToHost::Place { pid }),
+        body().prop_map(|body| ToHost::Place { body }),
         (pid(), pid(), any::<u64>(), info).prop_map(|(pid, tid, seq, info)| {
             ToHost::Signal {
                 pid,
@@ -36,11 +54,21 @@ fn to_host() -> impl Strategy<Value = ToHost> {
             }
         }),
         pid().prop_map(|pid| ToHost::Kill { pid }),
-        pid().prop_map(|pid| ToHost::Freeze { pid }),
-        pid().prop_map(|pid| ToHost::Thaw { pid }),
+        body().prop_map(|body| ToHost::Freeze { body }),
+        body().prop_map(|body| ToHost::Thaw { body }),
         Just(ToHost::Shutdown),
-        (pid(), apart()).prop_map(|(pid, apart)| ToHost::CallHome { pid, apart }),
-        (pid(), ".*").prop_map(|(pid, reason)| ToHost::Remain { pid, reason }),
+        (body(), any::<u64>(), apart()).prop_map(|(body, recall, apart)| ToHost::CallHome {
+            body,
+            recall,
+            apart
+        }),
+        (body(), any::<Option<u64>>(), refusal()).prop_map(|(body, recall, refusal)| {
+            ToHost::Remain {
+                body,
+                recall,
+                refusal,
+            }
+        }),
         any::<u64>().prop_map(|number| ToHost::Files { number }),
         (pid(), any::<u64>()).prop_map(|(pid, departure)| ToHost::Prepare { pid, departure }),
         (pid(), pid(), any::<u64>(), pid()).prop_map(|(pid, tid, seq, signal)| ToHost::Waits {
@@ -72,18 +100,22 @@ fn to_home() -> impl Strategy<Value = ToHome> {
                     processor,
                 }
             }),
-        (int(), any::<[u8; 15]>())
-            .prop_map(|(pid, instruction)| ToHome::Refused { pid, instruction }),
+        (body(), any::<[u8; 15]>())
+            .prop_map(|(body, instruction)| ToHome::Refused { body, instruction }),
         (int(), any::<u64>()).prop_map(|(tid, request)| ToHome::Interrupt { tid, request }),
-        (int(), int()).prop_map(|(pid, wait_status)| ToHome::BodyExited { pid, wait_status }),
-        (int(), int()).prop_map(|(pid, tid)| ToHome::ThreadExited { pid, tid }),
+        (body(), int()).prop_map(|(body, wait_status)| ToHome::BodyExited { body, wait_status }),
+        (body(), int()).prop_map(|(body, tid)| ToHome::ThreadExited { body, tid }),
         (int(), int()).prop_map(|(pid, signal)| ToHome::StopSelf { pid, signal }),
         (int(), int()).prop_map(|(pid, signal)| ToHome::Undelivered { pid, signal }),
-        (int(), ".*").prop_map(|(pid, reason)| ToHome::Cannot { pid, reason }),
-        (int(), any::<u64>()).prop_map(|(pid, placement)| ToHome::Running { pid, placement }),
+        (body(), ".*").prop_map(|(body, reason)| ToHome::Cannot { body, reason }),
+        body().prop_map(|body| ToHome::Running { body }),
         (int(), ".*").prop_map(|(pid, text)| ToHome::Say { pid, text }),
-        (int(), ".*").prop_map(|(pid, reason)| ToHome::AskReturn { pid, reason }),
-        (int(), ".*").prop_map(|(pid, reason)| ToHome::Remains { pid, reason }),
+        (body(), ".*").prop_map(|(body, reason)| ToHome::AskReturn { body, reason }),
+        (body(), any::<u64>(), refusal()).prop_map(|(body, recall, refusal)| ToHome::Remains {
+            body,
+            recall,
+            refusal
+        }),
         (int(), any::<(u64, u64, u64)>()).prop_map(|(pid, (user_ns, system_ns, peak_bytes))| {
             ToHome::Used {
                 pid,
@@ -159,9 +191,9 @@ proptest! {
 
 #[test]
 fn a_claimed_length_is_bounded() {
-    // `Cannot`, pid 0, then a string that claims 2^64 - 1, 2^32 - 1 and 65,535 bytes.
+    // `Cannot`, body 0#0, then a string that claims 2^64 - 1, 2^32 - 1 and 65,535 bytes.
     for length in [[0xfd].as_slice(), &[0xfc], &[0xfb]] {
-        let bytes = [&[5, 0], length, &[0xff; 8]].concat();
+        let bytes = [&[5, 0, 0], length, &[0xff; 8]].concat();
         assert!(matches!(
             decode::<ToHome>(&bytes),
             Err(LaneError::Refused(_))
@@ -197,7 +229,7 @@ fn signal_information_has_one_size() {
 fn too_long_a_message_is_not_encoded() {
     let mut out = b"before".to_vec();
     let message = ToHome::Cannot {
-        pid: 1,
+        body: BODY,
         reason: "x".repeat(CONTROL_BYTES_MAX),
     };
     assert!(matches!(
@@ -213,10 +245,10 @@ fn too_long_a_message_is_not_encoded() {
 
 #[test]
 fn numbers_of_messages_do_not_change() {
-    let pid = 0;
+    let (pid, body, recall) = (0, BODY, 0);
     let (tid, seq, info) = (0, 0, [0; SIGINFO_BYTES]);
     let to_host = [
-        ToHost::Place { pid },
+        ToHost::Place { body },
         ToHost::Signal {
             pid,
             tid,
@@ -224,16 +256,18 @@ fn numbers_of_messages_do_not_change() {
             info,
         },
         ToHost::Kill { pid },
-        ToHost::Freeze { pid },
-        ToHost::Thaw { pid },
+        ToHost::Freeze { body },
+        ToHost::Thaw { body },
         ToHost::Shutdown,
         ToHost::CallHome {
-            pid,
+            body,
+            recall,
             apart: Apart::default(),
         },
         ToHost::Remain {
-            pid,
-            reason: String::new(),
+            body,
+            recall: None,
+            refusal: Refusal::Ended,
         },
         ToHost::Waits {
             pid,
@@ -255,16 +289,16 @@ fn numbers_of_messages_do_not_change() {
         },
         ToHome::Interrupt { tid, request: 0 },
         ToHome::BodyExited {
-            pid,
+            body,
             wait_status: 0,
         },
-        ToHome::ThreadExited { pid, tid },
+        ToHome::ThreadExited { body, tid },
         ToHome::StopSelf { pid, signal: 0 },
         ToHome::Cannot {
-            pid,
+            body,
             reason: String::new(),
         },
-        ToHome::Running { pid, placement: 7 },
+        ToHome::Running { body },
         ToHome::Statistics {
             pid,
             forwarded: Vec::new(),
@@ -275,16 +309,16 @@ fn numbers_of_messages_do_not_change() {
             text: String::new(),
         },
         ToHome::AskReturn {
-            pid,
+            body,
             reason: String::new(),
         },
         ToHome::Remains {
-            pid,
-            reason: String::new(),
+            body,
+            recall,
+            refusal: Refusal::Ended,
         },
         ToHome::Starved {
-            pid,
-            departure: 0,
+            body,
             reason: String::new(),
         },
         ToHome::Used {
@@ -293,16 +327,20 @@ fn numbers_of_messages_do_not_change() {
             system_ns: 0,
             peak_bytes: 0,
         },
-        ToHome::GoesAlong { pid, with: 0 },
-        ToHome::Precedes { pid, number: 0 },
-        ToHome::Preceded { pid, number: 0 },
+        ToHome::GoesAlong {
+            body,
+            recall,
+            other: 0,
+        },
+        ToHome::Precedes { body, number: 0 },
+        ToHome::Preceded { body, number: 0 },
         ToHome::Object {
             object: 0,
             news: FromHost::Current,
         },
-        ToHome::Crashed { pid },
+        ToHome::Crashed { body },
         ToHome::Refused {
-            pid,
+            body,
             instruction: [0; 15],
         },
     ];
@@ -317,12 +355,9 @@ fn numbers_of_messages_do_not_change() {
 /// The longest message that can be sent can also be received.
 #[test]
 fn longest_message_round_trip() {
-    let longest = (0..16).find_map(|less| {
+    let longest = (0..32).find_map(|less| {
         let reason = "x".repeat(CONTROL_BYTES_MAX - less);
-        let message = ToHome::Cannot {
-            pid: i32::MIN,
-            reason,
-        };
+        let message = ToHome::Cannot { body: BODY, reason };
         let mut bytes = Vec::new();
         encode(&message, &mut bytes).ok().map(|()| (message, bytes))
     });

@@ -224,8 +224,8 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
             }) => job.journal.called(pid, host.node, &forwarded, &native),
             Ok(ToHome::Ready { .. }) => {}
             Ok(ToHome::Object { object, news }) => job.mapped.shared.hear(host, object, &news),
-            Ok(ToHome::Running { pid, placement }) => {
-                let is_here = job.deputies.body_runs(host, pid, placement);
+            Ok(ToHome::Running { body }) => {
+                let (pid, is_here) = (body.pid, job.deputies.body_runs(host, body));
                 if is_here {
                     job.precopies.end(pid);
                     job.journal.running(pid);
@@ -234,7 +234,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                     let host = Arc::clone(host);
                     job.inbox.order(Order::Said {
                         host,
-                        message: ToHome::Running { pid, placement },
+                        message: ToHome::Running { body },
                     });
                 }
             }

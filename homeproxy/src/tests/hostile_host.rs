@@ -12,6 +12,7 @@ use image::deputy::GEOMETRY;
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use node::api::job_setup::Setup;
 use protocol::messages::batch;
+use protocol::messages::control::BodyId;
 use protocol::messages::control::{ToHome, ToHost};
 use protocol::{Kind, Lane, LaneError};
 use sys::ready::Bell;
@@ -107,7 +108,12 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         address: 1 << 32,
     };
     let pidfd = pidfd::open(me).expect("a pidfd");
-    let deputy = Arc::new(Deputy::new(me, &host, pidfd, vec![place.clone()]));
+    let deputy = Arc::new(Deputy::new(
+        BodyId { pid: me, number: 0 },
+        &host,
+        pidfd,
+        vec![place.clone()],
+    ));
     let bound = Arc::new(DeputyThread::new(BOUND, deputy, place, slot));
     job.deputies.insert(&bound);
     Served { job, host }

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use node::api::job::MOVE_TIMEOUT;
-use protocol::messages::control::SNAPSHOT;
+use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
 use super::Tracer;
@@ -325,9 +325,9 @@ impl Tracer {
     }
 
     /// Notes why the host of guest `pid` has not stopped it for the checkpoint.
-    pub(super) fn note_refusal(&mut self, pid: i32, why: &str) {
-        if let Some(saving) = self.saving.as_mut().filter(|_| why != SNAPSHOT) {
-            saving.refusal = Some((pid, why.to_owned()));
+    pub(super) fn note_refusal(&mut self, pid: i32, why: &Refusal) {
+        if let Some(saving) = self.saving.as_mut().filter(|_| *why != Refusal::Snapshot) {
+            saving.refusal = Some((pid, why.to_string()));
         }
     }
 

@@ -77,7 +77,12 @@ impl Tracer {
                 waiting: Waiting::new(parent.deputy.waiting.set()),
                 lacks_body: true.into(),
                 delegable: parent.deputy.delegable,
-                ..Deputy::new(child, &parent.deputy.host, pidfd::open(child)?, places)
+                ..Deputy::new(
+                    parent.deputy.body.child(child),
+                    &parent.deputy.host,
+                    pidfd::open(child)?,
+                    places,
+                )
             })
         };
         let (pid, node) = (deputy.pid, deputy.host.node);

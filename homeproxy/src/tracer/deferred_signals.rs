@@ -110,7 +110,8 @@ impl Tracer {
         if let Some(recall) = self.processes.recall_mut(pid) {
             recall.open.remove(&tid);
             if recall.open.is_empty() && !recall.is_asked() {
-                recall.asked = Some(Instant::now());
+                let number = self.job.next_placement();
+                (recall.number, recall.asked) = (number, Some(Instant::now()));
                 // Copy all memory before a process that has to stay at home: it may have come to
                 // trace, to be traced, or to watch its memory. If the next host fails, home needs
                 // the pages.
@@ -136,7 +137,11 @@ impl Tracer {
                         false => self.precopy_in_for(pid, &deputy),
                     };
                     let apart = Apart { later, before };
-                    deputy.host.tell(&ToHost::CallHome { pid, apart });
+                    deputy.host.tell(&ToHost::CallHome {
+                        body: deputy.body,
+                        recall: number,
+                        apart,
+                    });
                 }
             }
         }

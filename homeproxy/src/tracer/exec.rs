@@ -9,7 +9,7 @@ use image::deputy::{self, Deputised};
 use image::process_state::own_filters;
 use image::process_state::resend_signals::resend;
 use node::api::job::HOME_NODE;
-use protocol::messages::control::ToHost;
+use protocol::messages::control::{BodyId, ToHost};
 use sys::pidfd;
 use sys::ptrace::{self, options};
 use sys::thread::lock;
@@ -86,7 +86,9 @@ impl Tracer {
                 self.job.deputies.insert(&thread);
                 match caller {
                     Some(caller) => caller.finish(EXECUTED),
-                    None => thread.deputy.host.tell(&ToHost::Place { pid }),
+                    None => thread.deputy.host.tell(&ToHost::Place {
+                        body: thread.deputy.body,
+                    }),
                 }
                 Ok(())
             }
@@ -244,12 +246,16 @@ impl Tracer {
         let calls = caller.map_or(0, |caller| caller.deputy.calls.load(Ordering::Relaxed));
         let call_counts = caller.map(|caller| Arc::clone(&caller.deputy.call_counts));
         let place = Place { window, address };
+        let body = BodyId {
+            pid,
+            number: image.placement,
+        };
         let start = Arc::new(Captured {
             image,
             contents: Contents::Bytes(pages),
         });
         let deputy = Arc::new(Deputy {
-            placement: start.image.placement,
+            first_body: caller.map_or(body.number, |caller| caller.deputy.first_body),
             recovery: Recovery::at_execve(&start),
             image: Mutex::new(Some(start)),
             proc_files,
@@ -260,7 +266,7 @@ impl Tracer {
                 .map(|caller| Arc::clone(&caller.deputy.write_errors))
                 .unwrap_or_default(),
             call_counts: call_counts.unwrap_or_default(),
-            ..Deputy::new(pid, &host, pidfd, vec![place.clone()])
+            ..Deputy::new(body, &host, pidfd, vec![place.clone()])
         });
         for signal in signals {
             // Send it again, so that it stops the deputy and is passed on.

@@ -47,12 +47,10 @@ impl Tracer {
         self.begin_loss(host, None, what, incomplete);
     }
 
-    /// Whether process `pid` is a guest of `host` that would continue without its body.
-    pub(super) fn outlives_body(&self, pid: i32, host: &Arc<Host>) -> bool {
+    /// Whether process `pid` is a guest that would continue without its body.
+    pub(super) fn outlives_body(&self, pid: i32) -> bool {
         let is_covered = |deputy: Arc<Deputy>| deputy.recovery.exposure().is_none();
-        self.job.setup.survive
-            && self.leads_at(pid, host)
-            && self.job.deputies.deputy(pid).is_some_and(is_covered)
+        self.job.setup.survive && self.job.deputies.deputy(pid).is_some_and(is_covered)
     }
 
     pub(super) fn is_recovering(&self, pid: i32) -> bool {

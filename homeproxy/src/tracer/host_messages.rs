@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use image::process_state::cpu_time::CpuTime;
-use protocol::messages::control::{PARENT_ENDED, ToHome, ToHost};
+use protocol::messages::control::{ToHome, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
 use super::orphans::end_orphan;
@@ -13,9 +14,42 @@ use crate::hosts::Host;
 use crate::placement::program_usage::End;
 
 impl Tracer {
+    /// Whether a message is about another body than the one that its process has on `host`, or answers another recall than the present one.
+    fn is_stale(&self, host: &Arc<Host>, message: &ToHome) -> bool {
+        let Some(body) = message.body() else {
+            return false;
+        };
+        let leader = self.tracees.get(&body.pid).and_then(|t| t.thread.as_ref());
+        let Some(deputy) = leader
+            .map(|thread| &thread.deputy)
+            .filter(|of| of.pid == body.pid && of.is_at(host))
+        else {
+            return true;
+        };
+        let is_current = match message {
+            // What kills a process during its execve kills the new program.
+            ToHome::BodyExited { .. } | ToHome::Cannot { .. } => body.number >= deputy.first_body,
+            _ => body == deputy.body,
+        };
+        let recall = self.processes.recall(body.pid).map(|recall| recall.number);
+        !is_current
+            || message
+                .recall()
+                .is_some_and(|number| Some(number) != recall)
+    }
+
     /// Handles a message of a host about a process.
     pub(super) fn handle_message(&mut self, host: &Arc<Host>, message: ToHome) -> Result<()> {
         match message {
+            // The process ended in transit: its host did not know it yet when it was notified of that.
+            ToHome::Running { body } if !self.tracees.contains_key(&body.pid) => {
+                host.tell(&ToHost::Kill { pid: body.pid });
+                Ok(())
+            }
+            _ if self.is_stale(host, &message) => {
+                tracing::debug!("stale message of node {}: {message:?}", host.name);
+                Ok(())
+            }
             // Accept the message even if the process has left that host since: the kernel decides
             // all the same.
             ToHome::StopSelf { pid, signal } if self.was_at(pid, host) => self.stop_by(pid, signal),
@@ -49,26 +83,27 @@ impl Tracer {
                 self.needs.used(pid, host.node, used, peak_bytes);
                 Ok(())
             }
-            ToHome::BodyExited { pid, .. } | ToHome::Cannot { pid, .. }
-                if self.is_recovering(pid) =>
+            ToHome::BodyExited { body, .. } | ToHome::Cannot { body, .. }
+                if self.is_recovering(body.pid) =>
             {
                 Ok(())
             }
             // By the host's OOM killer, say. One that has killed itself does so again at home.
             ToHome::BodyExited {
-                pid,
+                body,
                 wait_status: libc::SIGKILL,
-            } if self.outlives_body(pid, host) => {
-                self.body_lost(pid, host, "it was killed");
+            } if self.outlives_body(body.pid) => {
+                self.body_lost(body.pid, host, "it was killed");
                 Ok(())
             }
-            ToHome::Cannot { pid, reason }
-                if self.outlives_body(pid, host) && !self.has_image(pid) =>
+            ToHome::Cannot { body, reason }
+                if self.outlives_body(body.pid) && !self.has_image(body.pid) =>
             {
-                self.body_lost(pid, host, &reason);
+                self.body_lost(body.pid, host, &reason);
                 Ok(())
             }
-            ToHome::BodyExited { pid, wait_status } if self.leads_at(pid, host) => {
+            ToHome::BodyExited { body, wait_status } => {
+                let pid = body.pid;
                 let deputy = self.job.deputies.deputy(pid);
                 let outlet = deputy.and_then(|deputy| deputy.recovery.end());
                 self.ended_away(pid);
@@ -78,61 +113,44 @@ impl Tracer {
                     None => self.end(pid, wait_status),
                 }
             }
-            ToHome::Cannot { pid, reason } if self.leads_at(pid, host) => {
-                self.tell_command_over(pid);
-                self.cannot(pid, &reason)
+            ToHome::Cannot { body, reason } | ToHome::Starved { body, reason } => {
+                self.tell_command_over(body.pid);
+                self.cannot(body.pid, &reason)
             }
-            ToHome::Starved {
-                pid,
-                departure,
-                reason,
-            } if self.leads_at(pid, host) && self.has_left_as(pid, departure) => {
-                self.tell_command_over(pid);
-                self.cannot(pid, &reason)
+            ToHome::Unborn { pid } if self.leads_at(pid, host) => {
+                end_orphan(pid);
+                Ok(())
             }
             ToHome::Say { pid, text } if self.is_at(pid, host) => {
                 self.message(pid, &text);
                 Ok(())
             }
-            ToHome::AskReturn { pid, reason } if self.leads_at(pid, host) => {
-                self.recall_home(pid, reason, true)
-            }
+            ToHome::AskReturn { body, reason } => self.recall_home(body.pid, reason, true),
             ToHome::Closing => {
                 self.evacuate(host);
                 Ok(())
             }
-            ToHome::Crashed { pid } if self.leads_at(pid, host) => {
-                if core_file::is_left_by(pid) {
-                    return self.recall_home(pid, core_file::REASON.to_owned(), true);
+            ToHome::Crashed { body } => {
+                if core_file::is_left_by(body.pid) {
+                    return self.recall_home(body.pid, core_file::REASON.to_owned(), true);
                 }
-                let reason = core_file::NONE.to_owned();
-                host.tell(&ToHost::Remain { pid, reason });
+                let refusal = Refusal::Obstacle(core_file::NONE.to_owned());
+                host.tell(&ToHost::Remain {
+                    body,
+                    recall: None,
+                    refusal,
+                });
                 Ok(())
             }
-            ToHome::Refused { pid, instruction } if self.leads_at(pid, host) => {
-                self.was_refused(pid, host, instruction)
+            ToHome::Refused { body, instruction } => self.was_refused(body, host, instruction),
+            ToHome::Remains { body, refusal, .. } => self.stay_on_host(body.pid, &refusal),
+            ToHome::Precedes { body, number } => self.begin_precopy_in(body.pid, number),
+            ToHome::Preceded { body, number } => self.precopy_in_over(body.pid, number),
+            ToHome::GoesAlong { body, other, .. } if self.leads_at(other, host) => {
+                self.recall_along(other, body)
             }
-            ToHome::Remains { pid, reason } if self.leads_at(pid, host) => {
-                self.stay_on_host(pid, &reason)
-            }
-            ToHome::Precedes { pid, number } if self.leads_at(pid, host) => {
-                self.begin_precopy_in(pid, number)
-            }
-            ToHome::Preceded { pid, number } if self.leads_at(pid, host) => {
-                self.precopy_in_over(pid, number)
-            }
-            ToHome::GoesAlong { pid, with }
-                if self.leads_at(pid, host) && self.leads_at(with, host) =>
-            {
-                self.recall_along(pid, with)
-            }
-            // The process ended in transit: its host did not know it yet when it was notified of
-            // that.
-            ToHome::Running { pid, .. } if !self.tracees.contains_key(&pid) => {
-                host.tell(&ToHost::Kill { pid });
-                Ok(())
-            }
-            ToHome::Running { pid, .. } if self.leads_at(pid, host) => {
+            ToHome::Running { body } => {
+                let pid = body.pid;
                 // If it has to leave already, those who wait for its migration wait for that.
                 // A snapshot may have begun, after the first call of its body.
                 let recall = self.processes.recall(pid);
@@ -173,12 +191,6 @@ impl Tracer {
         thread.is_some_and(|thread| thread.deputy.is_at(host))
     }
 
-    /// Returns whether a process is on the host that it migrated to with this departure.
-    fn has_left_as(&self, pid: i32, departure: u64) -> bool {
-        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
-        thread.is_some_and(|thread| thread.deputy.kept.departure() == departure)
-    }
-
     /// Returns whether the body of process `pid` is on `host`.
     pub(super) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
         self.is_deputy(pid) && self.is_at(pid, host)
@@ -208,10 +220,6 @@ impl Tracer {
         self.job.precopies.end(pid);
         if self.has_image(pid) {
             return self.bring_back(pid, reason);
-        }
-        if reason == PARENT_ENDED {
-            end_orphan(pid);
-            return Ok(());
         }
         self.message(
             pid,

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use image::process_state::shared_memory::{self, Group};
 use image::{Image, ImageError, capture};
-use protocol::messages::control::{GROUP_CHANGED, GROUP_STOPPED, ToHost};
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::thread::RankedGuard;
 use sys::window::Slot;
 
@@ -183,7 +184,7 @@ impl Tracer {
                 false => self
                     .become_deputy(image, departing.since, to, 0)
                     .map(|()| self.send_to(pid, to)),
-                true => Err(stays(pid, GROUP_CHANGED)),
+                true => Err(stays(pid, &Refusal::GroupChanged.to_string())),
             };
             if let Err(error) = sent {
                 lost = true;
@@ -227,22 +228,23 @@ impl Tracer {
         done
     }
 
-    /// Recalls process `pid` together with `with`, whose memory it shares.
-    pub(super) fn recall_along(&mut self, pid: i32, with: i32) -> Result<()> {
+    /// Recalls process `pid` together with recalled `body`, whose memory it shares.
+    pub(super) fn recall_along(&mut self, pid: i32, body: BodyId) -> Result<()> {
+        let with = body.pid;
         let Some(recall) = self.processes.recall(with) else {
-            // The recall of `with` was refused meanwhile.
             return Ok(());
         };
         let (to, is_snapshot) = (recall.to.clone(), recall.snapshot.is_some());
         let spool = recall.intake.as_ref().map(|of| Arc::clone(&of.spool));
         let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
         if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
-            let reason = GROUP_STOPPED.to_owned();
-            thread
-                .deputy
-                .host
-                .tell(&ToHost::Remain { pid: with, reason });
-            return self.stay_on_host(with, GROUP_STOPPED);
+            let (recall, refusal) = (Some(recall.number), Refusal::GroupStopped);
+            thread.deputy.host.tell(&ToHost::Remain {
+                body,
+                recall,
+                refusal,
+            });
+            return self.stay_on_host(with, &Refusal::GroupStopped);
         }
         if let Some(spool) = spool {
             return self.recall_for_checkpoint(pid, &spool);
@@ -311,7 +313,7 @@ impl Tracer {
 
     fn refuse_group(&mut self, group: &[i32]) -> Result<()> {
         let here = self.take_returned(group);
-        let refuse = |returned| self.refuse(returned, GROUP_CHANGED.to_owned());
+        let refuse = |returned| self.refuse(returned, Refusal::GroupChanged);
         here.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
 }

@@ -23,7 +23,8 @@ use image::restore::at_home::{self, Returning};
 use image::restore::pages::Pages;
 use image::restore::remove_window;
 use image::{Image, ImageError};
-use protocol::messages::control::{GROUP_CHANGED, ToHost};
+use protocol::messages::control::ToHost;
+use protocol::messages::refusal::Refusal;
 use sys::ptrace::{self, options};
 use sys::seccomp;
 use sys::thread::{RankedGuard, lock};
@@ -65,13 +66,15 @@ impl Tracer {
     pub(super) fn image_arrived(&mut self, mut returned: Returned) -> Result<()> {
         let pid = returned.pid;
         let current = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
-        if !current.is_some_and(|thread| Arc::ptr_eq(&thread.deputy, &returned.deputy)) {
+        let is_asked = |recall: &Recall| recall.is_asked() && recall.number == returned.recall;
+        if !current.is_some_and(|thread| Arc::ptr_eq(&thread.deputy, &returned.deputy))
+            || !self.processes.recall(pid).is_some_and(is_asked)
+        {
             // Fails if its lane is gone.
-            let _ = returned.answer.send(Err("it has resumed since".to_owned()));
+            let _ = returned
+                .answer
+                .send(Err(Refusal::Busy("its recall is over".to_owned())));
             return Ok(());
-        }
-        if !self.processes.recall(pid).is_some_and(Recall::is_asked) {
-            return self.refuse(returned, "it was not recalled".to_owned());
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
         if let Err(error) = image::process_state::rlimits::follow_body(pid, &returned.image) {
@@ -83,19 +86,15 @@ impl Tracer {
         }
         if self.job.setup.survive && !all.is_empty() {
             all = self.store_images(all)?;
-            let is_writing = |r: &Returned| r.deputy.recovery.is_writing();
-            let is_busy = |r: &Returned| self.has_other_threads(r) || is_writing(r);
-            if all
-                .iter()
-                .any(|r| is_busy(r) && r.since.elapsed() < LET_GO_MAX)
-            {
-                thread::sleep(LET_GO_LOOK);
-                return self.retry(all);
-            }
-            if all.iter().any(is_writing) {
-                let why = "its output is still being written".to_owned();
-                return self.refuse_all(all, ImageError::Refused(why));
-            }
+        }
+        // The exit of a thread is reported on another connection than the image, and takes a moment.
+        let delay = all.iter().find_map(|r| match () {
+            () if self.has_other_threads(r) => Some("one of its threads is still exiting"),
+            () if r.deputy.recovery.is_writing() => Some("its output is still being written"),
+            () => None,
+        });
+        if let Some(why) = delay {
+            return self.postpone(all, why);
         }
         if all.is_empty() {
             return Ok(());
@@ -109,17 +108,12 @@ impl Tracer {
         let threads = all.iter().map(|r| self.image_threads(r.pid, &r.image));
         let threads: Vec<_> = match threads.collect::<std::result::Result<_, _>>() {
             Ok(threads) => threads,
-            Err(error) => return self.refuse_all(all, error),
+            Err(error) => return self.refuse_all(all, refusal(&error)),
         };
         let slots: Option<Vec<_>> = threads.iter().map(|own| take_slots(own)).collect();
         let Some(mut slots) = slots else {
-            if all.iter().all(|r| r.since.elapsed() > LET_GO_MAX) {
-                return self.refuse_all(all, ImageError::Refused(IN_A_CALL.to_owned()));
-            }
-            // A lane that has just answered, or drops retained memory, is about to release the
-            // slot.
-            thread::sleep(LET_GO_LOOK);
-            return self.retry(all);
+            // A lane that has just answered, or drops retained memory, is about to release the slot.
+            return self.postpone(all, IN_A_CALL);
         };
         let lacks_memory = |r: &Returned| {
             let recall = self.processes.recall(r.pid);
@@ -127,7 +121,7 @@ impl Tracer {
         };
         if all.iter().any(lacks_memory) {
             let why = "its memory is still in transit";
-            return self.refuse_all(all, ImageError::Refused(why.to_owned()));
+            return self.refuse_all(all, Refusal::Busy(why.to_owned()));
         }
         let to = all
             .iter()
@@ -160,6 +154,15 @@ impl Tracer {
         self.migrate_by_home(all, &threads, slots)
     }
 
+    /// Handles these images again in a moment, or refuses them because of `why` if they have waited for too long.
+    fn postpone(&mut self, all: Vec<Returned>, why: &str) -> Result<()> {
+        if all.iter().all(|r| r.since.elapsed() > LET_GO_MAX) {
+            return self.refuse_all(all, Refusal::Busy(why.to_owned()));
+        }
+        thread::sleep(LET_GO_LOOK);
+        self.retry(all)
+    }
+
     /// Handles these images once more, after what else is due.
     fn retry(&self, all: Vec<Returned>) -> Result<()> {
         for returned in all {
@@ -169,7 +172,7 @@ impl Tracer {
     }
 
     /// Refuses an image: the process stays on its host.
-    pub(super) fn refuse(&mut self, returned: Returned, reason: String) -> Result<()> {
+    pub(super) fn refuse(&mut self, returned: Returned, reason: Refusal) -> Result<()> {
         let remains = self.stay_on_host(returned.pid, &reason);
         // Fails if its lane is gone, and the body with it.
         let _ = returned.answer.send(Err(reason));
@@ -178,15 +181,11 @@ impl Tracer {
 
     /// Refuses an image because of an error.
     pub(super) fn refuse_for(&mut self, returned: Returned, error: ImageError) -> Result<()> {
-        self.refuse_all(vec![returned], error)
+        self.refuse(returned, refusal(&error))
     }
 
-    /// Refuses all of these images because of an error with one.
-    fn refuse_all(&mut self, all: Vec<Returned>, error: ImageError) -> Result<()> {
-        let reason = match error.has_ended() && all.len() > 1 {
-            true => GROUP_CHANGED.to_owned(),
-            false => error.reason(),
-        };
+    /// Refuses all of these images.
+    fn refuse_all(&mut self, all: Vec<Returned>, reason: Refusal) -> Result<()> {
         let refuse = |returned| self.refuse(returned, reason.clone());
         all.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
@@ -206,7 +205,7 @@ impl Tracer {
             Ok(shared) => shared,
             Err(error) => {
                 let step = ImageError::step("make shared memory", all[0].pid);
-                return self.refuse_all(all, step(error));
+                return self.refuse_all(all, refusal(&step(error)));
             }
         };
         let deputies = threads.iter().zip(&mut slots);
@@ -231,7 +230,7 @@ impl Tracer {
                     }
                     drop(deputies);
                     drop(slots);
-                    return self.refuse_all(all, error);
+                    return self.refuse_all(all, refusal(&error));
                 }
             }
         }
@@ -643,4 +642,12 @@ fn await_slots(
         }
     }
     Err(ImageError::Refused(IN_A_CALL.to_owned()))
+}
+
+/// Returns why processes stay on their host, after an `error` with one of them.
+fn refusal(error: &ImageError) -> Refusal {
+    match error.has_ended() {
+        true => Refusal::GroupChanged,
+        false => Refusal::Obstacle(error.reason()),
+    }
 }

@@ -15,7 +15,8 @@ use image::Image;
 use image::process_state::memory_locks::Right;
 use image::process_state::resend_signals::resend;
 use image::process_state::rlimits;
-use protocol::messages::control::ToHost;
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::thread::{RankedGuard, lock};
 use sys::window::Slot;
 
@@ -40,7 +41,7 @@ impl Tracer {
         let pid = returned.pid;
         let pidfd = match Self::may_migrate_onward(&returned, to, threads) {
             Ok(pidfd) => pidfd,
-            Err(reason) => return self.refuse(returned, reason),
+            Err(reason) => return self.refuse(returned, Refusal::Busy(reason)),
         };
         let held = returned.deputy.waiting.set();
         let mut asked = returning(threads, &mut slots);
@@ -96,8 +97,11 @@ impl Tracer {
         );
         let places = lock(&old.places).clone();
         let shares_descriptors = self.shares_descriptors(pid);
+        let body = BodyId {
+            pid,
+            number: departure,
+        };
         let deputy = Arc::new(Deputy {
-            placement: departure,
             signals: signals.into(),
             image: Mutex::new(Some(Arc::new(Captured {
                 image,
@@ -111,7 +115,7 @@ impl Tracer {
             shares_descriptors,
             delegable: self.delegable(pid, &tids, is_restricted),
             write_errors: Arc::clone(&old.write_errors),
-            ..Deputy::new(pid, to, pidfd, places)
+            ..Deputy::new(body, to, pidfd, places)
         });
         for thread in threads {
             let passed = Arc::new(thread.passed_to(&deputy));
@@ -127,7 +131,7 @@ impl Tracer {
         }
         // End the first body before the other host makes the next one.
         let _ = answer.send(Ok(()));
-        to.tell(&ToHost::Place { pid });
+        to.tell(&ToHost::Place { body });
         resend(pid, &stops)
     }
 

@@ -22,7 +22,7 @@ use image::interrupted_calls::wait_start::{self};
 use image::interrupted_calls::{self, Unfinished};
 use image::process_state::shared_memory::{self, Group};
 use image::{Image, ImageError};
-use protocol::messages::control::ToHost;
+use protocol::messages::control::{BodyId, ToHost};
 use sys::ptrace::{self, options};
 use sys::{pidfd, process};
 
@@ -406,8 +406,11 @@ impl Tracer {
             .map(|Standing { window, address }| Place { window, address })
             .collect();
         let shares_descriptors = self.shares_descriptors(pid);
+        let body = BodyId {
+            pid,
+            number: image.placement,
+        };
         let deputy = Arc::new(Deputy {
-            placement: image.placement,
             signals: signals.into(),
             kept: Kept::of(&image),
             image: Mutex::new(Some(Arc::new(Captured {
@@ -420,7 +423,7 @@ impl Tracer {
             has_high: shares_descriptors.into(),
             shares_descriptors,
             delegable: self.delegable(pid, &tids, is_restricted),
-            ..Deputy::new(pid, to, pidfd, places.clone())
+            ..Deputy::new(body, to, pidfd, places.clone())
         });
         let mut made = HashMap::new();
         for (tid, (window, slot)) in tids.into_iter().zip(slots) {
@@ -446,7 +449,9 @@ impl Tracer {
     pub(super) fn send_to(&self, pid: i32, to: &Arc<Host>) {
         self.job.delegations.mind_shared(&self.job.mapped.shared);
         self.job.mapped.shared.tell_changes(to);
-        to.tell(&ToHost::Place { pid });
+        if let Some(deputy) = self.job.deputies.deputy(pid) {
+            to.tell(&ToHost::Place { body: deputy.body });
+        }
     }
 
     /// Captures a process, all `threads` of which are stopped, for a migration. `group`: the processes

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cluster::random::below;
 use node::api::job::Sharers;
+use protocol::messages::refusal::Refusal;
 
 use super::Tracer;
 use super::phases::Goal;
@@ -127,7 +128,7 @@ impl Tracer {
                 true
             }
             Some(Phase::Recalled(recall)) => {
-                self.cancel_recall(pid, recall, reason);
+                self.cancel_recall(pid, recall, &Refusal::Busy(reason.to_owned()));
                 true
             }
             _ => false,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use image::process_state::shared_memory;
 use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
-use protocol::messages::control::{GROUP_CHANGED, NO_BODY};
+use protocol::messages::refusal::Refusal;
 
 use super::Tracer;
 use super::memory_groups::stays;
@@ -30,9 +30,16 @@ const MOVING: &str = "it is moving already";
 
 /// Whether a process that has stayed for this reason can move a moment later.
 pub(crate) fn is_passing(why: &str) -> bool {
-    [BUSY, JUST_COME, MOVING, GATHERING, GROUP_CHANGED, NO_BODY]
-        .iter()
-        .any(|reason| why.ends_with(reason))
+    [
+        BUSY,
+        JUST_COME,
+        MOVING,
+        GATHERING,
+        &Refusal::GroupChanged.to_string(),
+        &Refusal::NoBody.to_string(),
+    ]
+    .iter()
+    .any(|reason| why.ends_with(reason))
 }
 
 impl Tracer {
@@ -201,7 +208,7 @@ impl Tracer {
             self.job.mapped.shared.withdraw(*pid);
         }
         for (pid, _) in &departing[..deputies] {
-            if let Err(error) = self.bring_back(*pid, GROUP_CHANGED) {
+            if let Err(error) = self.bring_back(*pid, &Refusal::GroupChanged.to_string()) {
                 tracing::debug!("take process {pid} back: {error}");
             }
         }

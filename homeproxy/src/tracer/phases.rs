@@ -107,6 +107,8 @@ pub(super) struct Recall {
     pub(super) to: Option<Arc<Host>>,
     /// Threads whose signals are not deferred yet.
     pub(super) open: HashSet<i32>,
+    /// Its number in messages; 0 until the host is asked.
+    pub(super) number: u64,
     /// When its host was asked for its image.
     pub(super) asked: Option<Instant>,
     /// Memory of the process that has been copied ahead.
@@ -131,6 +133,7 @@ impl Recall {
             can_wait: false,
             to,
             open: HashSet::new(),
+            number: 0,
             asked: None,
             precopy: None,
             offer: None,

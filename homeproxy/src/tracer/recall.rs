@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::process_state::resend_signals::resend;
-use protocol::messages::control::TOO_LARGE;
+use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
 use super::phases::Recall;
@@ -105,8 +105,11 @@ impl Tracer {
     }
 
     /// A recalled process resumes on its host.
-    pub(super) fn stay_on_host(&mut self, pid: i32, reason: &str) -> Result<()> {
-        let Some(recall) = self.processes.end_recall(pid, Phase::Away, reason) else {
+    pub(super) fn stay_on_host(&mut self, pid: i32, reason: &Refusal) -> Result<()> {
+        let Some(recall) = self
+            .processes
+            .end_recall(pid, Phase::Away, &reason.to_string())
+        else {
             return Ok(());
         };
         if recall.snapshot.is_some() {
@@ -117,7 +120,7 @@ impl Tracer {
             let stops = self.cancel_recall(pid, recall, reason);
             return self.resume_on_host(pid, &stops);
         }
-        if reason == TOO_LARGE && self.job.setup.survive {
+        if *reason == Refusal::TooLarge && self.job.setup.survive {
             // Its host was asked for a snapshot before it had to leave.
             let (why, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
             let stops = self.cancel_recall(pid, recall, reason);
@@ -127,12 +130,12 @@ impl Tracer {
         tracing::info!("process {pid} stays where it is: {reason}");
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);
-        self.moved(pid, &Err(reason.to_owned()));
+        self.moved(pid, &Err(reason.to_string()));
         self.resume_on_host(pid, &stops)
     }
 
     /// Releases what was prepared for a recalled process. Returns its deferred signals.
-    pub(super) fn cancel_recall(&self, pid: i32, recall: Recall, reason: &str) -> Vec<i32> {
+    pub(super) fn cancel_recall(&self, pid: i32, recall: Recall, reason: &Refusal) -> Vec<i32> {
         if let Some(copy) = recall.precopy {
             self.cancel_precopy_in(pid, copy);
         }

@@ -148,6 +148,7 @@ impl Tracer {
             self.processes.keep_amx(pid, &mut image.settings);
             let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
             all.push(Returned {
+                recall: 0,
                 pid,
                 deputy: Arc::clone(deputy),
                 image,
@@ -161,7 +162,10 @@ impl Tracer {
         self.restore_all(all, threads, slots)
             .map_err(ImageError::step("restore it", first))?;
         if let Some(reason) = answers.try_iter().find_map(Result::err) {
-            return Err(ImageError::Stays { pid: first, reason });
+            return Err(ImageError::Stays {
+                pid: first,
+                reason: reason.to_string(),
+            });
         }
         for (deputy, starts_again, lost) in news {
             self.announce(deputy, starts_again, lost, loss);

@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
 use node::api::job::HOME_NODE;
-use protocol::messages::control::{NO_PROCESSOR, ToHost};
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::processor;
 use sys::ptrace::{self, Stop};
 use sys::refused_instruction::{self, Code};
@@ -108,14 +109,15 @@ impl Tracer {
         Ok(true)
     }
 
-    /// The processor of `host` has refused an instruction of process `pid`, which waits for home's
+    /// The processor of `host` has refused an instruction of `body`, which waits for home's
     /// decision.
     pub(super) fn was_refused(
         &mut self,
-        pid: i32,
+        body: BodyId,
         host: &Arc<Host>,
         instruction: Code,
     ) -> Result<()> {
+        let pid = body.pid;
         if self.processes.recall(pid).is_some() {
             // It leaves already, and tries again where it arrives.
             return Ok(());
@@ -124,8 +126,11 @@ impl Tracer {
             Some(Destination::Host(to)) => Some(to),
             Some(Destination::Home) => None,
             None => {
-                let reason = NO_PROCESSOR.to_owned();
-                host.tell(&ToHost::Remain { pid, reason });
+                host.tell(&ToHost::Remain {
+                    body,
+                    recall: None,
+                    refusal: Refusal::NoProcessor,
+                });
                 return Ok(());
             }
         };

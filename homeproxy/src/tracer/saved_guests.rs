@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::control::SNAPSHOT;
+use protocol::messages::refusal::Refusal;
 use sys::thread::lock;
 
 use super::migrate_in::take_slots;
@@ -26,7 +26,7 @@ impl Tracer {
         let Some(deputy) = deputy.filter(|_| self.processes.recall(pid).is_none()) else {
             return Ok(());
         };
-        self.recall_to(pid, SNAPSHOT.to_owned(), false, None)?;
+        self.recall_to(pid, Refusal::Snapshot.to_string(), false, None)?;
         if let Some(recall) = self.processes.recall_mut(pid) {
             let intake = spool.intake();
             *lock(&deputy.intake) = Arc::downgrade(&intake);
@@ -162,7 +162,7 @@ impl Tracer {
             let leaves = recall.snapshot.replace(Instant::now()).is_none();
             leaves.then(|| (recall.reason.clone(), recall.binds, recall.to.clone()))
         });
-        self.refuse(returned, SNAPSHOT.to_owned())?;
+        self.refuse(returned, Refusal::Snapshot)?;
         leaves.map_or(Ok(()), |(reason, binds, to)| {
             self.recall_to(pid, reason, binds, to)
         })

@@ -5,9 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
-use protocol::messages::control::{
-    ENDED, EXECUTED, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED, TOO_LARGE,
-};
+use protocol::messages::refusal::Refusal;
 
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
@@ -16,16 +14,6 @@ use crate::recovery::snapshot::{Snapshot, Stored};
 
 /// Interval at which guests are checked. An exposed one waits that long for its next snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Ends of an attempt that do not put off the next one.
-const PASSING: [&str; 7] = [
-    SNAPSHOT,
-    ENDED,
-    EXECUTED,
-    STOPPED,
-    NO_BODY,
-    GROUP_CHANGED,
-    GROUP_STOPPED,
-];
 /// Reason why the other processes of a group get no snapshot.
 const OTHER_HAS_NONE: &str = "a process that shares its memory can have no snapshot";
 /// Reason why a process comes home.
@@ -92,7 +80,7 @@ impl Tracer {
     /// Recalls a guest for a snapshot of at most so many bytes, unless it is recalled already.
     pub(super) fn begin_snapshot(&mut self, pid: i32, bytes_max: u64) -> Result<()> {
         if self.processes.recall(pid).is_none() {
-            self.recall_to(pid, SNAPSHOT.to_owned(), false, None)?;
+            self.recall_to(pid, Refusal::Snapshot.to_string(), false, None)?;
             if let Some(recall) = self.processes.recall_mut(pid) {
                 (recall.snapshot, recall.bytes_max) = (Some(Instant::now()), bytes_max);
             }
@@ -101,17 +89,17 @@ impl Tracer {
     }
 
     /// Process `pid`, which was recalled for a snapshot, resumes on its host for `reason`.
-    pub(super) fn end_snapshot(&self, pid: i32, reason: &str) {
+    pub(super) fn end_snapshot(&self, pid: i32, reason: &Refusal) {
         let Some(deputy) = self.job.deputies.deputy(pid) else {
             return;
         };
-        if reason == TOO_LARGE {
+        if *reason == Refusal::TooLarge {
             tracing::debug!("process {pid} gets no snapshot: {reason}");
             deputy
                 .recovery
                 .with_pace(|pace| pace.put_off(Instant::now()));
-        } else if !PASSING.contains(&reason) {
-            self.job.keep_snapshot(&deputy, Err(reason.into()));
+        } else if let Refusal::Busy(reason) | Refusal::Obstacle(reason) = reason {
+            self.job.keep_snapshot(&deputy, Err(reason.as_str().into()));
         }
     }
 
@@ -146,7 +134,7 @@ impl Tracer {
             for (returned, began) in all.into_iter().zip(began) {
                 let (deputy, bytes) = (Arc::clone(&returned.deputy), returned.pages.len());
                 self.release_unneeded(&deputy);
-                self.refuse(returned, SNAPSHOT.to_owned())?;
+                self.refuse(returned, Refusal::Snapshot)?;
                 if is_stored {
                     self.count_snapshot(&deputy, began.elapsed(), bytes)?;
                 } else if !deputy.recovery.is_failing() {
@@ -191,7 +179,7 @@ impl Tracer {
         };
         let was_snapshot = recall.snapshot.replace(Instant::now()).is_some();
         let (reason, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
-        self.refuse(returned, SNAPSHOT.to_owned())?;
+        self.refuse(returned, Refusal::Snapshot)?;
         match was_snapshot {
             true => Ok(()),
             false => self.recall_to(pid, reason, binds, to),

@@ -46,7 +46,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         // The thread has ended, and the tracer has reaped it.
         return drop(listener.answer(notified.id, ENOSYS));
     };
-    let is_captured = thread.process.captured.load(Ordering::SeqCst);
+    let is_captured = thread.process.is_captured();
     if is_captured || notified.ip == NOWHERE {
         return pass_to_tracer(&thread, listener, notified, is_captured);
     }

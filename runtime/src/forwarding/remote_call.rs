@@ -208,7 +208,7 @@ impl Worker {
     /// and then the body. If home itself is lost, that ends all.
     pub(crate) fn lost(&self, thread: &Thread, error: &LaneError) -> Verdict {
         self.supervisor.home.tell(&ToHome::Cannot {
-            pid: thread.process.pid,
+            body: thread.process.body,
             reason: format!("the connection of thread {}: {error}", thread.tid),
         });
         Verdict::Gone

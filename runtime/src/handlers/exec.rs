@@ -54,8 +54,8 @@ pub(crate) fn execute(
     };
     if is_awaited {
         let (done, delivered) = mpsc::channel();
-        let pid = process.pid;
-        worker.supervisor.inbox.send(Order::Deliver { pid, done });
+        let body = process.body;
+        worker.supervisor.inbox.send(Order::Deliver { body, done });
         // Ignore the error: the runtime ends.
         let _ = delivered.recv();
     }
@@ -107,7 +107,7 @@ fn execute_at_home(
                         .send(Order::Arrive(Box::new(arrival)));
                 }
                 Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {
-                    pid: process.pid,
+                    body: process.body,
                     reason: error.to_string(),
                 }),
             }
@@ -118,7 +118,7 @@ fn execute_at_home(
             worker
                 .supervisor
                 .inbox
-                .send(Order::Discard { pid: process.pid });
+                .send(Order::Discard { body: process.body });
             Verdict::Gone
         }
         Verdict::Gone => Verdict::Gone,

@@ -34,15 +34,10 @@ pub(crate) fn start(
     let started = sys::thread::spawn("postcopy-in", STACK_BYTES, move || {
         let brought = bring(&own, &of, departure, &mut filler);
         let brought = brought.map_err(|error| error.to_string());
-        end(&own, &of, departure, brought);
+        end(&own, &of, brought);
     });
     if let Err(error) = started {
-        starved(
-            supervisor,
-            process,
-            departure,
-            &format!("no thread: {error}"),
-        );
+        starved(supervisor, process, &format!("no thread: {error}"));
         let _ = ptrace::kill(process.outer, libc::SIGKILL);
         process.pages.set(Stage::Alone);
     }
@@ -52,10 +47,10 @@ pub(crate) fn start(
 /// Finishes the transfer. An error means the end of the process: some of its pages are not on this
 /// node. Home ends it, unless it has executed another program by now. Page faults stay pending
 /// until then: otherwise the process would see zeros.
-fn end(supervisor: &Supervisor, process: &Process, departure: u64, brought: Result<(), String>) {
+fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) {
     let lost = brought.err().filter(|_| !process.pages.are(Stage::Here));
     if let Some(error) = lost {
-        starved(supervisor, process, departure, &error);
+        starved(supervisor, process, &error);
         // ESRCH: it has ended.
         if let Ok(body) = pidfd::open(process.outer) {
             pidfd::await_end(&[body.as_fd()]);
@@ -64,10 +59,9 @@ fn end(supervisor: &Supervisor, process: &Process, departure: u64, brought: Resu
     process.pages.set(Stage::Alone);
 }
 
-fn starved(supervisor: &Supervisor, process: &Process, departure: u64, error: &str) {
+fn starved(supervisor: &Supervisor, process: &Process, error: &str) {
     supervisor.home.tell(&ToHome::Starved {
-        pid: process.pid,
-        departure,
+        body: process.body,
         reason: format!("its memory cannot be fetched from home: {error}"),
     });
 }
@@ -103,7 +97,9 @@ fn bring(
     // Close the userfaultfd first, so that an observer no longer sees the memory as watched.
     *filler = None;
     process.pages.set(Stage::Here);
-    supervisor.inbox.send(Order::PagesHere { pid: process.pid });
+    supervisor
+        .inbox
+        .send(Order::PagesHere { body: process.body });
     sender.begin();
     sender.send(Kind::Complete, 0)?;
     match receiver.recv()?.kind {

@@ -82,7 +82,7 @@ pub(crate) fn send_home(
             tracing::debug!("memory of process {pid} is not pre-copied home: {error}");
             let goes_on = None;
             supervisor.inbox.send(Order::Precede {
-                pid,
+                body: process.body,
                 number,
                 goes_on,
             });
@@ -109,7 +109,7 @@ fn send(
     outgoing.ask_for_room(&mut sender, &mut receiver)?;
     let (done, goes_on) = mpsc::channel();
     supervisor.inbox.send(Order::Precede {
-        pid,
+        body: process.body,
         number,
         goes_on: Some(done),
     });
@@ -122,6 +122,9 @@ fn send(
     if sent.is_err() {
         outgoing.end();
     }
-    supervisor.home.tell(&ToHome::Preceded { pid, number });
+    supervisor.home.tell(&ToHome::Preceded {
+        body: process.body,
+        number,
+    });
     sent
 }

@@ -53,7 +53,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
             let reason =
                 format!("data in its pipe are lost ({error}); run it with --no-write-behind");
             supervisor.home.tell(&ToHome::Cannot {
-                pid: owner.pid,
+                body: owner.body,
                 reason,
             });
             let _ = sys::ptrace::kill(owner.outer, libc::SIGKILL);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use image::process_state::cpu_time::CpuTime;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use protocol::messages::control::{EXECUTED, ToHome};
+use protocol::messages::control::ToHome;
 use sys::ptrace::Usage;
 use sys::thread::lock;
 
@@ -40,11 +40,16 @@ impl Tracer {
     /// A body has ended and has used this. Reports it to home.
     pub(super) fn has_used(&mut self, outer: i32, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);
-        let Some(process) = self.leaders.get(&outer) else {
+        let thread = self.supervisor.threads.get(outer);
+        let Some(process) = thread
+            .as_ref()
+            .map(|thread| &thread.process)
+            .filter(|process| process.outer == outer)
+        else {
             return;
         };
         let pid = process.pid;
-        let has_left = process.captured.load(Ordering::SeqCst);
+        let has_left = process.is_captured();
         if has_left && self.arrivals.contains_key(&pid) {
             // The process has returned before its old body ended. Its image included this usage.
             return;
@@ -97,20 +102,22 @@ impl Tracer {
             self.supervisor.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
-        if !process.captured.load(Ordering::SeqCst) {
+        if !process.is_captured() {
             self.supervisor.objects.has_mapped(thread.tid);
         }
         if outer != process.outer {
             if !process.silent.load(Ordering::SeqCst) {
                 self.supervisor.home.tell(&ToHome::ThreadExited {
-                    pid: process.pid,
+                    body: process.body,
                     tid: thread.tid,
                 });
             }
             self.leave_if_still(process.pid);
             return;
         }
-        self.leaders.remove(&outer);
+        if let Some(mut body) = self.bodies.remove(&process.pid) {
+            body.end_precopy();
+        }
         self.supervisor
             .delegations
             .with(|client| client.exit(process.table));
@@ -121,36 +128,27 @@ impl Tracer {
         if !self.supervisor.survive || wait_status != libc::SIGKILL {
             self.supervisor.tell_unused_objects();
         }
-        self.frozen.remove(&process.pid);
-        self.end_preceding(process.pid);
-        self.baselines.remove(&process.pid);
-        let was_recalled = self.forget_recall(process.pid);
+        self.frozen.remove(&process.body);
         self.leave_without(process.pid);
         latency::report(&self.supervisor.home, process.pid, process.calls.as_ref());
         if let Some(arrival) = self.arrivals.remove(&process.pid) {
-            if was_recalled {
-                // Home's recall may have meant the new program, and home waits for an answer.
-                self.supervisor.home.tell(&ToHome::Remains {
-                    pid: process.pid,
-                    reason: EXECUTED.into(),
-                });
-            }
             self.settle(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
-            let pid = process.pid;
+            let body = process.body;
             match has_written {
-                true => self.report_after_writes(thread, pid, wait_status),
+                true => self.report_after_writes(thread, wait_status),
                 false => self
                     .supervisor
                     .home
-                    .tell(&ToHome::BodyExited { pid, wait_status }),
+                    .tell(&ToHome::BodyExited { body, wait_status }),
             }
             protocol::fault_injection::crash_point("exited");
         }
     }
 
     /// Reports the end of a process when home has made the deferred writes on its lane.
-    fn report_after_writes(&self, thread: Arc<Thread>, pid: i32, wait_status: i32) {
+    fn report_after_writes(&self, thread: Arc<Thread>, wait_status: i32) {
+        let body = thread.process.body;
         let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
         self.supervisor.helpers.run(Box::new(move || {
             // Fails if nobody waits any more.
@@ -165,7 +163,7 @@ impl Tracer {
             let _ = is_done.recv_timeout(longest);
             supervisor
                 .home
-                .tell(&ToHome::BodyExited { pid, wait_status });
+                .tell(&ToHome::BodyExited { body, wait_status });
         }));
     }
 }

@@ -12,6 +12,7 @@ use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 use syscalls::effects::Effect;
 
+use super::body::Body;
 use super::inbox::Order;
 use super::stopped_call::repeat;
 use super::{Result, Tracer, fork_memory};
@@ -205,7 +206,7 @@ impl Tracer {
                 dispositions.clear_handlers();
             }
             let mut process = Process::new(
-                birth.pid,
+                thread.process.body.child(birth.pid),
                 child,
                 Arc::clone(&thread.process.pool),
                 dispositions,
@@ -239,7 +240,7 @@ impl Tracer {
                 .delegations
                 .with(|client| client.fork(parent, birth.pid, is_alone));
             let process = Arc::new(process);
-            self.leaders.insert(child, Arc::clone(&process));
+            self.bodies.insert(birth.pid, Body::new(&process));
             process
         };
         let link = match self.child_lanes.remove(&parent) {
@@ -251,11 +252,12 @@ impl Tracer {
             Err(error) => {
                 // Home ends the deputy, and with it the body.
                 let reason = format!("there is no connection for thread {}: {error}", birth.pid);
-                let pid = process.pid;
-                self.supervisor.home.tell(&ToHome::Cannot { pid, reason });
+                let body = process.body;
+                self.supervisor.home.tell(&ToHome::Cannot { body, reason });
                 // A process without a lane is not tracked here, so kill its body. A thread ends
                 // with its process.
-                if self.leaders.remove(&child).is_some() {
+                if !birth.is_thread() {
+                    self.bodies.remove(&birth.pid);
                     // ESRCH: it has ended.
                     let _ = ptrace::kill(child, libc::SIGKILL);
                 }

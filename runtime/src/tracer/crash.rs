@@ -4,7 +4,6 @@
 //!
 //! A signal whose handler would run on a stack in a paged object is received at home in the same way.
 
-use std::io;
 use std::sync::Arc;
 
 use image::process_state::fatal_signals;
@@ -12,6 +11,7 @@ use image::schema::PendingSignal;
 use protocol::messages::control::ToHome;
 use sys::ptrace;
 
+use super::requests::Waiter;
 use super::{Result, Tracer};
 use crate::guest::{Incoming, Thread};
 use crate::handlers::paged_memory;
@@ -26,9 +26,9 @@ impl Tracer {
         thread: &Arc<Thread>,
         signal: i32,
     ) -> Result<bool> {
-        let pid = thread.process.pid;
+        let body = thread.process.body;
         match fatal_signals::dumps_core(outer, signal) {
-            true => self.receive_at_home(outer, thread, &ToHome::Crashed { pid }),
+            true => self.receive_at_home(outer, thread, ToHome::Crashed { body }),
             false => Ok(false),
         }
     }
@@ -45,34 +45,27 @@ impl Tracer {
         if !paged_memory::is_paged(thread, frame, FRAME_BYTES) {
             return Ok(false);
         }
-        let pid = thread.process.pid;
+        let body = thread.process.body;
         let reason = "it has a stack in memory that it shares with other nodes".to_owned();
-        self.receive_at_home(outer, thread, &ToHome::AskReturn { pid, reason })
+        self.receive_at_home(outer, thread, ToHome::AskReturn { body, reason })
     }
 
     /// Keeps a thread stopped before its signal and sends home `request`, unless the process cannot migrate.
-    fn receive_at_home(&mut self, outer: i32, thread: &Thread, request: &ToHome) -> Result<bool> {
+    fn receive_at_home(&mut self, outer: i32, thread: &Thread, request: ToHome) -> Result<bool> {
         if self.obstacle(&thread.process).is_some() {
             return Ok(false);
         }
-        let info = ptrace::signal_info(outer)?;
-        let pid = thread.process.pid;
-        let is_new = !self.leaving.contains_key(&pid);
-        let leaving = self.leaving.entry(pid).or_default();
-        leaving.asks = true;
-        leaving.crashed.insert(outer, info);
-        if leaving.recalled {
-            // It stops at once again, as all threads of the process.
-            ptrace::resume(outer, 0)?;
-        } else if is_new {
-            self.supervisor.home.tell(request);
-        }
+        self.request(
+            &thread.process,
+            request,
+            Waiter::Signal(outer, ptrace::signal_info(outer)?),
+        );
         Ok(true)
     }
 
     /// The signals that these threads of a process are to receive where it goes.
     pub(super) fn fatal_signals(&self, pid: i32, threads: &[Arc<Thread>]) -> Vec<PendingSignal> {
-        let crashed = self.leaving.get(&pid).map(|leaving| &leaving.crashed);
+        let crashed = self.bodies.get(&pid).map(|body| &body.departure.signals);
         let signal = |thread: &Arc<Thread>| {
             let info = *crashed?.get(&thread.outer)?;
             Some(PendingSignal {
@@ -83,23 +76,14 @@ impl Tracer {
         threads.iter().filter_map(signal).collect()
     }
 
-    /// The process ends here: gives thread `outer` its signal. `is_resumed`: it has been resumed
-    /// without it.
-    pub(super) fn crash_here(
-        &self,
-        outer: i32,
-        info: ptrace::SignalInfo,
-        is_resumed: bool,
-    ) -> io::Result<()> {
+    /// Sends thread `outer` a signal again that it was to receive at home.
+    pub(super) fn send_again(&self, outer: i32, info: ptrace::SignalInfo) {
         let signal = i32::from_ne_bytes([info[0], info[1], info[2], info[3]]);
-        if !is_resumed {
-            return ptrace::resume(outer, signal);
+        if let Some(thread) = self.supervisor.threads.get(outer) {
+            let tid = thread.tid;
+            lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });
+            // ESRCH: it has been killed.
+            let _ = ptrace::tgkill(thread.process.outer, outer, signal);
         }
-        let Some(thread) = self.supervisor.threads.get(outer) else {
-            return Ok(());
-        };
-        let tid = thread.tid;
-        lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });
-        ptrace::tgkill(thread.process.outer, outer, signal)
     }
 }

@@ -83,7 +83,7 @@ impl Tracer {
             let reason = format!("it has many descriptors, and no room for a filter: {error}");
             // The process migrates home, or continues here: nobody waits for the decision.
             let (decided, _) = mpsc::channel();
-            self.asked_to_return(process.pid, reason, decided);
+            self.asked_to_return(process, reason, decided);
         }
         Ok(())
     }

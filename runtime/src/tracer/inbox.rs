@@ -11,7 +11,8 @@ use image::precopy::Areas;
 use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
-use protocol::messages::control::ToHost;
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
@@ -39,6 +40,16 @@ pub(crate) struct Arrival {
     pub(crate) seen: Clocks,
     /// Whether the process has high descriptors, or may soon have some.
     pub(crate) has_high: bool,
+}
+
+impl Arrival {
+    /// The body that is made of it.
+    pub(crate) fn body(&self) -> BodyId {
+        BodyId {
+            pid: self.image.pid,
+            number: self.image.placement,
+        }
+    }
 }
 
 /// Whether a process migrates home.
@@ -92,21 +103,21 @@ pub(crate) enum Order {
         received: Received,
         info: Option<SignalInfo>,
     },
-    /// The execve of a process (pid at home) has failed: send the signals into its body that were
+    /// The execve of a body has failed: send the signals into it that were
     /// deferred meanwhile, then notify the sender.
-    Deliver { pid: i32, done: Sender<()> },
+    Deliver { body: BodyId, done: Sender<()> },
     /// Stop this thread (outer id) before its notification is answered, then notify the sender.
     Interrupt { outer: i32, done: Sender<()> },
     /// Migrate this process home; the sender receives the decision.
     GoHome {
-        pid: i32,
+        body: BodyId,
         reason: String,
         decided: Sender<Decision>,
     },
-    /// Home has taken over a process (outer id), or has refused: then it resumes here.
+    /// Home has taken over a process, or has refused: then it resumes here.
     Returned {
-        outer: i32,
-        result: Result<(), String>,
+        body: BodyId,
+        result: Result<(), Refusal>,
     },
     /// Make a body that waits for the image of this process (pid at home), with room in `areas` for
     /// pre-copied memory; the sender receives where that goes.
@@ -116,23 +127,41 @@ pub(crate) enum Order {
         areas: Areas,
         done: Sender<Result<Arc<Incoming>, String>>,
     },
-    /// Home's answer whether it has room for pre-copied memory of this process (pid at home), which
+    /// Home's answer whether it has room for pre-copied memory of this body, which
     /// is stopped: resume it and notify the sender. `None`: home has no room.
     Precede {
-        pid: i32,
+        body: BodyId,
         number: u64,
         goes_on: Option<Sender<()>>,
     },
     /// Discard the waiting body of this departure, unless it runs by now.
     Unprepare { pid: i32, departure: u64 },
-    /// All pages of this process (pid at home) have arrived.
-    PagesHere { pid: i32 },
+    /// All pages of this body have arrived.
+    PagesHere { body: BodyId },
     /// A message from home.
     Home(ToHost),
-    /// The program resumes at home: end the body without reporting it (pid at home).
-    Discard { pid: i32 },
+    /// The program resumes at home: end the body without reporting it.
+    Discard { body: BodyId },
     /// Home is lost.
     Over,
+}
+
+impl Order {
+    /// The body that has to be here for the order. Outer ids and departures are not used again, so orders that name those need none.
+    pub(super) fn body(&self) -> Option<BodyId> {
+        match self {
+            Order::Deliver { body, .. }
+            | Order::GoHome { body, .. }
+            | Order::Returned { body, .. }
+            | Order::Precede { body, .. }
+            | Order::PagesHere { body }
+            | Order::Discard { body }
+            | Order::Home(ToHost::CallHome { body, .. } | ToHost::Remain { body, .. }) => {
+                Some(*body)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Shows what the order is and whom it is about, and nothing of the program.
@@ -144,16 +173,16 @@ impl fmt::Debug for Order {
             Order::Born { outer, result, .. } => write!(f, "Born {outer} {result}"),
             Order::Checked { outer, .. } => write!(f, "Checked {outer}"),
             Order::Taken { outer, info, .. } => write!(f, "Taken {outer} {}", info.is_some()),
-            Order::Deliver { pid, .. } => write!(f, "Deliver {pid}"),
+            Order::Deliver { body, .. } => write!(f, "Deliver {body:?}"),
             Order::Interrupt { outer, .. } => write!(f, "Interrupt {outer}"),
-            Order::GoHome { pid, .. } => write!(f, "GoHome {pid}"),
-            Order::Returned { outer, result } => write!(f, "Returned {outer} {}", result.is_ok()),
+            Order::GoHome { body, .. } => write!(f, "GoHome {body:?}"),
+            Order::Returned { body, result } => write!(f, "Returned {body:?} {}", result.is_ok()),
             Order::Prepare { pid, departure, .. } => write!(f, "Prepare {pid} {departure}"),
-            Order::Precede { pid, number, .. } => write!(f, "Precede {pid} {number}"),
+            Order::Precede { body, number, .. } => write!(f, "Precede {body:?} {number}"),
             Order::Unprepare { pid, departure } => write!(f, "Unprepare {pid} {departure}"),
-            Order::PagesHere { pid } => write!(f, "PagesHere {pid}"),
+            Order::PagesHere { body } => write!(f, "PagesHere {body:?}"),
             Order::Home(message) => message.fmt(f),
-            Order::Discard { pid } => write!(f, "Discard {pid}"),
+            Order::Discard { body } => write!(f, "Discard {body:?}"),
             Order::Over => f.write_str("Over"),
         }
     }

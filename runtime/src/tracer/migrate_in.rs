@@ -17,7 +17,8 @@ use image::restore::body::{self, Body, Ground, Shipment};
 use image::restore::init::BODY_OPTIONS;
 use image::schema::{Backing, Mapping, READ_ONLY, SignalAction};
 use image::{Image, ImageError};
-use protocol::messages::control::{GROUP_CHANGED, ToHome};
+use protocol::messages::control::{BodyId, ToHome};
+use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 use sys::thread::lock;
 use vfs::client::Caller;
@@ -46,7 +47,7 @@ impl Tracer {
             Some(old) => {
                 old.silent.store(true, SeqCst);
                 // The signals of a body that has migrated have left with its image.
-                if !old.captured.load(SeqCst) {
+                if !old.is_captured() {
                     self.take_back_signals(&old);
                 }
                 self.arrivals.insert(pid, arrival);
@@ -84,7 +85,7 @@ impl Tracer {
             return self.make_bodies(vec![*arrival]);
         }
         if self.withdrawn.contains(&departure) {
-            return self.cannot_make(&[arrival.image.pid], GROUP_CHANGED);
+            return self.cannot_make(&[arrival.body()], &Refusal::GroupChanged.to_string());
         }
         let here = self.gathering.entry(departure).or_default();
         here.push(*arrival);
@@ -99,17 +100,17 @@ impl Tracer {
     pub(super) fn withdraw(&mut self, departure: u64) {
         self.withdrawn.insert(departure);
         let here = self.gathering.remove(&departure).unwrap_or_default();
-        let pids: Vec<i32> = here.iter().map(|arrival| arrival.image.pid).collect();
-        self.cannot_make(&pids, GROUP_CHANGED);
+        let ids = Vec::from_iter(here.iter().map(Arrival::body));
+        self.cannot_make(&ids, &Refusal::GroupChanged.to_string());
     }
 
     /// Makes the bodies and starts them; none starts if one cannot be made.
     fn make_bodies(&mut self, all: Vec<Arrival>) {
-        let pids: Vec<i32> = all.iter().map(|arrival| arrival.image.pid).collect();
+        let ids = Vec::from_iter(all.iter().map(Arrival::body));
         let threads: usize = all.iter().map(|arrival| arrival.links.len()).sum();
         if !capacity::suffices_for(self.supervisor.threads.count() + threads) {
             let reason = format!("its job would have {}", capacity::OUTGROWN);
-            return self.cannot_make(&pids, &reason);
+            return self.cannot_make(&ids, &reason);
         }
         let images = all.iter().map(|arrival| &arrival.image);
         let at_home = |number| self.supervisor.object_file(number);
@@ -117,7 +118,7 @@ impl Tracer {
             Ok(objects) => objects,
             Err(error) => {
                 let reason = format!("create its shared memory: {error}");
-                return self.cannot_make(&pids, &reason);
+                return self.cannot_make(&ids, &reason);
             }
         };
         let mut made = Vec::new();
@@ -136,7 +137,7 @@ impl Tracer {
                     for (_, body) in made {
                         body.discard();
                     }
-                    return self.cannot_make(&pids, &error.to_string());
+                    return self.cannot_make(&ids, &error.to_string());
                 }
             }
         }
@@ -145,11 +146,11 @@ impl Tracer {
         }
     }
 
-    fn cannot_make(&self, pids: &[i32], reason: &str) {
-        for pid in pids {
-            self.supervisor.objects.has_mapped(*pid);
+    fn cannot_make(&self, bodies: &[BodyId], reason: &str) {
+        for body in bodies {
+            self.supervisor.objects.has_mapped(body.pid);
             self.supervisor.home.tell(&ToHome::Cannot {
-                pid: *pid,
+                body: *body,
                 reason: reason.to_owned(),
             });
         }
@@ -193,7 +194,7 @@ impl Tracer {
     /// Sets the clocks for the next body, of a process with this departure, to home's. The body of a
     /// program that was started by a process here has that process's clocks, which may differ a little.
     pub(super) fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
-        if departure == 0 && !self.leaders.is_empty() {
+        if departure == 0 && !self.bodies.is_empty() {
             return Ok(());
         }
         let ahead = lock(&self.supervisor.clocks).ahead(self.init.clocks());
@@ -214,7 +215,7 @@ impl Tracer {
 
     /// Starts a body.
     fn begin(&mut self, arrival: Arrival, body: Body) {
-        let counts = counts(&arrival);
+        let (counts, id) = (counts(&arrival), arrival.body());
         let Arrival {
             mut image,
             links,
@@ -238,7 +239,7 @@ impl Tracer {
             dispatch::workers(&self.supervisor),
         );
         let mut process = Process::new(
-            pid,
+            id,
             body.pid,
             Arc::clone(&pool),
             dispositions(&image.actions),
@@ -290,7 +291,7 @@ impl Tracer {
         };
         process.table = delegations.with(|client| client.arrive(&caller, pid, granted, program));
         let process = Arc::new(process);
-        self.leaders.insert(body.pid, Arc::clone(&process));
+        self.bodies.insert(pid, super::Body::new(&process));
         for (index, link) in links.into_iter().enumerate() {
             let (outer, tid) = body.threads[index];
             let mut thread = Thread::new(tid, outer, Arc::clone(&process), Some(link));
@@ -309,10 +310,7 @@ impl Tracer {
             return;
         }
         self.deliver_waiting(&process);
-        self.supervisor.home.tell(&ToHome::Running {
-            pid,
-            placement: image.placement,
-        });
+        self.supervisor.home.tell(&ToHome::Running { body: id });
         protocol::fault_injection::crash_point("running");
         // Serve page faults first: shortening a call may access memory that has not arrived.
         if image.departure != 0 {
@@ -320,6 +318,7 @@ impl Tracer {
             postcopy::start(&self.supervisor, &process, image.departure, filler);
         }
         for ((outer, tid), thread) in body.threads.into_iter().zip(&image.threads) {
+            self.remind(outer);
             // Forwarded calls are shortened when they are notified.
             if let Err(error) = self.shortenings.resume(outer, thread.unfinished) {
                 tracing::debug!("start thread {tid} of body {pid}: {error}");

@@ -13,24 +13,22 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls;
 use image::interrupted_calls::wait_start;
-use protocol::messages::control::{
-    Apart, Before, GROUP_CHANGED, GROUP_STOPPED, NO_BODY, SNAPSHOT, STOPPED, ToHome,
-};
+use protocol::messages::control::{Before, BodyId, ToHome};
+use protocol::messages::refusal::Refusal;
+use sys::process::has_lost_leader;
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::departure::Leaving;
-use super::inbox::Decision;
+use super::body::{Body, Recall};
 use super::orphans::ORPHANS_LOOK;
 use super::signal_delivery::begun_call;
-use super::stopped_call::{refuse, repeat};
 use super::suspension::SUSPENDED_LOOK;
-use super::{Result, Tracer, is_executed_here};
+use super::{Tracer, is_executed_here};
+use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
 use crate::migration::page_stage::Stage;
 use crate::migration::postcopy;
@@ -45,45 +43,15 @@ const LEADER_LOOK: Duration = Duration::from_millis(20);
 const LOST_LEADER: &str = "its main thread has ended";
 
 impl Tracer {
-    /// A worker's thread makes a call that works only at home.
-    pub(super) fn asked_to_return(&mut self, pid: i32, reason: String, decided: Sender<Decision>) {
-        let answer = match self.process(pid) {
-            Some(process) => self.obstacle(&process),
-            None => Some("it is ending".to_owned()),
-        };
-        if let Some(obstacle) = answer {
-            // Ignore the error: the worker is gone.
-            let _ = decided.send(Decision::Remains(obstacle));
-            return;
-        }
-        let is_new = !self.leaving.contains_key(&pid);
-        let leaving = self.leaving.entry(pid).or_default();
-        leaving.asks = true;
-        if leaving.recalled {
-            let _ = decided.send(Decision::Leaves);
-        } else {
-            leaving.asked.push(decided);
-        }
-        if is_new {
-            self.supervisor
-                .home
-                .tell(&ToHome::AskReturn { pid, reason });
-        }
-    }
-
-    /// Returns what prevents a process from migrating home, as far as it is known beforehand.
-    pub(super) fn obstacle(&self, process: &Arc<Process>) -> Option<String> {
-        let mut known = lock(&process.remains);
-        if !known.is_empty() {
-            let reason = known.clone();
-            if reason == GROUP_STOPPED {
-                known.clear();
-            }
-            return Some(reason);
-        }
-        drop(known);
-        if process.began_here && self.supervisor.keeps.is_some() {
-            return self.supervisor.keeps.clone();
+    /// Returns what prevents a process from migrating home now, as far as that is known without a capture.
+    pub(super) fn present_obstacle(&self, process: &Process) -> Option<Refusal> {
+        if let Some(why) = self
+            .supervisor
+            .keeps
+            .as_ref()
+            .filter(|_| process.began_here)
+        {
+            return Some(Refusal::Obstacle(why.clone()));
         }
         // A child of vfork is no obstacle to its parent, which stops only when the memory has been
         // given back.
@@ -92,113 +60,73 @@ impl Tracer {
                 && !other.borrows_memory
                 && Arc::ptr_eq(&other.memory_shared, &process.memory_shared)
         };
-        let other = self.leaders.values().find(shared)?;
-        Some(format!("it has the memory of process {}", other.pid))
-    }
-
-    /// A thread is stopped at a call of the clone family that works only at home. It stays there
-    /// until home has decided.
-    pub(super) fn park(&mut self, outer: i32, thread: &Thread, what: &str) -> Result<()> {
-        let process = &thread.process;
-        if let Some(why) = self.obstacle(process) {
-            self.supervisor.say_remains(process, what, &why);
-            return refuse(outer);
-        }
-        let pid = process.pid;
-        let is_new = !self.leaving.contains_key(&pid);
-        let leaving = self.leaving.entry(pid).or_default();
-        leaving.asks = true;
-        leaving.parked.push(outer);
-        if is_new {
-            let reason = format!("it called {what}");
-            self.supervisor
-                .home
-                .tell(&ToHome::AskReturn { pid, reason });
-        }
-        Ok(())
-    }
-
-    /// A thread is stopped before a vfork: it makes the call at home, or here if its process cannot
-    /// migrate.
-    pub(super) fn vfork_at_home(&mut self, outer: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
-            return Ok(());
-        };
-        let process = &thread.process;
-        if process.is_leaving() || self.obstacle(process).is_some() {
-            return repeat(outer, ptrace::registers(outer)?);
-        }
-        let pid = process.pid;
-        let is_new = !self.leaving.contains_key(&pid);
-        self.leaving.entry(pid).or_default().vforking.push(outer);
-        if is_new {
-            let reason = "its program can trace, and called vfork".to_owned();
-            self.supervisor
-                .home
-                .tell(&ToHome::AskReturn { pid, reason });
-        }
-        Ok(())
+        let other = self.processes().find(shared)?;
+        Some(Refusal::Obstacle(format!(
+            "it has the memory of process {}",
+            other.pid
+        )))
     }
 
     /// Home defers the signals of a process and recalls it: stops its threads.
-    pub(super) fn recall(&mut self, pid: i32, apart: Apart) {
-        if self.has_sent(pid) {
-            // Home has refused the last image, and this message has overtaken the answer.
-            self.recall_later.insert(pid, apart);
+    pub(super) fn recall(&mut self, pid: i32, recall: Recall) {
+        let Some(body) = self.bodies.get_mut(&pid) else {
             return;
-        }
-        if !matches!(apart.before, Before::Are(_)) {
-            self.end_preceding(pid);
-        }
-        let refusal = match self.process(pid) {
-            Some(_) if self.frozen.contains_key(&pid) => Some(STOPPED.to_owned()),
-            Some(process) if sys::process::has_lost_leader(process.outer) => {
-                Some(LOST_LEADER.to_owned())
-            }
-            Some(process) => self.obstacle(&process),
-            // The old body has ended and was reported, or the new one is about to be made.
-            None => Some(NO_BODY.to_owned()),
         };
-        if let Some(reason) = refusal {
-            return self.give_up(pid, &reason);
-        }
-        if !self.process(pid).is_some_and(|p| p.pages.are(Stage::Here)) {
-            self.recall_later.insert(pid, apart);
+        if body.phase() > Phase::Asking {
+            // Home has refused the last image, and this message has overtaken the answer.
+            body.next_recall = Some(recall);
             return;
         }
-        let leaving = self.leaving.entry(pid).or_default();
-        leaving.recalled = true;
-        leaving.since = Some(Instant::now());
-        leaving.apart = apart;
-        let mut parked = std::mem::take(&mut leaving.parked);
-        parked.append(&mut leaving.vforking);
-        let crashed: Vec<i32> = leaving.crashed.keys().copied().collect();
-        let refused = std::mem::take(&mut leaving.refused);
-        let asked = std::mem::take(&mut leaving.asked);
-        let threads = self.supervisor.threads.of(pid);
+        if !matches!(recall.apart.before, Before::Are(_)) {
+            body.end_precopy();
+        }
+        let process = Arc::clone(&body.process);
+        let refusal = match () {
+            () if self.frozen.contains_key(&process.body) => Some(Refusal::Stopped),
+            () if has_lost_leader(process.outer) => Some(Refusal::Obstacle(LOST_LEADER.to_owned())),
+            () => self.present_obstacle(&process),
+        };
+        if let Some(refusal) = refusal {
+            self.refuse_recall(process.body, recall.number, &refusal);
+            return self.give_up(&[pid], &refusal);
+        }
+        if process.pages.are(Stage::Here) {
+            self.stop_threads(&process, recall);
+        } else if let Some(body) = self.bodies.get_mut(&pid) {
+            body.next_recall = Some(recall);
+        }
+    }
+
+    /// Begins the recall of process `pid` that had to wait, if there is one.
+    pub(super) fn continue_recall(&mut self, pid: i32) {
+        if let Some(recall) = self
+            .bodies
+            .get_mut(&pid)
+            .and_then(|body| body.next_recall.take())
+        {
+            self.recall(pid, recall);
+        }
+    }
+
+    fn stop_threads(&mut self, process: &Process, recall: Recall) {
+        let threads = self.supervisor.threads.of(process.pid);
         let wait =
             |thread: &Arc<Thread>| Some((thread.outer, wait_start::of_blocked(thread.outer)?));
-        leaving.waits = threads.iter().filter_map(wait).collect();
-        for thread in &threads {
-            self.remind(thread.outer);
-        }
-        // Set this after the threads have been told to stop: workers rely on that.
-        if let Some(process) = self.process(pid) {
-            process.leaving.store(true, Ordering::SeqCst);
-            process.changed();
-        }
-        for decided in asked {
-            let _ = decided.send(Decision::Leaves);
-        }
-        for outer in parked {
-            let again = ptrace::registers(outer).and_then(|regs| repeat(outer, regs));
-            if let Err(error) = again {
-                tracing::debug!("thread {outer} at its clone: {error}");
-            }
-        }
-        for outer in crashed.into_iter().chain(refused.into_keys()) {
-            // ESRCH: it has been killed.
-            let _ = ptrace::resume(outer, 0);
+        let waits = threads.iter().filter_map(wait).collect();
+        // Before the phase changes: a worker that sees the new one answers with a restart code, which only a stop hides.
+        threads
+            .iter()
+            .for_each(|thread| self.request_stop(thread.outer));
+        let Some(body) = self.bodies.get_mut(&process.pid) else {
+            return;
+        };
+        body.enter(Phase::Stopping);
+        let departure = &mut body.departure;
+        (departure.recall, departure.since, departure.waits) =
+            (recall, Some(Instant::now()), waits);
+        process.changed();
+        for request in std::mem::take(&mut departure.requests) {
+            self.grant(process.pid, request.waiter);
         }
         for thread in threads {
             let request = lock(&thread.state).request;
@@ -211,19 +139,42 @@ impl Tracer {
         }
     }
 
-    /// A process has ended. Returns whether home waits for it.
-    pub(super) fn forget_recall(&mut self, pid: i32) -> bool {
-        let later = self.recall_later.remove(&pid).is_some();
-        let leaving = self.leaving.remove(&pid);
-        later || leaving.is_some_and(|leaving| leaving.recalled && !leaving.sent)
+    pub(super) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Refusal) {
+        let refusal = refusal.clone();
+        self.supervisor.home.tell(&ToHome::Remains {
+            body,
+            recall,
+            refusal,
+        });
+    }
+
+    /// Home has cancelled the `recall` with this number, or without one has refused a request.
+    pub(super) fn cancelled(&mut self, pid: i32, recall: Option<u64>, refusal: &Refusal) {
+        let Some(body) = self.bodies.get_mut(&pid) else {
+            return;
+        };
+        body.next_recall.take_if(|next| Some(next.number) == recall);
+        match recall {
+            None if body.phase() == Phase::Asking => self.remain(pid, refusal),
+            Some(number)
+                if body.phase().is_preparing() && body.departure.recall.number == number =>
+            {
+                self.give_up(&[pid], refusal)
+            }
+            _ => {}
+        }
+    }
+
+    fn stopping(&self) -> impl Iterator<Item = &Body> {
+        self.bodies
+            .values()
+            .filter(|body| body.phase() == Phase::Stopping)
     }
 
     /// Milliseconds until the next check for threads that do not stop; -1: there is nothing to
     /// check.
     pub(super) fn patience_ms(&self) -> i32 {
-        let waits = |(_, leaving): &(&i32, &Leaving)| leaving.recalled && !leaving.sent;
-        let waiting = self.leaving.iter().filter(waits);
-        let next = waiting.map(|(pid, leaving)| match self.lacks_leader(*pid, leaving) {
+        let next = self.stopping().map(|body| match lacks_leader(body) {
             true => LEADER_LOOK,
             false => STILL_TIMEOUT / 4,
         });
@@ -232,159 +183,105 @@ impl Tracer {
         next.min().map_or(-1, |next| next.as_millis() as i32)
     }
 
-    /// Whether the leading thread of a process that is being stopped has not stopped yet.
-    fn lacks_leader(&self, pid: i32, leaving: &Leaving) -> bool {
-        let process = self.process(pid);
-        process.is_some_and(|process| !leaving.held.contains_key(&process.outer))
-    }
-
     /// Gives up migrating processes with a thread that does not stop.
     pub(super) fn give_up_leaving(&mut self) {
-        let has_lost_leader = |(pid, leaving): &(&i32, &Leaving)| {
-            let since = leaving.since.filter(|_| !leaving.sent);
-            since.is_some_and(|since| since.elapsed() >= LEADER_LOOK)
-                && self.lacks_leader(**pid, leaving)
-                && self
-                    .process(**pid)
-                    .is_some_and(|process| sys::process::has_lost_leader(process.outer))
+        let refusal = |body: &Body| {
+            let waited = body.departure.since?.elapsed();
+            let refusal = if waited >= LEADER_LOOK
+                && lacks_leader(body)
+                && has_lost_leader(body.process.outer)
+            {
+                Refusal::Obstacle(LOST_LEADER.to_owned())
+            } else if waited > STILL_TIMEOUT {
+                Refusal::Busy("one of its threads does not stop".to_owned())
+            } else {
+                return None;
+            };
+            Some((body.process.pid, refusal))
         };
-        let lost = self.leaving.iter().filter(has_lost_leader);
-        let lost: Vec<i32> = lost.map(|(pid, _)| *pid).collect();
-        for pid in lost {
-            self.give_up(pid, LOST_LEADER);
-        }
-        let late = |leaving: &Leaving| {
-            let since = leaving.since.filter(|_| !leaving.sent);
-            since.is_some_and(|since| since.elapsed() > STILL_TIMEOUT)
-        };
-        let late: Vec<i32> = self
-            .leaving
-            .iter()
-            .filter(|(_, leaving)| late(leaving))
-            .map(|(pid, _)| *pid)
-            .collect();
-        for pid in late {
-            self.will_ask_again(pid);
-            self.give_up(pid, "one of its threads does not stop");
+        for (pid, refusal) in Vec::from_iter(self.stopping().filter_map(refusal)) {
+            self.give_up(&[pid], &refusal);
         }
     }
 
-    /// A call of process `pid` that works only at home will be repeated, so that it can try again.
-    fn will_ask_again(&mut self, pid: i32) {
-        if let Some(leaving) = self.leaving.get_mut(&pid) {
-            leaving.asks = false;
-        }
+    /// Returns the recalled processes that wait for process `pid`, to migrate with it.
+    pub(super) fn waiting_for(&self, pid: i32) -> Vec<i32> {
+        let waiting = self
+            .stopping()
+            .filter(|body| body.departure.called.contains(&pid));
+        waiting.map(|body| body.process.pid).collect()
     }
 
     /// Process `pid` is about to stop for a signal: neither it nor those that wait for it migrate.
     pub(super) fn leave_not_with(&mut self, pid: i32) {
-        let waits = |leaving: &Leaving| leaving.recalled && !leaving.sent;
-        let is_kept = |of: &i32, leaving: &Leaving| *of == pid || leaving.called.contains(&pid);
-        let all = self.leaving.iter();
-        let all = all.filter(|(of, leaving)| waits(leaving) && is_kept(of, leaving));
-        let kept: Vec<i32> = all.map(|(of, _)| *of).collect();
-        for of in kept {
-            self.will_ask_again(of);
-            self.give_up(of, GROUP_STOPPED);
+        self.give_up(&self.waiting_for(pid), &Refusal::GroupInterrupted);
+        if self
+            .bodies
+            .get(&pid)
+            .is_some_and(|body| body.phase().is_preparing())
+        {
+            self.give_up(&[pid], &Refusal::Stopped);
         }
     }
 
-    pub(super) fn give_up(&mut self, pid: i32, reason: &str) {
-        self.give_up_group(&[pid], reason);
-    }
-
     /// Resumes these processes here, and others that were stopped only to migrate with one of them.
-    pub(super) fn give_up_group(&mut self, group: &[i32], reason: &str) {
+    pub(super) fn give_up(&mut self, group: &[i32], refusal: &Refusal) {
         let mut group = group.to_vec();
         while let Some(pid) = group.pop() {
-            if reason == GROUP_CHANGED
-                && let Some(leaving) = self.leaving.get_mut(&pid)
-            {
-                leaving.asks = false;
+            group.extend(self.waiting_for(pid));
+            let Some(body) = self.bodies.get_mut(&pid) else {
+                continue;
+            };
+            body.end_precopy();
+            let (id, recall) = (body.process.body, body.departure.recall.number);
+            if body.phase().is_preparing() {
+                self.refuse_recall(id, recall, refusal);
             }
-            let reason_told = reason.to_owned();
-            self.supervisor.home.tell(&ToHome::Remains {
-                pid,
-                reason: reason_told,
-            });
-            self.end_preceding(pid);
-            self.remain(pid, reason);
-            let waits =
-                |(_, leaving): &(&i32, &Leaving)| leaving.called.contains(&pid) && !leaving.sent;
-            group.extend(self.leaving.iter().filter(waits).map(|(pid, _)| *pid));
+            self.remain(pid, refusal);
+            group.retain(|other| *other != pid);
         }
     }
 
     /// Home has decided about a process that was sent.
-    pub(super) fn returned(&mut self, outer: i32, result: std::result::Result<(), String>) {
-        // The process may have returned from home with another program by now.
-        let Some(process) = self.leaders.get(&outer).cloned() else {
+    pub(super) fn returned(&mut self, pid: i32, result: Result<(), Refusal>) {
+        let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
-        let pid = process.pid;
-        match result {
-            Ok(()) => {
-                let leaving = self.leaving.remove(&pid);
-                process.silent.store(true, Ordering::SeqCst);
-                match leaving.and_then(|leaving| leaving.follows) {
-                    // The body stays stopped until its remaining pages have been sent.
-                    Some((number, later)) => {
-                        postcopy::follow(&self.supervisor, &process, number, later)
-                    }
-                    // ESRCH: it has been killed.
-                    None => drop(ptrace::kill(process.outer, libc::SIGKILL)),
-                }
+        if let Err(refusal) = result {
+            body.end_precopy();
+            return self.remain(pid, &refusal);
+        }
+        body.process.silent.store(true, Ordering::SeqCst);
+        match body.enter(Phase::Retired).follows {
+            // The body stays stopped until its remaining pages have been sent.
+            Some((number, later)) => {
+                postcopy::follow(&self.supervisor, &body.process, number, later)
             }
-            Err(reason) => {
-                if [GROUP_CHANGED, SNAPSHOT].contains(&reason.as_str()) {
-                    self.will_ask_again(pid);
-                }
-                self.end_preceding(pid);
-                self.remain(pid, &reason);
-            }
+            // ESRCH: it has been killed.
+            None => drop(ptrace::kill(body.process.outer, libc::SIGKILL)),
         }
     }
 
-    /// Whether home decides about a process: until then no signals are sent into its body.
-    pub(super) fn has_sent(&self, pid: i32) -> bool {
-        self.leaving.get(&pid).is_some_and(|leaving| leaving.sent)
-    }
-
-    /// Resumes a process here.
-    pub(super) fn remain(&mut self, pid: i32, reason: &str) {
-        let Some(leaving) = self.leaving.remove(&pid) else {
+    /// Ends the departure of process `pid`, which resumes here.
+    pub(super) fn remain(&mut self, pid: i32, refusal: &Refusal) {
+        let is_departing =
+            |body: &&mut Body| !matches!(body.phase(), Phase::Running | Phase::Retired);
+        let Some(body) = self.bodies.get_mut(&pid).filter(is_departing) else {
             return;
         };
-        if let Some(process) = self.process(pid) {
-            if leaving.asks {
-                *lock(&process.remains) = reason.to_owned();
-            }
-            process.captured.store(false, Ordering::SeqCst);
-            process.is_owed_signal.store(false, Ordering::SeqCst);
-            process.leaving.store(false, Ordering::SeqCst);
+        let (process, was_sent) = (Arc::clone(&body.process), body.phase() == Phase::Sent);
+        process.is_owed_signal.store(false, Ordering::SeqCst);
+        let departure = body.enter(Phase::Running);
+        if departure.needs_home && !refusal.is_transient() {
+            body.refusal = Some(refusal.clone());
         }
-        for decided in leaving.asked {
-            let _ = decided.send(Decision::Remains(reason.to_owned()));
-        }
-        if leaving.sent
-            && let Some(process) = self.process(pid)
-        {
+        if was_sent {
             self.deliver_waiting(&process);
         }
-        // They make the call again, and are refused if the reason lasts.
-        for outer in leaving.parked.into_iter().chain(leaving.vforking) {
-            let again = ptrace::registers(outer).and_then(|regs| repeat(outer, regs));
-            if let Err(error) = again {
-                tracing::debug!("thread {outer} at its clone: {error}");
-            }
+        for (outer, info) in departure.signals {
+            self.send_again(outer, info);
         }
-        for (outer, info) in leaving.crashed {
-            if let Err(error) = self.crash_here(outer, info, leaving.recalled) {
-                tracing::debug!("end thread {outer}: {error}");
-            }
-        }
-        self.execute_here(pid, leaving.refused, reason);
-        for (outer, wait) in leaving.held {
+        for (outer, wait) in departure.held {
             if let Some(thread) = self.supervisor.threads.get(outer) {
                 lock(&thread.state).begun = begun_call(outer);
                 // Home receives the rest of a call, as from a thread that has just arrived.
@@ -392,13 +289,18 @@ impl Tracer {
                     !is_executed_here(call.nr) && interrupted_calls::is_next(outer, call)
                 });
             }
+            self.remind(outer);
             // ESRCH: it has ended.
             let _ = self.shortenings.resume(outer, wait);
         }
-        if leaving.sent
-            && let Some(apart) = self.recall_later.remove(&pid)
-        {
-            self.recall(pid, apart);
+        for request in departure.requests {
+            self.deny(&process, request, refusal);
         }
+        self.continue_recall(pid);
     }
+}
+
+/// Whether the leading thread of a recalled body has not stopped yet.
+fn lacks_leader(body: &Body) -> bool {
+    !body.departure.held.contains_key(&body.process.outer)
 }

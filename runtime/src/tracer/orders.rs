@@ -2,10 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use protocol::messages::control::ToHost;
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
 use super::Tracer;
+use super::body::Recall;
 use super::inbox::Order;
 use crate::guest::Sent;
 
@@ -13,6 +15,17 @@ impl Tracer {
     /// Does what another thread has ordered.
     pub(super) fn obey(&mut self, order: Order) {
         recorder::event!("obey {order:?}");
+        if let Some(body) = order.body()
+            && self
+                .process(body.pid)
+                .is_none_or(|process| process.body != body)
+        {
+            // Whoever waits for another order sees its channel close.
+            if let Order::Home(ToHost::CallHome { recall, .. }) = order {
+                self.refuse_recall(body, recall, &Refusal::NoBody);
+            }
+            return;
+        }
         match order {
             Order::Arrive(arrival) => self.arrive(arrival),
             Order::Born {
@@ -47,30 +60,30 @@ impl Tracer {
                 let _ = ptrace::interrupt(outer);
                 let _ = done.send(());
             }
-            Order::Deliver { pid, done } => {
-                if let Some(process) = self.process(pid) {
+            Order::Deliver { body, done } => {
+                if let Some(process) = self.process(body.pid) {
                     self.deliver_waiting(&process);
                 }
                 // Ignore the error: the waiting thread was killed.
                 let _ = done.send(());
             }
-            Order::Discard { pid } => {
-                if let Some(process) = self.process(pid) {
+            Order::Discard { body } => {
+                if let Some(process) = self.process(body.pid) {
                     self.return_signals(&process);
                     let _ = ptrace::kill(process.outer, libc::SIGKILL);
                 }
             }
             Order::GoHome {
-                pid,
+                body,
                 reason,
                 decided,
-            } => self.asked_to_return(pid, reason, decided),
-            Order::Returned { outer, result } => self.returned(outer, result),
-            Order::PagesHere { pid } => {
-                if let Some(apart) = self.recall_later.remove(&pid) {
-                    self.recall(pid, apart);
+            } => {
+                if let Some(process) = self.process(body.pid) {
+                    self.asked_to_return(&process, reason, decided);
                 }
             }
+            Order::Returned { body, result } => self.returned(body.pid, result),
+            Order::PagesHere { body } => self.continue_recall(body.pid),
             Order::Prepare {
                 pid,
                 departure,
@@ -78,10 +91,10 @@ impl Tracer {
                 done,
             } => self.prepare(pid, departure, areas, &done),
             Order::Precede {
-                pid,
+                body,
                 number,
                 goes_on,
-            } => self.precede(pid, number, goes_on),
+            } => self.precede(body.pid, number, goes_on),
             Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
             Order::Home(message) => self.told_by_home(message),
             // ESRCH: it has been killed.
@@ -113,21 +126,36 @@ impl Tracer {
             ToHost::Kill { pid } => {
                 self.waiting.remove(&pid);
                 self.sent.remove(&pid);
+                self.frozen.retain(|body, _| body.pid != pid);
                 if let Some(process) = self.process(pid) {
                     process.silent.store(true, Ordering::SeqCst);
                     let _ = ptrace::kill(process.outer, libc::SIGKILL);
                 }
             }
-            ToHost::Freeze { pid } => self.freeze(pid),
-            ToHost::Thaw { pid } => {
-                for outer in self.frozen.remove(&pid).unwrap_or_default() {
+            ToHost::Freeze { body } => self.freeze(body),
+            ToHost::Thaw { body } => {
+                for outer in self.frozen.remove(&body).unwrap_or_default() {
                     self.remind(outer);
                     let _ = self.shortenings.go_on(outer);
                 }
             }
-            ToHost::CallHome { pid, apart } => self.recall(pid, apart),
+            ToHost::CallHome {
+                body,
+                recall,
+                apart,
+            } => self.recall(
+                body.pid,
+                Recall {
+                    number: recall,
+                    apart,
+                },
+            ),
             ToHost::Withdraw { departure } => self.withdraw(departure),
-            ToHost::Remain { pid, reason } => self.give_up(pid, &reason),
+            ToHost::Remain {
+                body,
+                recall,
+                refusal,
+            } => self.cancelled(body.pid, recall, &refusal),
             ToHost::Place { .. }
             | ToHost::Files { .. }
             | ToHost::Prepare { .. }
@@ -137,10 +165,15 @@ impl Tracer {
         }
     }
 
-    fn freeze(&mut self, pid: i32) {
+    /// Stops a body. One that is still in transit stops before its first instruction.
+    fn freeze(&mut self, body: BodyId) {
+        let pid = body.pid;
+        self.frozen.entry(body).or_default();
+        if self.process(pid).is_none_or(|process| process.body != body) {
+            return;
+        }
         // Whoever is to continue it may be waiting for it.
         self.leave_not_with(pid);
-        self.frozen.entry(pid).or_default();
         for thread in self.supervisor.threads.of(pid) {
             thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.

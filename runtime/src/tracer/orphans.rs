@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use protocol::messages::control::{PARENT_ENDED, ToHome};
+use protocol::messages::control::ToHome;
 use sys::ptrace;
 
 use super::Tracer;
@@ -17,8 +17,7 @@ impl Tracer {
     /// Reports that the child with this pid at home gets no body. 0: home has not given it one.
     pub(super) fn has_no_body(&self, pid: i32) {
         if pid > 1 {
-            let reason = PARENT_ENDED.to_owned();
-            self.supervisor.home.tell(&ToHome::Cannot { pid, reason });
+            self.supervisor.home.tell(&ToHome::Unborn { pid });
         }
     }
 

@@ -52,8 +52,8 @@ impl Tracer {
         let (supervisor, birth) = (Arc::clone(&self.supervisor), *birth);
         self.supervisor.helpers.run(Box::new(move || {
             if birth.is_thread() {
-                let (pid, tid) = (thread.process.pid, birth.pid);
-                supervisor.home.tell(&ToHome::ThreadExited { pid, tid });
+                let (body, tid) = (thread.process.body, birth.pid);
+                supervisor.home.tell(&ToHome::ThreadExited { body, tid });
             } else {
                 let mut worker = Worker::new(Arc::clone(&supervisor));
                 let child = birth.pid as u64;

@@ -2,7 +2,6 @@
 //! are released when they end.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use image::ImageError;
 use image::capture::maps;
@@ -17,6 +16,7 @@ use super::inbox::Order;
 use super::{Result, Tracer, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
 use crate::guest::Process;
+use crate::guest::phase::Phase;
 
 impl Tracer {
     /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its
@@ -41,9 +41,11 @@ impl Tracer {
             Err(error) if error.has_ended() || ptrace::registers(outer).is_err() => {}
             Err(error) => {
                 // Home ends the body, and takes a process back that has not run yet.
-                let (pid, reason) = (process.pid, error.reason());
-                process.captured.store(true, SeqCst);
-                self.supervisor.home.tell(&ToHome::Cannot { pid, reason });
+                if let Some(body) = self.bodies.get_mut(&process.pid) {
+                    body.enter(Phase::Retired);
+                }
+                let (body, reason) = (process.body, error.reason());
+                self.supervisor.home.tell(&ToHome::Cannot { body, reason });
             }
         }
         false
@@ -59,7 +61,7 @@ impl Tracer {
             if let Some(apart) = thread.process.apart() {
                 let waits = lock(&thread.state).futex;
                 waits.inspect(|id| apart.coherence.cancel(*id));
-                match thread.process.captured.load(SeqCst) {
+                match thread.process.is_captured() {
                     true => robust_futexes::keep(&thread),
                     false => robust_futexes::release(&thread, apart),
                 }

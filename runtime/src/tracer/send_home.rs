@@ -15,12 +15,14 @@ use image::process_state::shared_memory::{self, Group};
 use image::process_state::vdso;
 use image::{Image, ImageError};
 use protocol::LaneError;
-use protocol::messages::control::{GROUP_CHANGED, TOO_LARGE, ToHome};
+use protocol::messages::control::ToHome;
+use protocol::messages::refusal::Refusal;
 use sys::thread::lock;
 
 use super::inbox::Order;
 use super::{Tracer, strangers};
 use crate::forwarding::latency;
+use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
@@ -33,34 +35,38 @@ impl Tracer {
         let mut images = Vec::new();
         let mut memory = Group::default();
         for pid in group {
-            if let Some(leaving) = self.leaving.get_mut(pid) {
-                leaving.sent = true;
+            if let Some(body) = self.bodies.get_mut(pid) {
+                body.enter(Phase::Stopped);
             }
         }
         for pid in group {
             let threads = self.supervisor.threads.of(*pid);
             let Some(process) = threads.first().map(|leader| Arc::clone(&leader.process)) else {
-                return self.give_up_group(group, GROUP_CHANGED);
+                return self.give_up(group, &Refusal::GroupChanged);
             };
             // The process may have created a child with the same memory before it stopped.
-            if let Some(reason) = self.obstacle(&process) {
-                return self.give_up_group(group, &reason);
+            if let Some(reason) = self.present_obstacle(&process) {
+                return self.give_up(group, &reason);
             }
             match self.capture(&process, &threads, group, &mut memory) {
                 Ok(image) => images.push((process, threads, image)),
                 Err(error) if error.has_ended() => {
-                    return self.give_up_group(group, GROUP_CHANGED);
+                    return self.give_up(group, &Refusal::GroupChanged);
                 }
-                Err(error) => return self.give_up_group(group, &error.reason()),
+                Err(error) => return self.give_up(group, &Refusal::Obstacle(error.reason())),
             }
         }
         let large = images
             .iter()
             .filter(|(process, _, image)| self.is_too_large(process, image));
         let has_large = large.count() > 0;
-        let asks = |pid| self.leaving.get(pid).is_some_and(|leaving| leaving.asks);
+        let asks = |pid| {
+            self.bodies
+                .get(pid)
+                .is_some_and(|body| body.departure.needs_home)
+        };
         if has_large && !group.iter().any(asks) {
-            return self.give_up_group(group, TOO_LARGE);
+            return self.give_up(group, &Refusal::TooLarge);
         }
         for (process, threads, image) in images {
             self.send(&process, threads, image);
@@ -71,8 +77,7 @@ impl Tracer {
     /// others.
     pub(super) fn sharers(&self, process: &Process) -> Vec<i32> {
         let others = self
-            .leaders
-            .values()
+            .processes()
             .filter(|other| other.outer != process.outer);
         let others: Vec<i32> = others.map(|other| other.outer).collect();
         let is_paged = |inode| {
@@ -81,7 +86,7 @@ impl Tracer {
                 .is_some_and(image::schema::is_paged)
         };
         let sharers = shared_memory::sharers(process.outer, &others, is_paged);
-        let at_home = |outer: &i32| self.leaders.get(outer).map(|other| other.pid);
+        let at_home = |outer: &i32| Some(self.supervisor.threads.get(*outer)?.process.pid);
         sharers.iter().filter_map(at_home).collect()
     }
 
@@ -95,8 +100,13 @@ impl Tracer {
             preceding.outgoing.cut(&mut image);
             image.departure = preceding.number;
         }
-        if let Some(leaving) = self.leaving.get_mut(&pid)
-            && let Some(follow) = leaving.apart.later
+        let Some(body) = self.bodies.get_mut(&pid) else {
+            return;
+        };
+        body.enter(Phase::Sent);
+        let leaving = &mut body.departure;
+        image.placement = leaving.recall.number;
+        if let Some(follow) = leaving.recall.apart.later
             && image.group.is_empty()
             && image.before.is_empty()
             && image.filters.is_empty()
@@ -116,7 +126,7 @@ impl Tracer {
             });
         }
         let supervisor = Arc::clone(&self.supervisor);
-        let outer = process.outer;
+        let (outer, body) = (process.outer, process.body);
         // An error means that the body has ended.
         let ahead = Clocks::ahead_in(outer).unwrap_or_default();
         image.shift_waits(ahead.monotonic_ns);
@@ -130,13 +140,13 @@ impl Tracer {
                     // process.
                     tracing::debug!("send process {pid} home: {error}");
                     supervisor.home.tell(&ToHome::Cannot {
-                        pid,
+                        body,
                         reason: format!("its connection failed during the migration: {error}"),
                     });
                     return;
                 }
             };
-            supervisor.inbox.send(Order::Returned { outer, result });
+            supervisor.inbox.send(Order::Returned { body, result });
         }));
     }
 
@@ -147,14 +157,14 @@ impl Tracer {
         group: &[i32],
         memory: &mut Group,
     ) -> Result<Image, ImageError> {
-        process.captured.store(true, Ordering::SeqCst);
         self.track_writes(process);
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
         for thread in threads {
             self.supervisor.objects.has_mapped(thread.tid);
         }
-        let held = self.leaving.get(&process.pid).map(|leaving| &leaving.held);
+        let body = self.bodies.get(&process.pid);
+        let held = body.map(|body| &body.departure.held);
         let stopped: Vec<StoppedThread> = threads
             .iter()
             .map(|thread| StoppedThread {
@@ -164,13 +174,12 @@ impl Tracer {
             })
             .collect();
         let others: Vec<i32> = self
-            .leaders
-            .values()
+            .processes()
             .filter(|other| group.binary_search(&other.pid).is_err())
             .map(|other| other.outer)
             .collect();
         let has_group = group.len() > 1;
-        let watched = self.preceding.get(&process.pid);
+        let watched = body.and_then(|body| body.precopy.as_ref());
         let mut watched =
             watched.map_or_else(Vec::new, |preceding| preceding.outgoing.areas().to_vec());
         let paged = process
@@ -178,7 +187,10 @@ impl Tracer {
             .into_iter()
             .flat_map(|apart| apart.areas(process.outer, 0, u64::MAX));
         watched.extend(paged.map(|area| (area.start, area.end)));
-        watched.extend(self.baselines.get(&process.pid).map(|_| (0, u64::MAX)));
+        watched.extend(
+            body.and_then(|body| body.baseline.as_ref())
+                .map(|_| (0, u64::MAX)),
+        );
         let mut surroundings = Surroundings {
             identify: &mut |line| {
                 let home = self.supervisor.files.home_of(line.inode, &line.name);
@@ -261,9 +273,9 @@ fn send(
     threads: &[Arc<Thread>],
     image: &Image,
     seen: Clocks,
-) -> Result<Result<(), String>, LaneError> {
+) -> Result<Result<(), Refusal>, LaneError> {
     let [leader, ..] = threads else {
-        return Ok(Err("it has ended".to_owned()));
+        return Ok(Err(Refusal::Ended));
     };
     if let Some(apart) = leader.process.apart() {
         apart.coherence.write_back();
@@ -274,6 +286,6 @@ fn send(
             link.put_after_changes(supervisor.objects.tell_all(&supervisor.home))?;
             link.send_home(image, leader.process.outer, seen)
         }
-        None => Ok(Err("its connection is lost".to_owned())),
+        None => Ok(Err(Refusal::Obstacle("its connection is lost".to_owned()))),
     }
 }

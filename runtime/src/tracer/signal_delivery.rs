@@ -16,6 +16,7 @@ use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::{Result, Tracer, strangers};
+use crate::guest::phase::Phase;
 use crate::guest::{Disposition, Process, Received, Sent, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
@@ -272,7 +273,11 @@ impl Tracer {
     pub(super) fn sent_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
         self.sent.insert(pid, seq);
         self.waiting.entry(pid).or_default().push((tid, sent));
-        if self.has_sent(pid) {
+        if self
+            .bodies
+            .get(&pid)
+            .is_some_and(|body| body.phase() == Phase::Sent)
+        {
             // The signal is for this body if it stays, else for the next one, which may be made
             // here, too.
             return;

@@ -31,29 +31,34 @@ pub(super) struct Baseline {
 impl Tracer {
     /// Tracks the writes of a stopped process, which is about to be captured, if home keeps its snapshots.
     pub(super) fn track_writes(&mut self, process: &Process) {
-        if !self.supervisor.survive
-            || self.baselines.contains_key(&process.pid)
-            || !watches_writes()
-        {
+        let is_due = self.supervisor.survive && watches_writes();
+        let Some(body) = self
+            .bodies
+            .get_mut(&process.pid)
+            .filter(|body| is_due && body.baseline.is_none())
+        else {
             return;
-        }
+        };
         match Tracker::begin(process.outer, WATCHED_BYTES_MIN) {
-            Ok(tracker) => drop(self.baselines.insert(
-                process.pid,
-                Baseline {
+            Ok(tracker) => {
+                body.baseline = Some(Baseline {
                     tracker,
                     number: 0,
                     clean: Vec::new(),
                     digests: HashMap::new(),
-                },
-            )),
+                })
+            }
             Err(why) => tracing::debug!("snapshots of process {} are whole: {why}", process.pid),
         }
     }
 
+    fn baseline(&mut self, pid: i32) -> Option<&mut Baseline> {
+        self.bodies.get_mut(&pid)?.baseline.as_mut()
+    }
+
     /// Returns what home has asked of the snapshot of process `pid`: the number of its last one, of this one, and most bytes.
     fn asked_snapshot(&self, pid: i32) -> Option<(u64, u64, u64)> {
-        match self.leaving.get(&pid)?.apart.before {
+        match self.bodies.get(&pid)?.departure.recall.apart.before {
             Before::Unchanged {
                 since,
                 number,
@@ -69,7 +74,7 @@ impl Tracer {
             return false;
         };
         let mut bytes = image.page_bytes();
-        if let Some(baseline) = self.baselines.get_mut(&process.pid) {
+        if let Some(baseline) = self.baseline(process.pid) {
             if baseline.number != since {
                 (baseline.clean, baseline.digests) = Default::default();
             }
@@ -88,7 +93,7 @@ impl Tracer {
             return;
         };
         image.departure = number;
-        let Some(baseline) = self.baselines.get_mut(&process.pid) else {
+        let Some(baseline) = self.baseline(process.pid) else {
             return;
         };
         let clean = std::mem::replace(&mut baseline.clean, image.pages.clone());

@@ -8,29 +8,36 @@ use protocol::messages::control::ToHome;
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::departure::Leaving;
+use super::body::Body;
 use super::suspension::Suspended;
 use super::{Result, Tracer};
 use crate::guest::Thread;
+use crate::guest::phase::Phase;
 use crate::signals;
 use crate::signals::Sets;
 
 impl Tracer {
     /// Requests a stop of a thread that has errands, is suspended in vain, or whose process migrates or is
-    /// frozen: the first, or another one after whatever it has just stopped for. Not between the deputy's fork
-    /// and the body's, which an interruption would make fail for ever.
+    /// frozen: the first, or another one after whatever it has just stopped for.
     pub(super) fn remind(&self, outer: i32) {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return;
         };
         let wakes = self.suspended.get(&outer) == Some(&Suspended::InVain);
         let has_errands = !lock(&thread.state).errands.is_empty();
-        let pid = thread.process.pid;
-        let leaving = self.leaving.get(&pid);
-        let leaves = leaving.is_some_and(|l| l.recalled && !l.held.contains_key(&outer));
+        let is_held = |body: &Body| body.departure.held.contains_key(&outer);
+        let leaves = thread.process.is_leaving()
+            && !self.bodies.get(&thread.process.pid).is_some_and(is_held);
         let freezes = |held: &Vec<i32>| !held.contains(&outer);
-        let freezes = self.frozen.get(&pid).is_some_and(freezes);
-        if (has_errands || wakes || leaves || freezes) && !self.births.contains_key(&outer) {
+        let freezes = self.frozen.get(&thread.process.body).is_some_and(freezes);
+        if has_errands || wakes || leaves || freezes {
+            self.request_stop(outer);
+        }
+    }
+
+    /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
+    pub(super) fn request_stop(&self, outer: i32) {
+        if !self.births.contains_key(&outer) {
             // ESRCH: it has ended.
             let _ = ptrace::interrupt(outer);
         }
@@ -45,9 +52,14 @@ impl Tracer {
         unfinished: Option<Unfinished>,
     ) -> Result<bool> {
         let pid = thread.process.pid;
-        let Some(leaving) = self.leaving.get_mut(&pid).filter(|l| l.recalled) else {
+        let Some(body) = self
+            .bodies
+            .get_mut(&pid)
+            .filter(|body| body.phase() >= Phase::Stopping)
+        else {
             return Ok(false);
         };
+        let leaving = &mut body.departure;
         if self.births.contains_key(&outer) {
             return Ok(false);
         }
@@ -97,12 +109,11 @@ impl Tracer {
     /// Whether a recalled process is stopped completely and not yet sent.
     fn stands_still(&self, pid: i32) -> bool {
         let threads = self.supervisor.threads.of(pid);
-        let leaving = self.leaving.get(&pid);
-        let still = |leaving: &&Leaving| {
-            let holds = |thread: &Arc<Thread>| leaving.held.contains_key(&thread.outer);
-            leaving.recalled && !leaving.sent && threads.iter().all(holds)
+        let is_still = |body: &Body| {
+            let holds = |thread: &Arc<Thread>| body.departure.held.contains_key(&thread.outer);
+            body.phase().is_preparing() && threads.iter().all(holds)
         };
-        !threads.is_empty() && leaving.filter(still).is_some()
+        !threads.is_empty() && self.bodies.get(&pid).is_some_and(is_still)
     }
 
     /// Captures and sends the process if all its threads are stopped. Processes that share its
@@ -128,29 +139,24 @@ impl Tracer {
             }
             return;
         }
-        let Some(leaving) = self.leaving.get_mut(&pid) else {
+        let Some(departure) = self.bodies.get_mut(&pid).map(|body| &mut body.departure) else {
             return;
         };
+        let (body, recall) = (process.body, departure.recall.number);
         for other in moving {
-            if leaving.called.insert(other) {
-                let with = pid;
-                self.supervisor
-                    .home
-                    .tell(&ToHome::GoesAlong { pid: other, with });
+            if departure.called.insert(other) {
+                self.supervisor.home.tell(&ToHome::GoesAlong {
+                    body,
+                    recall,
+                    other,
+                });
             }
         }
     }
 
     /// A process has ended that others may wait for, to migrate with it.
     pub(super) fn leave_without(&mut self, pid: i32) {
-        let waits = |(_, leaving): &(&i32, &Leaving)| leaving.called.contains(&pid);
-        let waiting: Vec<i32> = self
-            .leaving
-            .iter()
-            .filter(waits)
-            .map(|(pid, _)| *pid)
-            .collect();
-        for other in waiting {
+        for other in self.waiting_for(pid) {
             self.leave_if_still(other);
         }
     }

@@ -217,18 +217,19 @@ fn main() {
         processor,
     };
     send(&mut control, Kind::Control, 0, &encoded(&ready));
-    let pid = loop {
-        if let Ok(ToHost::Place { pid }) = control::decode(control.recv().unwrap().payload) {
-            break pid;
+    let body = loop {
+        if let Ok(ToHost::Place { body }) = control::decode(control.recv().unwrap().payload) {
+            break body;
         }
     };
+    let pid = body.pid;
     let mut lane = connect(&setup);
     send(&mut lane, Kind::Bind, 0, &pid.to_le_bytes());
     send(
         &mut control,
         Kind::Control,
         0,
-        &encoded(&ToHome::Running { pid, placement: 1 }),
+        &encoded(&ToHome::Running { body }),
     );
     let mut host = Host {
         setup,
@@ -393,9 +394,12 @@ fn main() {
             pid: other,
             signal: SIGTSTP,
         },
-        ToHome::Cannot { pid: other, reason },
+        ToHome::Cannot {
+            body: body.child(other),
+            reason,
+        },
         ToHome::BodyExited {
-            pid: other,
+            body: body.child(other),
             wait_status: SIGKILL,
         },
     ] {
@@ -420,7 +424,7 @@ fn main() {
         Kind::Control,
         0,
         &encoded(&ToHome::BodyExited {
-            pid,
+            body,
             wait_status: 0,
         }),
     );

@@ -17,7 +17,7 @@ use sys::{memfd, process, stub};
 
 use crate::ImageError;
 use crate::deputy::point_at_slot;
-use crate::inject::batches::{BATCH_TIMEOUT, LOOK_INTERVAL, Maker};
+use crate::inject::batches::{BATCH_TIMEOUT, Maker};
 use crate::process_state::clocks::{self, Clocks};
 use crate::process_state::rlimits;
 

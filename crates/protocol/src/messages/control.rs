@@ -4,10 +4,13 @@
 //! frames are of [`Kind::Control`](crate::Kind::Control) and hold exactly one message. Variants are
 //! numbered by their order: any change raises the version of jobs.
 
+use std::fmt;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::LaneError;
+use crate::messages::refusal::Refusal;
 use crate::messages::shared_objects::{FromHome, FromHost};
 
 /// Largest encoded message in bytes.
@@ -62,13 +65,36 @@ pub const HELD_MAX: u64 = {
     set
 };
 
+/// One body of a process. A process gets a new body with each migration to a host, and with each program that it executes there.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct BodyId {
+    /// The process.
+    pub pid: i32,
+    /// The `placement` of the image that the body was made of, which rises within a job. A child has the number of its parent.
+    pub number: u64,
+}
+
+impl BodyId {
+    /// Returns the body of the child `pid` that this body forks.
+    #[must_use]
+    pub fn child(self, pid: i32) -> BodyId {
+        BodyId { pid, ..self }
+    }
+}
+
+impl fmt::Debug for BodyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}#{}", self.pid, self.number)
+    }
+}
+
 /// From the home proxy to the runtime. Pids and tids are those at home, which the guest sees too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToHost {
     /// Fetch the image of this process and run it.
     Place {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
     },
     /// Deliver a signal.
     Signal {
@@ -89,30 +115,34 @@ pub enum ToHost {
     },
     /// Stop all threads of this process until it is thawed.
     Freeze {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
     },
     /// Let a frozen process run.
     Thaw {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
     },
     /// End every process and the runtime.
     Shutdown,
     /// Stop this process and send its image home. Home holds back its signals
     /// from now on.
     CallHome {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
+        /// Number of this recall, unique within the job. The image has it as its `placement`.
+        recall: u64,
         /// Memory that need not travel with the image.
         apart: Apart,
     },
-    /// This process, which asked to go home, continues where it is.
+    /// This process continues where it is.
     Remain {
-        /// The process.
-        pid: i32,
-        /// Reason, in words for the user.
-        reason: String,
+        /// The body.
+        body: BodyId,
+        /// Number of the recall that home cancels; `None`: it refuses a request of the host.
+        recall: Option<u64>,
+        /// The reason.
+        refusal: Refusal,
     },
     /// A signal waits at home, where it is to be taken when the body is open for it.
     Waits {
@@ -179,7 +209,7 @@ pub enum Before {
         since: u64,
         /// Number of this one.
         number: u64,
-        /// With more bytes of written pages the process stays, for the reason [`TOO_LARGE`].
+        /// With more bytes of written pages the process stays, for the reason [`Refusal::TooLarge`].
         bytes_max: u64,
     },
 }
@@ -221,15 +251,15 @@ pub enum ToHome {
     },
     /// The body has ended.
     BodyExited {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// As `wait(2)` reports it.
         wait_status: i32,
     },
     /// One thread of a body has ended.
     ThreadExited {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// The thread.
         tid: i32,
     },
@@ -242,17 +272,15 @@ pub enum ToHome {
     },
     /// This process cannot run on the host.
     Cannot {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// Failed step and its reason, in words for the user.
         reason: String,
     },
     /// The body has been made and runs.
     Running {
-        /// The process.
-        pid: i32,
-        /// Number of its way there, as in its image.
-        placement: u64,
+        /// The body.
+        body: BodyId,
     },
     /// Part of a process's statistics, sent before its end is reported; parts add up. Sent only
     /// when statistics are requested.
@@ -273,24 +301,24 @@ pub enum ToHome {
     },
     /// This process has to go home.
     AskReturn {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// Reason, in words for the user.
         reason: String,
     },
     /// This process, which was recalled, continues where it is.
     Remains {
-        /// The process.
-        pid: i32,
-        /// Reason, in words for the user.
-        reason: String,
+        /// The body.
+        body: BodyId,
+        /// Number of the recall.
+        recall: u64,
+        /// The reason.
+        refusal: Refusal,
     },
     /// The pages of this process, which runs, do not come.
     Starved {
-        /// The process.
-        pid: i32,
-        /// Number of its departure: it may be elsewhere, or have executed a program, by now.
-        departure: u64,
+        /// The body.
+        body: BodyId,
         /// Reason, in words for the user.
         reason: String,
     },
@@ -308,25 +336,27 @@ pub enum ToHome {
         peak_bytes: u64,
     },
 
-    /// This process shares memory with a recalled one, which waits for it: recall it, too.
+    /// This recalled body waits for another process that shares its memory: recall that one, too.
     GoesAlong {
-        /// The process.
-        pid: i32,
-        /// Pid of the recalled process.
-        with: i32,
+        /// The body.
+        body: BodyId,
+        /// Number of the recall.
+        recall: u64,
+        /// Pid of the other process.
+        other: i32,
     },
     /// This process, which was recalled, continues on the host while its memory is sent home.
     Precedes {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// The number that home has given for that.
         number: u64,
     },
     /// The memory that can be sent before this process has been sent, or cannot be: recall the
     /// process again.
     Preceded {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// Number of that transfer.
         number: u64,
     },
@@ -340,15 +370,15 @@ pub enum ToHome {
     /// A signal is about to end this process, which would leave a core file: it waits for home's
     /// decision where it is to end.
     Crashed {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
     },
     /// The processor does not know an instruction of this process, whose thread is stopped there. Home
     /// recalls the process if another node may execute it, and answers
-    /// [`Remain`](ToHost::Remain) with [`NO_PROCESSOR`] if none does.
+    /// [`Remain`](ToHost::Remain) with [`Refusal::NoProcessor`] if none does.
     Refused {
-        /// The process.
-        pid: i32,
+        /// The body.
+        body: BodyId,
         /// Code at the address of the instruction, which may be shorter.
         instruction: [u8; 15],
     },
@@ -367,36 +397,52 @@ pub enum ToHome {
         /// Microseconds.
         us: u64,
     },
+    /// The parent of this child was killed while it forked, so the child gets no body.
+    Unborn {
+        /// The child.
+        pid: i32,
+    },
 }
 
-/// Reason why a child gets no body. Nobody is told of it, since natively it might not exist.
-pub const PARENT_ENDED: &str = "its parent has ended while it forked";
-/// Reason why a process cannot leave its host while it is born, executes a program or ends.
-pub const NO_BODY: &str = "it is not running on its host now";
+impl ToHome {
+    /// The body that the message is about. `None`: it is about the host, or holds for a process whichever body that has by now:
+    /// reports of what it has used, its signals, and text for its user.
+    pub fn body(&self) -> Option<BodyId> {
+        match self {
+            ToHome::BodyExited { body, .. }
+            | ToHome::ThreadExited { body, .. }
+            | ToHome::Cannot { body, .. }
+            | ToHome::Running { body, .. }
+            | ToHome::AskReturn { body, .. }
+            | ToHome::Remains { body, .. }
+            | ToHome::Starved { body, .. }
+            | ToHome::GoesAlong { body, .. }
+            | ToHome::Precedes { body, .. }
+            | ToHome::Preceded { body, .. }
+            | ToHome::Crashed { body, .. }
+            | ToHome::Refused { body, .. } => Some(*body),
+            ToHome::Ready { .. }
+            | ToHome::Interrupt { .. }
+            | ToHome::StopSelf { .. }
+            | ToHome::Statistics { .. }
+            | ToHome::Say { .. }
+            | ToHome::Used { .. }
+            | ToHome::Object { .. }
+            | ToHome::Undelivered { .. }
+            | ToHome::Queued { .. }
+            | ToHome::Unborn { .. }
+            | ToHome::Closing => None,
+        }
+    }
 
-/// Reason why a process stays at its host: one that shares its memory cannot leave now. A call that
-/// works only at home fails; a later one may not.
-pub const GROUP_STOPPED: &str = "a process that shares its memory is stopped";
-
-/// Reason why a process stays at its host: one that shares its memory, and was to leave with it,
-/// has ended. The next attempt can succeed.
-pub const GROUP_CHANGED: &str = "a process that shared its memory has ended meanwhile";
-
-/// Reason why a process stays at its host: home has only wanted a snapshot.
-pub const SNAPSHOT: &str = "its snapshot is taken";
-/// Reason why a process stays at its host without a snapshot that nothing waits for.
-pub const TOO_LARGE: &str = "it has not run long enough for a snapshot of this size";
-
-/// Reasons why a recall has missed its process.
-pub const ENDED: &str = "it has ended";
-/// See [`ENDED`].
-pub const EXECUTED: &str = "it has executed a program meanwhile";
-
-/// Reason why a process stays at its host until it is continued.
-pub const STOPPED: &str = "it is stopped";
-
-/// Reason why a process stays at its host that was refused an instruction there: it gets its signal.
-pub const NO_PROCESSOR: &str = "no node of the job has a processor that executes its instruction";
+    /// The number of the recall that the message answers.
+    pub fn recall(&self) -> Option<u64> {
+        match self {
+            ToHome::Remains { recall, .. } | ToHome::GoesAlong { recall, .. } => Some(*recall),
+            _ => None,
+        }
+    }
+}
 
 /// Latencies of one system call, as a histogram.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::Mappable;
+use protocol::messages::control;
+use protocol::messages::refusal::Refusal;
 use protocol::{Frame, Kind};
 use sys::thread::lock;
 use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
@@ -26,8 +28,6 @@ use crate::recovery::snapshot::Stored;
 
 use super::{Server, begin_answer, bind, bound_thread};
 
-/// Most bytes of a reason in words.
-const WORDS_BYTES_MAX: usize = 4096;
 /// Longest time that a process stays stopped because the clocks of its host were faster than ours:
 /// a host gains that much in days.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
@@ -256,6 +256,7 @@ impl Server<'_> {
         let (answer, decision) = mpsc::channel();
         let pid = thread.deputy.pid;
         self.job.inbox.order(Order::Return(Box::new(Returned {
+            recall: image.placement,
             pid,
             deputy: Arc::clone(&thread.deputy),
             image,
@@ -266,14 +267,8 @@ impl Server<'_> {
             answer,
         })));
         // The tracer ends with the job.
-        let decision = decision
-            .recv()
-            .unwrap_or_else(|_| Err("the job is over".into()));
-        let out = self.sender.begin();
-        if let Err(why) = decision {
-            let why = if why.is_empty() { "no reason" } else { &why };
-            out.extend_from_slice(&why.as_bytes()[..why.len().min(WORDS_BYTES_MAX)]);
-        }
+        let decision = decision.recv().unwrap_or(Err(Refusal::Ended));
+        control::encode(&decision, self.sender.begin())?;
         Ok(self.sender.send(Kind::Returned, frame.request)?)
     }
 

@@ -5,6 +5,8 @@ use image::postcopy::source::Source;
 use image::process_state::clocks::Clocks;
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::fault_injection::crash_point;
+use protocol::messages::control;
+use protocol::messages::refusal::Refusal;
 use protocol::{Kind, LaneError};
 
 use super::Link;
@@ -73,10 +75,10 @@ impl Link {
         image: &Image,
         outer: i32,
         seen: Clocks,
-    ) -> Result<Result<(), String>, LaneError> {
+    ) -> Result<Result<(), Refusal>, LaneError> {
         let encoded = match image.encode() {
             Ok(encoded) => encoded,
-            Err(error) => return Ok(Err(error.to_string())),
+            Err(error) => return Ok(Err(Refusal::Obstacle(error.to_string()))),
         };
         self.begin_request();
         let request = self.request;
@@ -105,9 +107,6 @@ impl Link {
         if frame.kind != Kind::Returned || frame.request != request {
             return Err(LaneError::Refused("no answer to an image"));
         }
-        match String::from_utf8_lossy(frame.payload).into_owned() {
-            why if why.is_empty() => Ok(Ok(())),
-            why => Ok(Err(why)),
-        }
+        control::decode(frame.payload)
     }
 }

@@ -1,0 +1,96 @@
+//! What only the tracer knows of a body. All of it ends with the body.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use image::interrupted_calls::Unfinished;
+use image::interrupted_calls::wait_start::Seen;
+use image::schema::PageRun;
+use protocol::messages::control::Apart;
+use protocol::messages::refusal::Refusal;
+use sys::ptrace::SignalInfo;
+
+use super::precopy_out::Preceding;
+use super::requests::Request;
+use super::snapshots::Baseline;
+use crate::guest::Process;
+use crate::guest::phase::Phase;
+
+/// The tracer's state of one body.
+pub(super) struct Body {
+    pub(super) process: Arc<Process>,
+    /// Empty in the phases `Running` and `Retired`.
+    pub(super) departure: Departure,
+    /// A recall that begins when home has answered the last image, and all pages of the body have arrived.
+    pub(super) next_recall: Option<Recall>,
+    /// Why the last attempt to migrate for a call has failed, unless that was transient.
+    pub(super) refusal: Option<Refusal>,
+    /// Memory that is being pre-copied home.
+    pub(super) precopy: Option<Preceding>,
+    /// The last snapshot that home has of it.
+    pub(super) baseline: Option<Baseline>,
+}
+
+/// Home's order to send an image.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Recall {
+    pub(super) number: u64,
+    /// Which memory may be copied apart from the image.
+    pub(super) apart: Apart,
+}
+
+/// One attempt of a body to migrate home.
+#[derive(Default)]
+pub(super) struct Departure {
+    /// Threads that wait for home's decision, in the phase `Asking`.
+    pub(super) requests: Vec<Request>,
+    /// Whether a thread cannot continue on this host.
+    pub(super) needs_home: bool,
+    /// From the phase `Stopping` on.
+    pub(super) recall: Recall,
+    /// When the threads were told to stop.
+    pub(super) since: Option<Instant>,
+    /// Signals that threads (outer id) are to receive at home.
+    pub(super) signals: HashMap<i32, SignalInfo>,
+    /// Threads that are stopped, and the calls that this interrupted.
+    pub(super) held: HashMap<i32, Option<Unfinished>>,
+    /// Waits of the threads at the time when they were told to stop.
+    pub(super) waits: HashMap<i32, Seen>,
+    /// Processes with the same memory that home was asked to recall as well.
+    pub(super) called: HashSet<i32>,
+    /// Pages that are sent after the image, and the number for their lanes.
+    pub(super) follows: Option<(u64, Vec<PageRun>)>,
+}
+
+impl Body {
+    pub(super) fn new(process: &Arc<Process>) -> Body {
+        Body {
+            process: Arc::clone(process),
+            departure: Departure::default(),
+            next_recall: None,
+            refusal: None,
+            precopy: None,
+            baseline: None,
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.process.phase.get()
+    }
+
+    /// The only place where the phase of a body changes. Returns the departure that this ends, or an empty one.
+    pub(super) fn enter(&mut self, next: Phase) -> Departure {
+        self.process.phase.enter(self.process.pid, next);
+        match next {
+            Phase::Running | Phase::Retired => std::mem::take(&mut self.departure),
+            _ => Departure::default(),
+        }
+    }
+
+    pub(super) fn end_precopy(&mut self) {
+        if let Some(precopy) = self.precopy.take() {
+            precopy.outgoing.end();
+        }
+    }
+}

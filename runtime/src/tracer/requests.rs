@@ -1,0 +1,144 @@
+//! Threads that cannot continue on this host. Each waits until home has recalled its process, or has refused.
+
+use std::sync::mpsc::Sender;
+
+use protocol::messages::control::ToHome;
+use protocol::messages::refusal::Refusal;
+use sys::ptrace::{self, SignalInfo};
+use sys::refused_instruction::Code;
+
+use super::inbox::Decision;
+use super::stopped_call::{refuse, repeat};
+use super::{Result, Tracer};
+use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+
+/// A request to migrate home.
+pub(super) struct Request {
+    /// What home is told.
+    pub(super) message: ToHome,
+    pub(super) waiter: Waiter,
+}
+
+/// Who waits for the answer to a request. Threads are stopped, and named by their outer ids.
+pub(super) enum Waiter {
+    /// A worker whose call works only at home.
+    Worker(Sender<Decision>),
+    /// A thread before such a call.
+    Call(i32),
+    /// A thread before a vfork, which works on the host too.
+    Vfork(i32),
+    /// A thread before a signal with these details.
+    Signal(i32, SignalInfo),
+    /// A thread at an instruction that the processor does not know.
+    Instruction(i32, Code),
+}
+
+impl Tracer {
+    /// Has `waiter` wait for home's decision about `process`. Home is sent `message` unless it has been asked already.
+    pub(super) fn request(&mut self, process: &Process, message: ToHome, waiter: Waiter) {
+        let Some(body) = self.bodies.get_mut(&process.pid) else {
+            return;
+        };
+        body.departure.needs_home |= !matches!(waiter, Waiter::Vfork(_) | Waiter::Instruction(..));
+        match body.phase() {
+            Phase::Running => {
+                body.enter(Phase::Asking);
+                self.supervisor.home.tell(&message);
+            }
+            Phase::Asking => {}
+            _ => return self.grant(process.pid, waiter),
+        }
+        body.departure.requests.push(Request { message, waiter });
+    }
+
+    /// As [`request`](Self::request), with a `reason` for the user.
+    pub(super) fn ask_to_return(&mut self, process: &Process, reason: String, waiter: Waiter) {
+        let body = process.body;
+        self.request(process, ToHome::AskReturn { body, reason }, waiter);
+    }
+
+    /// Releases a waiter of recalled process `pid`. Its thread stops again at once, and tries again where it resumes.
+    pub(super) fn grant(&mut self, pid: i32, waiter: Waiter) {
+        if let (Waiter::Signal(outer, info), Some(body)) = (&waiter, self.bodies.get_mut(&pid)) {
+            body.departure.signals.insert(*outer, *info);
+        }
+        // Errors: the thread has been killed.
+        match waiter {
+            Waiter::Worker(decided) => drop(decided.send(Decision::Leaves)),
+            Waiter::Call(outer) | Waiter::Vfork(outer) => {
+                drop(ptrace::registers(outer).and_then(|regs| repeat(outer, regs)))
+            }
+            Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
+                drop(ptrace::resume(outer, 0))
+            }
+        }
+    }
+
+    /// Answers a request of a `process` that stays here. After a transient refusal the request is made again.
+    pub(super) fn deny(&mut self, process: &Process, request: Request, refusal: &Refusal) {
+        // Errors: the thread has been killed.
+        match request.waiter {
+            Waiter::Worker(_) | Waiter::Signal(..) if refusal.is_transient() => {
+                self.request(process, request.message, request.waiter)
+            }
+            Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.to_string()))),
+            Waiter::Signal(outer, [a, b, c, d, ..]) => {
+                drop(ptrace::resume(outer, i32::from_ne_bytes([a, b, c, d])))
+            }
+            Waiter::Instruction(_, code) if *refusal == Refusal::NoProcessor => {
+                super::refused_instruction::remember(process, code);
+                self.grant(process.pid, request.waiter);
+            }
+            // The thread tries again, and meets the remembered refusal if there is one.
+            waiter => self.grant(process.pid, waiter),
+        }
+    }
+
+    /// Returns why a thread of `process` need not ask to migrate home.
+    pub(super) fn obstacle(&mut self, process: &Process) -> Option<Refusal> {
+        let last = &mut self.bodies.get_mut(&process.pid)?.refusal;
+        // The stopped process may have been continued by the next call.
+        let once = last.take_if(|refusal| *refusal == Refusal::GroupStopped);
+        once.or_else(|| last.clone())
+            .or_else(|| self.present_obstacle(process))
+    }
+
+    /// A worker's thread makes a call that works only at home.
+    pub(super) fn asked_to_return(
+        &mut self,
+        process: &Process,
+        reason: String,
+        decided: Sender<Decision>,
+    ) {
+        match self.obstacle(process) {
+            // Fails if the worker is gone.
+            Some(obstacle) => drop(decided.send(Decision::Remains(obstacle.to_string()))),
+            None => self.ask_to_return(process, reason, Waiter::Worker(decided)),
+        }
+    }
+
+    /// A thread is stopped before a call that works only at home. It stays there until home has decided.
+    pub(super) fn park(&mut self, outer: i32, thread: &Thread, what: &str) -> Result<()> {
+        let process = &thread.process;
+        if let Some(why) = self.obstacle(process) {
+            self.supervisor.say_remains(process, what, &why.to_string());
+            return refuse(outer);
+        }
+        self.ask_to_return(process, format!("it called {what}"), Waiter::Call(outer));
+        Ok(())
+    }
+
+    /// A thread is stopped before a vfork: it makes the call at home, or here if its process cannot migrate.
+    pub(super) fn vfork_at_home(&mut self, outer: i32) -> Result<()> {
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return Ok(());
+        };
+        if self.obstacle(&thread.process).is_some() {
+            return repeat(outer, ptrace::registers(outer)?);
+        }
+        let reason = "its program can trace, and called vfork".to_owned();
+        self.ask_to_return(&thread.process, reason, Waiter::Vfork(outer));
+        Ok(())
+    }
+}
