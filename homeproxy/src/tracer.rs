@@ -42,6 +42,7 @@ mod recover;
 mod refused_instructions;
 mod replacement;
 mod restart;
+mod resume;
 mod saved_guests;
 mod send_back;
 mod shared_tables;
@@ -74,7 +75,8 @@ use crate::placement::program_usage::Needs;
 use crate::user_message;
 pub(crate) use exec::DRIVES;
 use process::Processes;
-use tracee::{Held, PassingStop, Signals, Tracee};
+use resume::Resume;
+use tracee::{Held, PassingStop, Tracee};
 
 const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
 
@@ -189,28 +191,18 @@ impl Tracer {
 
     fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
         self.processes.add_thread(pid, tid, thread.is_some());
-        let tracee = Tracee {
-            pid,
-            thread,
-            interrupt: None,
-            ending: None,
-            newborn: false,
-            stopped: false,
-            exiting: None,
-            own_signal: None,
-            signals: Signals::Leave,
-            own_mask: None,
-            program_mask: None,
-            relax: false,
-            watched: None,
-            passing_stop: None,
-            asks_cpu_time: false,
-            parent: None,
-        };
-        self.tracees.insert(tid, tracee);
+        self.tracees.insert(
+            tid,
+            Tracee {
+                pid,
+                thread,
+                ..Tracee::default()
+            },
+        );
     }
 
     /// Traces until no process of the job is left.
+    #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
     pub(crate) fn run(mut self) -> anyhow::Result<()> {
         loop {
             while let Ok(Some((tid, change))) = ptrace::next_change() {
@@ -290,18 +282,6 @@ impl Tracer {
     }
 
     fn handle(&mut self, tid: i32, stop: Stop) {
-        // Interrupt the thread again before it resumes: any stop uses up a pending interruption. If
-        // the thread resumes after that very stop, a signal is due, which comes first.
-        let is_interruption = matches!(
-            stop,
-            Stop::Event {
-                event: EVENT_STOP,
-                ..
-            }
-        );
-        if !is_interruption {
-            self.interrupt_again(tid);
-        }
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),
@@ -329,7 +309,7 @@ impl Tracer {
                 event: libc::PTRACE_EVENT_SECCOMP,
                 ..
             } => self.stopped_by_filter(tid),
-            Stop::Event { .. } => ptrace::resume(tid, 0),
+            Stop::Event { .. } => self.resume(tid, Resume::Run),
         };
         if let Err(error) = result {
             // ESRCH: killed while stopped; its end is reported next.
@@ -345,25 +325,6 @@ impl Tracer {
             let process = self.processes.get(tracee.pid);
             process.is_some_and(|process| process.is_away() == tracee.thread.is_some())
         })
-    }
-
-    /// Interrupts a thread again after any other stop, if something is to be done at its next stop
-    /// by an interruption.
-    fn interrupt_again(&self, tid: i32) {
-        let Some(tracee) = self.tracees.get(&tid) else {
-            return;
-        };
-        let stopping = self.processes.stopping(tracee.pid);
-        let is_to_stop = stopping.is_some_and(|stopping| !stopping.held.contains(&tid));
-        let has_orders = tracee.signals != Signals::Leave
-            || tracee.interrupt.is_some()
-            || tracee.ending.is_some()
-            || tracee.passing_stop.is_some()
-            || self.is_detaching(tid);
-        if is_to_stop || has_orders {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(tid);
-        }
     }
 
     /// Handles the end of a thread, or of the process whose leader it is.
@@ -432,11 +393,11 @@ impl Tracer {
                         body: thread.deputy.body,
                     });
                 }
-                return ptrace::listen(tid);
+                return self.resume(tid, Resume::Listen);
             }
             tracee.passing_stop = None;
             interrupted_calls::keep_endless(tid)?;
-            ptrace::listen(tid)?;
+            self.resume(tid, Resume::Listen)?;
             // Whoever is to continue it may be waiting for it, as processes that share memory do.
             self.cancel_stop(pid, "it is stopped");
             self.act_without(pid);
@@ -458,16 +419,16 @@ impl Tracer {
     /// Does what is due at a stop of a thread, and resumes it.
     fn resume_after_stop(&mut self, tid: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return ptrace::resume(tid, 0);
+            return self.resume(tid, Resume::Run);
         };
         if std::mem::take(&mut tracee.newborn) {
             return self.start_newborn(tid);
         }
         self.change_mask(tid)?;
         self.relax(tid)?;
-        if self.shortenings.is_running(tid) && self.has_signal_first(tid) {
+        if self.shortenings.is_running(tid) && self.lets_signal_first(tid, None) {
             // Begun anew, a wait with a mask of its own would block the signal again, and be interrupted again.
-            return self.shortenings.go_on(tid);
+            return self.resume(tid, Resume::Run);
         }
         let unfinished = self.shortenings.end(tid)?;
         let unfinished = self.rest_after_passing_stop(tid, unfinished)?;
@@ -475,7 +436,7 @@ impl Tracer {
             return Ok(());
         }
         let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return ptrace::resume(tid, 0);
+            return self.resume(tid, Resume::Run);
         };
         let (interrupt, ending) = (tracee.interrupt.take(), tracee.ending.take());
         let Some(thread) = tracee.thread.clone() else {
@@ -493,7 +454,7 @@ impl Tracer {
             // The guest does not see what it was stopped for.
             _ => cut_calls::resume(tid, &thread)?,
         }
-        ptrace::resume(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 
     /// Returns the rest of the call in which a thread has stopped. One that a [`PassingStop`] has ended is made

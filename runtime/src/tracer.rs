@@ -21,6 +21,7 @@ mod precopy_in;
 mod precopy_out;
 mod refused_instruction;
 mod requests;
+mod resume;
 mod robust_futexes;
 mod segments;
 mod send_home;
@@ -55,6 +56,7 @@ use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
 use body::Body;
 use filters::Filters;
+use resume::Resume;
 
 type Result<T> = std::io::Result<T>;
 
@@ -135,6 +137,7 @@ impl Tracer {
     }
 
     /// Traces until home is lost or ends the job. Remaining bodies end with init.
+    #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
     pub(crate) fn run(mut self) {
         loop {
             while let Some((outer, change, usage)) =
@@ -173,18 +176,6 @@ impl Tracer {
     }
 
     fn handle(&mut self, outer: i32, stop: Stop) {
-        // Any stop uses up a requested interruption, so request it again before the thread resumes.
-        // If the thread resumes after the interruption itself, a signal is due, which comes first.
-        let is_interruption = matches!(
-            stop,
-            Stop::Event {
-                event: EVENT_STOP,
-                ..
-            }
-        );
-        if !is_interruption {
-            self.remind(outer);
-        }
         let result = match stop {
             Stop::Signal(signal) => self.signal(outer, signal),
             Stop::Event {
@@ -203,7 +194,7 @@ impl Tracer {
                 event: libc::PTRACE_EVENT_EXIT,
                 ..
             } => self.exiting(outer),
-            Stop::Event { .. } => ptrace::resume(outer, 0),
+            Stop::Event { .. } => self.resume(outer, Resume::Run),
         };
         if let Err(error) = result {
             tracing::debug!("thread {outer} at {stop:?}: {error}");
@@ -217,7 +208,7 @@ impl Tracer {
             Some(thread) if cpu_time::is_read_by(regs.orig_rax) => {
                 let args = stopped_call::arguments(&regs);
                 match row(regs.orig_rax as u32).filter(|row| points_into(&thread, row, &args)) {
-                    Some(_) if thread.process.is_leaving() => stopped_call::repeat(outer, regs),
+                    Some(_) if thread.process.is_leaving() => self.repeat_call(outer, regs),
                     Some(row) => self.park(outer, &thread, &reason(row)),
                     None => self.read_cpu_time(outer, &thread),
                 }
@@ -241,8 +232,7 @@ impl Tracer {
             ..Elsewhere::default()
         };
         cpu_time::read_by(outer, &elsewhere)?;
-        self.remind(outer);
-        ptrace::resume(outer, 0)
+        self.resume(outer, Resume::Run)
     }
 
     /// The process with this pid at home.
@@ -262,7 +252,7 @@ impl Tracer {
                 self.early.insert(outer, Instant::now());
                 return Ok(());
             }
-            return ptrace::resume(outer, 0);
+            return self.resume(outer, Resume::Run);
         };
         if self.newborn.contains_key(&outer) {
             return self.start_newborn(outer);
@@ -278,7 +268,7 @@ impl Tracer {
             return Ok(());
         }
         if signal != libc::SIGTRAP {
-            return ptrace::listen(outer);
+            return self.resume(outer, Resume::Listen);
         }
         let had_business = has_remapped || !lock(&thread.state).errands.is_empty();
         let errands = thread.take_errands(|errand| !matches!(errand, Errand::Suspend(_)));
@@ -290,16 +280,19 @@ impl Tracer {
             return Ok(());
         }
         wait = self.mind_suspension(outer, &thread, wait)?;
-        if had_business {
-            // Request the next interruption before the thread runs, as after any other stop.
-            self.remind(outer);
-        }
-        self.shortenings.resume(outer, wait)?;
+        self.shortenings.prepare(outer, wait)?;
         // After any stop within that wait, too: the program may have a filter that refuses the call.
         if lock(&thread.state).suspended.is_some() {
             self.shortenings.call_from_nowhere(outer);
         }
-        Ok(())
+        self.resume(
+            outer,
+            if had_business {
+                Resume::Run
+            } else {
+                Resume::Uninterrupted
+            },
+        )
     }
 }
 

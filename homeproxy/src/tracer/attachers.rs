@@ -117,7 +117,7 @@ impl Tracer {
         };
         let free: Vec<_> = self.attachers.waiting.extract_if(is_free).collect();
         for (tid, attacher) in free {
-            if let Err(error) = self.resume_now(tid, attacher.rest) {
+            if let Err(error) = self.resume_call(tid, attacher.rest) {
                 // ESRCH: killed meanwhile.
                 tracing::debug!("thread {tid}: {error}");
             }

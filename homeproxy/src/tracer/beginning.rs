@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use image::proc_files::entry_point;
 use sys::ptrace::{self, Breakpoint};
 
+use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::hosts::Host;
 use crate::inbox::Destination;
@@ -47,7 +48,7 @@ impl Tracer {
         }
         ptrace::stop_nowhere(tid, Breakpoint::Entry)?;
         self.go_to_host(tid);
-        self.receive_at_home(tid, 0)?;
+        self.resume(tid, Resume::Run)?;
         Ok(true)
     }
 

@@ -11,6 +11,7 @@ use image::deputy::point_at_slot;
 use sys::thread::lock;
 use sys::{pidfd, ptrace};
 
+use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::deputy::{Deputy, DeputyThread};
 use crate::pending_signals::set::Waiting;
@@ -23,7 +24,7 @@ impl Tracer {
         if self.tracees.contains_key(&child) {
             // The event is so late that it was taken for lost.
             self.inherit_tables(parent, child);
-            return self.receive_at_home(parent, 0);
+            return self.resume(parent, Resume::Run);
         }
         let thread = self.tracees.get(&parent).and_then(|t| t.thread.clone());
         match thread {
@@ -32,7 +33,7 @@ impl Tracer {
                 // without a slot.
                 tracing::warn!("process {parent} forked at home without a request of its host");
                 ptrace::kill(child, libc::SIGKILL)?;
-                return ptrace::resume(parent, 0);
+                return self.resume(parent, Resume::Run);
             }
             Some(thread) => self.born_deputy(child, &thread)?,
             None => {
@@ -58,7 +59,7 @@ impl Tracer {
         } else if let Some(tracee) = self.tracees.get_mut(&child) {
             tracee.newborn = true;
         }
-        self.receive_at_home(parent, 0)
+        self.resume(parent, Resume::Run)
     }
 
     fn born_deputy(&mut self, child: i32, parent: &Arc<DeputyThread>) -> Result<()> {
@@ -121,9 +122,6 @@ impl Tracer {
             ptrace::set_registers(child, &regs)?;
             self.newborn_signals(child, thread.deputy.pid)?;
         }
-        // Its stop for an earlier order of its lane and that of its birth can be the same, and a
-        // thread may be born while the others of its process are being stopped.
-        self.interrupt_again(child);
         self.resume_at_home(child, None)
     }
 }

@@ -8,6 +8,7 @@ use image::capture::status_field;
 use protocol::messages::control::ToHost;
 use sys::ptrace;
 
+use super::resume::Resume;
 use super::tracee::Held;
 use super::{Result, Tracer};
 use crate::deputy::Deputy;
@@ -60,7 +61,7 @@ impl Tracer {
             }
             self.finish_journal(status);
         }
-        ptrace::resume(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 
     /// Records the CPU time of process `pid`, if there is one that has not ended.
@@ -109,7 +110,7 @@ impl Tracer {
         if let Some(held) = self.held.take() {
             self.finish_journal(held.status);
             // ESRCH: killed once more.
-            let _ = ptrace::resume(held.tid, 0);
+            let _ = self.resume(held.tid, Resume::Run);
         }
     }
 

@@ -6,7 +6,7 @@
 use sys::ptrace;
 use sys::seccomp::COUNTING_MARK;
 
-use super::tracee::Signals;
+use super::resume::Resume;
 use super::{Result, Tracer};
 
 impl Tracer {
@@ -18,24 +18,13 @@ impl Tracer {
             regs.orig_rax = u64::MAX;
             regs.rax = -i64::from(libc::ENOSYS) as u64;
             ptrace::set_registers(tid, &regs)?;
-            return self.receive_at_home(tid, 0);
+            return self.resume(tid, Resume::Run);
         }
-        let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return ptrace::resume(tid, 0);
-        };
-        if tracee.thread.is_none() {
-            tracee.asks_cpu_time = true;
-            return ptrace::resume_to_call_end(tid, 0);
+        if let Some(tracee) = self.tracees.get_mut(&tid) {
+            // A deputy's call is for its body, which adds the time.
+            tracee.asks_cpu_time = tracee.thread.is_none();
         }
-        // A deputy's call is for its body, which adds the time.
-        let is_told_to_stop = tracee.interrupt.is_some()
-            || tracee.ending.is_some()
-            || tracee.signals != Signals::Leave;
-        if is_told_to_stop {
-            // This stop has used up the pending interruption.
-            ptrace::interrupt(tid)?;
-        }
-        ptrace::resume(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 
     /// Corrects the result of a call that returns CPU time.
@@ -46,6 +35,6 @@ impl Tracer {
                 .inspect_err(|error| tracing::debug!("CPU time of thread {tid}: {error}"))
                 .ok();
         }
-        self.receive_at_home(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 }

@@ -9,6 +9,7 @@ use sys::stub;
 use sys::thread::SMALL_STACK_BYTES;
 use sys::window::{Call, Slot};
 
+use super::resume::Resume;
 use super::tracee::Ending;
 use super::{Result, Tracer};
 use crate::delegations::write_errors;
@@ -113,14 +114,14 @@ impl Tracer {
                         wait_status: signal,
                     }),
                 }
-                return ptrace::resume(tid, 0);
+                return self.resume(tid, Resume::Run);
             }
         };
         regs.rip = thread.place.address + stub::calling_offset() - 2;
         regs.rax = nr as u64;
         regs.rdi = code as u64;
         ptrace::set_registers(tid, &regs)?;
-        ptrace::resume(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 
     pub(super) fn end_thread(&mut self, tid: i32) -> Result<()> {

@@ -140,24 +140,10 @@ impl Tracer {
     /// Resumes a thread at home, as soon as no guest uses memory that it has just mapped.
     pub(super) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
         let Some(objects) = self.just_attached(tid) else {
-            return self.resume_now(tid, rest);
+            return self.resume_call(tid, rest);
         };
         self.await_guests(tid, objects, rest);
         Ok(())
-    }
-
-    /// Resumes a thread at home with the rest of a call, or up to its next call if that is checked.
-    pub(super) fn resume_now(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
-        self.shortenings
-            .resume_watched(tid, rest, self.is_watched(tid))
-    }
-
-    /// Resumes a thread with a signal, or with 0 without one. At home its calls stay checked.
-    pub(super) fn receive_at_home(&self, tid: i32, signal: i32) -> Result<()> {
-        match self.is_watched(tid) {
-            true => ptrace::resume_to_call_end(tid, signal),
-            false => ptrace::resume(tid, signal),
-        }
     }
 
     pub(super) fn is_watched(&self, tid: i32) -> bool {

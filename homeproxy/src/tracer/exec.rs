@@ -17,6 +17,7 @@ use sys::thread::lock;
 use super::beginning::BEGINS;
 use super::checkpoint::BEING_SAVED;
 use super::process::Phase;
+use super::resume::Resume;
 use super::{Result, Tracer, home_options};
 use crate::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::hosts::Host;
@@ -130,7 +131,7 @@ impl Tracer {
                     self.begins(pid, host);
                 }
                 self.watch_attacher(pid);
-                self.receive_at_home(pid, 0)
+                self.resume(pid, Resume::Run)
             }
         }
     }

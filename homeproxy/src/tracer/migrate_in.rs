@@ -36,6 +36,7 @@ use super::detach;
 use super::migrate_requests::ASKED;
 use super::phases::{PostcopyIn, Recall};
 use super::process::Phase;
+use super::resume::Resume;
 use super::tracee::Signals;
 use super::{Result, Tracer, home_options};
 use crate::deputy::{Contents, DeputyThread};
@@ -380,7 +381,7 @@ impl Tracer {
             let _ = ptrace::set_options(thread.tid, options);
             self.watch_calls(thread.tid);
             match joined.is_empty() {
-                true => drop(self.resume_now(thread.tid, thread.unfinished)),
+                true => drop(self.resume_call(thread.tid, thread.unfinished)),
                 false => self.await_guests(thread.tid, joined.clone(), thread.unfinished),
             }
         }
@@ -438,7 +439,7 @@ impl Tracer {
             let is_busy = thread
                 .as_ref()
                 .is_some_and(|of| of.place.window.is_busy(of.slot_index));
-            ptrace::resume(tid, 0)?;
+            self.resume(tid, Resume::Run)?;
             if !is_busy || since.elapsed() > FIRST_CALLS_MAX {
                 return Ok(());
             }

@@ -157,12 +157,16 @@ impl Tracer {
         }
     }
 
-    /// Whether thread `tid` is to stop for a migration, but has to receive a signal first that it does not block now.
-    pub(super) fn has_signal_first(&self, tid: i32) -> bool {
-        let pid = self.tracees.get(&tid).map_or(tid, |tracee| tracee.pid);
-        self.processes.stopping(pid).is_some()
-            && !self.is_held_for_checkpoint(pid)
-            && set::has_due_signal(tid, None)
+    /// Returns whether thread `tid` is to stop for a migration, but has to receive a signal first: the call that this interrupts
+    /// must return on this node. `mask` replaces its own. A checkpoint keeps the signal pending instead.
+    pub(super) fn lets_signal_first(&mut self, tid: i32, mask: Option<u64>) -> bool {
+        let Some(tracee) = self.tracees.get_mut(&tid) else {
+            return false;
+        };
+        let stopping = self.processes.stopping(tracee.pid);
+        tracee.has_signal_first = stopping.is_some_and(|of| !matches!(of.goal, Goal::Save))
+            && set::has_due_signal(tid, mask);
+        tracee.has_signal_first
     }
 
     /// Handles a stop by interruption. `unfinished`: the rest of the thread's call, if that is
@@ -175,18 +179,18 @@ impl Tracer {
         let Some(pid) = self.tracees.get(&tid).map(|t| t.pid) else {
             return Ok(false);
         };
+        if self.processes.stopping(pid).is_none() {
+            return Ok(false);
+        }
+        let mask = interrupted_calls::with_mask(tid, unfinished)?.and_then(|wait| wait.mask);
+        let has_signal_first = self.lets_signal_first(tid, mask);
         let Some(stopping) = self.processes.stopping_mut(pid) else {
             return Ok(false);
         };
-        let mask = interrupted_calls::with_mask(tid, unfinished)?.and_then(|wait| wait.mask);
-        // A checkpoint keeps the signal pending.
-        if !matches!(stopping.goal, Goal::Save) && set::has_due_signal(tid, mask) {
-            // Deliver the signal before the process migrates: the call that it interrupts must
-            // return on this node.
-            stopping.waits.remove(&tid);
+        let seen = stopping.waits.remove(&tid);
+        if has_signal_first {
             return Ok(false);
         }
-        let seen = stopping.waits.remove(&tid);
         let known = self.shortenings.interrupted(tid)?.or(unfinished);
         let unfinished = known.or_else(|| wait_start::of_stopped(tid, seen));
         let unfinished = interrupted_calls::with_mask(tid, unfinished)?;

@@ -13,6 +13,7 @@ use sys::refused_instruction::{self, Code};
 
 use super::phases::Goal;
 use super::process::{Phase, Process};
+use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::hosts::Host;
 use crate::inbox::Destination;
@@ -77,7 +78,7 @@ impl Tracer {
             }
             // It tries again until that is over.
             Some(Phase::Stopping(_) | Phase::PrecopyOut(_)) => {
-                self.receive_at_home(tid, 0)?;
+                self.resume(tid, Resume::Run)?;
                 return Ok(true);
             }
             _ => {}
@@ -105,7 +106,7 @@ impl Tracer {
         });
         self.stop_all(pid, Goal::Leave(to, None));
         // The interruption comes before the instruction.
-        ptrace::resume(tid, 0)?;
+        self.resume(tid, Resume::Run)?;
         Ok(true)
     }
 

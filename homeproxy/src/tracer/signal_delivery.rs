@@ -9,6 +9,7 @@ use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 
+use super::resume::Resume;
 use super::tracee::PassingStop;
 use super::{Result, Tracer, core_file, cut_calls};
 use crate::checkpoint::on_signal;
@@ -93,8 +94,8 @@ impl Tracer {
         if signal == libc::SIGTRAP && self.stopped_at_call(tid)? {
             return Ok(());
         }
-        if signal == libc::SIGTRAP && self.shortenings.stopped(tid, self.is_watched(tid))? {
-            return Ok(());
+        if signal == libc::SIGTRAP && self.shortenings.stopped(tid)? {
+            return self.resume(tid, Resume::Run);
         }
         if self.shortenings.is_not_ended_by(tid, signal) {
             let rest = match self.shortenings.end(tid)? {
@@ -105,11 +106,11 @@ impl Tracer {
         }
         self.give_kept_details(tid)?;
         if self.shortenings.waits_through(tid, signal) {
-            return ptrace::resume_to_call_end(tid, signal);
+            return self.resume(tid, Resume::Signal(signal));
         }
         self.shortenings.signalled(tid)?;
         let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return ptrace::resume(tid, signal);
+            return self.resume(tid, Resume::Signal(signal));
         };
         let pid = tracee.pid;
         let Some(thread) = &tracee.thread else {
@@ -134,13 +135,13 @@ impl Tracer {
             interrupted_calls::keep_endless(tid)?;
             let place = || vdso::place_at_home(pid);
             vdso::leave_before_signal(pid, tid, signal, place)?;
-            return self.receive_at_home(tid, signal);
+            return self.resume(tid, Resume::Signal(signal));
         };
         // If the signal is due in the body, the host interrupts the call.
         cut_calls::resume(tid, thread)?;
         let is_recalled = self.processes.recall_mut(tracee.pid).is_some();
         if is_recalled && is_for_call(tid)? {
-            return ptrace::resume(tid, 0);
+            return self.resume(tid, Resume::Run);
         }
         if let Some(recall) = self.processes.recall_mut(tracee.pid) {
             if signal == libc::SIGSTOP || recall.is_asked() {
@@ -150,7 +151,7 @@ impl Tracer {
                 if let Some(process) = self.processes.get_mut(tracee.pid) {
                     process.kept_details.insert(signal, info);
                 }
-                return ptrace::resume(tid, 0);
+                return self.resume(tid, Resume::Run);
             }
             recall.continued_by(signal);
         }
@@ -158,13 +159,13 @@ impl Tracer {
         self.job.accounts.add_to_details(&mut info);
         let own = tracee.own_signal.take_if(|own| *own == signal).is_some();
         if own || signal == libc::SIGSTOP || is_own_fault(signal, &info) {
-            return ptrace::resume(tid, signal);
+            return self.resume(tid, Resume::Signal(signal));
         }
         if thread.deputy.waiting.has(signal) {
             // This thread does not block the signal yet. Blocked, it becomes pending again.
             let mask = ptrace::signal_mask(tid)? | thread.deputy.waiting.set();
             ptrace::set_signal_mask(tid, mask)?;
-            return ptrace::resume(tid, signal);
+            return self.resume(tid, Resume::Signal(signal));
         }
         // A process-directed signal goes to the leader if that is alive.
         const SI_TKILL: i32 = -6;
@@ -193,7 +194,7 @@ impl Tracer {
                 seq,
                 info,
             });
-        ptrace::resume(tid, 0)
+        self.resume(tid, Resume::Run)
     }
 
     /// Sends a stop signal to the deputy itself, for its default action.

@@ -8,6 +8,7 @@ use image::interrupted_calls::wait_start::Seen;
 use crate::deputy::DeputyThread;
 
 /// A traced thread.
+#[derive(Default)]
 pub(super) struct Tracee {
     /// Process id.
     pub(super) pid: i32,
@@ -17,6 +18,8 @@ pub(super) struct Tracee {
     pub(super) interrupt: Option<u64>,
     /// How it ends at its next stop.
     pub(super) ending: Option<Ending>,
+    /// Whether it is to receive a signal before it stops for a migration. An interruption would come before that signal, for ever.
+    pub(super) has_signal_first: bool,
     /// Whether its first stop has not been reported yet.
     pub(super) newborn: bool,
     /// Whether it is in a group-stop.
@@ -44,9 +47,10 @@ pub(super) struct Tracee {
 }
 
 /// Change of a thread's signal mask that is due at its next stop.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Signals {
     /// None.
+    #[default]
     Leave,
     /// Block all signals.
     Hold,

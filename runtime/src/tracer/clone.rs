@@ -14,7 +14,7 @@ use syscalls::effects::Effect;
 
 use super::body::Body;
 use super::inbox::Order;
-use super::stopped_call::repeat;
+use super::resume::Resume;
 use super::{Result, Tracer, fork_memory};
 use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
 use crate::forwarding::client::{GONE, Link, VFORKS_AT_HOME};
@@ -30,12 +30,12 @@ impl Tracer {
     /// A thread is stopped at a call of the clone family.
     pub(super) fn asked_for_birth(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
-            return ptrace::resume(outer, 0);
+            return self.resume(outer, Resume::Run);
         };
-        let mut regs = ptrace::registers(outer)?;
+        let regs = ptrace::registers(outer)?;
         let memory = thread.memory();
         if thread.process.is_leaving() && !self.births.contains_key(&outer) {
-            return repeat(outer, regs);
+            return self.repeat_call(outer, regs);
         }
         if self.births.get(&outer).is_some_and(|birth| birth.pid != 0) {
             // The kernel repeats the call because a signal was pending.
@@ -45,17 +45,12 @@ impl Tracer {
         let birth = match Birth::read(&regs, memory, started) {
             Ok(birth) => birth,
             Err(Refusal::GoHome(what)) => return self.park(outer, &thread, what),
-            Err(Refusal::Errno(errno)) => {
-                regs.rax = -i64::from(errno) as u64;
-                regs.orig_rax = u64::MAX;
-                ptrace::set_registers(outer, &regs)?;
-                return ptrace::resume(outer, 0);
-            }
+            Err(Refusal::Errno(errno)) => return self.answer_call(outer, regs, -i64::from(errno)),
         };
         if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
             // The child may get high descriptors by calls of the parent, and the other way round.
             thread.add_errand(Errand::Guard);
-            return repeat(outer, regs);
+            return self.repeat_call(outer, regs);
         }
         if !birth.shares_memory()
             && fork_memory::is_refused(outer)
@@ -132,19 +127,14 @@ impl Tracer {
             return self.release(outer);
         }
         self.births.remove(&outer);
-        self.remind(outer);
-        let mut regs = ptrace::registers(outer)?;
-        regs.rax = answer as u64;
-        regs.orig_rax = u64::MAX;
-        ptrace::set_registers(outer, &regs)?;
-        ptrace::resume(outer, 0)
+        self.answer_call(outer, ptrace::registers(outer)?, answer)
     }
 
     /// Lets a body fork, with the pid that home has given. One at a time: the pid is the next one
     /// of the whole namespace.
     pub(super) fn release(&mut self, outer: i32) -> Result<()> {
         let Some(birth) = self.births.get(&outer).copied() else {
-            return ptrace::resume(outer, 0);
+            return self.resume(outer, Resume::Run);
         };
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
@@ -156,7 +146,7 @@ impl Tracer {
         let mut regs = ptrace::registers(outer)?;
         birth.rewrite(&mut regs, memory);
         ptrace::set_registers(outer, &regs)?;
-        ptrace::resume_to_call_end(outer, 0)?;
+        self.resume(outer, Resume::ToCallEnd)?;
         match ptrace::await_stop(outer)? {
             Stop::Signal(libc::SIGTRAP) => self.not_forked(outer, &birth, memory),
             Stop::Signal(_) | Stop::Event { .. } => self.born(outer),
@@ -182,7 +172,7 @@ impl Tracer {
             self.undo_birth(outer, birth);
             return Ok(());
         }
-        ptrace::resume(outer, 0)
+        self.resume(outer, Resume::Run)
     }
 
     /// The body has forked and is stopped. Its child has stopped or is about to.
@@ -192,9 +182,8 @@ impl Tracer {
             self.supervisor.threads.get(parent),
             self.births.remove(&parent),
         ) else {
-            return ptrace::resume(parent, 0);
+            return self.resume(parent, Resume::Run);
         };
-        self.remind(parent);
         let mut regs = ptrace::registers(parent)?;
         birth.restore(&mut regs, thread.memory());
         ptrace::set_registers(parent, &regs)?;
@@ -262,7 +251,7 @@ impl Tracer {
                     let _ = ptrace::kill(child, libc::SIGKILL);
                 }
                 self.give_held_back(&thread);
-                return ptrace::resume(parent, 0);
+                return self.resume(parent, Resume::Run);
             }
         };
         let newborn = Arc::new(Thread::new(birth.pid, child, process, Some(link)));
@@ -274,7 +263,7 @@ impl Tracer {
             self.start_newborn(child)?;
         }
         self.give_held_back(&thread);
-        ptrace::resume(parent, 0)
+        self.resume(parent, Resume::Run)
     }
 
     /// Sends a thread the signals that were deferred until its child existed.
@@ -300,13 +289,12 @@ impl Tracer {
         {
             return Ok(());
         }
-        self.remind(child);
         let mut regs = ptrace::registers(child)?;
         if let Some(thread) = self.supervisor.threads.get(child) {
             birth.restore(&mut regs, thread.memory());
         }
         ptrace::set_registers(child, &regs)?;
-        ptrace::resume(child, 0)
+        self.resume(child, Resume::Run)
     }
 }
 

@@ -16,7 +16,7 @@ use syscalls::memory::GuestMemory;
 use syscalls::row;
 
 use super::inbox::Checked;
-use super::stopped_call::{arguments, repeat};
+use super::stopped_call::arguments;
 use super::{Result, Tracer};
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::own_calls::{ALLOWED_NODES, BIND, NODE_OF_DEPUTY, ROOM_FOR_NODES};
@@ -54,10 +54,10 @@ impl Tracer {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
         };
-        let mut regs = ptrace::registers(outer)?;
+        let regs = ptrace::registers(outer)?;
         let (nr, args) = (regs.orig_rax as u32, arguments(&regs));
         let result = match checked {
-            Checked::Answer(ERESTARTNOINTR) => return repeat(outer, regs),
+            Checked::Answer(ERESTARTNOINTR) => return self.repeat_call(outer, regs),
             Checked::Answer(result) => result,
             Checked::GoHome(what) => return self.park(outer, &thread, what),
             Checked::Set(policy) => {
@@ -84,11 +84,7 @@ impl Tracer {
             },
         };
         trace::call(&thread, nr, &args, Outcome::Result(result), started);
-        regs.rax = result as u64;
-        regs.orig_rax = u64::MAX;
-        ptrace::set_registers(outer, &regs)?;
-        self.remind(outer);
-        ptrace::resume(outer, 0)
+        self.answer_call(outer, regs, result)
     }
 
     /// Has the thread make its mbind with this policy. Returns the result.

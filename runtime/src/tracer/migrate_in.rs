@@ -318,9 +318,8 @@ impl Tracer {
             postcopy::start(&self.supervisor, &process, image.departure, filler);
         }
         for ((outer, tid), thread) in body.threads.into_iter().zip(&image.threads) {
-            self.remind(outer);
             // Forwarded calls are shortened when they are notified.
-            if let Err(error) = self.shortenings.resume(outer, thread.unfinished) {
+            if let Err(error) = self.resume_call(outer, thread.unfinished) {
                 tracing::debug!("start thread {tid} of body {pid}: {error}");
             }
         }

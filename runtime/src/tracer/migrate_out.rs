@@ -289,9 +289,8 @@ impl Tracer {
                     !is_executed_here(call.nr) && interrupted_calls::is_next(outer, call)
                 });
             }
-            self.remind(outer);
             // ESRCH: it has ended.
-            let _ = self.shortenings.resume(outer, wait);
+            let _ = self.resume_call(outer, wait);
         }
         for request in departure.requests {
             self.deny(&process, request, refusal);

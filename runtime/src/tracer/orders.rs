@@ -9,6 +9,7 @@ use sys::ptrace;
 use super::Tracer;
 use super::body::Recall;
 use super::inbox::Order;
+use super::resume::Resume;
 use crate::guest::Sent;
 
 impl Tracer {
@@ -98,7 +99,7 @@ impl Tracer {
             Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
             Order::Home(message) => self.told_by_home(message),
             // ESRCH: it has been killed.
-            Order::Resume { outer } => drop(ptrace::resume(outer, 0)),
+            Order::Resume { outer } => drop(self.resume(outer, Resume::Run)),
             Order::Over => {}
         }
     }
@@ -135,8 +136,7 @@ impl Tracer {
             ToHost::Freeze { body } => self.freeze(body),
             ToHost::Thaw { body } => {
                 for outer in self.frozen.remove(&body).unwrap_or_default() {
-                    self.remind(outer);
-                    let _ = self.shortenings.go_on(outer);
+                    let _ = self.resume(outer, Resume::Run);
                 }
             }
             ToHost::CallHome {

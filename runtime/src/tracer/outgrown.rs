@@ -8,7 +8,6 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::inbox::Order;
-use super::stopped_call::repeat;
 use super::{Result, Tracer};
 use crate::clone::{Birth, FORKS_AT_HOME};
 use crate::forwarding::remote_call::Worker;
@@ -21,9 +20,9 @@ impl Tracer {
             return Ok(());
         };
         self.give_held_back(&thread);
-        let mut regs = ptrace::registers(outer)?;
+        let regs = ptrace::registers(outer)?;
         if thread.process.is_leaving() {
-            return repeat(outer, regs);
+            return self.repeat_call(outer, regs);
         }
         let what = format!("clone, for {}", capacity::OUTGROWN);
         let Some(why) = self.obstacle(&thread.process) else {
@@ -36,10 +35,7 @@ impl Tracer {
             );
             self.supervisor.home.tell(&ToHome::Say { pid, text });
         }
-        (regs.rax, regs.orig_rax) = (-i64::from(libc::EAGAIN) as u64, u64::MAX);
-        ptrace::set_registers(outer, &regs)?;
-        self.remind(outer);
-        ptrace::resume(outer, 0)
+        self.answer_call(outer, regs, -i64::from(libc::EAGAIN))
     }
 
     /// The deputy has forked, but the body could not: removes the deputy's child, which has run no code of the

@@ -13,6 +13,7 @@ use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use super::inbox::Order;
+use super::resume::Resume;
 use super::{Result, Tracer, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
 use crate::guest::Process;
@@ -54,7 +55,7 @@ impl Tracer {
     /// A thread of a guest that runs apart is about to end.
     pub(super) fn exiting(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
-            return ptrace::resume(outer, 0);
+            return self.resume(outer, Resume::Run);
         };
         let supervisor = Arc::clone(&self.supervisor);
         self.supervisor.helpers.run(Box::new(move || {

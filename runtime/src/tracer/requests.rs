@@ -8,7 +8,7 @@ use sys::ptrace::{self, SignalInfo};
 use sys::refused_instruction::Code;
 
 use super::inbox::Decision;
-use super::stopped_call::{refuse, repeat};
+use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
@@ -67,10 +67,10 @@ impl Tracer {
         match waiter {
             Waiter::Worker(decided) => drop(decided.send(Decision::Leaves)),
             Waiter::Call(outer) | Waiter::Vfork(outer) => {
-                drop(ptrace::registers(outer).and_then(|regs| repeat(outer, regs)))
+                drop(ptrace::registers(outer).and_then(|regs| self.repeat_call(outer, regs)))
             }
             Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
-                drop(ptrace::resume(outer, 0))
+                drop(self.resume(outer, Resume::Run))
             }
         }
     }
@@ -84,7 +84,7 @@ impl Tracer {
             }
             Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.to_string()))),
             Waiter::Signal(outer, [a, b, c, d, ..]) => {
-                drop(ptrace::resume(outer, i32::from_ne_bytes([a, b, c, d])))
+                drop(self.resume(outer, Resume::Signal(i32::from_ne_bytes([a, b, c, d]))))
             }
             Waiter::Instruction(_, code) if *refusal == Refusal::NoProcessor => {
                 super::refused_instruction::remember(process, code);
@@ -123,7 +123,7 @@ impl Tracer {
         let process = &thread.process;
         if let Some(why) = self.obstacle(process) {
             self.supervisor.say_remains(process, what, &why.to_string());
-            return refuse(outer);
+            return self.answer_call(outer, ptrace::registers(outer)?, -i64::from(libc::ENOSYS));
         }
         self.ask_to_return(process, format!("it called {what}"), Waiter::Call(outer));
         Ok(())
@@ -135,7 +135,7 @@ impl Tracer {
             return Ok(());
         };
         if self.obstacle(&thread.process).is_some() {
-            return repeat(outer, ptrace::registers(outer)?);
+            return self.repeat_call(outer, ptrace::registers(outer)?);
         }
         let reason = "its program can trace, and called vfork".to_owned();
         self.ask_to_return(&thread.process, reason, Waiter::Vfork(outer));

@@ -15,6 +15,7 @@ use syscalls::row;
 use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
+use super::resume::Resume;
 use super::{Result, Tracer, strangers};
 use crate::guest::phase::Phase;
 use crate::guest::{Disposition, Process, Received, Sent, Thread};
@@ -24,8 +25,8 @@ use crate::supervisor::Supervisor;
 impl Tracer {
     /// A thread is about to receive a signal.
     pub(super) fn signal(&mut self, outer: i32, signal: i32) -> Result<()> {
-        if signal == libc::SIGTRAP && self.shortenings.stopped(outer, false)? {
-            return Ok(());
+        if signal == libc::SIGTRAP && self.shortenings.stopped(outer)? {
+            return self.resume(outer, Resume::Run);
         }
         if self.discard_strange(outer, signal)? {
             return Ok(());
@@ -39,7 +40,7 @@ impl Tracer {
             signals::take_incoming(&thread.process, thread.tid, signal);
             let pid = thread.process.pid;
             self.supervisor.home.tell(&ToHome::StopSelf { pid, signal });
-            return self.shortenings.go_on(outer);
+            return self.resume(outer, Resume::Run);
         }
         self.shortenings.signalled(outer)?;
         let written = self.supervisor.threads.get(outer).and_then(|thread| {
@@ -53,14 +54,14 @@ impl Tracer {
             interrupted_calls::end_before_signal(outer, &unfinished)?;
         }
         let Some(thread) = self.supervisor.threads.get(outer) else {
-            return ptrace::resume(outer, signal);
+            return self.resume(outer, Resume::Signal(signal));
         };
         match origin(&thread, signal)? {
             Origin::Here => {}
             Origin::Sent(info) => ptrace::set_signal_info(outer, &info)?,
             Origin::Word if self.births.contains_key(&outer) => {
                 lock(&thread.held_back).push(Sent::Word(signal));
-                return ptrace::resume(outer, 0);
+                return self.resume(outer, Resume::Run);
             }
             Origin::Word => {
                 take_at_home(
@@ -87,7 +88,7 @@ impl Tracer {
         }
         let rest = self.shortenings.end(outer)?;
         let Some(thread) = thread.filter(|thread| lock(&thread.state).suspended.is_some()) else {
-            return self.shortenings.resume(outer, rest);
+            return self.resume_call(outer, rest);
         };
         // The signal has ended a call with a temporary mask. As natively, the call is repeated, or
         // ends nevertheless.
@@ -98,7 +99,7 @@ impl Tracer {
             regs.rax = -i64::from(libc::EINTR) as u64;
             ptrace::set_registers(outer, &regs)?;
         }
-        ptrace::resume(outer, 0)
+        self.resume(outer, Resume::Run)
     }
 
     /// Delivers a signal, whose details are in place, to a thread that is about to receive it.
@@ -116,7 +117,7 @@ impl Tracer {
                 pid: process.pid,
                 signal,
             });
-            return ptrace::resume(outer, 0);
+            return self.resume(outer, Resume::Run);
         }
         if disposition == Disposition::Handled {
             if self.has_paged_stack(outer, thread)? {
@@ -129,7 +130,7 @@ impl Tracer {
         if self.leaves_core(outer, thread, signal)? {
             return Ok(());
         }
-        ptrace::resume(outer, signal)
+        self.resume(outer, Resume::Signal(signal))
     }
 
     /// A handler ends the call that was answered with a restart code. The next call may be interrupted early
@@ -154,7 +155,7 @@ impl Tracer {
     pub(super) fn hold_back(&mut self, outer: i32, thread: &Thread) -> Result<()> {
         let info = ptrace::signal_info(outer)?;
         lock(&thread.held_back).push(Sent::Signal(info));
-        ptrace::resume(outer, 0)
+        self.resume(outer, Resume::Run)
     }
 
     /// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
@@ -246,14 +247,12 @@ impl Tracer {
         match (received, info) {
             (Received::Delivered(signal), Some(info)) => {
                 ptrace::set_signal_info(outer, &info)?;
-                self.remind(outer);
                 self.deliver(outer, &thread, signal)
             }
             (Received::Delivered(_), None) => {
                 // There is no signal: the thread continues what it was doing.
                 self.end_suspension(outer, &thread)?;
-                self.remind(outer);
-                ptrace::resume(outer, 0)
+                self.resume(outer, Resume::Run)
             }
             (Received::Waited { at, rest }, info) => {
                 match info {
@@ -264,8 +263,7 @@ impl Tracer {
                     Some(_) => {}
                     None => wait_again(outer)?,
                 }
-                self.remind(outer);
-                self.shortenings.resume(outer, rest)
+                self.resume_call(outer, rest)
             }
         }
     }

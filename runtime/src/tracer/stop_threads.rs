@@ -9,7 +9,6 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::body::Body;
-use super::suspension::Suspended;
 use super::{Result, Tracer};
 use crate::guest::Thread;
 use crate::guest::phase::Phase;
@@ -17,32 +16,6 @@ use crate::signals;
 use crate::signals::Sets;
 
 impl Tracer {
-    /// Requests a stop of a thread that has errands, is suspended in vain, or whose process migrates or is
-    /// frozen: the first, or another one after whatever it has just stopped for.
-    pub(super) fn remind(&self, outer: i32) {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
-            return;
-        };
-        let wakes = self.suspended.get(&outer) == Some(&Suspended::InVain);
-        let has_errands = !lock(&thread.state).errands.is_empty();
-        let is_held = |body: &Body| body.departure.held.contains_key(&outer);
-        let leaves = thread.process.is_leaving()
-            && !self.bodies.get(&thread.process.pid).is_some_and(is_held);
-        let freezes = |held: &Vec<i32>| !held.contains(&outer);
-        let freezes = self.frozen.get(&thread.process.body).is_some_and(freezes);
-        if has_errands || wakes || leaves || freezes {
-            self.request_stop(outer);
-        }
-    }
-
-    /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
-    pub(super) fn request_stop(&self, outer: i32) {
-        if !self.births.contains_key(&outer) {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(outer);
-        }
-    }
-
     /// A thread was stopped by the tracer, before the rest of a call if `unfinished` is given.
     /// Returns whether it stays stopped because its process migrates.
     pub(super) fn hold(

@@ -1,22 +1,34 @@
 //! A thread that is stopped before a system call (PTRACE_EVENT_SECCOMP): what becomes of the call.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use sys::ptrace::{self, Registers};
 
 use super::inbox::{Checked, Order};
+use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::forwarding::remote_call::Worker;
 use crate::guest::Thread;
-
-const ENOSYS: i64 = -(libc::ENOSYS as i64);
 
 /// Asks home about a call, given by its number and arguments. `None`: the thread is gone.
 pub(super) type Check = fn(&mut Worker, &Thread, u64, &[u64; 6]) -> Option<Checked>;
 
 impl Tracer {
+    /// Resumes a thread so that it makes its call again, after any stop that it owes.
+    pub(super) fn repeat_call(&self, outer: i32, mut regs: Registers) -> Result<()> {
+        regs.rip -= 2;
+        let nr = regs.orig_rax as i64;
+        self.answer_call(outer, regs, nr)
+    }
+
+    /// Resumes a thread with the `result` of its call, which is not made.
+    pub(super) fn answer_call(&self, outer: i32, mut regs: Registers, result: i64) -> Result<()> {
+        (regs.rax, regs.orig_rax) = (result as u64, u64::MAX);
+        ptrace::set_registers(outer, &regs)?;
+        self.resume(outer, Resume::Run)
+    }
+
     /// Has a helper ask home what becomes of the call at which a thread is stopped.
     pub(super) fn ask_home(
         &mut self,
@@ -26,7 +38,7 @@ impl Tracer {
     ) -> Result<()> {
         let regs = ptrace::registers(outer)?;
         if thread.process.is_leaving() {
-            return repeat(outer, regs);
+            return self.repeat_call(outer, regs);
         }
         let started = self.supervisor.observed.then(Instant::now);
         let (supervisor, thread) = (Arc::clone(&self.supervisor), Arc::clone(thread));
@@ -48,23 +60,4 @@ impl Tracer {
 /// Arguments of the call that a thread makes.
 pub(super) fn arguments(regs: &Registers) -> [u64; 6] {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9]
-}
-
-/// Lets the thread repeat its call, after another stop that is requested here.
-pub(crate) fn repeat(outer: i32, mut regs: Registers) -> io::Result<()> {
-    regs.rip -= 2;
-    regs.rax = regs.orig_rax;
-    regs.orig_rax = u64::MAX;
-    ptrace::set_registers(outer, &regs)?;
-    ptrace::interrupt(outer)?;
-    ptrace::resume(outer, 0)
-}
-
-/// Answers the thread's call with ENOSYS.
-pub(crate) fn refuse(outer: i32) -> io::Result<()> {
-    let mut regs = ptrace::registers(outer)?;
-    regs.rax = ENOSYS as u64;
-    regs.orig_rax = u64::MAX;
-    ptrace::set_registers(outer, &regs)?;
-    ptrace::resume(outer, 0)
 }

@@ -42,6 +42,6 @@ impl Tracer {
             regs.rax = ERESTARTNOHAND as u64;
             ptrace::set_registers(outer, &regs)?;
         }
-        self.shortenings.resume(outer, rest).map(|()| true)
+        self.resume_call(outer, rest).map(|()| true)
     }
 }

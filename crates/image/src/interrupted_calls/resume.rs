@@ -107,15 +107,8 @@ pub fn rest_after_ignored(tid: i32, signal: i32) -> io::Result<Option<Unfinished
     Ok(rest)
 }
 
-/// Resumes a thread; one that `is_watched` only up to its next call.
-fn resume(tid: i32, is_watched: bool) -> io::Result<()> {
-    match is_watched {
-        true => ptrace::resume_to_call_end(tid, 0),
-        false => ptrace::resume(tid, 0),
-    }
-}
-
-/// Traced threads that complete an interrupted call with changed arguments.
+/// Traced threads that complete an interrupted call with changed arguments. While one [is running](Self::is_running), its
+/// tracer resumes it only up to the next start or end of a call.
 pub struct Shortenings {
     running: HashMap<i32, Running>,
     /// Waits that had returned when their thread was stopped, perhaps because of an interruption.
@@ -178,29 +171,19 @@ impl Shortenings {
         }
     }
 
-    /// Resumes stopped thread `tid`, which is about to make the rest of this call, if there is one.
-    pub fn resume(&mut self, tid: i32, unfinished: Option<Unfinished>) -> io::Result<()> {
-        self.resume_watched(tid, unfinished, false)
-    }
-
-    /// As [`Self::resume`]. `is_watched`: the thread is to stop at its next calls.
-    pub fn resume_watched(
-        &mut self,
-        tid: i32,
-        unfinished: Option<Unfinished>,
-        is_watched: bool,
-    ) -> io::Result<()> {
+    /// Prepares stopped thread `tid`, which is about to be resumed, to make the rest of this call, if there is one.
+    pub fn prepare(&mut self, tid: i32, unfinished: Option<Unfinished>) -> io::Result<()> {
         let Some(unfinished) = unfinished else {
             keep_endless(tid)?;
             self.note_repeat(tid, &ptrace::registers(tid)?);
-            return resume(tid, is_watched);
+            return Ok(());
         };
         let mut regs = ptrace::registers(tid)?;
         let own = arguments(&regs);
         let is_here = (self.is_made_here)(unfinished.nr);
         let is_changed = is_here || unfinished.mask.is_some();
         if !is_changed || !is_about_to_call(&regs, unfinished.nr) {
-            return resume(tid, is_watched);
+            return Ok(());
         }
         let limited = limit_socket(tid, &unfinished, &own).filter(|_| is_here);
         let shortened = match unfinished.rest {
@@ -217,7 +200,7 @@ impl Shortenings {
                 return_from_call(&mut regs, done);
                 ptrace::set_registers(tid, &regs)?;
             }
-            return resume(tid, is_watched);
+            return Ok(());
         };
         set_arguments(&mut regs, &shortened.args);
         from_its_arguments(&mut regs);
@@ -241,7 +224,7 @@ impl Shortenings {
             behind: None,
         };
         self.running.insert(tid, running);
-        ptrace::resume_to_call_end(tid, 0)
+        Ok(())
     }
 
     /// Notes the call that thread `tid` repeats on this node when it is resumed with these registers.
@@ -264,7 +247,7 @@ impl Shortenings {
         }
     }
 
-    /// Lets the call that thread `tid` was just resumed for come from [`NOWHERE`].
+    /// Lets the call that thread `tid` was just prepared for come from [`NOWHERE`].
     pub fn call_from_nowhere(&mut self, tid: i32) {
         if let Some(running) = self.running.get_mut(&tid) {
             running.from_nowhere = true;
@@ -276,17 +259,9 @@ impl Shortenings {
         self.running.contains_key(&tid)
     }
 
-    /// Resumes a thread that was stopped for another reason.
-    pub fn go_on(&self, tid: i32) -> io::Result<()> {
-        match self.running.contains_key(&tid) {
-            true => ptrace::resume_to_call_end(tid, 0),
-            false => ptrace::resume(tid, 0),
-        }
-    }
-
     /// Handles a stop of thread `tid` by SIGTRAP. Returns whether it belongs to a shortened call:
-    /// then the thread runs again. `is_watched`: it is to stop at its next calls, too.
-    pub fn stopped(&mut self, tid: i32, is_watched: bool) -> io::Result<bool> {
+    /// then the thread is to be resumed without a signal.
+    pub fn stopped(&mut self, tid: i32) -> io::Result<bool> {
         let info = ptrace::signal_info(tid)?;
         let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
         if code != libc::SIGTRAP {
@@ -294,7 +269,6 @@ impl Shortenings {
         }
         let Some(running) = self.running.get_mut(&tid) else {
             // A stop at a call that is not shortened any more; no signal has this code.
-            resume(tid, is_watched)?;
             return Ok(true);
         };
         if !std::mem::replace(&mut running.inside, true) {
@@ -312,7 +286,6 @@ impl Shortenings {
                 running.behind = Some(std::mem::replace(&mut regs.rip, NOWHERE));
                 ptrace::set_registers(tid, &regs)?;
             }
-            ptrace::resume_to_call_end(tid, 0)?;
             return Ok(true);
         }
         let mut regs = ptrace::registers(tid)?;
@@ -325,14 +298,12 @@ impl Shortenings {
             running.inside = false;
             from_its_arguments(&mut regs);
             ptrace::set_registers(tid, &regs)?;
-            ptrace::resume_to_call_end(tid, 0)?;
             return Ok(true);
         }
         let wait = running.unfinished;
         self.end(tid)?;
         let seen = Seen::until_now(tid, wait);
         self.interrupted.extend(seen.map(|seen| (tid, seen)));
-        resume(tid, is_watched)?;
         Ok(true)
     }
 

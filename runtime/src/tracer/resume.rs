@@ -1,0 +1,76 @@
+//! The one place where a thread of a body is resumed.
+//!
+//! Any stop uses up a pending interruption, ptrace(2). So the stop that a thread still owes is derived from its state, and
+//! requested again, each time that it resumes.
+
+use image::interrupted_calls::Unfinished;
+use sys::ptrace;
+use sys::thread::lock;
+
+use super::body::Body;
+use super::suspension::Suspended;
+use super::{Result, Tracer};
+
+/// How a stopped thread continues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resume {
+    /// Without a signal.
+    Run,
+    /// With the signal that it was about to receive.
+    Signal(i32),
+    /// After its interruption, without another one: that would come before a signal that is due, for ever.
+    Uninterrupted,
+    /// Up to the end of the call that it is stopped in.
+    ToCallEnd,
+    /// It stays in its group-stop.
+    Listen,
+}
+
+impl Tracer {
+    #[expect(clippy::disallowed_methods, reason = "this is the place")]
+    pub(super) fn resume(&self, outer: i32, how: Resume) -> Result<()> {
+        if how == Resume::Listen {
+            return ptrace::listen(outer);
+        }
+        if how != Resume::Uninterrupted && self.owes_stop(outer) {
+            self.request_stop(outer);
+        }
+        let signal = if let Resume::Signal(signal) = how {
+            signal
+        } else {
+            0
+        };
+        match how == Resume::ToCallEnd || self.shortenings.is_running(outer) {
+            true => ptrace::resume_to_call_end(outer, signal),
+            false => ptrace::resume(outer, signal),
+        }
+    }
+
+    /// Resumes a thread that is about to make the `rest` of a call, if there is one.
+    pub(super) fn resume_call(&mut self, outer: i32, rest: Option<Unfinished>) -> Result<()> {
+        self.shortenings.prepare(outer, rest)?;
+        self.resume(outer, Resume::Run)
+    }
+
+    /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
+    pub(super) fn request_stop(&self, outer: i32) {
+        if !self.births.contains_key(&outer) {
+            // ESRCH: it has ended.
+            let _ = ptrace::interrupt(outer);
+        }
+    }
+
+    /// Whether a thread has tasks for the tracer, is suspended in vain, or its body is recalled or frozen.
+    fn owes_stop(&self, outer: i32) -> bool {
+        let Some(thread) = self.supervisor.threads.get(outer) else {
+            return false;
+        };
+        let process = &thread.process;
+        let is_held = |body: &Body| body.departure.held.contains_key(&outer);
+        let has_tasks = !lock(&thread.state).errands.is_empty();
+        has_tasks
+            || self.suspended.get(&outer) == Some(&Suspended::InVain)
+            || process.is_leaving() && !self.bodies.get(&process.pid).is_some_and(is_held)
+            || self.frozen.contains_key(&process.body)
+    }
+}
