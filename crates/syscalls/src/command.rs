@@ -7,8 +7,10 @@ mod ioctl;
 mod ipc;
 mod kernel;
 mod prctl;
-mod sockopt;
+pub(crate) mod sockopt;
 
+use crate::effects::Effect;
+use crate::replay::Replay;
 use crate::row::{Arg, Resolved, Route, Row, Size};
 
 /// One command of a call.
@@ -29,6 +31,22 @@ pub struct Command {
     pub route: Route,
     /// Behaviour that is not honoured, in words a user can act on.
     pub gap: &'static str,
+    /// What it does to descriptors; `None`: as its row says.
+    pub effect: Option<Effect>,
+    /// Whether it can be repeated or undone.
+    pub replay: Replay,
+}
+
+impl Command {
+    const fn does(mut self, effect: Effect) -> Command {
+        self.effect = Some(effect);
+        self
+    }
+
+    const fn replays(mut self, replay: Replay) -> Command {
+        self.replay = replay;
+        self
+    }
 }
 
 /// System call numbers of the calls that have commands.
@@ -70,7 +88,7 @@ pub(crate) const TABLES: &[(u32, &[Command])] = &[
 
 /// The command of this call, if it is known.
 pub fn command(row: &Row, args: &[u64; 6]) -> Option<&'static Command> {
-    find(row.nr, code(row.nr, args))
+    selector(row.nr).and_then(|_| find(row.nr, code(row.nr, args)))
 }
 
 /// Every known command, table by table.
@@ -177,6 +195,8 @@ const fn new(
     gap: &'static str,
 ) -> Command {
     Command {
+        effect: None,
+        replay: Replay::Never,
         nr,
         code,
         name,

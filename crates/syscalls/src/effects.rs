@@ -1,6 +1,7 @@
 //! Two columns of the table: which rights a host needs to answer a call itself, and what the call does to descriptors
 //! when home executes it.
 
+use crate::command::{self, sockopt};
 use crate::row::{Arg, Row};
 
 /// What must be delegated to a host for it to answer a call.
@@ -72,40 +73,23 @@ impl Effect {
     }
 }
 
-/// Commands of ioctl(2) that leave descriptors as they are: `TCGETS`, `TIOCGPGRP`, `TIOCGWINSZ`.
-const INSPECTING_IOCTLS: [u32; 3] = [0x5401, 0x540f, 0x5413];
-/// `FIONREAD`, which depends on the offset, `FIONCLEX` and `FIOCLEX`.
-const TRANSFERRING_IOCTLS: [u32; 3] = [0x541b, 0x5450, 0x5451];
-/// Commands of prctl(2) that take capabilities from the next program: `PR_CAPBSET_DROP`, `PR_SET_SECUREBITS` and
-/// `PR_CAP_AMBIENT`.
-const DROP_CAPABILITIES: [u32; 3] = [24, 28, 47];
-/// `RLIMIT_FSIZE` and `RLIMIT_NOFILE`.
-const FILE_LIMITS: [u32; 2] = [1, 7];
-const SO_PEERPIDFD: u32 = 77;
-const SOL_SCTP: u32 = 132;
+const RLIMIT_FSIZE: u32 = 1;
+const RLIMIT_NOFILE: u32 = 7;
+const CLOSE_RANGE_UNSHARE: u32 = 2;
 
 impl Row {
     /// Returns the effect of a call with these arguments.
     pub fn effect_of(&self, args: &[u64; 6]) -> Effect {
         let [first, second, third] = [0, 1, 2].map(|index| args[index] as u32);
-        match (self.name, second) {
-            // F_DUPFD, F_DUPFD_CLOEXEC; F_GETFD, F_GETFL; F_SETFD; F_SETLK, F_SETLKW.
-            ("fcntl", 0 | 1030) => Effect::Makes,
-            ("fcntl", 1 | 3) => Effect::Inspects,
-            ("fcntl", 2) => Effect::Transfers,
-            ("fcntl", 6 | 7) => Effect::Locks,
-            ("ioctl", command) if INSPECTING_IOCTLS.contains(&command) => Effect::Inspects,
-            ("ioctl", command) if TRANSFERRING_IOCTLS.contains(&command) => Effect::Transfers,
-            ("getsockopt", level) if level == SOL_SCTP || third == SO_PEERPIDFD => {
-                Effect::MakesSome
-            }
-            ("prctl", _) if DROP_CAPABILITIES.contains(&first) => Effect::HidesView,
-            ("prlimit64", resource) if args[2] == 0 || !FILE_LIMITS.contains(&resource) => {
-                Effect::Uses
-            }
-            ("setrlimit", _) if !FILE_LIMITS.contains(&first) => Effect::Uses,
-            // CLOSE_RANGE_UNSHARE.
-            ("close_range", _) if third & 2 != 0 => Effect::HidesView,
+        if let Some(effect) = command::command(self, args).and_then(|command| command.effect) {
+            return effect;
+        }
+        let is_about_files = |resource| matches!(resource, RLIMIT_FSIZE | RLIMIT_NOFILE);
+        match self.name {
+            "getsockopt" if sockopt::makes_descriptor(args) => Effect::MakesSome,
+            "prlimit64" if args[2] == 0 || !is_about_files(second) => Effect::Uses,
+            "setrlimit" if !is_about_files(first) => Effect::Uses,
+            "close_range" if third & CLOSE_RANGE_UNSHARE != 0 => Effect::HidesView,
             // The descriptor is only where the path begins.
             _ if self.effect == Effect::Uses && self.args.contains(&Arg::Path) => Effect::Inspects,
             _ => self.effect,
@@ -128,26 +112,5 @@ impl Row {
             _ => matches!(self.needs, Some(Needs::View | Needs::Snapshot)),
         };
         !is_about_itself
-    }
-
-    /// Whether a call has no effect at all, so that it may be made twice.
-    pub fn only_looks(&self, args: &[u64; 6]) -> bool {
-        const LOOKS: [&str; 12] = [
-            "stat",
-            "fstat",
-            "lstat",
-            "newfstatat",
-            "statx",
-            "access",
-            "faccessat",
-            "faccessat2",
-            "readlink",
-            "readlinkat",
-            "getrlimit",
-            "sysinfo",
-        ];
-        self.needs == Some(Needs::View) && !self.effect.changes_view()
-            || LOOKS.contains(&self.name)
-            || matches!(self.name, "fcntl" | "ioctl") && self.effect_of(args) == Effect::Inspects
     }
 }

@@ -15,6 +15,7 @@ pub mod filter;
 pub mod interruption;
 pub mod marshal;
 pub mod memory;
+pub mod replay;
 pub mod row;
 pub mod splitting;
 mod table;

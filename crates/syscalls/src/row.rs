@@ -3,6 +3,7 @@
 use crate::command::{self, Command};
 use crate::effects::{Effect, Needs};
 use crate::interruption::{Interruption, Partial, Wait};
+use crate::replay::Replay;
 
 /// Where a system call of a guest is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -243,6 +244,8 @@ pub struct Row {
     pub needs: Option<Needs>,
     /// What it does to descriptors, unless its arguments say more: [`Row::effect_of`].
     pub effect: Effect,
+    /// Whether it can be repeated or undone, unless its arguments say more: [`Row::replay_of`].
+    pub replay: Replay,
 }
 
 /// A row made definite for one call: the command tables have been consulted.
@@ -270,6 +273,12 @@ impl Row {
     /// The row of a call that has this effect.
     pub(crate) const fn does(mut self, effect: Effect) -> Row {
         self.effect = effect;
+        self
+    }
+
+    /// The row of a call that can be repeated or undone in this way.
+    pub(crate) const fn replays(mut self, replay: Replay) -> Row {
+        self.replay = replay;
         self
     }
 

@@ -11,6 +11,7 @@ mod time;
 
 use crate::effects::Effect;
 use crate::interruption::Interruption;
+use crate::replay::Replay;
 use crate::row::{Arg, Route, Row, Size};
 
 /// The newest number in the table, of Linux 6.18 (`file_setattr`).
@@ -111,6 +112,7 @@ const fn new(
         interruption: Interruption::NONE,
         needs: None,
         effect: Effect::Uses,
+        replay: Replay::Never,
     }
 }
 

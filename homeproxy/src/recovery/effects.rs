@@ -2,6 +2,7 @@
 
 use libc::{AT_FDCWD, O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC};
 use sys::errno::RESTARTS;
+use syscalls::replay::Replay;
 use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
@@ -28,38 +29,6 @@ pub(super) enum Effect {
     Other,
 }
 
-/// Calls that ask or wait for something, or that may be made twice, beside those of [`syscalls::Row::only_looks`]. An execve
-/// that succeeds begins another journal. Home makes mbind and move_pages only to check their arguments: its result is not the guest's.
-const REPEATABLE: &str = "getpid getppid gettid getpgrp getpgid getsid getgroups getresuid getresgid getpriority getrusage \
-    times uname sched_getaffinity sched_getparam sched_getscheduler statfs fstatfs clock_gettime getitimer timer_gettime \
-    timerfd_gettime capget getsockname getpeername getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr pread64 \
-    poll ppoll select pselect6 clock_nanosleep fadvise64 fsync fdatasync execve rt_sigaction rt_sigprocmask rt_sigpending \
-    getuid geteuid getgid getegid getcwd sched_getattr sched_get_priority_max sched_get_priority_min sched_rr_get_interval \
-    ioprio_get timer_getoverrun kcmp preadv readahead sync sync_file_range syncfs mbind get_mempolicy move_pages";
-/// Commands of prctl(2) that only ask.
-const ASKING_PRCTLS: [i32; 11] = {
-    use libc::*;
-    [
-        PR_GET_PDEATHSIG,
-        PR_GET_DUMPABLE,
-        PR_GET_KEEPCAPS,
-        PR_GET_NAME,
-        PR_GET_SECCOMP,
-        PR_CAPBSET_READ,
-        PR_GET_SECUREBITS,
-        PR_GET_TIMERSLACK,
-        PR_GET_CHILD_SUBREAPER,
-        PR_GET_NO_NEW_PRIVS,
-        PR_GET_THP_DISABLE,
-    ]
-};
-/// Calls whose first argument is the descriptor that they use, and those that write its file.
-const USING: &str = "read readv getdents64 lseek close";
-const WRITING: &str = "write writev pwrite64 ftruncate";
-
-/// Repeatable calls before which held output has to be written: they may wait for an answer to it, or end the journal.
-const FOLLOWING: &str = "poll ppoll select pselect6 execve";
-
 /// Errors after which a call has changed nothing.
 const REFUSALS: [i32; 12] = {
     use libc::*;
@@ -67,16 +36,13 @@ const REFUSALS: [i32; 12] = {
         EINTR, EAGAIN, ENOENT, EEXIST, ENOTTY, EBADF, EINVAL, ECHILD, ESPIPE, EPERM, EACCES, ENOSYS,
     ]
 };
-/// Calls that return 0 if they have found nothing to take.
-const TAKING: &str = "wait4 epoll_wait epoll_pwait epoll_pwait2";
-
-fn is_among(names: &str, name: &str) -> bool {
-    names.split(' ').any(|known| known == name)
+fn replay(nr: u32) -> Replay {
+    syscalls::row(nr).map_or(Replay::Never, |row| row.replay)
 }
 
-/// Whether call `nr` is among the [`FOLLOWING`].
+/// Whether held output has to be written before call `nr`, although that can be repeated.
 pub(super) fn follows_output(nr: u32) -> bool {
-    syscalls::row(nr).is_some_and(|row| is_among(FOLLOWING, row.name))
+    replay(nr) == Replay::RepeatsAfterOutput
 }
 
 /// Whether a call may reveal which threads a process has: it names `/proc/PID/task`, or something in it.
@@ -89,10 +55,9 @@ pub(super) fn may_list_threads(call: &WireCall<'_>) -> bool {
 
 /// Whether call `nr` has had no effect, by its `result`.
 pub(super) fn had_none(nr: u32, result: i64) -> bool {
-    let name = syscalls::row(nr).map_or("", |row| row.name);
     RESTARTS.contains(&result)
-        || name != "close" && REFUSALS.iter().any(|errno| result == -i64::from(*errno))
-        || result == 0 && is_among(TAKING, name)
+        || replay(nr) != Replay::Closes && REFUSALS.iter().any(|errno| result == -i64::from(*errno))
+        || result == 0 && replay(nr) == Replay::Takes
 }
 
 pub(super) fn of(call: &WireCall<'_>) -> Effect {
@@ -103,30 +68,19 @@ fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
     let Some(row) = syscalls::row(nr) else {
         return Effect::Other;
     };
-    let [first, second, third] = [0, 1, 2].map(|index| args[index] as i32);
-    match row.name {
-        name if row.only_looks(args) || is_among(REPEATABLE, name) => Effect::None,
-        "lseek" if (args[1], third) == (0, libc::SEEK_CUR) => Effect::None,
-        "getsockopt"
-            if second == libc::SOL_SOCKET
-                && third != libc::SO_ERROR
-                && !row.effect_of(args).changes_descriptors() =>
-        {
-            Effect::None
+    let arg = |index: u8| args[usize::from(index)] as i32;
+    match row.replay_of(args) {
+        Replay::Looks | Replay::Repeats | Replay::RepeatsAfterOutput => Effect::None,
+        Replay::Uses | Replay::Closes => Effect::Uses(arg(0)),
+        Replay::Writes => Effect::Writes(arg(0)),
+        Replay::SetsCloexec => Effect::SetsCloexec(arg(0), arg(2) != 0),
+        Replay::Duplicates => Effect::Duplicates(arg(0)),
+        Replay::Opens(0) => open(AT_FDCWD, 0, arg(1)),
+        Replay::Opens(path) => open(arg(0), path.into(), arg(path + 1)),
+        Replay::SetsLimit(resource) if resource == 0 || arg(0) == 0 => {
+            Effect::SetsLimit(arg(resource) as u32)
         }
-        "prctl" if ASKING_PRCTLS.contains(&first) => Effect::None,
-        name if is_among(USING, name) => Effect::Uses(first),
-        name if is_among(WRITING, name) => Effect::Writes(first),
-        "fcntl" if second == libc::F_SETFD => Effect::SetsCloexec(first, third != 0),
-        "fcntl" if [libc::F_DUPFD, libc::F_DUPFD_CLOEXEC].contains(&second) => {
-            Effect::Duplicates(first)
-        }
-        "dup" => Effect::Duplicates(first),
-        "open" => open(AT_FDCWD, 0, second),
-        "openat" => open(first, 1, third),
-        "setrlimit" => Effect::SetsLimit(first as u32),
-        "prlimit64" if first == 0 => Effect::SetsLimit(second as u32),
-        _ => Effect::Other,
+        Replay::SetsLimit(_) | Replay::Takes | Replay::Never => Effect::Other,
     }
 }
 
@@ -144,17 +98,6 @@ fn open(base: i32, path: usize, flags: i32) -> Effect {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_name_is_a_call() {
-        let names = Vec::from_iter((0..600).filter_map(syscalls::row).map(|row| row.name));
-        for name in [REPEATABLE, USING, WRITING, FOLLOWING, TAKING]
-            .iter()
-            .flat_map(|names| names.split(' '))
-        {
-            assert!(names.contains(&name), "{name}");
-        }
-    }
 
     #[test]
     fn a_call_whose_result_the_host_replaces_is_repeated() {

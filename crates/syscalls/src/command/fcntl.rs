@@ -1,6 +1,8 @@
 //! Commands of `fcntl`.
 
 use super::{Command, new, nr};
+use crate::effects::Effect;
+use crate::replay::Replay;
 use crate::row::{Arg, Route, Size};
 
 const fn number(code: u64, name: &'static str) -> Command {
@@ -16,14 +18,22 @@ const FLOCK: Size = Size::Bytes(32);
 const EIGHT: Size = Size::Bytes(8);
 
 pub(super) const COMMANDS: &[Command] = &[
-    number(0, "F_DUPFD"),
-    number(1, "F_GETFD"),
-    number(2, "F_SETFD"),
-    number(3, "F_GETFL"),
+    number(0, "F_DUPFD")
+        .does(Effect::Makes)
+        .replays(Replay::Duplicates),
+    number(1, "F_GETFD")
+        .does(Effect::Inspects)
+        .replays(Replay::Looks),
+    number(2, "F_SETFD")
+        .does(Effect::Transfers)
+        .replays(Replay::SetsCloexec),
+    number(3, "F_GETFL")
+        .does(Effect::Inspects)
+        .replays(Replay::Looks),
     number(4, "F_SETFL"),
     pointer(5, "F_GETLK", Arg::InOut(FLOCK)),
-    pointer(6, "F_SETLK", Arg::In(FLOCK)),
-    pointer(7, "F_SETLKW", Arg::In(FLOCK)),
+    pointer(6, "F_SETLK", Arg::In(FLOCK)).does(Effect::Locks),
+    pointer(7, "F_SETLKW", Arg::In(FLOCK)).does(Effect::Locks),
     number(8, "F_SETOWN"),
     number(9, "F_GETOWN"),
     number(10, "F_SETSIG"),
@@ -39,7 +49,9 @@ pub(super) const COMMANDS: &[Command] = &[
     number(1026, "F_NOTIFY"),
     number(1027, "F_DUPFD_QUERY"),
     number(1028, "F_CREATED_QUERY"),
-    number(1030, "F_DUPFD_CLOEXEC"),
+    number(1030, "F_DUPFD_CLOEXEC")
+        .does(Effect::Makes)
+        .replays(Replay::Duplicates),
     number(1031, "F_SETPIPE_SZ"),
     number(1032, "F_GETPIPE_SZ"),
     number(1033, "F_ADD_SEALS"),

@@ -4,6 +4,8 @@
 //! wrongly. For the others the number is right. One list of data, hence the length of this file.
 
 use super::{Command, ethtool, new, nr};
+use crate::effects::Effect;
+use crate::replay::Replay;
 use crate::row::{Arg, Nested, Route, Size};
 
 const INSIDE: &str = "brings the process home: the argument points at further memory";
@@ -182,7 +184,9 @@ pub(super) const COMMANDS: &[Command] = &[
     number(0x5331, "CDROM_GET_CAPABILITY"),
     pointer(0x5382, "SCSI_IOCTL_GET_IDLUN", out(8)),
     pointer(0x5386, "SCSI_IOCTL_GET_BUS_NUMBER", out(4)),
-    pointer(0x5401, "TCGETS", out(36)),
+    pointer(0x5401, "TCGETS", out(36))
+        .does(Effect::Inspects)
+        .replays(Replay::Looks),
     pointer(0x5402, "TCSETS", input(36)),
     pointer(0x5403, "TCSETSW", input(36)),
     pointer(0x5404, "TCSETSF", input(36)),
@@ -196,11 +200,15 @@ pub(super) const COMMANDS: &[Command] = &[
     number(0x540c, "TIOCEXCL"),
     number(0x540d, "TIOCNXCL"),
     number(0x540e, "TIOCSCTTY"),
-    pointer(0x540f, "TIOCGPGRP", out(4)),
+    pointer(0x540f, "TIOCGPGRP", out(4))
+        .does(Effect::Inspects)
+        .replays(Replay::Looks),
     pointer(0x5410, "TIOCSPGRP", input(4)),
     pointer(0x5411, "TIOCOUTQ", out(4)),
     pointer(0x5412, "TIOCSTI", input(1)),
-    pointer(0x5413, "TIOCGWINSZ", out(8)),
+    pointer(0x5413, "TIOCGWINSZ", out(8))
+        .does(Effect::Inspects)
+        .replays(Replay::Looks),
     pointer(0x5414, "TIOCSWINSZ", input(8)),
     pointer(0x5415, "TIOCMGET", out(4)),
     pointer(0x5416, "TIOCMBIS", input(4)),
@@ -208,7 +216,7 @@ pub(super) const COMMANDS: &[Command] = &[
     pointer(0x5418, "TIOCMSET", input(4)),
     pointer(0x5419, "TIOCGSOFTCAR", out(4)),
     pointer(0x541a, "TIOCSSOFTCAR", input(4)),
-    pointer(0x541b, "FIONREAD", out(4)),
+    pointer(0x541b, "FIONREAD", out(4)).does(Effect::Transfers),
     number(0x541d, "TIOCCONS"),
     pointer(0x541e, "TIOCGSERIAL", out(72)),
     pointer(0x541f, "TIOCSSERIAL", input(72)),
@@ -229,8 +237,8 @@ pub(super) const COMMANDS: &[Command] = &[
     pointer(0x5435, "TCSETXW", input(16)),
     number(0x5437, "TIOCVHANGUP"),
     number(0x5441, "TIOCGPTPEER"),
-    number(0x5450, "FIONCLEX"),
-    number(0x5451, "FIOCLEX"),
+    number(0x5450, "FIONCLEX").does(Effect::Transfers),
+    number(0x5451, "FIOCLEX").does(Effect::Transfers),
     pointer(0x5452, "FIOASYNC", input(4)),
     number(0x5453, "TIOCSERCONFIG"),
     pointer(0x5456, "TIOCGLCKTRMIOS", out(36)),

@@ -4,15 +4,7 @@ use super::{Command, nr};
 use crate::row::{Arg, Route, Size};
 
 const fn row(nr: u32, code: u64, name: &'static str, arg: Arg) -> Command {
-    Command {
-        nr,
-        code,
-        name,
-        arg,
-        then: &[],
-        route: Route::Home,
-        gap: "",
-    }
+    super::new(nr, code, name, arg, Route::Home, "")
 }
 
 const fn out(bytes: u32) -> Arg {
@@ -42,15 +34,9 @@ pub(super) const SHMCTL: &[Command] = &[
 
 /// A command whose array is as long as the set: it has a handler.
 const fn all(code: u64, name: &'static str) -> Command {
-    let nr = nr::SEMCTL;
     Command {
-        nr,
-        code,
-        name,
-        arg: Arg::Addr,
-        then: &[],
         route: Route::Special,
-        gap: "",
+        ..row(nr::SEMCTL, code, name, Arg::Addr)
     }
 }
 
@@ -87,13 +73,8 @@ const fn key(code: u64, name: &'static str) -> Command {
 
 const fn key_with(code: u64, name: &'static str, arg: Arg, then: &'static [Arg]) -> Command {
     Command {
-        nr: nr::KEYCTL,
-        code,
-        name,
-        arg,
         then,
-        route: Route::Home,
-        gap: "",
+        ..row(nr::KEYCTL, code, name, arg)
     }
 }
 

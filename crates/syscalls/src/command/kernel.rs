@@ -4,15 +4,7 @@ use super::{Command, nr};
 use crate::row::{Arg, Route, Size};
 
 const fn row(nr: u32, code: u64, name: &'static str, arg: Arg) -> Command {
-    Command {
-        nr,
-        code,
-        name,
-        arg,
-        then: &[],
-        route: Route::Home,
-        gap: "",
-    }
+    super::new(nr, code, name, arg, Route::Home, "")
 }
 
 const fn out(bytes: u32) -> Arg {
@@ -26,13 +18,9 @@ const fn input(bytes: u32) -> Arg {
 pub(super) const SYSFS: &[Command] = &[
     row(nr::SYSFS, 1, "index of a type of file system", Arg::Str),
     Command {
-        nr: nr::SYSFS,
-        code: 2,
-        name: "name of a type of file system",
-        arg: Arg::Int,
-        then: &[],
         route: Route::GoHome,
         gap: "brings the process home: the length of the buffer is not given",
+        ..row(nr::SYSFS, 2, "name of a type of file system", Arg::Int)
     },
     row(nr::SYSFS, 3, "number of types of file system", Arg::Int),
 ];

@@ -1,6 +1,8 @@
 //! Commands of `prctl`.
 
 use super::{Command, new, nr};
+use crate::effects::Effect;
+use crate::replay::Replay;
 use crate::row::{Arg, Route, Size};
 
 const fn here(code: u64, name: &'static str) -> Command {
@@ -37,14 +39,15 @@ const FILTER: &str = "as seccomp; strict mode brings the process home";
 const SEALED: &str = "brings the process home, where it and its children stay: moving needs executable memory, which can no longer be mapped there";
 const CORE: &str = "brings the process home: core scheduling names processes of one machine";
 
+/// A command that takes capabilities from the next program hides the view.
 pub(super) const COMMANDS: &[Command] = &[
     home(1, "PR_SET_PDEATHSIG", ""),
-    home_out(2, "PR_GET_PDEATHSIG", 4),
-    home(3, "PR_GET_DUMPABLE", ""),
+    home_out(2, "PR_GET_PDEATHSIG", 4).replays(Replay::Repeats),
+    home(3, "PR_GET_DUMPABLE", "").replays(Replay::Repeats),
     home(4, "PR_SET_DUMPABLE", ""),
     here(5, "PR_GET_UNALIGN"),
     here(6, "PR_SET_UNALIGN"),
-    home(7, "PR_GET_KEEPCAPS", ""),
+    home(7, "PR_GET_KEEPCAPS", "").replays(Replay::Repeats),
     home(8, "PR_SET_KEEPCAPS", ""),
     here(9, "PR_GET_FPEMU"),
     here(10, "PR_SET_FPEMU"),
@@ -61,10 +64,10 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
     ),
     // Any thread may rename another by its file in /proc, at home.
-    home_out(16, "PR_GET_NAME", 16),
+    home_out(16, "PR_GET_NAME", 16).replays(Replay::Repeats),
     here(19, "PR_GET_ENDIAN"),
     here(20, "PR_SET_ENDIAN"),
-    home(21, "PR_GET_SECCOMP", ""),
+    home(21, "PR_GET_SECCOMP", "").replays(Replay::Repeats),
     new(
         nr::PRCTL,
         22,
@@ -73,31 +76,31 @@ pub(super) const COMMANDS: &[Command] = &[
         Route::Special,
         FILTER,
     ),
-    home(23, "PR_CAPBSET_READ", ""),
-    home(24, "PR_CAPBSET_DROP", ""),
+    home(23, "PR_CAPBSET_READ", "").replays(Replay::Repeats),
+    home(24, "PR_CAPBSET_DROP", "").does(Effect::HidesView),
     here(25, "PR_GET_TSC"),
     both(26, "PR_SET_TSC", Arg::Int),
-    home(27, "PR_GET_SECUREBITS", ""),
-    home(28, "PR_SET_SECUREBITS", ""),
+    home(27, "PR_GET_SECUREBITS", "").replays(Replay::Repeats),
+    home(28, "PR_SET_SECUREBITS", "").does(Effect::HidesView),
     both(29, "PR_SET_TIMERSLACK", Arg::Int),
-    home(30, "PR_GET_TIMERSLACK", ""),
+    home(30, "PR_GET_TIMERSLACK", "").replays(Replay::Repeats),
     home(31, "PR_TASK_PERF_EVENTS_DISABLE", ""),
     home(32, "PR_TASK_PERF_EVENTS_ENABLE", ""),
     both(33, "PR_MCE_KILL", Arg::Int),
     home(34, "PR_MCE_KILL_GET", ""),
     go_home(35, "PR_SET_MM", LAYOUT),
     home(36, "PR_SET_CHILD_SUBREAPER", ""),
-    home_out(37, "PR_GET_CHILD_SUBREAPER", 4),
+    home_out(37, "PR_GET_CHILD_SUBREAPER", 4).replays(Replay::Repeats),
     home(38, "PR_SET_NO_NEW_PRIVS", ""),
-    home(39, "PR_GET_NO_NEW_PRIVS", ""),
+    home(39, "PR_GET_NO_NEW_PRIVS", "").replays(Replay::Repeats),
     here(40, "PR_GET_TID_ADDRESS"),
     both(41, "PR_SET_THP_DISABLE", Arg::Int),
-    home(42, "PR_GET_THP_DISABLE", ""),
+    home(42, "PR_GET_THP_DISABLE", "").replays(Replay::Repeats),
     here(43, "PR_MPX_ENABLE_MANAGEMENT"),
     here(44, "PR_MPX_DISABLE_MANAGEMENT"),
     here(45, "PR_SET_FP_MODE"),
     here(46, "PR_GET_FP_MODE"),
-    home(47, "PR_CAP_AMBIENT", ""),
+    home(47, "PR_CAP_AMBIENT", "").does(Effect::HidesView),
     here(50, "PR_SVE_SET_VL"),
     here(51, "PR_SVE_GET_VL"),
     here(52, "PR_GET_SPECULATION_CTRL"),

@@ -1,7 +1,7 @@
 //! Socket options, by level and name. An option that is not listed is a flat
 //! value of the length given, which is true of nearly all.
 
-use super::{Command, nr};
+use super::{Command, new, nr};
 use crate::row::{Arg, Nested, Route, Size};
 
 const SOL_IP: u64 = 0;
@@ -16,6 +16,19 @@ const SOL_MPTCP: u64 = 284;
 /// Options that are asked with a value, and answered with one.
 const ASKED: Arg = Arg::InOut(Size::At(4));
 
+const SO_ERROR: u32 = 4;
+const SO_PEERPIDFD: u32 = 77;
+
+/// Whether getsockopt(2) with these arguments may make a descriptor.
+pub(crate) fn makes_descriptor(args: &[u64; 6]) -> bool {
+    args[1] as u32 == SOL_SCTP as u32 || args[2] as u32 == SO_PEERPIDFD
+}
+
+/// Whether getsockopt(2) with these arguments changes nothing. `SO_ERROR` clears the error that it returns.
+pub(crate) fn only_reads(args: &[u64; 6]) -> bool {
+    args[1] as u32 == SOL_SOCKET as u32 && args[2] as u32 != SO_ERROR && !makes_descriptor(args)
+}
+
 const fn row(
     nr: u32,
     (level, name): (u64, u64),
@@ -25,13 +38,8 @@ const fn row(
     gap: &'static str,
 ) -> Command {
     Command {
-        nr,
-        code: level << 32 | name,
-        name: text,
-        arg,
         then: &[Arg::Int32],
-        route,
-        gap,
+        ..new(nr, level << 32 | name, text, arg, route, gap)
     }
 }
 

@@ -2,14 +2,17 @@
 
 use super::{bytes, counted_by, go_home, gone, home};
 use crate::effects::Needs;
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::Row;
 
 const KEXEC: &str = "brings the process home: its list of segments points at further memory";
 
 pub(super) const ROWS: &[Row] = &[
-    home(63, "uname", &[Out(bytes(390))], ""),
-    home(99, "sysinfo", &[Out(bytes(112))], "").needs(Needs::Snapshot),
+    home(63, "uname", &[Out(bytes(390))], "").replays(Replay::Repeats),
+    home(99, "sysinfo", &[Out(bytes(112))], "")
+        .needs(Needs::Snapshot)
+        .replays(Replay::Looks),
     home(103, "syslog", &[Int32, OutRet(counted_by(2), 1), Int32], ""),
     gone(134, "uselib"),
     home(153, "vhangup", &[], ""),

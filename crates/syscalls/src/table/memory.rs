@@ -3,6 +3,7 @@
 use super::{bytes, go_home, here, home, special};
 use crate::effects::Effect;
 use crate::interruption::Wait;
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -66,7 +67,7 @@ pub(super) const ROWS: &[Row] = &[
         "mbind",
         &[Addr, Int, Int32, In(Size::Nodes(4)), Int, Int32],
         POLICY,
-    ),
+    ).replays(Replay::Repeats),
     home(
         238,
         "set_mempolicy",
@@ -78,7 +79,7 @@ pub(super) const ROWS: &[Row] = &[
         "get_mempolicy",
         &[InOut(bytes(4)), InOut(Size::Nodes(2)), Int, Addr, Int],
         "MPOL_F_NODE tells the node that the policy prefers, where it names one, else one of the home node",
-    ),
+    ).replays(Replay::Repeats),
     home(
         256,
         "migrate_pages",
@@ -104,7 +105,7 @@ pub(super) const ROWS: &[Row] = &[
             Int32,
         ],
         "checked at home; pages on the host node stay where they are, and count as moved",
-    ),
+    ).replays(Replay::Repeats),
     go_home(
         323,
         "userfaultfd",

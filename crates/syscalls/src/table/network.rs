@@ -3,6 +3,7 @@
 use super::{bytes, counted_by, home, special};
 use crate::effects::Effect;
 use crate::interruption::{Partial, Wait};
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -44,8 +45,8 @@ pub(super) const ROWS: &[Row] = &[
     home(48, "shutdown", &[Fd, Int32], ""),
     home(49, "bind", &[Fd, In(counted_by(2)), Int32], ""),
     home(50, "listen", &[Fd, Int32], ""),
-    home(51, "getsockname", &[Fd, Out(Size::At(2)), LENGTH], ""),
-    home(52, "getpeername", &[Fd, Out(Size::At(2)), LENGTH], ""),
+    home(51, "getsockname", &[Fd, Out(Size::At(2)), LENGTH], "").replays(Replay::Repeats),
+    home(52, "getpeername", &[Fd, Out(Size::At(2)), LENGTH], "").replays(Replay::Repeats),
     // The kernel writes the numbers before anything else can fail.
     home(
         53,

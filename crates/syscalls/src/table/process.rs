@@ -3,6 +3,7 @@
 use super::{both, bytes, counted_by, go_home, gone, here, home, special};
 use crate::effects::{Effect, Needs};
 use crate::interruption::Partial;
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::{Row, Size};
 
@@ -20,11 +21,11 @@ const CLONE: &str = "new namespaces bring the process home";
 
 pub(super) const ROWS: &[Row] = &[
     here(24, "sched_yield", &[], ""),
-    here(39, "getpid", &[], ""),
+    here(39, "getpid", &[], "").replays(Replay::Repeats),
     special(56, "clone", &[Int, Addr, Addr, Addr, Int], CLONE),
     special(57, "fork", &[], ""),
     special(58, "vfork", &[], ""),
-    special(59, "execve", &[Path, Strv, Strv], "").needs(Needs::Lookup).does(Effect::Replaces),
+    special(59, "execve", &[Path, Strv, Strv], "").needs(Needs::Lookup).does(Effect::Replaces).replays(Replay::RepeatsAfterOutput),
     special(60, "exit", &[Int32], ""),
     home(
         61,
@@ -32,22 +33,22 @@ pub(super) const ROWS: &[Row] = &[
         // The status is written before the resources, which may have nowhere to go.
         &[Int32, InOutAny(bytes(4)), Int32, InOut(bytes(144))],
         CHILDS_RESOURCES,
-    ),
-    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Snapshot),
+    ).replays(Replay::Takes),
+    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Snapshot).replays(Replay::Looks),
     go_home(101, "ptrace", &[Int, Int, Addr, Addr], TRACED),
-    home(102, "getuid", &[], "").needs(Needs::View),
-    home(104, "getgid", &[], "").needs(Needs::View),
+    home(102, "getuid", &[], "").needs(Needs::View).replays(Replay::Looks),
+    home(104, "getgid", &[], "").needs(Needs::View).replays(Replay::Looks),
     special(105, "setuid", &[Int32], "").does(Effect::ChangesView),
     home(106, "setgid", &[Int32], "").does(Effect::ChangesView),
-    home(107, "geteuid", &[], "").needs(Needs::View),
-    home(108, "getegid", &[], "").needs(Needs::View),
+    home(107, "geteuid", &[], "").needs(Needs::View).replays(Replay::Looks),
+    home(108, "getegid", &[], "").needs(Needs::View).replays(Replay::Looks),
     home(109, "setpgid", &[Int32, Int32], ""),
-    home(110, "getppid", &[], ""),
-    home(111, "getpgrp", &[], ""),
+    home(110, "getppid", &[], "").replays(Replay::Repeats),
+    home(111, "getpgrp", &[], "").replays(Replay::Repeats),
     home(112, "setsid", &[], ""),
     special(113, "setreuid", &[Int32, Int32], "").does(Effect::ChangesView),
     home(114, "setregid", &[Int32, Int32], "").does(Effect::ChangesView),
-    home(115, "getgroups", &[Int32, OutRet(Size::Times(0, 4), 4)], ""),
+    home(115, "getgroups", &[Int32, OutRet(Size::Times(0, 4), 4)], "").replays(Replay::Repeats),
     home(116, "setgroups", &[Int32, In(Size::Times(0, 4))], "").does(Effect::ChangesView),
     special(117, "setresuid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
     home(
@@ -56,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
         // Written one after another, until one cannot be.
         &[InOutAny(bytes(4)), InOutAny(bytes(4)), Out(bytes(4))],
         "",
-    ),
+    ).replays(Replay::Repeats),
     home(119, "setresgid", &[Int32, Int32, Int32], "").needs(Needs::View).does(Effect::ChangesView),
     home(
         120,
@@ -64,17 +65,17 @@ pub(super) const ROWS: &[Row] = &[
         // Written one after another, until one cannot be.
         &[InOutAny(bytes(4)), InOutAny(bytes(4)), Out(bytes(4))],
         "",
-    ),
-    home(121, "getpgid", &[Int32], ""),
+    ).replays(Replay::Repeats),
+    home(121, "getpgid", &[Int32], "").replays(Replay::Repeats),
     home(122, "setfsuid", &[Int32], "").does(Effect::ChangesView),
     home(123, "setfsgid", &[Int32], "").does(Effect::ChangesView),
-    home(124, "getsid", &[Int32], ""),
+    home(124, "getsid", &[Int32], "").replays(Replay::Repeats),
     home(
         125,
         "capget",
         &[InOutAnyHead(bytes(8), 4), InOut(Size::Capabilities(0))],
         "",
-    ),
+    ).replays(Replay::Repeats),
     special(
         126,
         "capset",
@@ -82,7 +83,7 @@ pub(super) const ROWS: &[Row] = &[
         "",
     ).does(Effect::ChangesView),
     both(135, "personality", &[Int32], ""),
-    home(140, "getpriority", &[Int32, Int32], ""),
+    home(140, "getpriority", &[Int32, Int32], "").replays(Replay::Repeats),
     both(
         141,
         "setpriority",
@@ -90,28 +91,28 @@ pub(super) const ROWS: &[Row] = &[
         "a raise above what the host allows acts at home only",
     ),
     home(142, "sched_setparam", &[Int32, In(bytes(4))], PLACED),
-    home(143, "sched_getparam", &[Int32, Out(bytes(4))], ""),
+    home(143, "sched_getparam", &[Int32, Out(bytes(4))], "").replays(Replay::Repeats),
     home(
         144,
         "sched_setscheduler",
         &[Int32, Int32, In(bytes(4))],
         PLACED,
     ),
-    home(145, "sched_getscheduler", &[Int32], ""),
-    home(146, "sched_get_priority_max", &[Int32], ""),
-    home(147, "sched_get_priority_min", &[Int32], ""),
-    home(148, "sched_rr_get_interval", &[Int32, Out(bytes(16))], ""),
+    home(145, "sched_getscheduler", &[Int32], "").replays(Replay::Repeats),
+    home(146, "sched_get_priority_max", &[Int32], "").replays(Replay::Repeats),
+    home(147, "sched_get_priority_min", &[Int32], "").replays(Replay::Repeats),
+    home(148, "sched_rr_get_interval", &[Int32, Out(bytes(16))], "").replays(Replay::Repeats),
     both(
         157,
         "prctl",
         &[Int32, ByCommand, Int, Int, Int],
         "see the table of prctl commands",
     ),
-    both(160, "setrlimit", &[Int32, In(bytes(16))], LIMIT).does(Effect::SetsLimit),
+    both(160, "setrlimit", &[Int32, In(bytes(16))], LIMIT).does(Effect::SetsLimit).replays(Replay::SetsLimit(0)),
     go_home(172, "iopl", &[Int32], PORTS),
     go_home(173, "ioperm", &[Int, Int, Int32], PORTS),
     gone(185, "security"),
-    here(186, "gettid", &[], ""),
+    here(186, "gettid", &[], "").replays(Replay::Repeats),
     home(
         203,
         "sched_setaffinity",
@@ -123,7 +124,7 @@ pub(super) const ROWS: &[Row] = &[
         "sched_getaffinity",
         &[Int32, Int32, OutRet(counted_by(1), 1)],
         "the home node's processors",
-    ),
+    ).replays(Replay::Repeats),
     gone(205, "set_thread_area"),
     gone(211, "get_thread_area"),
     here(218, "set_tid_address", &[Addr], ""),
@@ -137,14 +138,14 @@ pub(super) const ROWS: &[Row] = &[
         CHILDS_RESOURCES,
     ),
     home(251, "ioprio_set", &[Int32, Int32, Int32], ""),
-    home(252, "ioprio_get", &[Int32, Int32], ""),
+    home(252, "ioprio_get", &[Int32, Int32], "").replays(Replay::Repeats),
     go_home(272, "unshare", &[Int], NAMESPACE).does(Effect::HidesView),
     both(
         302,
         "prlimit64",
         &[Int32, Int32, In(bytes(16)), Out(bytes(16))],
         LIMIT,
-    ).needs(Needs::Snapshot).does(Effect::SetsLimit),
+    ).needs(Needs::Snapshot).does(Effect::SetsLimit).replays(Replay::SetsLimit(1)),
     go_home(
         298,
         "perf_event_open",
@@ -176,7 +177,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, Int32, Int32, Int, ByCommand],
         "see the table of kcmp commands; only guests of the same host see that two guests share their memory \
          or their signal handlers",
-    ),
+    ).replays(Replay::Repeats),
     home(
         314,
         "sched_setattr",
@@ -189,7 +190,7 @@ pub(super) const ROWS: &[Row] = &[
         "sched_getattr",
         &[Int32, InOut(counted_by(2)), Int32, Int32],
         "",
-    ),
+    ).replays(Replay::Repeats),
     special(
         317,
         "seccomp",

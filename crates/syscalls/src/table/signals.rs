@@ -3,6 +3,7 @@
 use super::{both, bytes, counted_by, here, home, special};
 use crate::effects::Effect;
 use crate::interruption::Wait;
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::Row;
 
@@ -15,8 +16,9 @@ pub(super) const ROWS: &[Row] = &[
         "rt_sigaction",
         &[Int32, In(bytes(32)), Addr, Int],
         "home learns whether a signal is ignored, default or caught; the handler stays on the host",
-    ),
-    here(14, "rt_sigprocmask", &[Int32, Addr, Addr, Int], ""),
+    )
+    .replays(Replay::Repeats),
+    here(14, "rt_sigprocmask", &[Int32, Addr, Addr, Int], "").replays(Replay::Repeats),
     here(15, "rt_sigreturn", &[], ""),
     here(34, "pause", &[], ""),
     special(62, "kill", &[Int32, Int32], ""),
@@ -25,7 +27,8 @@ pub(super) const ROWS: &[Row] = &[
         "rt_sigpending",
         &[Addr, Int],
         "a signal on its way from home is not shown yet",
-    ),
+    )
+    .replays(Replay::Repeats),
     special(128, "rt_sigtimedwait", &[Addr, Addr, Addr, Int], "").timed(Wait::Timespec(2)),
     special(129, "rt_sigqueueinfo", &[Int32, Int32, In(bytes(128))], ""),
     here(130, "rt_sigsuspend", &[Addr, Int], ""),

@@ -3,6 +3,7 @@
 use super::{bytes, here, home, special};
 use crate::effects::Effect;
 use crate::interruption::Wait;
+use crate::replay::Replay;
 use crate::row::Arg::*;
 use crate::row::Row;
 
@@ -20,7 +21,8 @@ pub(super) const ROWS: &[Row] = &[
         "getitimer",
         &[Int32, Out(ITIMER)],
         "ITIMER_REAL is kept at home, the others on the host",
-    ),
+    )
+    .replays(Replay::Repeats),
     home(37, "alarm", &[Int32], ""),
     special(
         38,
@@ -34,8 +36,8 @@ pub(super) const ROWS: &[Row] = &[
         &[Out(bytes(16)), Out(bytes(8))],
         "the host node's clock",
     ),
-    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME),
-    special(100, "times", &[Out(bytes(32))], CPU_TIME),
+    special(98, "getrusage", &[Int32, Out(bytes(144))], CPU_TIME).replays(Replay::Repeats),
+    special(100, "times", &[Out(bytes(32))], CPU_TIME).replays(Replay::Repeats),
     home(159, "adjtimex", &[InOut(bytes(208))], ""),
     home(
         164,
@@ -56,8 +58,8 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, Int32, In(bytes(32)), Out(bytes(32))],
         ON_HOME,
     ),
-    home(224, "timer_gettime", &[Int32, Out(bytes(32))], ON_HOME),
-    home(225, "timer_getoverrun", &[Int32], ""),
+    home(224, "timer_gettime", &[Int32, Out(bytes(32))], ON_HOME).replays(Replay::Repeats),
+    home(225, "timer_getoverrun", &[Int32], "").replays(Replay::Repeats),
     home(226, "timer_delete", &[Int32], ""),
     home(
         227,
@@ -65,7 +67,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, In(bytes(16))],
         "sets the home node's clock only",
     ),
-    here(228, "clock_gettime", &[Int32, Out(bytes(16))], CPU_CLOCK),
+    here(228, "clock_gettime", &[Int32, Out(bytes(16))], CPU_CLOCK).replays(Replay::Repeats),
     here(229, "clock_getres", &[Int32, Out(bytes(16))], ""),
     here(
         230,
@@ -73,7 +75,8 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, Int32, In(bytes(16)), InOutAny(bytes(16))],
         "",
     )
-    .timed(Wait::Timespec(2)),
+    .timed(Wait::Timespec(2))
+    .replays(Replay::Repeats),
     home(283, "timerfd_create", &[Int32, Int32], "").does(Effect::Makes),
     special(
         286,
@@ -81,6 +84,6 @@ pub(super) const ROWS: &[Row] = &[
         &[Fd, Int32, In(bytes(32)), Out(bytes(32))],
         "",
     ),
-    home(287, "timerfd_gettime", &[Fd, Out(bytes(32))], ""),
+    home(287, "timerfd_gettime", &[Fd, Out(bytes(32))], "").replays(Replay::Repeats),
     home(305, "clock_adjtime", &[Int32, InOut(bytes(208))], ""),
 ];
