@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use node::api::daemon::Guest;
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
 use node::supervisor_process;
+use sys::proc_text::stat::{Field, Stat};
 use sys::thread::lock;
 
 use crate::Daemon;
@@ -48,26 +49,21 @@ fn read(pid: u32, home: &str) -> Option<Guest> {
 
 /// Fills in the numbers of `/proc/PID/stat` (proc_pid_stat(5)).
 fn with_usage(guest: Guest, stat: &str) -> Option<Guest> {
-    // The name in parentheses may contain anything.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let fields: Vec<i64> = rest
-        .split(' ')
-        .map(|text| text.trim().parse().unwrap_or(0))
-        .collect();
-    // The first of these is field 3.
-    let field = |number: usize| fields.get(number - 3).copied();
+    let stat = Stat::of(stat);
+    let field = |field| stat.get::<i64>(field);
     Some(Guest {
         // A call that waits at home looks like a disk that does not answer.
-        state: rest
-            .chars()
-            .next()
+        state: stat
+            .get(Field::State)
             .map(|letter| if letter == 'D' { 'S' } else { letter }),
-        parent: field(4)? as i32,
-        cpu: (field(14)? + field(15)?) as f64 / TICKS_PER_SECOND,
-        nice: field(19)? as i32,
-        threads: field(20)?.cast_unsigned(),
-        began: field(22)?.cast_unsigned(),
-        memory: field(24)?.cast_unsigned().saturating_mul(PAGE_BYTES),
+        parent: field(Field::Parent)? as i32,
+        cpu: (field(Field::UserTicks)? + field(Field::SystemTicks)?) as f64 / TICKS_PER_SECOND,
+        nice: field(Field::Nice)? as i32,
+        threads: field(Field::Threads)?.cast_unsigned(),
+        began: field(Field::StartTicks)?.cast_unsigned(),
+        memory: field(Field::ResidentPages)?
+            .cast_unsigned()
+            .saturating_mul(PAGE_BYTES),
         ..guest
     })
 }
@@ -83,10 +79,7 @@ fn home_pid(status: &str) -> Option<i32> {
 fn command(words: &[u8], stat: &str) -> String {
     let words = words.strip_suffix(&[0]).unwrap_or(words);
     if words.is_empty() {
-        let name = stat
-            .split_once('(')
-            .and_then(|(_, rest)| rest.rsplit_once(')'));
-        return format!("[{}]", name.map_or("?", |(name, _)| name));
+        return format!("[{}]", Stat::of(stat).name().unwrap_or("?"));
     }
     let shown = words.iter().take(TEXT_BYTES_MAX);
     let shown: Vec<u8> = shown

@@ -8,6 +8,7 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use node::resources::cpu_quota::Quota;
+use sys::proc_text::stat::{self, Field, Stat};
 
 /// Steps of [`chain`] that a core of speed 1 does in a second.
 const REFERENCE_STEPS_PER_SECOND: f64 = 300e6;
@@ -132,27 +133,23 @@ fn procs_running() -> u32 {
         .unwrap_or(0)
 }
 
-/// State and last CPU of a thread, from its `stat` (proc_pid_stat(5), fields 3 and 39).
+/// State and last CPU of a thread, from its `stat` .
 fn state_and_cpu(stat: &str) -> Option<(char, u16)> {
-    // The name in parentheses may contain anything.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let mut fields = rest.split(' ');
-    let state = fields.next()?.chars().next()?;
-    let cpu = fields.nth(35)?.parse().ok()?;
-    Some((state, cpu))
+    let stat = Stat::of(stat);
+    stat.get(Field::State).zip(stat.get(Field::Processor))
 }
 
 /// Whether a thread of process `pid` runs or could, and its parent; `None`: it has ended.
 pub(crate) fn runs_and_parent(pid: i32) -> Option<(bool, i32)> {
-    let stat = sys::proc_text::read(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    let (state, parent, threads) = (
-        fields.next()?,
-        fields.next()?.parse().ok()?,
-        fields.nth(15)?,
+    let text = stat::text(pid);
+    let stat = Stat::of(&text);
+    let (state, parent, threads): (char, _, u64) = (
+        stat.get(Field::State)?,
+        stat.get(Field::Parent)?,
+        stat.get(Field::Threads)?,
     );
     Some((
-        state == "R" || threads != "1" && !running_threads(&pid.to_string()).is_empty(),
+        state == 'R' || threads != 1 && !running_threads(&pid.to_string()).is_empty(),
         parent,
     ))
 }

@@ -18,12 +18,12 @@ pub(crate) mod set;
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 
-use image::capture::status_field;
 use image::deputy::{GEOMETRY, raise_limits};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::signal::{SigSet, Signal, raise};
 use protocol::messages::control::ToHost;
 use sys::pidfd;
+use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use sys::window::{Call, Slot};
 

@@ -24,6 +24,7 @@ use image::deputy::GEOMETRY;
 use protocol::messages::map_query::{Asked, PROCMAP_QUERY};
 use protocol::messages::procfs::{BodyFile, Doing, Question};
 use sys::pidfd;
+use sys::proc_text::stat::{Field, Stat};
 use sys::thread::lock;
 use sys::window::{Call, Slot};
 use syscalls::wire::{CALL_BYTES_MAX, WireCall};
@@ -372,9 +373,7 @@ impl Open {
             let bytes = fs::read(&self.link).ok()?;
             let text = String::from_utf8_lossy(&bytes).into_owned();
             let is_traced = match self.named.file {
-                BodyFile::Stat => text
-                    .rsplit_once(')')
-                    .is_some_and(|(_, rest)| rest.starts_with(" t")),
+                BodyFile::Stat => Stat::of(&text).get(Field::State) == Some('t'),
                 _ => text.contains("\nState:\tt"),
             };
             let is_stopped = self.subject.is_stopped.load(Ordering::SeqCst);

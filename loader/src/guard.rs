@@ -9,6 +9,7 @@ use std::io::{PipeWriter, Write};
 use std::os::fd::AsFd;
 
 use sys::pidfd;
+use sys::proc_text::stat::{self, Field};
 use sys::process::{self, Side};
 
 /// Descriptor number of the command's standard error in the guard.
@@ -53,10 +54,7 @@ fn command_outlived_by(proxy: i32, command: i32) -> bool {
         pidfd::await_end(&[command.as_fd(), proxy.as_fd()]);
     }
     // The tracees are killed while the tracer's thread becomes a zombie.
-    let stat = sys::proc_text::read(format!("/proc/{proxy}/stat")).unwrap_or_default();
-    let state = stat
-        .rsplit_once(") ")
-        .and_then(|(_, rest)| rest.chars().next());
+    let state = stat::field(proxy, Field::State);
     !matches!(state, None | Some('Z' | 'X'))
 }
 

@@ -11,10 +11,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use image::capture::status_field;
 use protocol::Kind;
 use protocol::messages::control::{MORE_SIGNALS, ToHome};
 use sys::limits;
+use sys::proc_text::set_field;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::lock;
 use syscalls::marshal::Marshalled;
@@ -278,8 +278,8 @@ fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32)
         None if !is_sent(process, signal) => return false,
         None => (process.outer, "ShdPnd:"),
     };
-    let status = sys::proc_text::read(format!("/proc/{outer}/status")).unwrap_or_default();
-    let pending = status_field(&status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let status = sys::proc_text::status(outer);
+    let pending = set_field(&status, set);
     pending.unwrap_or(0) & bit(signal) != 0
 }
 

@@ -8,6 +8,7 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use node::api::job::{Client, MOVE_TIMEOUT};
+use sys::proc_text::stat::{self, Field};
 
 use super::pages::open_files;
 use super::sample::Id;
@@ -70,12 +71,9 @@ fn migrate(pid: i32, to: &str) -> anyhow::Result<i32> {
     Ok(pid)
 }
 
-/// Start time of process `pid`, in clock ticks since the kernel's start: field 22 of
-/// proc_pid_stat(5).
+/// Start time of process `pid`, in clock ticks since the kernel's start.
 fn began(pid: i32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, rest) = stat.rsplit_once(") ")?;
-    rest.split(' ').nth(19)?.parse().ok()
+    stat::field(pid, Field::StartTicks)
 }
 
 /// Checks what a job has listed. Root sees the jobs of all users, and one could name any process as its

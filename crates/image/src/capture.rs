@@ -10,6 +10,8 @@ mod threads;
 
 use std::fs::File;
 
+use sys::proc_text::set_field;
+use sys::proc_text::stat::{Field, Stat};
 use sys::ptrace;
 
 use crate::ImageError;
@@ -25,7 +27,6 @@ use crate::inject::Loan;
 use crate::page_sums;
 use crate::postcopy::source::Source;
 use crate::proc_files::proc_file;
-pub use crate::proc_files::status_field;
 use crate::process_state::mapped_files::{self, Digests};
 use crate::process_state::memory_locks::Right;
 use crate::process_state::registers::{from_words, to_words};
@@ -199,40 +200,32 @@ fn comm(pid: i32) -> std::io::Result<Vec<u8>> {
     Ok(comm)
 }
 
-/// Reads `/proc/PID/stat`, fields 26 to 28 and 45 to 51. Right after an execve the heap is empty,
+/// Reads the layout of the memory. Right after an execve the heap is empty,
 /// so its end is its start.
 fn mm_fields(pid: i32) -> std::io::Result<MmFields> {
     let stat = proc_file(pid, "stat")?;
     let stat = String::from_utf8_lossy(&stat);
-    let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let fields: Vec<u64> = rest
-        .split_whitespace()
-        .skip(1)
-        .map(|f| f.parse().unwrap_or(0))
-        .collect();
-    // `fields[0]` is field 4 of proc_pid_stat(5).
-    let field = |number: usize| fields.get(number - 4).copied().unwrap_or(0);
+    let stat = Stat::of(&stat);
+    let field = |field| stat.get(field).unwrap_or(0);
     Ok(MmFields {
-        start_code: field(26),
-        end_code: field(27),
-        start_data: field(45),
-        end_data: field(46),
-        start_brk: field(47),
-        brk: field(47),
-        start_stack: field(28),
-        arg_start: field(48),
-        arg_end: field(49),
-        env_start: field(50),
-        env_end: field(51),
+        start_code: field(Field::StartCode),
+        end_code: field(Field::EndCode),
+        start_data: field(Field::StartData),
+        end_data: field(Field::EndData),
+        start_brk: field(Field::StartBrk),
+        brk: field(Field::StartBrk),
+        start_stack: field(Field::StartStack),
+        arg_start: field(Field::ArgStart),
+        arg_end: field(Field::ArgEnd),
+        env_start: field(Field::EnvStart),
+        env_end: field(Field::EnvEnd),
     })
 }
 
 /// Returns the ignored signals: execve resets all other dispositions.
 fn ignored_signals(status: &str) -> Vec<SignalAction> {
     const SIG_IGN: u64 = 1;
-    let set = status_field(status, "SigIgn:")
-        .and_then(|hex| u64::from_str_radix(hex, 16).ok())
-        .unwrap_or(0);
+    let set = set_field(status, "SigIgn:").unwrap_or(0);
     (1..=64)
         .filter(|signal| set >> (signal - 1) & 1 == 1)
         .map(|signal| SignalAction {

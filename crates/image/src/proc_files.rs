@@ -5,14 +5,6 @@ pub(crate) fn proc_file(pid: i32, name: &str) -> std::io::Result<Vec<u8>> {
     sys::proc_text::bytes(format!("/proc/{pid}/{name}"))
 }
 
-/// Returns the value of a line of `/proc/PID/status`.
-pub fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix(name))
-        .map(str::trim)
-}
-
 /// Returns what the kernel has told the program of process `pid` under this name, getauxval(3).
 pub(crate) fn auxiliary_value(pid: i32, name: u64) -> Option<u64> {
     let vector = proc_file(pid, "auxv").ok()?;

@@ -35,15 +35,11 @@ pub fn set(tid: i32, nice: i32) -> io::Result<()> {
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
+    use crate::proc_text::stat::{self, Field};
 
     #[test]
     fn a_thread_is_lowered_and_never_raised() {
-        let nice = || {
-            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-            let mut fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
-            // Field 19 of proc_pid_stat(5).
-            fields.nth(16).unwrap().parse::<u8>().unwrap()
-        };
+        let nice = || stat::field::<u8>(nix::unistd::gettid().as_raw(), Field::Nice).unwrap();
         std::thread::spawn(move || {
             lower(7).unwrap();
             assert_eq!(nice(), 7);

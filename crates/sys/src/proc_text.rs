@@ -1,4 +1,6 @@
-//! Files of `/proc`, whole.
+//! Files of `/proc`: their text, and its fields.
+
+pub mod stat;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -40,4 +42,22 @@ pub fn queued_us(tid: i32) -> u64 {
         .and_then(|ns| ns.parse().ok())
         .unwrap_or(0)
         / 1000
+}
+
+/// Returns the text of `/proc/TID/status`, which is empty if there is no such thread.
+pub fn status(tid: i32) -> String {
+    read(format!("/proc/{tid}/status")).unwrap_or_default()
+}
+
+/// Returns the value of the line that begins with `name`, in a file such as `status` or `fdinfo`.
+pub fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(str::trim)
+}
+
+/// As [`status_field`], for a set of signals or capabilities.
+pub fn set_field(status: &str, name: &str) -> Option<u64> {
+    u64::from_str_radix(status_field(status, name)?, 16).ok()
 }

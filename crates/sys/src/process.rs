@@ -8,6 +8,8 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
+use crate::proc_text::stat::{self, Field};
+
 /// Which side of a fork we are on.
 pub enum Side {
     /// The new process.
@@ -121,9 +123,7 @@ pub fn threads(pid: i32) -> Vec<i32> {
 
 /// Whether the leading thread of process `pid` has ended, and has not been reaped.
 pub fn has_lost_leader(pid: i32) -> bool {
-    let stat = crate::proc_text::bytes(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rsplit(|byte| *byte == b')').next();
-    state.is_some_and(|rest| rest.starts_with(b" Z"))
+    stat::field(pid, Field::State) == Some('Z')
 }
 
 /// Ends the process at once, without running destructors or flushing.

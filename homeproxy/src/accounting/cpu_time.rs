@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use image::Image;
-use image::capture::status_field;
 use image::process_state::cpu_time::{self, CpuTime, Elsewhere, TICK_NS};
+use sys::proc_text::set_field;
 use sys::thread::lock;
 use sys::{ptrace, vm};
 use syscalls::wire::WireCall;
@@ -409,9 +409,8 @@ fn pass_to_parent(of: &mut HashMap<i32, Account>, pid: i32) {
 
 /// Whether a process ignores the end of its children: the kernel does not count them then.
 fn ignores_children(pid: i32) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let ignored =
-        status_field(&status, "SigIgn:").and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let status = sys::proc_text::status(pid);
+    let ignored = set_field(&status, "SigIgn:");
     ignored.unwrap_or(0) & 1 << (libc::SIGCHLD - 1) != 0
 }
 

@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use anyhow::{Context, bail, ensure};
-use image::capture::status_field;
 use image::checkpoint::schema::{
     DEVICES, Descriptor, FileLock, LockKind, OpenFile, SignalDriven, Target, Watch,
 };
+use sys::proc_text::status_field;
 use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
 
 use super::home_state::{Stat, leads_to};

@@ -6,9 +6,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use image::capture::status_field;
 use image::checkpoint::schema::Target;
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use sys::proc_text::status_field;
 
 use super::descriptors::Found;
 use super::duplicate;

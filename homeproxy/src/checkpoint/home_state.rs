@@ -4,15 +4,15 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
-use std::str::FromStr;
 
 use anyhow::{Context, ensure};
 use image::Image;
-use image::capture::status_field;
 use image::checkpoint::credentials::{Credentials, GROUPS_MAX};
 use image::checkpoint::schema::{Extent, Kin, Process, Timers};
 use image::process_state::cpu_time::{CpuTime, TICK_NS};
 use image::schema::MemoryLimit;
+use sys::proc_text::stat::{self, Field};
+use sys::proc_text::status_field;
 
 use super::origin::Origin;
 use super::{as_path, shown};
@@ -41,25 +41,22 @@ impl Stat {
     }
 
     fn parse(text: &str) -> Option<Stat> {
-        fn field<T: FromStr>(fields: &[&str], number: usize) -> Option<T> {
-            fields.get(number - 3)?.parse().ok()
-        }
-        let fields: &[&str] = &Vec::from_iter(text.rsplit_once(')')?.1.split_whitespace());
-        let device = field::<i32>(fields, 7)?.cast_unsigned();
+        let fields = stat::Stat::of(text);
+        let device = fields.get::<i32>(Field::Terminal)?.cast_unsigned();
         let (major, minor) = (device >> 8 & 0xfff, device & 0xff | device >> 12 & 0xf_ff00);
         Some(Stat {
-            is_zombie: field::<char>(fields, 3)? == 'Z',
-            parent: field(fields, 4)?,
-            group: field(fields, 5)?,
-            session: field(fields, 6)?,
+            is_zombie: fields.get::<char>(Field::State)? == 'Z',
+            parent: fields.get(Field::Parent)?,
+            group: fields.get(Field::Group)?,
+            session: fields.get(Field::Session)?,
             terminal: (device != 0).then(|| libc::makedev(major, minor)),
-            foreground: field(fields, 8)?,
+            foreground: fields.get(Field::ForegroundGroup)?,
             children_spent: CpuTime {
-                user_ns: field::<u64>(fields, 16)? * TICK_NS,
-                system_ns: field::<u64>(fields, 17)? * TICK_NS,
+                user_ns: fields.get::<u64>(Field::ChildrenUserTicks)? * TICK_NS,
+                system_ns: fields.get::<u64>(Field::ChildrenSystemTicks)? * TICK_NS,
             },
-            exit_signal: field(fields, 38)?,
-            status: field(fields, 52)?,
+            exit_signal: fields.get(Field::ExitSignal)?,
+            status: fields.get(Field::ExitStatus)?,
         })
     }
 }

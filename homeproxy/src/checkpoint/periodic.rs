@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use image::capture::status_field;
+use sys::proc_text::status_field;
 
 use crate::job::Job;
 use crate::user_message;
@@ -28,7 +28,7 @@ pub(crate) fn start(job: &Arc<Job>) {
 
 /// Whether we trace process `pid`.
 pub(super) fn is_ours(pid: i32) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(pid);
     let tracer = status_field(&status, "TracerPid:").and_then(|tracer| tracer.parse().ok());
     tracer == Some(std::process::id())
 }

@@ -6,11 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use anyhow::{Context, ensure};
-use image::capture::status_field;
 use image::checkpoint::schema::{PseudoTerminal, Target};
 use nix::fcntl::OFlag;
 use nix::pty;
 use nix::sys::termios::{self, ControlFlags, InputFlags, LocalFlags, OutputFlags, SetArg};
+use sys::proc_text::status_field;
 
 use super::descriptors::Found;
 use super::{duplicate, has_event};

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use image::capture::status_field;
+use sys::proc_text::status_field;
 
 use crate::files::writers::processes;
 
@@ -75,7 +75,7 @@ fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
 }
 
 fn is_of_job(pid: i32) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(pid);
     status_field(&status, "TracerPid:")
         .is_some_and(|tid| Path::new("/proc/self/task").join(tid).exists())
 }

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::SeqCst;
 
-use image::capture::status_field;
 use nix::unistd::{getegid, geteuid, getgid, getuid};
 use sys::limits::{self, RLIMIT_NOFILE};
+use sys::proc_text::status_field;
 use syscalls::descriptors::NEARLY_HIGH;
 use vfs::messages::{DelegationId, Descriptors, Need, View};
 

@@ -5,12 +5,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
-use image::capture::status_field;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::unistd::{Pid, getpgid};
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
 use protocol::{Kind, LaneError, Receiver, Sender};
+use sys::proc_text::status_field;
 use sys::thread::SMALL_STACK_BYTES;
 use syscalls::descriptors::NEARLY_HIGH;
 

@@ -18,6 +18,7 @@ use image::precopy::Areas;
 use image::precopy::dirty_tracker::Tracker;
 use paging::precopy::Outgoing;
 use protocol::{Receiver, Sender};
+use sys::proc_text::status_field;
 use sys::thread::lock;
 
 use crate::hosts::host::Host;
@@ -133,7 +134,7 @@ pub(crate) fn has_direct_files(pid: i32) -> bool {
         .flatten()
         .filter_map(|entry| sys::proc_text::read(entry.path()).ok());
     texts.any(|text| {
-        let flags = image::capture::status_field(&text, "flags:");
+        let flags = status_field(&text, "flags:");
         let flags = flags.and_then(|octal| i32::from_str_radix(octal, 8).ok());
         flags.is_some_and(|flags| flags & libc::O_DIRECT != 0)
     })

@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use image::capture::status_field;
 use image::interrupted_calls::signal_sources;
 use nix::sys::epoll::Epoll;
 use protocol::messages::control::HELD_MAX;
+use sys::proc_text::{set_field, status_field};
 use sys::thread::{Ranked, lock};
 use syscalls::wire::WireCall;
 
@@ -128,12 +128,8 @@ pub(crate) fn wanted(call: &WireCall<'_>) -> u64 {
 /// Whether a signal is pending that the thread does not block; `mask`: in the call that it was
 /// interrupted in.
 pub(crate) fn has_due_signal(tid: i32, mask: Option<u64>) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
-    let set = |name| {
-        status_field(&status, name)
-            .and_then(|hex| u64::from_str_radix(hex, 16).ok())
-            .unwrap_or(0)
-    };
+    let status = sys::proc_text::status(tid);
+    let set = |name| set_field(&status, name).unwrap_or(0);
     let blocked = mask.unwrap_or_else(|| set("SigBlk:"));
     (set("SigPnd:") | set("ShdPnd:")) & !blocked != 0
 }

@@ -9,10 +9,10 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError
 use std::time::{Duration, Instant};
 
 use cluster::link::Traffic;
-use image::capture::status_field;
 use image::process_state::cpu_time::CpuTime;
 use node::api::daemon::{self, Client, Request};
 use node::resources::io_calls;
+use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::deputy::Deputy;
@@ -194,7 +194,7 @@ impl Needs {
 
 /// Estimates the size of the files that process `pid` has mapped at home: their code, and half as much data.
 pub(crate) fn mapped_bytes(pid: i32) -> u64 {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(pid);
     let kib = |name| {
         status_field(&status, name)?
             .split_whitespace()

@@ -1,7 +1,8 @@
 //! Content of `/proc/PID/stat` and `/proc/PID/status` for a guest: the deputy's text completed with
 //! the body's figures. Values in, values out.
 
-use image::capture::status_field;
+use sys::proc_text::stat::{Field, Stat};
+use sys::proc_text::status_field;
 
 /// Facts about the process besides the two texts.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,8 +32,8 @@ const BOTHS_FIELDS: [usize; 2] = [14, 15];
 const ALL_NODES_FIELDS: std::ops::RangeInclusive<usize> = 14..=17;
 /// USER_HZ, the same on all x86-64 kernels.
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
-const STATE: usize = 3;
-const THREADS: usize = 20;
+const STATE: usize = Field::State as usize;
+const THREADS: usize = Field::Threads as usize;
 
 /// Lines of `/proc/PID/status` that are the body's, proc_pid_status(5).
 const BODYS_LINES: [&str; 24] = [
@@ -101,18 +102,9 @@ fn state_in_words(letter: char) -> &'static str {
     }
 }
 
-/// Fields of a stat text. The name may hold anything; so it is cut out first.
-fn fields(stat: &str) -> Option<Vec<&str>> {
-    let (pid, rest) = stat.trim_end().split_once(" (")?;
-    let end = rest.rfind(')')?;
-    let mut fields = vec![pid, &rest[..end]];
-    fields.extend(rest[end + 1..].split_ascii_whitespace());
-    Some(fields)
-}
-
 /// The name in a stat text.
 pub(crate) fn name(stat: &str) -> Option<&str> {
-    fields(stat).map(|fields| fields[1])
+    Stat::of(stat).name()
 }
 
 /// Resources of one process, as in `/proc/PID/stat`.
@@ -138,18 +130,18 @@ impl Usage {
     /// In this text.
     pub(crate) fn of(stat: &str) -> Option<Usage> {
         const PAGE_BYTES: u64 = 4096;
-        let fields = fields(stat)?;
-        let field = |number: usize| fields.get(number - 1);
-        let ticks = |number: usize| field(number)?.parse::<f64>().ok();
-        let resident: u64 = field(24)?.parse().ok()?;
+        let stat = Stat::of(stat);
+        let ticks = |field| stat.get::<f64>(field);
         Some(Usage {
-            parent: field(4)?.parse().ok()?,
-            cpu: (ticks(14)? + ticks(15)?) / TICKS_PER_SECOND,
-            began: field(22)?.parse().ok()?,
-            memory: resident.saturating_mul(PAGE_BYTES),
-            nice: field(19)?.parse().ok()?,
-            state: field(STATE)?.chars().next()?,
-            threads: field(THREADS)?.parse().ok()?,
+            parent: stat.get(Field::Parent)?,
+            cpu: (ticks(Field::UserTicks)? + ticks(Field::SystemTicks)?) / TICKS_PER_SECOND,
+            began: stat.get(Field::StartTicks)?,
+            memory: stat
+                .get::<u64>(Field::ResidentPages)?
+                .saturating_mul(PAGE_BYTES),
+            nice: stat.get(Field::Nice)?,
+            state: stat.get(Field::State)?,
+            threads: stat.get(Field::Threads)?,
         })
     }
 
@@ -171,18 +163,21 @@ impl Usage {
 
 /// Merges `/proc/PID/stat`. A text in an unknown form is returned as the deputy has it.
 pub(crate) fn stat(deputy: &str, body: Option<&str>, known: Circumstances) -> String {
-    let Some(home) = fields(deputy).filter(|home| home.len() >= FIELDS_MIN) else {
+    let (home, away) = (Stat::of(deputy), body.map(Stat::of));
+    let home = home.fields();
+    if home.len() < FIELDS_MIN {
         return deputy.to_owned();
-    };
-    let away = body
-        .and_then(fields)
+    }
+    let away = away
+        .as_ref()
+        .map(Stat::fields)
         .filter(|away| away.len() >= FIELDS_MIN);
     let letter = |fields: &[&str]| fields[STATE - 1].chars().next().unwrap_or('S');
     let number = |text: &str| text.parse::<u64>().unwrap_or(0);
     let away_state = away
         .as_ref()
         .map(|away| (letter(away), number(away[THREADS - 1])));
-    let shown = state(letter(&home), away_state, known);
+    let shown = state(letter(home), away_state, known);
     let mut out = format!("{} ({}) {shown}", home[0], home[1]);
     for (index, own) in home.iter().enumerate().skip(STATE) {
         let theirs = away.as_ref().and_then(|away| away.get(index));

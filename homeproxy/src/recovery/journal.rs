@@ -6,13 +6,13 @@ use std::io::{Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use image::capture::status_field;
 use image::restore::at_home::Returning;
 use image::restore::descriptors::Former;
 use image::schema::{PendingSignal, SignalAction};
 use image::{Image, ImageError};
 use sys::limits::{self, Limit, Resource};
 use sys::pidfd;
+use sys::proc_text::status_field;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
 

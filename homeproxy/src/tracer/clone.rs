@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use image::capture::status_field;
 use image::deputy::point_at_slot;
+use sys::proc_text::status_field;
 use sys::thread::lock;
 use sys::{pidfd, ptrace};
 
@@ -128,7 +128,7 @@ impl Tracer {
 
 /// Returns the process of thread `tid`.
 pub(super) fn process_of(tid: i32) -> i32 {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(tid);
     status_field(&status, "Tgid:")
         .and_then(|pid| pid.parse().ok())
         .unwrap_or(tid)

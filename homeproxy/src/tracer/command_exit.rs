@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use image::capture::peak_memory;
-use image::capture::status_field;
 use protocol::messages::control::ToHost;
+use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
 
 use super::resume::Resume;
@@ -25,7 +25,7 @@ fn is_ending(tid: i32) -> bool {
     let Ok(status) = sys::proc_text::read(format!("/proc/{tid}/status")) else {
         return true;
     };
-    let own = status_field(&status, "SigPnd:").and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let own = set_field(&status, "SigPnd:");
     let is_killed = own.is_some_and(|set| set & bit(libc::SIGKILL) != 0);
     is_killed || status_field(&status, "State:").is_some_and(|state| state.starts_with(['Z', 'X']))
 }
@@ -73,7 +73,7 @@ impl Tracer {
     /// Reports what the program of a process at home has used, before its end. An earlier program
     /// of the process may have used some of that.
     fn ends_here(&mut self, pid: i32) {
-        let stat = sys::proc_text::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let stat = sys::proc_text::stat::text(pid);
         let (Some(Usage { cpu, .. }), Some(peak_bytes)) = (Usage::of(&stat), peak_memory::of(pid))
         else {
             return;

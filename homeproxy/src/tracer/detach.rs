@@ -12,8 +12,8 @@
 //! the home proxy can bring it.
 
 use image::Image;
-use image::capture::status_field;
 use image::interrupted_calls::{self, Unfinished};
+use sys::proc_text::status_field;
 use sys::ptrace::{self, EVENT_STOP, Stop};
 
 use super::process::Phase;
@@ -264,7 +264,7 @@ pub(super) fn is_to_trace(image: &Image, known: &debuggers::Known) -> bool {
 
 /// Returns the parent of a process; 0: that has ended.
 pub(super) fn parent_of(pid: i32) -> i32 {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(pid);
     status_field(&status, "PPid:")
         .and_then(|parent| parent.parse().ok())
         .unwrap_or(0)

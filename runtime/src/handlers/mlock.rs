@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use image::capture::status_field;
 use sys::errno::ERESTARTNOINTR;
 use sys::limits;
+use sys::proc_text::status_field;
 use syscalls::row::Row;
 
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -31,7 +31,7 @@ pub(crate) fn lock(
 
 /// Whether a call of body `outer` has the same result here as at home.
 fn is_within_limit(outer: i32, row: &Row, args: &[u64; 6]) -> bool {
-    let status = sys::proc_text::read(format!("/proc/{outer}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(outer);
     let bytes = |name| {
         let kib = status_field(&status, name)?.split_whitespace().next()?;
         Some(kib.parse::<u64>().ok()? << 10)

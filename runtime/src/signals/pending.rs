@@ -1,6 +1,6 @@
 //! Pending and blocked signals of a thread, as proc_pid_status(5) shows them.
 
-use image::capture::status_field;
+use sys::proc_text::set_field;
 
 /// Pending and blocked signals of a thread. Those pending for its process are included.
 pub(crate) struct Sets {
@@ -13,7 +13,7 @@ pub(crate) struct Sets {
 /// Reads the sets of thread `outer`; `None`: it has ended.
 pub(crate) fn sets(outer: i32) -> Option<Sets> {
     let status = sys::proc_text::read(format!("/proc/{outer}/status")).ok()?;
-    let set = |name| status_field(&status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let set = |name| set_field(&status, name);
     Some(Sets {
         pending: set("SigPnd:")? | set("ShdPnd:")?,
         own: set("SigPnd:")?,

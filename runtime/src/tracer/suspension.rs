@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use image::interrupted_calls::Unfinished;
 use sys::errno::ERESTARTNOHAND;
+use sys::proc_text::stat::{self, Field};
 use sys::ptrace;
 use sys::thread::lock;
 
@@ -93,7 +94,7 @@ impl Tracer {
             let lasts = thread.is_some_and(|thread| lock(&thread.state).suspended.is_some());
             let is_late =
                 matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
-            if lasts && is_late && sleeps(*outer) {
+            if lasts && is_late && stat::field(*outer, Field::State) == Some('S') {
                 *suspended = Suspended::InVain;
                 // ESRCH: it has ended.
                 let _ = ptrace::interrupt(*outer);
@@ -118,10 +119,4 @@ impl Tracer {
         regs.rsi = own.rsi;
         ptrace::set_registers(outer, &regs)
     }
-}
-
-fn sleeps(outer: i32) -> bool {
-    let stat = sys::proc_text::read(format!("/proc/{outer}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ")
-        .is_some_and(|(_, state)| state.starts_with('S'))
 }

@@ -3,9 +3,10 @@
 use std::fs::File;
 
 use sys::confinement;
+use sys::proc_text::status_field;
 
 use crate::ImageError;
-use crate::proc_files::{proc_file, status_field};
+use crate::proc_files::proc_file;
 
 /// Entry of the auxiliary vector for programs that have gained privileges, getauxval(3).
 const AT_SECURE: u64 = 23;

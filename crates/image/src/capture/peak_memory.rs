@@ -1,6 +1,6 @@
 //! Peak memory of a process.
 
-use crate::proc_files::status_field;
+use sys::proc_text::status_field;
 
 /// Returns the peak of process `pid` in bytes; `None`: the process has ended, or has no memory any
 /// more.

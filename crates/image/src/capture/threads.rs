@@ -1,5 +1,6 @@
 //! Captures the state of stopped threads, and of their process, by calls that they make.
 
+use sys::proc_text::set_field;
 use sys::ptrace::{self, Registers};
 use sys::vm;
 
@@ -7,7 +8,6 @@ use crate::ImageError;
 use crate::inject::{Injector, Loan};
 use crate::interrupted_calls;
 use crate::interrupted_calls::from_its_arguments;
-use crate::proc_files::status_field;
 use crate::process_state::registers::to_words;
 use crate::process_state::{cpu_time, extended_registers, rlimits};
 use crate::schema::{
@@ -145,11 +145,7 @@ fn capture_process(image: &mut Image, status: &str, leader: &mut Injector) -> st
     image.settings = MemorySettings::ask(leader)?;
     image.new_memory = Lock::of_new_memory(leader, status)?;
     image.cpu_timers = CpuTimers::ask(leader)?;
-    let set = |name| {
-        status_field(status, name)
-            .and_then(|hex| u64::from_str_radix(hex, 16).ok())
-            .unwrap_or(0)
-    };
+    let set = |name| set_field(status, name).unwrap_or(0);
     // SIGCHLD has flags that apply even without a handler.
     let other = set("SigIgn:") | set("SigCgt:") | 1 << (libc::SIGCHLD - 1);
     for signal in (1..=64).filter(|signal| other >> (signal - 1) & 1 == 1) {

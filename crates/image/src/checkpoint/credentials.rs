@@ -4,10 +4,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 
 use serde::{Deserialize, Serialize};
+use sys::proc_text::{set_field, status_field};
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
-use crate::proc_files::status_field;
 
 /// Most supplementary groups: they have to fit into the data of one call.
 pub const GROUPS_MAX: usize = 1024;
@@ -53,7 +53,7 @@ impl Credentials {
             let words = status_field(status, name)?.split_whitespace();
             words.map(|id| id.parse().ok()).collect()
         };
-        let set = |name| u64::from_str_radix(status_field(status, name)?, 16).ok();
+        let set = |name| set_field(status, name);
         let users: [u32; 4] = ids("Uid:")?.try_into().ok()?;
         Some(Credentials {
             users,

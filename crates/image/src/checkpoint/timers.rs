@@ -2,6 +2,7 @@
 
 use std::io;
 
+use sys::proc_text::status_field;
 use sys::window::Slot;
 
 use crate::ImageError;
@@ -9,7 +10,7 @@ use crate::checkpoint::schema::{PosixTimer, Timers};
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, ask_main_thread};
-use crate::proc_files::{proc_file, status_field};
+use crate::proc_files::proc_file;
 use crate::schema::Image;
 
 impl Timers {

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use sys::errno::{ERESTARTNOHAND, RESTARTS};
+use sys::proc_text::set_field;
 use sys::ptrace::{self, Registers};
 use sys::seccomp::NOWHERE;
 
@@ -18,7 +19,6 @@ use crate::interrupted_calls::{
     of_call, of_socket, receive_all, return_from_call, says_how_long, set_arguments, shorten,
     stand_before_rest, with_mask,
 };
-use crate::proc_files::status_field;
 
 /// For a call whose wait is limited by its socket: sets that limit to the rest of the wait.
 fn limit_socket(tid: i32, unfinished: &Unfinished, args: &[u64; 6]) -> Option<Limited> {
@@ -54,9 +54,9 @@ fn can_transfer_rest(tid: i32, nr: u32, args: &[u64; 6]) -> bool {
 
 /// Returns whether the program of thread `tid` of this node has chosen to ignore `signal`, and whether to catch it.
 fn disposition(tid: i32, signal: i32) -> [bool; 2] {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(tid);
     ["SigIgn:", "SigCgt:"].map(|set| {
-        let set = status_field(&status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        let set = set_field(&status, set);
         set.is_some_and(|set| set & 1 << (signal - 1) != 0)
     })
 }

@@ -7,9 +7,8 @@ use std::time::Duration;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::sys::time::TimeVal;
 use sys::pidfd;
+use sys::proc_text::status_field;
 use syscalls::interruption::Interruption;
-
-use crate::proc_files::status_field;
 
 /// Which limit of its socket ends a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

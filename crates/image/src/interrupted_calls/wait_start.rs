@@ -4,13 +4,14 @@
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use sys::errno::ERESTART_RESTARTBLOCK;
+use sys::proc_text::stat::{self, Field};
+use sys::proc_text::status_field;
 use sys::ptrace;
 
 use crate::interrupted_calls::socket_timeout::Socket;
 use crate::interrupted_calls::{
     Unfinished, arguments, hexadecimal, is_limited, now_ns, of_call, of_socket, says_how_long,
 };
-use crate::proc_files::status_field;
 
 /// A wait that was observed while the thread was in it.
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +93,7 @@ fn waited_ns(tid: i32) -> Option<u64> {
         let milliseconds: u64 = milliseconds.parse().ok()?;
         Some(milliseconds * 1_000_000 + rest.parse::<u64>().ok()?)
     };
-    let processor = processor_of(tid)?;
+    let processor = stat::field(tid, Field::Processor)?;
     let ourselves = Pid::from_raw(0);
     let own = sched_getaffinity(ourselves).ok()?;
     let mut there = CpuSet::new();
@@ -103,20 +104,13 @@ fn waited_ns(tid: i32) -> Option<u64> {
     let (now, then) = (last_run_ns("thread-self"), last_run_ns(&tid.to_string()));
     // Can fail only if the processor is being taken away.
     let _ = sched_setaffinity(ourselves, &own);
-    if processor_of(tid)? != processor {
+    if stat::field::<usize>(tid, Field::Processor)? != processor {
         // The thread has woken up.
         return None;
     }
     // The scheduler resets the time when it moves a thread to another processor, also one that has just gone to
     // sleep.
     now?.checked_sub(then.filter(|then| *then != 0)?)
-}
-
-/// Processor on which thread `tid` runs or has run last: field 39 of its stat.
-fn processor_of(tid: i32) -> Option<usize> {
-    let stat = sys::proc_text::read(format!("/proc/{tid}/stat")).ok()?;
-    let (_, fields) = stat.rsplit_once(')')?;
-    fields.split_whitespace().nth(36)?.parse().ok()
 }
 
 /// Returns the rest of the wait in which stopped thread `tid` of this node was interrupted, if it

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use sys::proc_text::stat::{Field, Stat};
 use sys::ptrace::Registers;
 use sys::{proc_text, vm};
 
@@ -65,20 +66,15 @@ impl CpuTime {
     /// There is no such process.
     pub fn in_ticks(pid: i32) -> io::Result<CpuTime> {
         let stat = proc_text::read(format!("/proc/{pid}/stat"))?;
-        // Fields 14 and 15 of proc_pid_stat(5), behind the name, which may hold anything.
-        let mut fields = stat
-            .rsplit_once(')')
-            .map_or("", |(_, rest)| rest)
-            .split_ascii_whitespace()
-            .skip(11);
-        let mut next_ns = || {
-            let ticks = fields.next().and_then(|text| text.parse::<u64>().ok());
+        let stat = Stat::of(&stat);
+        let ns = |field| {
+            let ticks = stat.get::<u64>(field);
             let ticks = ticks.ok_or(io::ErrorKind::InvalidData)?;
             Ok::<u64, io::Error>(ticks.saturating_mul(TICK_NS))
         };
         Ok(CpuTime {
-            user_ns: next_ns()?,
-            system_ns: next_ns()?,
+            user_ns: ns(Field::UserTicks)?,
+            system_ns: ns(Field::SystemTicks)?,
         })
     }
 

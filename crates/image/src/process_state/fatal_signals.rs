@@ -1,6 +1,8 @@
 //! Signals that end a process with a core file, signal(7).
 
-use crate::proc_files::{proc_file, status_field};
+use sys::proc_text::set_field;
+
+use crate::proc_files::proc_file;
 
 /// Signals whose default action leaves a core file.
 const DUMPING: [i32; 10] = [
@@ -28,7 +30,7 @@ fn is_unhandled(tid: i32, signal: i32) -> bool {
     let status = proc_file(tid, "status").unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let has = |set| {
-        let set = status_field(&status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        let set = set_field(&status, set);
         set.is_none_or(|set| set & 1 << (signal - 1) != 0)
     };
     !has("SigCgt:") && !has("SigIgn:")

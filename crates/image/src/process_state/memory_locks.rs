@@ -9,12 +9,13 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use sys::limits::{self, Limit, Raised, UNLIMITED};
+use sys::proc_text::{set_field, status_field};
 use sys::window::BATCH_CALLS_MAX;
 
 use crate::capture::maps::Line;
 use crate::inject::Injector;
 use crate::inject::batches::Maker;
-use crate::proc_files::{proc_file, status_field};
+use crate::proc_files::proc_file;
 use crate::schema::{Image, Lock, Mapping, PAGE_BYTES};
 
 impl Lock {
@@ -98,7 +99,7 @@ impl Right {
             let own = std::fs::read_link("/proc/self/ns/user");
             own.is_ok_and(|name| name.as_os_str() == INITIAL)
         });
-        let set = |name| u64::from_str_radix(status_field(status, name)?, 16).ok();
+        let set = |name| set_field(status, name);
         match *IS_INITIAL {
             true => Right::of_sets(set("CapEff:").unwrap_or(0), set("CapPrm:").unwrap_or(0)),
             false => Right::No,

@@ -4,12 +4,12 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use sys::proc_text::status_field;
 use sys::ptrace::{self, SignalInfo};
 use sys::window::BATCH_CALLS_MAX;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
-use crate::proc_files::status_field;
 use crate::process_state::resend_signals::resend;
 use crate::restore::remove_window;
 use crate::schema::{PendingSignal, SignalAction};
@@ -173,7 +173,7 @@ pub(crate) fn newer(
 
 /// Signals that are pending for thread `tid` alone.
 fn own_pending(tid: i32) -> u64 {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(tid);
     let field = status_field(&status, "SigPnd:");
     field.map_or(0, |hex| u64::from_str_radix(hex, 16).unwrap_or(0))
 }

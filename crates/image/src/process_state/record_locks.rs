@@ -9,8 +9,9 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use nix::fcntl::{FcntlArg, fcntl};
+use sys::proc_text::status_field;
 
-use crate::proc_files::{proc_file, status_field};
+use crate::proc_files::proc_file;
 
 /// A descriptor, as proc_pid_fdinfo(5) shows it.
 struct Descriptor {

@@ -2,9 +2,8 @@
 
 use std::io;
 
+use sys::proc_text::set_field;
 use sys::ptrace;
-
-use crate::proc_files::status_field;
 
 /// Signals that stop a process by default.
 pub const STOPS: [i32; 4] = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
@@ -32,8 +31,8 @@ pub fn resend(pid: i32, signals: &[i32]) -> io::Result<()> {
 fn is_told_to_continue(pid: i32) -> bool {
     const CONTINUE: u64 = 1 << (libc::SIGCONT - 1);
     // ESRCH: the process has ended.
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let set = |name| status_field(&status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let status = sys::proc_text::status(pid);
+    let set = |name| set_field(&status, name);
     ["SigPnd:", "ShdPnd:"]
         .into_iter()
         .filter_map(set)
@@ -47,14 +46,14 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
+    use sys::proc_text::stat::{self, Field};
 
     fn sleeper() -> Child {
         Command::new("sleep").arg("60").spawn().unwrap()
     }
 
     fn state(pid: i32) -> char {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        stat.rsplit_once(") ").unwrap().1.chars().next().unwrap()
+        stat::field(pid, Field::State).unwrap()
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sys::proc_text::stat::{self, Field};
 use sys::process::{Ids, InitSpec};
 use sys::ptrace::{self, Stop, options};
 use sys::window::{Call, Geometry, Slot, Window};
@@ -106,11 +107,7 @@ impl Init {
     /// Whether init is ending. That kills all bodies before their ends are reported.
     pub fn is_ending(&self) -> bool {
         const PF_EXITING: u64 = 4;
-        let stat = sys::proc_text::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        // Field 9 of proc_pid_stat(5), the seventh after the name.
-        let flags = stat
-            .rsplit_once(')')
-            .and_then(|(_, rest)| rest.split_whitespace().nth(6)?.parse::<u64>().ok());
+        let flags = stat::field::<u64>(self.pid, Field::Flags);
         flags.is_none_or(|flags| flags & PF_EXITING != 0)
     }
 

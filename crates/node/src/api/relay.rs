@@ -94,7 +94,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
 
 /// The numbers in a line of `/proc/PID/status`; none if the process has ended.
 fn numbers(pid: i32, name: &str) -> Vec<i32> {
-    let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = sys::proc_text::status(pid);
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let words = line.unwrap_or_default().split_whitespace();
     words.filter_map(|word| word.parse().ok()).collect()

@@ -2,6 +2,7 @@
 //! proc_pid_stat(5).
 
 use cluster::link::Traffic;
+use sys::proc_text::stat::{Field, Stat};
 
 /// Mean size from which reads are taken to be sequential, in bytes, and how many of those share a round trip.
 const SEQUENTIAL_BYTES: f64 = 4096.0;
@@ -71,13 +72,9 @@ fn counted(io: &str, streamed: f64) -> Traffic {
 fn uncounted(stat: &str) -> f64 {
     /// Page faults that take a tick, on a slow virtual machine.
     const FAULTS_IN_TICK: f64 = 2000.0;
-    let fields = stat.rsplit_once(") ").unwrap_or_default().1.split(' ');
-    // Fields are numbered from 1, and the third follows the name.
-    let field = |number: usize| {
-        let text = fields.clone().nth(number - 3);
-        text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0) as f64
-    };
-    let (faults, user, system) = (field(10), field(14), field(15));
+    let stat = Stat::of(stat);
+    let [faults, user, system] = [Field::MinorFaults, Field::UserTicks, Field::SystemTicks]
+        .map(|field| stat.get::<u64>(field).unwrap_or(0) as f64);
     // Ticks are samples: one, and a few per cent, say nothing.
     (system - 1.0 - user / 10.0 - faults / FAULTS_IN_TICK).max(0.0) * CALLS_IN_TICK
 }

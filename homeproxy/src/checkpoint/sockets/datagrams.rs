@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixDatagram;
 
 use anyhow::{Context, ensure};
-use image::capture::status_field;
 use image::checkpoint::schema::{Address, Datagram, Endpoint};
 use nix::errno::Errno;
 use nix::sys::socket::{self, MsgFlags, SockaddrLike, UnixAddr};
+use sys::proc_text::status_field;
 use sys::socket::{integer_option, set_integer_option};
 
 use crate::checkpoint::descriptors::Found;

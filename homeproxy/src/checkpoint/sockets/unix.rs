@@ -7,10 +7,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, ensure};
-use image::capture::status_field;
 use image::checkpoint::file::Writer;
 use image::checkpoint::schema::{Socket, SocketPair, Target};
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, sockopt};
+use sys::proc_text::status_field;
 
 use super::{SocketKind, refill};
 use crate::checkpoint::descriptors::Found;
