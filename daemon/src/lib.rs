@@ -38,6 +38,8 @@ mod discovery;
 mod examine;
 mod expel;
 mod fast_clocks;
+#[doc(hidden)]
+pub mod fuzzing;
 mod gossip;
 mod guests;
 mod holders;

@@ -10,7 +10,7 @@ mod command;
 mod connect;
 pub(crate) mod home;
 pub(crate) mod host;
-mod session;
+pub(crate) mod session;
 mod tunnel;
 mod window;
 

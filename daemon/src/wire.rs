@@ -275,12 +275,14 @@ pub(crate) fn recv<T: DeserializeOwned>(receiver: &mut protocol::Receiver) -> an
         ensure!(text.len() <= MESSAGE_BYTES_MAX, "a message is too long");
         match frame.kind {
             Kind::Part => {}
-            Kind::Control => {
-                return serde_json::from_slice(&text).context("a message is not understood");
-            }
+            Kind::Control => return decode(&text),
             _ => bail!("another frame than a message"),
         }
     }
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(text: &[u8]) -> anyhow::Result<T> {
+    serde_json::from_slice(text).context("a message is not understood")
 }
 
 /// Asks one question that has one answer, which must come within `limit`.

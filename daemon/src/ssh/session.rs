@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use anyhow::ensure;
-use protocol::messages::control::encode;
+use protocol::messages::control::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::Message;
@@ -234,11 +234,31 @@ impl Session {
     }
 }
 
+/// Gives packets, each behind its length in one byte, to a session that sends on a stream meanwhile.
+pub fn fuzz(mut bytes: &[u8]) {
+    let (mut session, mut now) = (Session::default(), Duration::ZERO);
+    session.add_stream(0);
+    while let Some((packet, rest)) = bytes
+        .split_first()
+        .and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)))
+    {
+        (bytes, now) = (rest, now + Duration::from_millis(1));
+        session.send(Frame::Data(
+            0,
+            vec![0; session.room(0).unwrap_or(0).min(packet.len())],
+        ));
+        session.take_output(now, &mut Vec::new());
+        if decode(packet).is_ok_and(|decoded| session.receive(decoded, packet.len(), now).is_err())
+        {
+            session.reconnect();
+        }
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use proptest::prelude::*;
-    use protocol::messages::control::decode;
 
     use super::*;
 

@@ -57,6 +57,13 @@ const DECODERS: &[fn(&[u8])] = &[
     call,
     datagram,
     updates,
+    ::daemon::fuzzing::daemon_message,
+    ::daemon::fuzzing::tunnel_packets,
+    |bytes| {
+        drop(control::decode::<
+            Result<(), protocol::messages::refusal::Refusal>,
+        >(bytes))
+    },
 ];
 
 /// Decodes one input of the fuzzer.
