@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod call_counts;
 pub(crate) mod cpu_time;
+pub(crate) mod cpu_time_calls;
 pub(crate) mod journal;
 pub(crate) mod lane_meter;
 pub(crate) mod narrator;

@@ -3,20 +3,18 @@
 //! Each kind of open file has a module that saves it and makes it again.
 
 pub(crate) mod descriptors;
-mod events;
 pub(crate) mod guests;
 mod home_state;
 pub(crate) mod on_signal;
 pub(crate) mod origin;
 mod owners;
 pub(crate) mod periodic;
-mod pipes;
-mod pseudo_terminals;
-mod regular_files;
 pub(crate) mod reopen;
+pub(crate) mod restart;
 mod sandbox;
+pub(crate) mod saved_guests;
+pub(crate) mod saving;
 mod segments;
-mod sockets;
 pub(crate) mod spool;
 pub(crate) mod take;
 mod temporary;
@@ -36,8 +34,8 @@ use sys::pidfd;
 use sys::thread::lock;
 
 use crate::hosts::Host;
-use crate::inbox::{Destination, Movers, Order, Taken};
 use crate::job::Job;
+use crate::process::inbox::{Destination, Movers, Order, Taken};
 
 /// Processes that stay stopped after their checkpoint. They resume when this is dropped.
 pub(crate) struct Held(mpsc::Sender<()>);

@@ -4,6 +4,7 @@
 //! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
 
 pub(crate) mod asks;
+pub(crate) mod delegable;
 mod files;
 pub(crate) mod history;
 mod inotify_seats;
@@ -29,8 +30,8 @@ use vfs::Server;
 use vfs::messages::Update;
 
 use crate::files::lease_breaks::LeaseBreaks;
-use crate::files::shared_files::SharedFiles;
 use crate::hosts::Host;
+use crate::shared_memory::shared_files::SharedFiles;
 use files::Files;
 use notifier::{Alarm, Notifier};
 use outbox::Outbox;

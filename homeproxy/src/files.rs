@@ -3,11 +3,9 @@
 pub(crate) mod file_systems;
 pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
-pub(crate) mod mapping_source;
 pub(crate) mod message_count;
 pub(crate) mod parts;
 pub(crate) mod pipes;
-pub(crate) mod shared_files;
 pub(crate) mod transfer;
 pub(crate) mod watchers;
 pub(crate) mod writers;

@@ -1,15 +1,11 @@
 //! The hosts of a job: the nodes that its programs may run on, each started when it is first used.
 
-pub(crate) mod accept;
 pub(crate) mod body_queries;
 pub(crate) mod body_usage;
-mod heartbeat;
 pub(crate) mod host;
-pub(crate) mod launch;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
 pub(crate) mod silence;
-mod start;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,9 +13,9 @@ use std::sync::{Arc, Mutex};
 use node::api::job_setup::Setup;
 use sys::thread::lock;
 
+use crate::launch::start::Log;
 pub(crate) use host::Host;
 use nodes::Nodes;
-use start::Log;
 
 /// All hosts of a job.
 pub(crate) struct Hosts {

@@ -1,10 +1,9 @@
 //! Images and pages on the wire, in both directions.
 
 pub(crate) mod deputy_memory;
-pub(crate) mod image_receiver;
-pub(crate) mod image_sender;
+pub(crate) mod onward;
 pub(crate) mod page_lanes;
-pub(crate) mod postcopy_in;
-pub(crate) mod precopy_in;
-pub(crate) mod precopy_out;
-pub(crate) mod retained_memory;
+pub(crate) mod refused_instructions;
+pub(crate) mod requests;
+pub(crate) mod to_home;
+pub(crate) mod to_host;

@@ -1,9 +1,10 @@
 //! Decides where programs run.
 
 pub(crate) mod ask_daemon;
+pub(crate) mod bound;
 pub(crate) mod prefetch;
 pub(crate) mod program_files;
 pub(crate) mod program_usage;
-pub(crate) mod sharing;
+pub(crate) mod send_back;
 pub(crate) mod traffic;
 pub(crate) mod ushering;

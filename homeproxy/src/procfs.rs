@@ -30,10 +30,10 @@ use sys::window::{Call, Slot};
 use syscalls::wire::{CALL_BYTES_MAX, WireCall};
 
 use crate::accounting::cpu_time::Accounts;
-use crate::deputies::Deputies;
-use crate::deputy::DeputyThread;
 use crate::hosts::host::Host;
-use crate::pending_signals::SignalWatch;
+use crate::process::deputies::Deputies;
+use crate::process::deputy::DeputyThread;
+use crate::signals::pending::SignalWatch;
 use open_files::{Named, TEXTS_MAX};
 use status::Circumstances;
 

@@ -8,14 +8,19 @@
 //! Without `--survive` the only snapshot is the image of a program's execve.
 
 mod effects;
+pub(crate) mod evacuation;
 mod held_output;
+pub(crate) mod host_loss;
 pub(crate) mod journal;
-pub(crate) mod outlet;
+pub(crate) mod output_writer;
 mod outputs;
 pub(crate) mod pace;
 mod page_store;
 mod receipts;
+pub(crate) mod recover;
+pub(crate) mod replacement;
 pub(crate) mod snapshot;
+pub(crate) mod take_snapshots;
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -29,10 +34,10 @@ use sys::thread::lock;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
 
-use crate::deputy::{Captured, Deputy};
 use crate::files::mapped_files::Mapped;
+use crate::process::deputy::{Captured, Deputy};
 use journal::{Journal, Undoable};
-use outlet::Outlet;
+use output_writer::Outlet;
 use pace::Pace;
 use receipts::Expected;
 use snapshot::{Snapshot, Stored};

@@ -4,51 +4,19 @@
 //! resumes. A deputy's signals are passed on to its body; what the body does with them comes back
 //! as an order.
 
-mod attachers;
-mod beginning;
-pub(crate) mod bound;
-mod checkpoint;
 mod clone;
 mod command_exit;
-mod core_file;
-mod cpu_time;
-mod cut_calls;
+pub(crate) mod core_file;
+pub(crate) mod cut_calls;
 pub(crate) mod debuggers;
-mod deferred_signals;
-mod delegable;
 mod deputy_exit;
-mod detach;
-mod evacuation;
-mod exec;
-mod gathering;
-mod host_loss;
+pub(crate) mod detach;
+pub(crate) mod exec;
 mod host_messages;
-mod memory_groups;
-mod migrate_in;
-mod migrate_onward;
-mod migrate_out;
-pub(crate) mod migrate_requests;
 mod orders;
-mod orphans;
-pub(crate) mod parting;
-mod phases;
-mod postcopy_in;
-mod precopy_in;
-mod precopy_out;
-mod process;
-pub(crate) mod process_list;
-mod recall;
-mod recover;
-mod refused_instructions;
-mod replacement;
-mod restart;
-mod resume;
-mod saved_guests;
-mod send_back;
-mod shared_tables;
-mod signal_delivery;
-mod snapshots;
-mod tracee;
+pub(crate) mod orphans;
+pub(crate) mod resume;
+pub(crate) mod shared_tables;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -69,69 +37,69 @@ use sys::thread::lock;
 
 use crate::checkpoint::origin::Origin;
 use crate::checkpoint::reopen::Restarted;
-use crate::deputy::DeputyThread;
 use crate::job::Job;
 use crate::placement::program_usage::Needs;
+use crate::process::deputy::DeputyThread;
+use crate::process::table::Processes;
+use crate::process::tracee::{Held, PassingStop, Tracee};
 use crate::user_message;
 pub(crate) use exec::DRIVES;
-use process::Processes;
 use resume::Resume;
-use tracee::{Held, PassingStop, Tracee};
 
 const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
 
 /// The tracer of one job.
 pub(crate) struct Tracer {
-    job: Arc<Job>,
+    pub(crate) job: Arc<Job>,
     /// Traced threads, by id.
-    tracees: HashMap<i32, Tracee>,
-    processes: Processes,
+    pub(crate) tracees: HashMap<i32, Tracee>,
+    pub(crate) processes: Processes,
     /// Id of the process that the shell has started.
-    command: i32,
+    pub(crate) command: i32,
     /// Whether the command has ended on a host, or that host has nothing more to report.
-    command_over: bool,
+    pub(crate) command_over: bool,
     /// The command, stopped at its end while its host is asked for its statistics.
-    held: Option<Held>,
+    pub(crate) held: Option<Held>,
     /// Newborn threads that have stopped before the event of their parent, which says whose they
     /// are, and since when.
-    early: HashMap<i32, Instant>,
+    pub(crate) early: HashMap<i32, Instant>,
     /// Deputies whose parents have ended before their own bodies were there, and since when.
-    bodiless: HashMap<i32, Instant>,
+    pub(crate) bodiless: HashMap<i32, Instant>,
     /// CPU time and memory that its programs have used.
-    needs: Needs,
+    pub(crate) needs: Needs,
     /// Interrupted calls that threads make again with a shorter timeout.
-    shortenings: Shortenings,
+    pub(crate) shortenings: Shortenings,
     /// Interval at which all processes migrate, and the next time.
-    shuffle: Option<(Duration, Instant)>,
+    pub(crate) shuffle: Option<(Duration, Instant)>,
     /// Picks the nodes for that.
-    random: Random,
+    pub(crate) random: Random,
     /// Checkpoint that the command resumes from, until it has executed its program.
-    restart: Option<Box<Restarted>>,
+    pub(crate) restart: Option<Box<Restarted>>,
     /// The checkpoint that is being taken.
-    saving: Option<checkpoint::Saving>,
+    pub(crate) saving: Option<crate::checkpoint::saving::Saving>,
     /// What mosexec was started with.
-    origin: Origin,
+    pub(crate) origin: Origin,
     /// Whether a program has been placed on a node.
-    has_placed: bool,
+    pub(crate) has_placed: bool,
     /// Programs that begin at home and then migrate, by pid.
-    beginnings: HashMap<i32, beginning::Beginning>,
+    pub(crate) beginnings: HashMap<i32, crate::migration::to_host::beginning::Beginning>,
     /// Threads at home that wait until guests are.
-    attachers: attachers::Attachers,
+    pub(crate) attachers: crate::shared_memory::attachers::Attachers,
     /// Hosts that are about to end.
-    evacuations: Vec<evacuation::Evacuation>,
+    pub(crate) evacuations: Vec<crate::recovery::evacuation::Evacuation>,
     /// Hosts that are lost, and have guests left.
-    losses: Vec<host_loss::Loss>,
+    pub(crate) losses: Vec<crate::recovery::host_loss::Loss>,
     /// The node of the job: the one of its setup, until that is replaced.
-    node: u32,
+    pub(crate) node: u32,
     /// Under `--survive`: the nodes that it has lost.
-    lost_nodes: BTreeSet<u32>,
+    pub(crate) lost_nodes: BTreeSet<u32>,
     /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
-    snapshots_until: Option<Instant>,
+    pub(crate) snapshots_until: Option<Instant>,
     /// When the processes that run apart were last looked at; `None`: there are none.
-    apart_look: Option<Instant>,
+    pub(crate) apart_look: Option<Instant>,
 }
 
-type Result<T> = std::io::Result<T>;
+pub(crate) type Result<T> = std::io::Result<T>;
 
 impl Tracer {
     /// Seizes the process that will become the command, or resume from `restart`.
@@ -166,7 +134,7 @@ impl Tracer {
             saving: None,
             has_placed: false,
             beginnings: HashMap::new(),
-            attachers: attachers::Attachers::default(),
+            attachers: crate::shared_memory::attachers::Attachers::default(),
             evacuations: Vec::new(),
             losses: Vec::new(),
             node: setup.node,
@@ -183,13 +151,13 @@ impl Tracer {
     }
 
     /// Removes a thread that is not traced any more.
-    fn forget(&mut self, tid: i32) {
+    pub(crate) fn forget(&mut self, tid: i32) {
         let tracee = self.tracees.remove(&tid);
         let pid = tracee.as_ref().map_or(tid, |tracee| tracee.pid);
         self.processes.detach_thread(pid, tid);
     }
 
-    fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
+    pub(crate) fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
         self.processes.add_thread(pid, tid, thread.is_some());
         self.tracees.insert(
             tid,
@@ -281,7 +249,7 @@ impl Tracer {
         left.as_millis() as i32 + 1
     }
 
-    fn handle(&mut self, tid: i32, stop: Stop) {
+    pub(crate) fn handle(&mut self, tid: i32, stop: Stop) {
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),
@@ -328,7 +296,7 @@ impl Tracer {
     }
 
     /// Handles the end of a thread, or of the process whose leader it is.
-    fn ended(&mut self, tid: i32, status: i32) {
+    pub(crate) fn ended(&mut self, tid: i32, status: i32) {
         self.early.remove(&tid);
         self.shortenings.forget(tid);
         self.attachers.forget(tid);
@@ -417,7 +385,7 @@ impl Tracer {
     }
 
     /// Does what is due at a stop of a thread, and resumes it.
-    fn resume_after_stop(&mut self, tid: i32) -> Result<()> {
+    pub(crate) fn resume_after_stop(&mut self, tid: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return self.resume(tid, Resume::Run);
         };
@@ -508,13 +476,13 @@ impl Tracer {
     }
 
     /// Returns whether `pid` is a deputy of this job. Messages of a host are untrusted input.
-    fn is_deputy(&self, pid: i32) -> bool {
+    pub(crate) fn is_deputy(&self, pid: i32) -> bool {
         self.tracees
             .get(&pid)
             .is_some_and(|t| t.pid == pid && t.thread.is_some())
     }
 
-    fn interrupt(&mut self, tid: i32, request: u64) -> Result<()> {
+    pub(crate) fn interrupt(&mut self, tid: i32, request: u64) -> Result<()> {
         let tracee = self.tracees.get(&tid);
         let Some(thread) = tracee.and_then(|tracee| tracee.thread.as_ref()) else {
             return Ok(());
@@ -541,7 +509,7 @@ impl Tracer {
     }
 
     /// Kills process `pid`, which cannot continue after `error`, and tells its user `what` has happened, unless it had been killed.
-    fn lose(&self, pid: i32, what: &str, error: &ImageError) {
+    pub(crate) fn lose(&self, pid: i32, what: &str, error: &ImageError) {
         if !error.has_ended() {
             self.message(pid, &format!("process {pid} {what}: {error}"));
         }
@@ -550,13 +518,13 @@ impl Tracer {
     }
 
     /// Writes to the standard error of `pid`.
-    fn message(&self, pid: i32, text: &str) {
+    pub(crate) fn message(&self, pid: i32, text: &str) {
         user_message::write(pid, text);
     }
 }
 
 /// Returns the tracing options of a process that runs at home.
-fn home_options(job: &Job) -> i32 {
+pub(crate) fn home_options(job: &Job) -> i32 {
     if job.journal.keeps_statistics() || job.setup.best || job.confined.is_some() {
         HOME_OPTIONS | options::EXIT
     } else {

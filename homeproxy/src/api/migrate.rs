@@ -12,11 +12,11 @@ use node::api::job::{HOME_NODE, Migrated, Sharers};
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
-use crate::hosts::launch;
-use crate::inbox::{Destination, Movers, Order};
 use crate::job::Job;
+use crate::launch;
 use crate::placement::ask_daemon;
-use crate::tracer::parting;
+use crate::process::inbox::{Destination, Movers, Order};
+use crate::shared_memory::splitting;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
@@ -95,7 +95,7 @@ fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Strin
         });
         // Ends when the tracer has dropped every sender.
         let outcomes: Vec<_> = outcomes.into_iter().collect();
-        let is_busy = matches!(&outcomes[..], [(_, Err(why))] if parting::is_passing(why));
+        let is_busy = matches!(&outcomes[..], [(_, Err(why))] if splitting::is_passing(why));
         if !is_busy || who.sharers == Sharers::Together || since.elapsed() > BUSY_MAX {
             return outcomes;
         }

@@ -14,8 +14,8 @@ use node::api::job::HOME_NODE;
 use node::api::job::{Description, Kept, Listing, PROCESSES_MAX, Process, Stay, TEXT_BYTES_MAX};
 
 use crate::hosts::Host;
-use crate::inbox::{Inbox, Order, Seen};
 use crate::job::Job;
+use crate::process::inbox::{Inbox, Order, Seen};
 use crate::procfs::status::{self, TICKS_PER_SECOND, Usage};
 
 /// Longest time that the tracer may take: it may just be capturing a process.

@@ -17,8 +17,8 @@ use crate::api::dump::dump;
 use crate::api::migrate::migrate;
 use crate::api::process_list;
 use crate::checkpoint;
-use crate::inbox::Movers;
 use crate::job::Job;
+use crate::process::inbox::Movers;
 
 /// Longest time that a job which has ended waits for answers under way.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,5 +1,11 @@
 //! The descriptors of the processes in a checkpoint, and the open files behind them: proc_pid_fdinfo(5).
 
+pub(crate) mod events;
+pub(crate) mod pipes;
+pub(crate) mod pseudo_terminals;
+pub(crate) mod regular_files;
+pub(crate) mod sockets;
+
 use std::collections::HashMap;
 use std::fs::{self, Metadata};
 use std::io;
@@ -14,15 +20,18 @@ use image::checkpoint::schema::{
 use sys::proc_text::status_field;
 use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
 
+use super::descriptors::events;
+use super::descriptors::pseudo_terminals;
+use super::descriptors::sockets;
 use super::home_state::{Stat, leads_to};
 use super::origin::Origin;
-use super::pipes::Pipes;
-use super::pseudo_terminals::{self, PseudoTerminals};
-use super::regular_files::{RegularFiles, Use};
-use super::sockets::tcp::Connections;
-use super::sockets::unix::Pairs;
-use super::sockets::{self, SocketKind, endpoints};
-use super::{as_path, duplicate, events, shown};
+use super::{as_path, duplicate, shown};
+use pipes::Pipes;
+use pseudo_terminals::PseudoTerminals;
+use regular_files::{RegularFiles, Use};
+use sockets::tcp::Connections;
+use sockets::unix::Pairs;
+use sockets::{SocketKind, endpoints};
 
 /// Number of the controlling terminal's own device, /dev/tty.
 const TTY: u64 = libc::makedev(5, 0);

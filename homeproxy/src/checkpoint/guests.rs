@@ -10,7 +10,7 @@ use image::process_state::mapped_files::{self, Digests, FileIdentity};
 use image::process_state::pending_signals;
 use image::schema::FIRST_AT_HOME;
 
-use crate::deputy::DeputyThread;
+use crate::process::deputy::DeputyThread;
 
 /// Lowest number that a checkpoint gives to shared memory of guests: above all inodes, which number that at home.
 const FIRST_NUMBER: u64 = 1 << 59;

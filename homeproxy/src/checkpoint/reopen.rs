@@ -25,12 +25,10 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags};
 use sys::segments::Attached;
 
 use super::descriptors::Found;
+use super::descriptors::sockets::{datagrams, endpoints, tcp, unix};
+use super::descriptors::{events, pipes, pseudo_terminals, regular_files};
 use super::home_state::Stat;
-use super::sockets::{datagrams, endpoints, tcp, unix};
-use super::{
-    as_path, duplicate, events, link_to, owners, pipes, pseudo_terminals, regular_files, segments,
-    shown, temporary,
-};
+use super::{as_path, duplicate, link_to, owners, segments, shown, temporary};
 use crate::job::Job;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.

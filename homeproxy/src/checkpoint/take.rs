@@ -24,14 +24,14 @@ use paging::shared_objects::Contents;
 use sys::segments::Attached;
 
 use super::descriptors::OpenFiles;
+use super::descriptors::regular_files::Use;
 use super::guests::{Guest, Numbers};
 use super::home_state::{self, Outer, Stat};
 use super::origin::Origin;
-use super::regular_files::Use;
 use super::spool::Spool;
 use super::{link_to, on_signal, owners, sandbox, segments, temporary};
-use crate::files::mapping_source::{self, Source};
 use crate::job::Job;
+use crate::shared_memory::mapping_source::{self, Source};
 
 /// The processes of a checkpoint.
 pub(crate) struct Members {

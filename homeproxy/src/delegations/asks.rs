@@ -18,9 +18,9 @@ use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, Op
 use super::files::{Length, attrs_of};
 use super::reservations::{Credit, credit_max};
 use super::{Delegable, snapshot, view};
-use crate::deputy::{Deputy, DeputyThread};
 use crate::files::file_systems::is_local_at;
 use crate::job::Job;
+use crate::process::deputy::{Deputy, DeputyThread};
 
 /// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.
 const WHOLE_BYTES_MAX: u64 = 128 << 10;

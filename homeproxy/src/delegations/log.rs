@@ -16,10 +16,10 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 use vfs::messages::{DATA_MAX, DelegationId, DeputyCall, KEPT_MAX, Op, Update};
 use vfs::path::PATH_MAX;
 
-use crate::deputy::Deputy;
 use crate::hosts::Host;
-use crate::inbox::Order;
 use crate::job::Job;
+use crate::process::deputy::Deputy;
+use crate::process::inbox::Order;
 use crate::user_message;
 
 /// Longest wait at a barrier, and the interval of its checks.

@@ -20,9 +20,9 @@ use sys::window::Call;
 use vfs::call::OPEN_FLAGS;
 use vfs::messages::{DeputyCall, PIPE_BUF};
 
-use crate::deputy::{DeputyThread, GONE, has_returned};
-use crate::inbox::Order;
 use crate::job::Job;
+use crate::process::deputy::{DeputyThread, GONE, has_returned};
+use crate::process::inbox::Order;
 use crate::user_message;
 
 /// Most calls that wait for one deputy.

@@ -3,7 +3,7 @@
 use sys::window::{Call, Slot};
 use vfs::messages::{Probe, Probed};
 
-use crate::deputy::DeputyThread;
+use crate::process::deputy::DeputyThread;
 
 const LIMITS: u32 = 16;
 /// Room for the output of each call, and where that begins in the slot's data: behind that of the call which asks.

@@ -16,9 +16,9 @@ use vfs::messages::{DelegationId, Descriptors, Need, View};
 
 use super::Delegable;
 use super::files::attrs_at;
-use crate::deputy::DeputyThread;
 use crate::hosts::Host;
 use crate::job::Job;
+use crate::process::deputy::DeputyThread;
 
 /// Most descriptors that are listed, and that are checked for locks.
 const LISTED_MAX: usize = 1024;

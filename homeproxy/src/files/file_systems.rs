@@ -17,7 +17,7 @@ pub(crate) const FILE_SYSTEMS: &[u64] = &[
     OVERLAYFS,
 ];
 /// A lease misses [some writers](super::writers::has_hidden_writer) there.
-pub(super) const OVERLAYFS: u64 = 0x794c_7630;
+pub(crate) const OVERLAYFS: u64 = 0x794c_7630;
 
 /// Whether `file` is on one of [`FILE_SYSTEMS`].
 pub(crate) fn is_local(file: impl AsFd) -> bool {

@@ -9,8 +9,8 @@ use sys::pidfd;
 use sys::thread::lock;
 use sys::window::{Call, Slot, Window};
 
-use crate::deputy::{DeputyThread, Place};
 use crate::lock_order::BIRTHS;
+use crate::process::deputy::{DeputyThread, Place};
 
 /// Returns a slot for a child of `thread`, in a window that the child will inherit. If all are
 /// taken, makes another window through the thread's own slot. `None`: there can be no more.

@@ -10,9 +10,9 @@ use sys::thread::{STACK_BYTES, lock};
 use syscalls::wire::WireCall;
 
 use crate::api::migrate::migrate;
-use crate::deputy::DeputyThread;
-use crate::inbox::Movers;
 use crate::job::Job;
+use crate::process::deputy::DeputyThread;
+use crate::process::inbox::Movers;
 
 /// Interval at which a call checks whether its host has begun the move.
 const LOOK_INTERVAL: Duration = Duration::from_micros(200);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use sys::pidfd;
 use syscalls::wire::WireCall;
 
-use crate::deputy::Deputy;
+use crate::process::deputy::Deputy;
 
 /// Returns the result of `call` if it is known without the deputy.
 pub(crate) fn answer(deputy: &Deputy, call: &WireCall<'_>) -> Option<i64> {

@@ -8,7 +8,7 @@ use protocol::messages::control::HIGH_DESCRIPTORS;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
 
-use crate::deputy::Deputy;
+use crate::process::deputy::Deputy;
 
 /// Returns the call that must follow `made` in its batch for [`learn`].
 pub(super) fn probe(deputy: &Deputy, made: &Call) -> Option<Call> {

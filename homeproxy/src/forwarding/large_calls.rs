@@ -3,7 +3,7 @@
 use sys::window::{Call, Slot};
 use syscalls::wire::WireCall;
 
-use crate::deputy::{DeputyThread, has_returned};
+use crate::process::deputy::{DeputyThread, has_returned};
 
 /// Most bytes that are copied to the deputy at once.
 const PART_BYTES: usize = 512 * 1024;

@@ -11,10 +11,10 @@ use sys::pidfd;
 use sys::thread::lock;
 use sys::window::Call;
 
-use crate::deputy::DeputyThread;
 use crate::files::mapped_files::Wish;
-use crate::files::shared_files::{Mapper, Wanted};
 use crate::job::Job;
+use crate::process::deputy::DeputyThread;
+use crate::shared_memory::shared_files::{Mapper, Wanted};
 
 /// Decides what a mapping of descriptor or segment `fd` becomes. `flags`: those of [`Wish`] from bit 0 on,
 /// [`DESCRIBES_SEGMENT`] and [`DESCRIBES_APART`].

@@ -34,19 +34,19 @@ use vfs::messages::{Ask, Granted};
 
 use crate::accounting::lane_meter::LaneMeter;
 use crate::delegations::{asks, log};
-use crate::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
 use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
 use crate::forwarding::request_ids::Requests;
 use crate::forwarding::{counted_moves, getppid, high_descriptors, large_calls, program_mask};
 use crate::hosts::host::Host;
-use crate::inbox::Order;
 use crate::job::Job;
-use crate::migration::image_receiver::Coming;
-use crate::pending_signals::{self, set};
+use crate::migration::to_home::image_receiver::Coming;
 use crate::placement::traffic::LaneCounter;
+use crate::process::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
+use crate::process::inbox::Order;
 use crate::procfs;
 use crate::recovery::Request;
+use crate::signals::pending::{self, set};
 
 /// Calls that a deputy makes in one go.
 type Batch = SmallVec<[Call; 4]>;
@@ -344,7 +344,7 @@ fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, requ
     // before the signal.
     let high = high_descriptors::probe(&thread.deputy, &batch[0]);
     let high_at = high.is_some().then_some(batch.len());
-    let signals = pending_signals::probe(thread, slot);
+    let signals = pending::probe(thread, slot);
     batch.extend(high.into_iter().chain(signals));
     slot.post(&batch);
     if thread.interrupt.load(Ordering::SeqCst) == request {

@@ -327,7 +327,7 @@ impl Host {
     }
 
     /// Closes the lanes if the host has not acknowledged for `limit` what was sent, and this node is not to blame.
-    pub(super) fn limit_silence(&self, limit: Duration) {
+    pub(crate) fn limit_silence(&self, limit: Duration) {
         let silence = self.unanswered_for().filter(|silence| *silence >= limit);
         let stream = lock(&self.control).as_ref().map(|control| control.stream());
         if silence

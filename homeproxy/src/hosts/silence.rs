@@ -30,7 +30,7 @@ impl Sent {
     }
 
     /// The host was silent for too long.
-    pub(super) fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         self.is_over.store(true, Ordering::SeqCst);
     }
 

@@ -11,9 +11,9 @@ use image::deputy::{WINDOW_STRIDE, WINDOWS_MAX, raise_limits};
 use sys::thread::{RankedGuard, lock};
 use sys::window::{BATCH_CALLS_MAX, Call, Slot};
 
-use crate::deputies::Deputies;
-use crate::deputy::{Deputy, DeputyThread};
-use crate::inbox::{Inbox, Order};
+use crate::process::deputies::Deputies;
+use crate::process::deputy::{Deputy, DeputyThread};
+use crate::process::inbox::{Inbox, Order};
 
 /// Interval at which a waiting thread checks whether the deputy still exists.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

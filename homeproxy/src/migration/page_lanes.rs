@@ -10,13 +10,13 @@ use paging::{From, PagesError, relay_all, relay_wanted, send_all, send_wanted};
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError, Receiver, Sender};
 
-use crate::deputies::Deputies;
-use crate::deputy::Deputy;
+use super::to_home::postcopy::Offer;
 use crate::hosts::host::Host;
 use crate::hosts::open_lanes::Open;
-use crate::inbox::Order;
 use crate::job::Job;
-use crate::migration::postcopy_in::Offer;
+use crate::process::deputies::Deputies;
+use crate::process::deputy::Deputy;
+use crate::process::inbox::Order;
 
 /// Serves a lane of `host` that is about pages, until it ends.
 pub(crate) fn serve(

@@ -10,9 +10,10 @@ use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 use sys::thread::lock;
 
+use crate::hosts::Host;
 use crate::hosts::nodes::Nodes;
-use crate::hosts::{Host, launch};
 use crate::job::Job;
+use crate::launch;
 use crate::placement::prefetch;
 
 /// Longest wait for the daemon: the job is stopped meanwhile.

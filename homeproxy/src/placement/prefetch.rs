@@ -10,8 +10,8 @@ use image::process_state::mapped_files::{self, FileIdentity};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::program_files::Mapped;
-use crate::hosts::launch;
 use crate::job::Job;
+use crate::launch;
 
 /// Begins to prepare `node` for `executable`, unless that has been done.
 pub(crate) fn start(job: &Arc<Job>, node: u32, executable: &Path) {

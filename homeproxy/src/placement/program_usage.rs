@@ -15,9 +15,9 @@ use node::resources::io_calls;
 use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use crate::deputy::Deputy;
 use crate::placement::ask_daemon;
 use crate::placement::program_files::ProgramFiles;
+use crate::process::deputy::Deputy;
 
 /// Most runs that wait to be reported. Further ones are dropped, and the daemon does not learn of
 /// them.

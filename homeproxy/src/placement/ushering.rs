@@ -22,11 +22,12 @@ use node::api::job::{Kept, Listing, Process};
 use node::api::reason;
 use node::resources::memory::{Counted, Meter};
 use node::supervisor_process;
+use protocol::messages::refusal::Refusal;
 
 use crate::api::process_list;
-use crate::hosts::launch;
-use crate::inbox::{Destination, Done, Movers, Order};
 use crate::job::Job;
+use crate::launch;
+use crate::process::inbox::{Destination, Done, Movers, Order};
 
 /// Time from one look to the next.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,7 +89,7 @@ struct Usher {
     random: Random,
     /// Receives the outcome of each order.
     done: Done,
-    landed: mpsc::Receiver<(i32, Result<(), String>)>,
+    landed: mpsc::Receiver<(i32, Result<(), Refusal>)>,
 }
 
 impl Usher {

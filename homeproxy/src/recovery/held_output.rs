@@ -1,6 +1,6 @@
 //! Standard output and error since the last snapshot.
 //!
-//! A write there returns at once, and home holds its data. They are [released](super::outlet) with the next snapshot, or when
+//! A write there returns at once, and home holds its data. They are [released](super::output_writer) with the next snapshot, or when
 //! the process becomes exposed. A recovery drops them: the process writes them again, or others.
 
 use std::collections::HashMap;
@@ -17,9 +17,9 @@ use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
 use super::effects;
-use super::outlet::{Piece, Stream};
-use crate::deputy::Deputy;
+use super::output_writer::{Piece, Stream};
 use crate::files::file_systems::is_local_at;
+use crate::process::deputy::Deputy;
 
 /// Most bytes that are held for a file or a terminal. A pipe gets only what it has room for.
 const BYTES_MAX: usize = 4 << 20;

@@ -22,7 +22,7 @@ use super::outputs::{self, Before, Outputs};
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
 use super::{Admission, Pending};
-use crate::deputy::Deputy;
+use crate::process::deputy::Deputy;
 
 /// Most descriptors, files or signals in a journal.
 const ENTRIES_MAX: usize = 256;

@@ -10,8 +10,8 @@ use image::schema::{CpuTime, PageRun, Thread};
 use sys::maps::MappedInode;
 
 use super::page_store::{self, PageStore};
-use crate::deputy::{Captured, Contents, Deputy};
 use crate::job::Job;
+use crate::process::deputy::{Captured, Contents, Deputy};
 use crate::user_message;
 
 pub(crate) enum Snapshot {

@@ -20,12 +20,12 @@ use sys::window::Window;
 use sys::{memfd, pidfd};
 use vfs::messages::{Need, Op, Want};
 
-use crate::deputy::{Deputy, DeputyThread, GONE, Place};
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
-use crate::hosts::accept::{LANES_MAX, accept};
-use crate::inbox::Order;
 use crate::job::Job;
+use crate::launch::accept::{LANES_MAX, accept};
+use crate::process::deputy::{Deputy, DeputyThread, GONE, Place};
+use crate::process::inbox::Order;
 
 /// A thread with a window, which no deputy serves: what is refused, is refused
 /// before it gets there.
@@ -303,7 +303,11 @@ fn files_go_ahead_once_and_to_their_host_only() {
         lane
     };
     assert!(open(&host, 4).recv().is_err());
-    assert!(open(&self::host(&job, 2, LANES_MAX), 5).recv().is_err());
+    assert!(
+        open(&super::hostile_host::host(&job, 2, LANES_MAX), 5)
+            .recv()
+            .is_err()
+    );
     let mut lane = open(&host, 5);
     let described = lane.recv().expect("a file");
     let described: FileIdentity =
@@ -354,7 +358,7 @@ fn nonsense_on_the_control_lane_is_the_loss_of_the_host() {
     while Lane::connect(address, &host.secret).is_ok() {
         assert!(Instant::now() < deadline, "a lost host is served");
     }
-    assert_serves(&self::host(&job, 2, LANES_MAX));
+    assert_serves(&super::hostile_host::host(&job, 2, LANES_MAX));
 }
 
 #[test]
@@ -467,7 +471,7 @@ fn no_more_files_than_are_allowed_are_remembered() {
 #[test]
 fn a_host_has_nothing_to_say_about_guests_of_another() {
     let Served { job, host } = job();
-    let other = self::host(&job, 2, LANES_MAX);
+    let other = super::hostile_host::host(&job, 2, LANES_MAX);
     let mut own = bind(&host, BOUND);
     assert_eq!(describe(&mut own, 1, -1), Err(libc::EBADF));
     // As if there were no such thread.

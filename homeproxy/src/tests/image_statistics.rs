@@ -11,8 +11,8 @@ use image::schema::{
 use protocol::{Frame, Kind, Lane, Secret};
 
 use super::hostile_host::{BOUND, Served, job};
-use crate::deputy::{Captured, Contents};
-use crate::migration::image_sender::send_image;
+use crate::migration::to_host::image_sender::send_image;
+use crate::process::deputy::{Captured, Contents};
 
 /// The smallest image that there is.
 fn image() -> Image {

@@ -13,13 +13,13 @@ use sys::{pidfd, ptrace};
 
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::deputy::{Deputy, DeputyThread};
-use crate::pending_signals::set::Waiting;
+use crate::process::deputy::{Deputy, DeputyThread};
+use crate::signals::pending::set::Waiting;
 use node::api::job::HOME_NODE;
 
 impl Tracer {
     /// Handles a fork, vfork or clone: the parent is stopped, the child stops or has stopped.
-    pub(super) fn born(&mut self, parent: i32) -> Result<()> {
+    pub(crate) fn born(&mut self, parent: i32) -> Result<()> {
         let child = ptrace::event_message(parent)? as i32;
         if self.tracees.contains_key(&child) {
             // The event is so late that it was taken for lost.
@@ -107,14 +107,14 @@ impl Tracer {
         Ok(())
     }
 
-    pub(super) fn journal_birth(&self, child: i32, parent: i32, node: u32) {
+    pub(crate) fn journal_birth(&self, child: i32, parent: i32, node: u32) {
         let parent = self.tracees.get(&parent).map_or(parent, |t| t.pid);
         self.job.accounts.born(child, parent);
         self.job.journal.born(child, Some(parent), node);
     }
 
     /// Starts a child: both its first stop and the event of its parent have been reported.
-    pub(super) fn start_newborn(&mut self, child: i32) -> Result<()> {
+    pub(crate) fn start_newborn(&mut self, child: i32) -> Result<()> {
         if let Some(thread) = self.tracees.get(&child).and_then(|t| t.thread.clone()) {
             let mut regs = ptrace::registers(child)?;
             // The child's lane may have posted the first call already.
@@ -127,7 +127,7 @@ impl Tracer {
 }
 
 /// Returns the process of thread `tid`.
-pub(super) fn process_of(tid: i32) -> i32 {
+pub(crate) fn process_of(tid: i32) -> i32 {
     let status = sys::proc_text::status(tid);
     status_field(&status, "Tgid:")
         .and_then(|pid| pid.parse().ok())

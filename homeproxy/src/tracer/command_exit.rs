@@ -9,12 +9,12 @@ use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
 
 use super::resume::Resume;
-use super::tracee::Held;
 use super::{Result, Tracer};
-use crate::deputy::Deputy;
-use crate::pending_signals::set::bit;
 use crate::placement::program_usage::{End, mapped_bytes};
+use crate::process::deputy::Deputy;
+use crate::process::tracee::Held;
 use crate::procfs::status::Usage;
+use crate::signals::pending::set::bit;
 
 /// Longest time that a killed command waits for its statistics.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ fn is_ending(tid: i32) -> bool {
 impl Tracer {
     /// Handles a thread that is about to end. The statistics are written while the last thread of
     /// the command is stopped, so that a process that waits for the command finds them.
-    pub(super) fn exiting(&mut self, tid: i32) -> Result<()> {
+    pub(crate) fn exiting(&mut self, tid: i32) -> Result<()> {
         let status = ptrace::event_message(tid)? as i32;
         if self.job.setup.best
             && let Some(tracee) = self.tracees.get(&tid)
@@ -105,7 +105,7 @@ impl Tracer {
     }
 
     /// Resumes the command at its end: its host has reported everything.
-    pub(super) fn command_over(&mut self) {
+    pub(crate) fn command_over(&mut self) {
         self.command_over = true;
         if let Some(held) = self.held.take() {
             self.finish_journal(held.status);
@@ -115,7 +115,7 @@ impl Tracer {
     }
 
     /// Returns until when the command stays stopped at its end, if it is.
-    pub(super) fn held_until(&mut self) -> Option<Instant> {
+    pub(crate) fn held_until(&mut self) -> Option<Instant> {
         let until = self.held.as_ref()?.until;
         if until <= Instant::now() {
             self.command_over();
@@ -125,7 +125,7 @@ impl Tracer {
     }
 
     /// Writes the statistics of the command, which ends with `status`.
-    pub(super) fn finish_journal(&self, status: i32) {
+    pub(crate) fn finish_journal(&self, status: i32) {
         self.note_cpu_time(self.command);
         if let Some(confined) = &self.job.confined {
             confined.command_ends(status != 0 || self.job.setup.verbose);

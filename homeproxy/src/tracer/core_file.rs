@@ -8,12 +8,12 @@ const BYTES_MIN: u64 = 4096;
 const NO_PROGRAM: u64 = 1;
 
 /// Reason why such a process migrates home.
-pub(super) const REASON: &str = "a signal ends it, which leaves a core file";
+pub(crate) const REASON: &str = "a signal ends it, which leaves a core file";
 /// Reason why another one does not.
-pub(super) const NONE: &str = "it leaves no core file";
+pub(crate) const NONE: &str = "it leaves no core file";
 
 /// Returns whether process `pid` would leave a core file.
-pub(super) fn is_left_by(pid: i32) -> bool {
+pub(crate) fn is_left_by(pid: i32) -> bool {
     let pattern = std::fs::read("/proc/sys/kernel/core_pattern").unwrap_or_default();
     // EPERM, ESRCH: it is about to end.
     let limit = limits::get(pid, limits::RLIMIT_CORE).map_or(0, |limit| limit.soft);

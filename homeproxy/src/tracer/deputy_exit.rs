@@ -10,19 +10,19 @@ use sys::thread::SMALL_STACK_BYTES;
 use sys::window::{Call, Slot};
 
 use super::resume::Resume;
-use super::tracee::Ending;
 use super::{Result, Tracer};
 use crate::delegations::write_errors;
-use crate::deputy::{DeputyThread, GONE};
-use crate::inbox::Order;
-use crate::recovery::outlet::Outlet;
+use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::inbox::Order;
+use crate::process::tracee::Ending;
+use crate::recovery::output_writer::Outlet;
 
 /// Longest time that a process which a signal has ended waits for its held output.
 const KILLED_WAIT: Duration = Duration::from_secs(1);
 
 impl Tracer {
     /// Ends a deputy when `outlet` has written its last output.
-    pub(super) fn end_after_output(
+    pub(crate) fn end_after_output(
         &mut self,
         pid: i32,
         wait_status: i32,
@@ -43,7 +43,7 @@ impl Tracer {
     }
 
     /// Ends a deputy in the same way as its body.
-    pub(super) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
+    pub(crate) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };
@@ -80,7 +80,7 @@ impl Tracer {
     }
 
     /// Ends a stopped thread of a deputy, whatever call it is in.
-    pub(super) fn end_at_stop(
+    pub(crate) fn end_at_stop(
         &mut self,
         tid: i32,
         thread: &DeputyThread,
@@ -124,7 +124,7 @@ impl Tracer {
         self.resume(tid, Resume::Run)
     }
 
-    pub(super) fn end_thread(&mut self, tid: i32) -> Result<()> {
+    pub(crate) fn end_thread(&mut self, tid: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return Ok(());
         };

@@ -16,19 +16,19 @@ use image::interrupted_calls::{self, Unfinished};
 use sys::proc_text::status_field;
 use sys::ptrace::{self, EVENT_STOP, Stop};
 
-use super::process::Phase;
-use super::tracee::{Tracee, Watched};
 use super::{Result, Tracer};
+use crate::process::table::Phase;
+use crate::process::tracee::{Tracee, Watched};
 use crate::tracer::debuggers;
 
 /// Reason for [`Phase::Detaching`].
-pub(super) const BEGINS_TO_TRACE: &str = "it begins to trace";
+pub(crate) const BEGINS_TO_TRACE: &str = "it begins to trace";
 
 impl Tracer {
     /// Detaches a process that has come home to trace or to be traced, so that its children are not
     /// traced either. It does not belong to the job any more. Returns `false` if it still lacks
     /// memory; its next calls are checked then.
-    pub(super) fn detach_restored(&mut self, pid: i32, image: &Image) -> bool {
+    pub(crate) fn detach_restored(&mut self, pid: i32, image: &Image) -> bool {
         if !self.may_be_detached(pid) {
             if let Some(process) = self.processes.get_mut(pid) {
                 process.can_trace = Some(true);
@@ -76,7 +76,7 @@ impl Tracer {
 
     /// Returns whether a process is detached whose thread `tid` has just made a child: it has
     /// called vfork(2) at home, and can trace.
-    pub(super) fn is_to_be_detached(&mut self, tid: i32) -> bool {
+    pub(crate) fn is_to_be_detached(&mut self, tid: i32) -> bool {
         let Some(tracee) = self.tracees.get(&tid) else {
             return false;
         };
@@ -89,7 +89,7 @@ impl Tracer {
     }
 
     /// Detaches the process of thread `parent`, which is stopped at its vfork(2), and the child.
-    pub(super) fn detach_with_child(&mut self, parent: i32) -> Result<()> {
+    pub(crate) fn detach_with_child(&mut self, parent: i32) -> Result<()> {
         let pid = self.tracees.get(&parent).map_or(parent, |t| t.pid);
         let birth = Stop::Event {
             event: libc::PTRACE_EVENT_VFORK,
@@ -118,7 +118,7 @@ impl Tracer {
     }
 
     /// Checks the first calls of a child whose program can trace: it may ask to be traced.
-    pub(super) fn watch_newborn(&mut self, child: i32, parent: i32) {
+    pub(crate) fn watch_newborn(&mut self, child: i32, parent: i32) {
         let can_trace = self.can_trace(parent);
         if let Some(process) = self.processes.get_mut(child) {
             process.can_trace = Some(can_trace);
@@ -128,7 +128,7 @@ impl Tracer {
 
     /// Checks the next calls of a thread if its program can trace, or map memory of guests: it is
     /// new, or was on a host until now, where all calls are seen.
-    pub(super) fn watch_calls(&mut self, tid: i32) {
+    pub(crate) fn watch_calls(&mut self, tid: i32) {
         let pid = self.tracees.get(&tid).map_or(tid, |t| t.pid);
         let is_watched = self.job.mapped.shared.can_be_attached() || self.can_trace(pid);
         let watched = is_watched.then(Watched::anew);
@@ -138,7 +138,7 @@ impl Tracer {
     }
 
     /// Resumes a thread at home, as soon as no guest uses memory that it has just mapped.
-    pub(super) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
+    pub(crate) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
         let Some(objects) = self.just_attached(tid) else {
             return self.resume_call(tid, rest);
         };
@@ -146,7 +146,7 @@ impl Tracer {
         Ok(())
     }
 
-    pub(super) fn is_watched(&self, tid: i32) -> bool {
+    pub(crate) fn is_watched(&self, tid: i32) -> bool {
         let tracee = self.tracees.get(&tid);
         tracee.is_some_and(|tracee| tracee.thread.is_none() && tracee.watched.is_some())
     }
@@ -154,7 +154,7 @@ impl Tracer {
     /// Handles a stop before or after a checked call, and returns whether it is one. If the thread
     /// is about to trace, its process is detached first. If it asks to be traced, so is its parent,
     /// if that is at home.
-    pub(super) fn stopped_at_call(&mut self, tid: i32) -> Result<bool> {
+    pub(crate) fn stopped_at_call(&mut self, tid: i32) -> Result<bool> {
         let at_home = |tracee: &&mut Tracee| tracee.thread.is_none();
         let Some(tracee) = self.tracees.get_mut(&tid).filter(at_home) else {
             return Ok(false);
@@ -200,14 +200,14 @@ impl Tracer {
     }
 
     /// Returns whether a thread is detached at its next stop.
-    pub(super) fn is_detaching(&self, tid: i32) -> bool {
+    pub(crate) fn is_detaching(&self, tid: i32) -> bool {
         let pid = self.tracees.get(&tid).map_or(tid, |tracee| tracee.pid);
         let process = self.processes.get(pid);
         process.is_some_and(|process| matches!(process.phase(), Phase::Detaching))
     }
 
     /// Detaches a stopped thread, and the child that it has just made.
-    pub(super) fn detach(&mut self, tid: i32, stop: Stop) -> Result<()> {
+    pub(crate) fn detach(&mut self, tid: i32, stop: Stop) -> Result<()> {
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));
         let is_watched = self.is_watched(tid);
@@ -251,7 +251,7 @@ impl Tracer {
 
 /// Returns whether a process comes home to trace, or to be traced: it is about to call ptrace(2),
 /// or vfork(2) for a child that will.
-pub(super) fn is_to_trace(image: &Image, known: &debuggers::Known) -> bool {
+pub(crate) fn is_to_trace(image: &Image, known: &debuggers::Known) -> bool {
     let will_call = |nr| {
         let calls = |thread| interrupted_calls::will_call(thread, nr);
         image.threads.iter().any(calls)
@@ -263,7 +263,7 @@ pub(super) fn is_to_trace(image: &Image, known: &debuggers::Known) -> bool {
 }
 
 /// Returns the parent of a process; 0: that has ended.
-pub(super) fn parent_of(pid: i32) -> i32 {
+pub(crate) fn parent_of(pid: i32) -> i32 {
     let status = sys::proc_text::status(pid);
     status_field(&status, "PPid:")
         .and_then(|parent| parent.parse().ok())

@@ -14,18 +14,18 @@ use sys::pidfd;
 use sys::ptrace::{self, options};
 use sys::thread::lock;
 
-use super::beginning::BEGINS;
-use super::checkpoint::BEING_SAVED;
-use super::process::Phase;
 use super::resume::Resume;
 use super::{Result, Tracer, home_options};
-use crate::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
+use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
+use crate::migration::to_host::beginning::BEGINS;
 use crate::parallelism::Role;
-use crate::pending_signals::set::{self, Waiting};
 use crate::placement::ask_daemon;
+use crate::process::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
+use crate::process::table::Phase;
 use crate::procfs::open_files::OpenFiles;
 use crate::recovery::Recovery;
+use crate::signals::pending::set::{self, Waiting};
 
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
@@ -34,7 +34,7 @@ pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 
 impl Tracer {
     /// Handles a successful execve.
-    pub(super) fn executed(&mut self, pid: i32) -> Result<()> {
+    pub(crate) fn executed(&mut self, pid: i32) -> Result<()> {
         if pid == self.command
             && let Some(restart) = self.restart.take()
         {
@@ -160,7 +160,7 @@ impl Tracer {
 
     /// Removes the threads of a process that has executed a program, after which only the caller is
     /// left, with the leader's id.
-    pub(super) fn forget_threads_of(&mut self, pid: i32, former: i32) {
+    pub(crate) fn forget_threads_of(&mut self, pid: i32, former: i32) {
         for tid in self.processes.threads_of(pid) {
             self.attachers.forget(tid);
             if let Some(thread) = self.tracees.remove(&tid).and_then(|t| t.thread) {
@@ -201,7 +201,7 @@ impl Tracer {
 
     /// Captures a process that has just executed a program and makes a deputy of it, for the host
     /// where it was `placed`. `caller` is the thread that called execve, if it was a deputy's.
-    pub(super) fn send_away(
+    pub(crate) fn send_away(
         &mut self,
         pid: i32,
         caller: Option<&DeputyThread>,

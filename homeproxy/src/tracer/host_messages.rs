@@ -39,7 +39,7 @@ impl Tracer {
     }
 
     /// Handles a message of a host about a process.
-    pub(super) fn handle_message(&mut self, host: &Arc<Host>, message: ToHome) -> Result<()> {
+    pub(crate) fn handle_message(&mut self, host: &Arc<Host>, message: ToHome) -> Result<()> {
         match message {
             // The process ended in transit: its host did not know it yet when it was notified of that.
             ToHome::Running { body } if !self.tracees.contains_key(&body.pid) => {
@@ -186,13 +186,13 @@ impl Tracer {
     }
 
     /// Returns whether the body of a thread is on `host`.
-    pub(super) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
+    pub(crate) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
         let thread = self.tracees.get(&tid).and_then(|t| t.thread.as_ref());
         thread.is_some_and(|thread| thread.deputy.is_at(host))
     }
 
     /// Returns whether the body of process `pid` is on `host`.
-    pub(super) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
+    pub(crate) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
         self.is_deputy(pid) && self.is_at(pid, host)
     }
 
@@ -209,7 +209,7 @@ impl Tracer {
             .is_some_and(|process| process.executed_from == Some(host.number))
     }
 
-    pub(super) fn tell_command_over(&mut self, pid: i32) {
+    pub(crate) fn tell_command_over(&mut self, pid: i32) {
         if pid == self.command {
             self.command_over();
         }

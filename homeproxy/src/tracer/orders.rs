@@ -1,11 +1,11 @@
 //! Requests of other threads to the tracer.
 
 use super::Tracer;
-use crate::inbox::Order;
+use crate::process::inbox::Order;
 
 impl Tracer {
     /// Does what another thread has ordered.
-    pub(super) fn handle_order(&mut self, order: Order) {
+    pub(crate) fn handle_order(&mut self, order: Order) {
         // The node daemon asks for a list twice a second.
         if !matches!(order, Order::List { .. }) {
             recorder::event!("obey {order:?}");

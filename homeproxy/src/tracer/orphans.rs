@@ -14,9 +14,9 @@ use sys::thread::lock;
 
 use super::clone::process_of;
 use super::detach::parent_of;
-use super::tracee::Tracee;
 use super::{Result, Tracer};
-use crate::deputy::DeputyThread;
+use crate::process::deputy::DeputyThread;
+use crate::process::tracee::Tracee;
 
 /// Time after which the event of a birth is lost.
 const EVENT_MAX: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const WINDOW: &str = "homenode-window";
 impl Tracer {
     /// Looks after the children of thread `tid`, which has ended, that have no bodies yet. `thread`:
     /// its half of a deputy.
-    pub(super) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>) {
+    pub(crate) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>) {
         let own = self.tracees.iter().filter(|(_, t)| t.parent == Some(tid));
         let own = own.filter(|(_, tracee)| lacks_body(tracee));
         let own: Vec<i32> = own.map(|(child, _)| *child).collect();
@@ -52,7 +52,7 @@ impl Tracer {
     }
 
     /// Starts or ends the orphans for which nothing is to be expected any more.
-    pub(super) fn look_after_orphans(&mut self) {
+    pub(crate) fn look_after_orphans(&mut self) {
         let now = Instant::now();
         let late = self.early.iter_mut();
         let late = late.filter(|(_, since)| **since + EVENT_MAX <= now);
@@ -76,7 +76,7 @@ impl Tracer {
     }
 
     /// Returns when to do that next.
-    pub(super) fn orphans_until(&self) -> Option<Instant> {
+    pub(crate) fn orphans_until(&self) -> Option<Instant> {
         let early = self.early.values().map(|since| *since + EVENT_MAX);
         let bodiless = self.bodiless.values().map(|since| *since + BODY_MAX);
         early.chain(bodiless).min()
@@ -115,7 +115,7 @@ fn lacks_body(tracee: &Tracee) -> bool {
 }
 
 /// Ends a child that has no body and will have none.
-pub(super) fn end_orphan(child: i32) {
+pub(crate) fn end_orphan(child: i32) {
     tracing::info!("process {child} ends: its parent was killed while it forked");
     // ESRCH: it has ended.
     let _ = ptrace::kill(child, libc::SIGKILL);

@@ -6,12 +6,12 @@
 use image::interrupted_calls::Unfinished;
 use sys::ptrace;
 
-use super::tracee::{Signals, Tracee};
 use super::{Result, Tracer};
+use crate::process::tracee::{Signals, Tracee};
 
 /// How a stopped thread continues.
 #[derive(Clone, Copy)]
-pub(super) enum Resume {
+pub(crate) enum Resume {
     /// Without a signal.
     Run,
     /// With the signal that it was about to receive.
@@ -22,7 +22,7 @@ pub(super) enum Resume {
 
 impl Tracer {
     #[expect(clippy::disallowed_methods, reason = "this is the place")]
-    pub(super) fn resume(&mut self, tid: i32, how: Resume) -> Result<()> {
+    pub(crate) fn resume(&mut self, tid: i32, how: Resume) -> Result<()> {
         let signal = match how {
             Resume::Run => 0,
             Resume::Signal(signal) => signal,
@@ -43,7 +43,7 @@ impl Tracer {
     }
 
     /// Resumes a thread at home that is about to make the `rest` of a call, if there is one.
-    pub(super) fn resume_call(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
+    pub(crate) fn resume_call(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
         self.shortenings.prepare(tid, rest)?;
         self.resume(tid, Resume::Run)
     }

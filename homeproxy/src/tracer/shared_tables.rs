@@ -10,7 +10,7 @@ use super::Tracer;
 
 /// A reference to each of the two, counted as the kernel counts its own.
 #[derive(Default)]
-pub(super) struct Tables {
+pub(crate) struct Tables {
     descriptors: Arc<()>,
     directory: Arc<()>,
 }
@@ -29,22 +29,22 @@ impl Tables {
     }
 
     /// execve(2) copies the fd table, but not the working directory.
-    pub(super) fn executed(&mut self) {
+    pub(crate) fn executed(&mut self) {
         self.descriptors = Arc::default();
     }
 
-    pub(super) fn shares_descriptors(&self) -> bool {
+    pub(crate) fn shares_descriptors(&self) -> bool {
         Arc::strong_count(&self.descriptors) > 1
     }
 
-    pub(super) fn shares_any(&self) -> bool {
+    pub(crate) fn shares_any(&self) -> bool {
         self.shares_descriptors() || Arc::strong_count(&self.directory) > 1
     }
 }
 
 impl Tracer {
     /// Gives its tables to `child`, which thread `parent` is stopped for, if that is a process.
-    pub(super) fn inherit_tables(&mut self, parent: i32, child: i32) {
+    pub(crate) fn inherit_tables(&mut self, parent: i32, child: i32) {
         let of = self.tracees.get(&parent).map_or(parent, |t| t.pid);
         let (Some(of), Some(_)) = (self.processes.get(of), self.processes.get(child)) else {
             return;
@@ -55,12 +55,12 @@ impl Tracer {
         }
     }
 
-    pub(super) fn shares_descriptors(&self, pid: i32) -> bool {
+    pub(crate) fn shares_descriptors(&self, pid: i32) -> bool {
         let process = self.processes.get(pid);
         process.is_some_and(|process| process.tables.shares_descriptors())
     }
 
-    pub(super) fn shares_tables(&self, pid: i32) -> bool {
+    pub(crate) fn shares_tables(&self, pid: i32) -> bool {
         let process = self.processes.get(pid);
         process.is_some_and(|process| process.tables.shares_any())
     }

@@ -13,7 +13,8 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
-use crate::checkpoint::{as_path, regular_files, shown};
+use crate::checkpoint::descriptors::regular_files;
+use crate::checkpoint::{as_path, shown};
 
 /// Entries that were missing and have been made. They are removed when this is dropped, as after a refusal.
 #[derive(Default)]

@@ -19,8 +19,9 @@ use image::checkpoint::file::{MAGIC, Writer};
 use image::checkpoint::schema::{Checkpoint, RegularFile, Role, Temporary, TemporaryKind};
 
 use super::PUBLIC_DIRECTORIES;
+use crate::checkpoint::as_path;
+use crate::checkpoint::descriptors::regular_files;
 use crate::checkpoint::origin::Origin;
-use crate::checkpoint::{as_path, regular_files};
 
 /// Most entries of a checkpoint.
 const ENTRIES_MAX: usize = 100_000;

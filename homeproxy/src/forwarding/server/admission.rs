@@ -8,8 +8,8 @@ use sys::thread::RankedGuard;
 use sys::window::Slot;
 
 use super::Server;
-use crate::deputy::{DeputyThread, GONE};
-use crate::inbox::Order;
+use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::inbox::Order;
 use crate::recovery::{Admission, Pending, Request};
 
 /// Interval at which a call that waits for a snapshot orders it again: its process may have been unable to stop.

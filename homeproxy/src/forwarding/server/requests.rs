@@ -14,16 +14,16 @@ use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
 use vfs::messages::Ask;
 
 use crate::delegations::{asks, replay};
-use crate::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
 use crate::files::parts;
 use crate::forwarding::child_slots::free_slot;
 use crate::forwarding::end::End;
 use crate::forwarding::mappings;
 use crate::forwarding::request_ids::Belongs;
-use crate::inbox::{Order, Returned};
 use crate::lock_order::BIRTHS;
-use crate::migration::image_receiver::{Come, Coming};
-use crate::migration::image_sender;
+use crate::migration::to_home::image_receiver::{Come, Coming};
+use crate::migration::to_host::image_sender;
+use crate::process::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
+use crate::process::inbox::{Order, Returned};
 use crate::recovery::snapshot::Stored;
 
 use super::{Server, begin_answer, bind, bound_thread};

@@ -1,0 +1,174 @@
+//! Starting a host when it is first used: its supervisor is started, and its lanes are taken.
+
+pub(crate) mod accept;
+pub(crate) mod heartbeat;
+pub(crate) mod start;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use cluster::load::JOBS_VERSION;
+use image::process_state::vdso::Vdso;
+use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
+use sys::thread::SMALL_STACK_BYTES;
+
+use crate::hosts::host::Host;
+use crate::hosts::nodes::Nodes;
+use crate::job::Job;
+use accept::{LANES_MAX, accept, accept_by_daemon};
+use start::Runtime;
+
+/// Longest time that a supervisor may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval at which a starting supervisor is checked.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the host on `node`, which is started if there is none. Waits until it is ready: do not
+/// call this on the tracer's thread.
+///
+/// # Errors
+/// Why it takes no guests.
+pub(crate) fn reach(job: &Arc<Job>, node: u32) -> anyhow::Result<Arc<Host>> {
+    let (host, is_new) = job.hosts.enter(node)?;
+    if is_new {
+        begin(job, &host);
+    } else {
+        host.await_start(START_TIMEOUT);
+    }
+    host.check().map_err(anyhow::Error::msg)?;
+    Ok(host)
+}
+
+/// Returns the host on `node`. If there is none it is started, and waited for, but not longer than
+/// `longest`.
+///
+/// # Errors
+/// In words, why it takes no guests now.
+pub(crate) fn ready_within(
+    job: &Arc<Job>,
+    node: u32,
+    longest: Duration,
+) -> Result<Arc<Host>, String> {
+    let entered = job.hosts.enter(node);
+    let (host, is_new) = entered.map_err(|error| format!("{error:#}"))?;
+    if is_new {
+        let (own, new) = (Arc::clone(job), Arc::clone(&host));
+        let started =
+            sys::thread::spawn("start-host", SMALL_STACK_BYTES, move || begin(&own, &new));
+        match started {
+            Ok(_) => host.await_start(longest),
+            Err(error) => host.lose(&format!("no thread to start node {}: {error}", host.name)),
+        }
+    } else if job.parallelism.is_some() {
+        // All hosts start with such a job. Its first programs would otherwise all begin at home.
+        host.await_start((2 * longest).saturating_sub(job.began.elapsed()));
+    }
+    host.check().map(|()| host)
+}
+
+/// Starts a new host, or marks it as lost. Returns when it takes guests.
+fn begin(job: &Arc<Job>, host: &Arc<Host>) {
+    if let Err(error) = start(job, host) {
+        let why = format!("node {} cannot take guests: {error:#}", host.name);
+        tracing::warn!("{why}");
+        host.lose(&why);
+    }
+}
+
+/// Starts the hosts on all nodes, without waiting for them.
+pub(crate) fn start_all(job: &Arc<Job>) {
+    for node in job.hosts.nodes.numbers() {
+        start_soon(job, node);
+    }
+}
+
+/// Starts the host on `node`, if there is none, without waiting for it.
+pub(crate) fn start_soon(job: &Arc<Job>, node: u32) {
+    let own = Arc::clone(job);
+    let started = sys::thread::spawn("start-host", SMALL_STACK_BYTES, move || {
+        if let Err(error) = reach(&own, node) {
+            tracing::warn!("{error:#}");
+        }
+    });
+    if let Err(error) = started {
+        let name = job.hosts.nodes.name(node);
+        tracing::warn!("no thread to start node {name}: {error}");
+    }
+}
+
+/// Starts the supervisor of a host, and accepts its lanes. Returns when it is ready.
+fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
+    let setup = &job.setup;
+    let ids = sys::process::ids();
+    let told = RuntimeSetup {
+        version: JOBS_VERSION,
+        home: host.address()?,
+        by_daemon: host.taker.as_ref().map(|_| ByDaemon {
+            port: 0,
+            id: host.id.clone(),
+        }),
+        secret: host.secret.to_hex(),
+        node: host.node,
+        uid: ids.uid,
+        gid: ids.gid,
+        log: setup.log.clone(),
+        processor: sys::processor::features(),
+        vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
+        guard_pages: sys::guard_pages::are_supported(),
+        stats: setup.stats.is_some(),
+        times_waits: job.journal.times_waits_on(host.node),
+        read_ahead: setup.read_ahead,
+        resolves_paths: setup.path_cache,
+        write_behind: setup.write_behind,
+        survive: setup.survive,
+        post_copy: setup.post_copy,
+        user: None,
+        hosting: None,
+        // A daemon sets its own.
+        storage: Storage {
+            directory: job.cache.clone(),
+            ..Storage::default()
+        },
+    };
+    let mut runtime = match job.hosts.nodes {
+        Nodes::Named { .. } if !host.is_near() => start::by_daemon(job, host, told)?,
+        _ => start::on_this_machine(job, host, &told)?,
+    };
+    let (accepting, of) = (Arc::clone(job), Arc::clone(host));
+    sys::thread::spawn("accept-lanes", SMALL_STACK_BYTES, move || {
+        accept(&accepting, &of, LANES_MAX)
+    })
+    .context("accept its connections")?;
+    if host.taker.is_some() {
+        let (accepting, of) = (Arc::clone(job), Arc::clone(host));
+        sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {
+            accept_by_daemon(&accepting, &of, LANES_MAX)
+        })
+        .context("accept its connections through the daemon")?;
+    }
+    let watched = Arc::clone(host);
+    sys::thread::spawn("silence", SMALL_STACK_BYTES, move || {
+        watched.watch_silence()
+    })
+    .context("watch it")?;
+    if !await_ready(host, &mut runtime) {
+        anyhow::bail!("{}", runtime.give_up());
+    }
+    job.hosts.keep_log(runtime.log());
+    Ok(())
+}
+
+/// Waits until the supervisor is ready. Returns `false` if it ends before, or takes too long.
+fn await_ready(host: &Host, runtime: &mut Runtime) -> bool {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        host.await_start(LOOK_INTERVAL);
+        if host.check().is_ok() {
+            return true;
+        }
+        if host.is_lost() || Instant::now() > deadline || runtime.has_ended() {
+            return false;
+        }
+    }
+}

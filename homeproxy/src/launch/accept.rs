@@ -1,0 +1,251 @@
+//! Connections of a host. Each becomes a lane; the first frame names its purpose.
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use node::api::server::{Place, Serving, serve_each};
+use protocol::messages::control::{ToHome, decode};
+use protocol::messages::pages::Opening;
+use protocol::{Kind, Lane, LaneError, Receiver, Sender};
+use sys::thread::SMALL_STACK_BYTES;
+
+use super::heartbeat;
+use crate::delegations::log;
+use crate::files::{parts, pipes};
+use crate::forwarding::server;
+use crate::hosts::host::{Abilities, Host};
+use crate::hosts::open_lanes::Open;
+use crate::job::Job;
+use crate::migration::page_lanes;
+use crate::process::inbox::Order;
+
+/// Limits for connections during their handshake. Any machine may try to connect; only a supervisor
+/// knows the secret.
+const GREETINGS: Serving = Serving {
+    name: "lane",
+    stack_bytes: SMALL_STACK_BYTES,
+    at_once: 1024,
+    of_one_address: 64,
+};
+/// Most lanes that one host of a job may hold open: one for each thread of its guests, two more for
+/// each process with post-copy, and spare ones. With 32 Ki threads on the machine (the usual
+/// kernel.pid_max) there are at most half as many guest threads: each needs a lane's thread and a
+/// deputy's.
+pub(crate) const LANES_MAX: usize = 32 * 1024 + 1024;
+
+/// Accepts the host's connections until it is lost, each on a thread of its own. At most
+/// `lanes_max` become lanes.
+pub(crate) fn accept(job: &Arc<Job>, host: &Arc<Host>, lanes_max: usize) {
+    serve_all(job, host, lanes_max, host.listener.incoming());
+}
+
+/// As [`accept`], for lanes that the node daemon hands over.
+pub(crate) fn accept_by_daemon(job: &Arc<Job>, host: &Arc<Host>, lanes_max: usize) {
+    if let Some(taker) = &host.taker {
+        serve_all(job, host, lanes_max, taker.incoming());
+    }
+}
+
+fn serve_all(
+    job: &Arc<Job>,
+    host: &Arc<Host>,
+    lanes_max: usize,
+    incoming: impl Iterator<Item = io::Result<TcpStream>>,
+) {
+    let serve = {
+        let (job, host) = (Arc::clone(job), Arc::clone(host));
+        move |stream, greeting| {
+            if let Some((lane, open)) = admit(&host, stream, greeting, lanes_max) {
+                greet(&job, &host, lane, open);
+            }
+        }
+    };
+    serve_each(incoming, GREETINGS, || !host.is_lost(), serve);
+}
+
+/// Makes a connection a lane. Only connections that prove the secret count.
+fn admit(
+    host: &Host,
+    stream: TcpStream,
+    greeting: Place,
+    lanes_max: usize,
+) -> Option<((Sender, Receiver), Open)> {
+    // On the way from another machine a connection can be lost though the host is not.
+    let accepted = Lane::accept(stream, &host.secret);
+    let accepted = accepted.and_then(|lane| {
+        if lane.is_loopback() {
+            Ok(lane)
+        } else {
+            lane.last()
+        }
+    });
+    let accepted = accepted.and_then(|lane| Ok((lane.shutdown_handle()?, lane.split()?)));
+    let (closer, lane) = match accepted {
+        Ok(halves) => halves,
+        Err(error) => {
+            tracing::warn!("a connection was refused: {error}");
+            return None;
+        }
+    };
+    drop(greeting);
+    let Some(open) = host.lanes.open(closer, lanes_max) else {
+        let node = host.node;
+        tracing::warn!(
+            "a connection was refused: node {node} is lost, or has {lanes_max} open already"
+        );
+        return None;
+    };
+    Some((lane, open))
+}
+
+/// Serves a lane for the purpose that its first frame names.
+fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open) {
+    let (sender, mut receiver) = lane;
+    if let Some(traffic) = job.journal.traffic_of(host.node) {
+        sender.count_in(traffic);
+    }
+    let first = match receiver.recv() {
+        Ok(frame) if frame.kind == Kind::Control => decode::<ToHome>(frame.payload),
+        Ok(frame) if frame.kind == Kind::Bind => {
+            let tid = server::bound_thread(&frame);
+            return server::serve(job, host, sender, receiver, tid);
+        }
+        Ok(frame) if frame.kind == Kind::Resume => {
+            let (request, payload) = (frame.request, frame.payload.to_vec());
+            drop(open);
+            if let Err(error) = host.lanes.resume((sender, receiver), request, &payload) {
+                tracing::debug!("a lane does not go on: {error}");
+            }
+            return;
+        }
+        Ok(frame) if frame.kind == Kind::Pages => match Opening::decode(frame.payload) {
+            Ok(opening) => return page_lanes::serve(job, host, (sender, receiver), open, opening),
+            Err(error) => return tracing::warn!("connection closed: {error}"),
+        },
+        Ok(frame) if frame.kind == Kind::Files => {
+            let Some(number) = frame.payload.first_chunk() else {
+                return tracing::warn!("connection closed: files without their number");
+            };
+            let (number, request) = (u64::from_le_bytes(*number), frame.request);
+            let served = job
+                .files_ahead
+                .serve(host, number, request, (sender, receiver));
+            if let Err(error) = served {
+                tracing::warn!("connection closed: {error}");
+            }
+            return;
+        }
+        Ok(frame) if frame.kind == Kind::FetchFile => {
+            let end = parts::serve((sender, receiver), |digest| {
+                let (file, mappers) = job.mapped.large(digest)?;
+                let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+                mappers.into_iter().any(is_guest).then_some(file)
+            });
+            return tracing::debug!("a lane for large files has ended: {end}");
+        }
+        Ok(frame) if frame.kind == Kind::Coherence => {
+            let shared = &job.mapped.shared;
+            let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
+            return shared.coherence.serve(host, (sender, receiver), maps);
+        }
+        Ok(frame) if frame.kind == Kind::Log => {
+            let end = log::serve(job, host, (sender, receiver));
+            return tracing::debug!("the log of node {} has ended: {end:?}", host.name);
+        }
+        Ok(frame) if frame.kind == Kind::Pipe => {
+            let inode = frame
+                .payload
+                .first_chunk()
+                .map_or(0, |inode| u64::from_le_bytes(*inode));
+            let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+            host.note_buffered(inode);
+            let end = pipes::serve(inode, (sender, receiver), is_guest);
+            return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
+        }
+        Ok(frame) if frame.kind == Kind::Inspect => {
+            return host.inspector.open(sender, receiver, open);
+        }
+        Ok(_) => return tracing::warn!("a connection began with an unexpected frame"),
+        Err(_) => return,
+    };
+    if let Ok(ToHome::Ready {
+        node,
+        pid,
+        post_copy,
+        begins_at_home,
+        shares_pages,
+        processor,
+    }) = first
+    {
+        let abilities = Abilities {
+            post_copy,
+            begins_at_home,
+            shares_pages,
+            processor,
+        };
+        if node != host.node || !host.is_ready_by(sender, abilities) {
+            return tracing::warn!(
+                "a second control connection of node {} was refused",
+                host.name
+            );
+        }
+        tracing::debug!("runtime {pid} of node {node} is ready");
+        if job.setup.survive {
+            heartbeat::start(job, host);
+        }
+        listen(job, host, receiver);
+    }
+}
+
+/// Handles the host's messages until it is lost.
+fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
+    if let Err(error) = receiver.limit_silence() {
+        tracing::warn!("node {}: {error}", host.name);
+    }
+    let reason = loop {
+        let message = match receiver.recv() {
+            Ok(frame) => decode::<ToHome>(frame.payload).and_then(|message| {
+                let is_due = host.outbox.await_applied(frame.request);
+                is_due
+                    .then_some(message)
+                    .ok_or(LaneError::Refused("its log is incomplete"))
+            }),
+            Err(_) if host.is_revoked.load(Ordering::SeqCst) => break "it was revoked".to_owned(),
+            Err(_) if host.sent.is_over() => break LaneError::Silent.to_string(),
+            Err(error) => break error.to_string(),
+        };
+        match message {
+            Ok(ToHome::Statistics {
+                pid,
+                forwarded,
+                native,
+            }) => job.journal.called(pid, host.node, &forwarded, &native),
+            Ok(ToHome::Ready { .. }) => {}
+            Ok(ToHome::Object { object, news }) => job.mapped.shared.hear(host, object, &news),
+            Ok(ToHome::Running { body }) => {
+                let (pid, is_here) = (body.pid, job.deputies.body_runs(host, body));
+                if is_here {
+                    job.precopies.end(pid);
+                    job.journal.running(pid);
+                }
+                if is_here || job.deputies.thread(pid).is_none() {
+                    let host = Arc::clone(host);
+                    job.inbox.order(Order::Said {
+                        host,
+                        message: ToHome::Running { body },
+                    });
+                }
+            }
+            Ok(message) => {
+                let host = Arc::clone(host);
+                job.inbox.order(Order::Said { host, message });
+            }
+            Err(error) => break error.to_string(),
+        }
+    };
+    host.lose(&format!("node {} is lost ({reason})", host.name));
+    let host = Arc::clone(host);
+    job.inbox.order(Order::HostLost { host, reason });
+}

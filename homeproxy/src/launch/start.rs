@@ -1,0 +1,167 @@
+//! Starting a supervisor: on this machine, or by the node daemons on another.
+
+use std::io::{Read, Write};
+use std::path::Path;
+use std::process::Child;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use node::api::daemon::{Client, Reply, Request};
+use node::release;
+use node::supervisor_process::{self, LINE_BYTES_MAX};
+use protocol::messages::supervisor_setup::RuntimeSetup;
+use sys::thread::{SMALL_STACK_BYTES, lock};
+
+use crate::hosts::Host;
+use crate::job::Job;
+
+/// Longest time that its last log lines may take after the end of the job.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A supervisor that has been started. It reports by its control lane that it is ready.
+pub(crate) struct Runtime {
+    /// `None`: another process has started it.
+    child: Option<Child>,
+    log: Log,
+}
+
+/// Starts the supervisor of a node of the cluster: the node daemon here asks the one there.
+pub(crate) fn by_daemon(job: &Job, host: &Host, told: RuntimeSetup) -> anyhow::Result<Runtime> {
+    let node = &host.name;
+    let request = Request::Start {
+        node: node.to_owned(),
+        setup: Box::new(told),
+        confined: job.confined.is_some(),
+    };
+    let asked = Client::connect()?.ask_and_listen(&request);
+    let (reply, log) = asked.map_err(|error| {
+        // Daemons of other releases may not understand the question.
+        let status = Client::connect().and_then(Client::status).ok();
+        let other = status.and_then(|status| release::other(&status, node));
+        other.map_or(error, anyhow::Error::msg)
+    })?;
+    if let Reply::Tunnel(round_trip) = reply {
+        host.tunnel.get_or_init(|| round_trip);
+    }
+    Ok(Runtime {
+        child: None,
+        log: Log::of(Box::new(log))?,
+    })
+}
+
+/// Starts the supervisor of a node of a private cluster: another process on this machine.
+pub(crate) fn on_this_machine(
+    job: &Job,
+    host: &Host,
+    told: &RuntimeSetup,
+) -> anyhow::Result<Runtime> {
+    if let Some(confined) = &job.confined {
+        let (pid, log) = confine::warden::start_runtime(&lock(&confined.warden), told)?;
+        host.runtime.get_or_init(|| pid);
+        return Ok(Runtime {
+            child: None,
+            log: Log::of(Box::new(log))?,
+        });
+    }
+    let (child, errors) = supervisor_process::start(Path::new(&job.setup.programs), told)?;
+    host.runtime.get_or_init(|| child.id());
+    let errors: Box<dyn Read + Send> = match errors {
+        Some(errors) => Box::new(errors),
+        None => Box::new(std::io::empty()),
+    };
+    let log = Log::of(errors)?;
+    Ok(Runtime {
+        child: Some(child),
+        log,
+    })
+}
+
+impl Runtime {
+    /// Whether the process has ended.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        match &mut self.child {
+            // ECHILD: it has, and the tracer has reaped it.
+            Some(child) => !matches!(child.try_wait(), Ok(None)),
+            None => lock(&self.log.lines).has_ended,
+        }
+    }
+
+    /// Ends a supervisor that did not become ready. Returns what it has logged.
+    pub(crate) fn give_up(mut self) -> String {
+        let ended = self.has_ended();
+        if let Some(child) = self.child.as_mut().filter(|_| !ended) {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        // A supervisor elsewhere ends by itself when home is gone.
+        if self.child.is_some() || ended {
+            let _ = self.log.ended.recv_timeout(LOG_TIMEOUT);
+        }
+        let lines = lock(&self.log.lines);
+        match String::from_utf8_lossy(&lines.kept).trim() {
+            "" => "its runtime ended, or was silent for too long".to_owned(),
+            why => why.to_owned(),
+        }
+    }
+
+    /// Passes its log lines on to our own log from now on.
+    pub(crate) fn log(self) -> Log {
+        self.log.pass_on();
+        self.log
+    }
+}
+
+/// Log lines of a supervisor: kept until it is ready, then passed on to our own log.
+pub(crate) struct Log {
+    lines: Arc<Mutex<Lines>>,
+    /// Notified when there are no more.
+    ended: mpsc::Receiver<()>,
+}
+
+#[derive(Default)]
+struct Lines {
+    /// Lines until the supervisor is ready, not much longer than [`LINE_BYTES_MAX`].
+    kept: Vec<u8>,
+    is_passed_on: bool,
+    has_ended: bool,
+}
+
+impl Lines {
+    /// Takes a whole line, so that lines do not mix with ours.
+    fn take(&mut self, line: &[u8]) {
+        if self.is_passed_on {
+            // A failure cannot be reported anywhere.
+            let _ = std::io::stderr().write_all(line);
+        } else if self.kept.len() < LINE_BYTES_MAX as usize {
+            self.kept.extend(line);
+        }
+    }
+}
+
+impl Log {
+    fn of(log: Box<dyn Read + Send>) -> anyhow::Result<Log> {
+        let (end, ended) = mpsc::channel();
+        let lines = Arc::new(Mutex::new(Lines::default()));
+        let taking = Arc::clone(&lines);
+        sys::thread::spawn("host-log", SMALL_STACK_BYTES, move || {
+            supervisor_process::each_line(log, |line| lock(&taking).take(line));
+            lock(&taking).has_ended = true;
+            // Fails if no thread waits any more.
+            let _ = end.send(());
+        })?;
+        Ok(Log { lines, ended })
+    }
+
+    fn pass_on(&self) {
+        let mut lines = lock(&self.lines);
+        lines.is_passed_on = true;
+        let kept = std::mem::take(&mut lines.kept);
+        lines.take(&kept);
+    }
+
+    /// Waits until the runtime has ended and its last line is written.
+    pub(crate) fn finish(self) {
+        // On time-out its last lines are lost.
+        let _ = self.ended.recv_timeout(LOG_TIMEOUT);
+    }
+}

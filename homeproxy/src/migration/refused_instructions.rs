@@ -1,0 +1,254 @@
+//! Instructions that the processors of one node do not know, and those of another do: a process that comes
+//! to one continues on the other node, beginning with that instruction.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, LazyLock};
+
+use node::api::job::HOME_NODE;
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
+use sys::processor;
+use sys::ptrace::{self, Stop};
+use sys::refused_instruction::{self, Code};
+
+use crate::hosts::Host;
+use crate::process::inbox::Destination;
+use crate::process::phases::Goal;
+use crate::process::table::{Phase, Process};
+use crate::tracer::resume::Resume;
+use crate::tracer::{Result, Tracer};
+
+/// Most instructions of one program that are remembered: the next one ends it.
+const INSTRUCTIONS_MAX: usize = 1024;
+/// Most times that a process is to migrate for instructions without arriving anywhere.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Instructions of one program that processors have refused.
+#[derive(Default)]
+pub(crate) struct RefusedInstructions {
+    /// Nodes that refuse each of them; `None`: all do.
+    by: HashMap<Code, Option<BTreeSet<u32>>>,
+    /// How often the process was to migrate for one since it has arrived where it is.
+    attempts: u32,
+}
+
+impl RefusedInstructions {
+    /// Records that `node` has refused an instruction. Returns the first of the nodes `others` that may
+    /// execute it.
+    fn next(&mut self, instruction: Code, node: u32, others: &[u32]) -> Option<u32> {
+        if self.attempts >= ATTEMPTS_MAX
+            || self.by.len() >= INSTRUCTIONS_MAX && !self.by.contains_key(&instruction)
+        {
+            return None;
+        }
+        let nodes = self.by.entry(instruction);
+        let nodes = nodes.or_insert_with(|| Some(BTreeSet::new()));
+        let refusing = nodes.as_mut()?;
+        refusing.insert(node);
+        let next = others.iter().find(|other| !refusing.contains(other));
+        match next {
+            Some(_) => self.attempts += 1,
+            None => *nodes = None,
+        }
+        next.copied()
+    }
+
+    /// The nodes that lack instructions which others have.
+    fn nodes(&self) -> BTreeSet<u32> {
+        self.by.values().flatten().flatten().copied().collect()
+    }
+}
+
+impl Tracer {
+    /// Thread `tid` at home is about to receive SIGILL. Returns whether its process goes to a node that may
+    /// execute the instruction, instead.
+    pub(crate) fn is_executed_elsewhere(&mut self, tid: i32) -> Result<bool> {
+        let at_home = self.tracees.get(&tid).filter(|t| t.thread.is_none());
+        let Some(pid) = at_home.map(|tracee| tracee.pid) else {
+            return Ok(false);
+        };
+        let Some(instruction) = refused_instruction::of(tid)? else {
+            return Ok(false);
+        };
+        match self.processes.get_mut(pid).map(Process::phase_mut) {
+            Some(Phase::PostcopyIn(postcopy)) => {
+                let stop = (tid, Stop::Signal(libc::SIGILL));
+                postcopy.postponed.push(stop);
+                return Ok(true);
+            }
+            // It tries again until that is over.
+            Some(Phase::Stopping(_) | Phase::PrecopyOut(_)) => {
+                self.resume(tid, Resume::Run)?;
+                return Ok(true);
+            }
+            _ => {}
+        }
+        let Some(Destination::Host(to)) = self.node_for(pid, HOME_NODE, instruction) else {
+            return Ok(false);
+        };
+        if let Some(process) = self.processes.get_mut(pid) {
+            // Ignore how long it should stay, but not what keeps it for good.
+            process.bound.take_if(|bound| bound.until.is_some());
+        }
+        if let Err(why) = self.may_migrate_out(pid, &to) {
+            let node = &to.name;
+            self.message(
+                pid,
+                &format!(
+                    "process {pid} needs the processors of node {node}, and cannot go there: {why}"
+                ),
+            );
+            return Ok(false);
+        }
+        self.job.narrator.say_of(pid, || {
+            let node = &to.name;
+            format!("moves to node {node}: the processors here lack an instruction")
+        });
+        self.stop_all(pid, Goal::Leave(to, None));
+        // The interruption comes before the instruction.
+        self.resume(tid, Resume::Run)?;
+        Ok(true)
+    }
+
+    /// The processor of `host` has refused an instruction of `body`, which waits for home's
+    /// decision.
+    pub(crate) fn was_refused(
+        &mut self,
+        body: BodyId,
+        host: &Arc<Host>,
+        instruction: Code,
+    ) -> Result<()> {
+        let pid = body.pid;
+        if self.processes.recall(pid).is_some() {
+            // It leaves already, and tries again where it arrives.
+            return Ok(());
+        }
+        let to = match self.node_for(pid, host.node, instruction) {
+            Some(Destination::Host(to)) => Some(to),
+            Some(Destination::Home) => None,
+            None => {
+                host.tell(&ToHost::Remain {
+                    body,
+                    recall: None,
+                    refusal: Refusal::NoProcessor,
+                });
+                return Ok(());
+            }
+        };
+        let node = &host.name;
+        let reason = format!("the processors of node {node} lack an instruction of its program");
+        self.recall_to(pid, reason, false, to)
+    }
+
+    /// Returns where process `pid` may execute an instruction that `node` has refused: home, if it can, else
+    /// where the process was last.
+    fn node_for(&mut self, pid: i32, node: u32, instruction: Code) -> Option<Destination> {
+        static HOME: LazyLock<Vec<String>> = LazyLock::new(processor::features);
+        let hosts = self.job.hosts.others_ready();
+        let of = |node: u32| match node {
+            HOME_NODE => Some(HOME.as_slice()),
+            node => {
+                let host = hosts.iter().find(|host| host.node == node)?;
+                Some(host.abilities()?.processor.as_slice())
+            }
+        };
+        let here = of(node)?;
+        let process = self.processes.get_mut(pid)?;
+        let mut others: Vec<&Arc<Host>> = hosts.iter().collect();
+        others.sort_by_key(|host| process.left != Some(host.number));
+        let others = others.into_iter().map(|host| host.node);
+        let has_more = |other: &u32| {
+            let there = of(*other).unwrap_or_default();
+            there.iter().any(|feature| !here.contains(feature))
+        };
+        let others = std::iter::once(HOME_NODE).chain(others);
+        let others: Vec<u32> = others.filter(has_more).collect();
+        match process.refused.next(instruction, node, &others)? {
+            HOME_NODE => Some(Destination::Home),
+            node => {
+                let host = hosts.into_iter().find(|host| host.node == node);
+                host.map(Destination::Host)
+            }
+        }
+    }
+
+    /// Process `pid` runs where it was to go.
+    pub(crate) fn has_arrived(&mut self, pid: i32) {
+        if let Some(process) = self.processes.get_mut(pid) {
+            process.refused.attempts = 0;
+        }
+    }
+
+    /// Checks that the processors at a destination have not refused instructions of a process.
+    ///
+    /// # Errors
+    /// In words, that they have.
+    pub(crate) fn check_processor(
+        &self,
+        pid: i32,
+        to: &Destination,
+    ) -> std::result::Result<(), String> {
+        let node = match to {
+            Destination::Home => HOME_NODE,
+            Destination::Host(host) => host.node,
+        };
+        let process = self.processes.get(pid);
+        match process.filter(|process| process.refused.nodes().contains(&node)) {
+            Some(process) => Err(self.refusing_nodes(process).unwrap_or_default()),
+            None => Ok(()),
+        }
+    }
+
+    /// Says which nodes cannot run a process, if there are some.
+    pub(crate) fn refusing_nodes(&self, process: &Process) -> Option<String> {
+        let nodes = process.refused.nodes().into_iter();
+        let names: Vec<String> = nodes.map(|node| self.job.hosts.nodes.name(node)).collect();
+        (!names.is_empty()).then(|| {
+            let names = names.join(", ");
+            format!("its program uses instructions that the processors of node {names} lack")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOST: u32 = 2;
+    const THIRD: u32 = 3;
+
+    #[test]
+    fn an_instruction_is_tried_once_on_each_node() {
+        let mut refused = RefusedInstructions::default();
+        let new = [1; 15];
+        assert_eq!(
+            refused.next(new, HOST, &[HOME_NODE, THIRD]),
+            Some(HOME_NODE)
+        );
+        assert_eq!(refused.next(new, HOME_NODE, &[HOST, THIRD]), Some(THIRD));
+        assert_eq!(refused.nodes(), BTreeSet::from([HOME_NODE, HOST]));
+        // No processor executes it: that says nothing about the nodes.
+        assert_eq!(refused.next(new, THIRD, &[HOME_NODE]), None);
+        assert_eq!(refused.nodes(), BTreeSet::new());
+        assert_eq!(refused.next(new, HOME_NODE, &[HOST, THIRD]), None);
+    }
+
+    #[test]
+    fn a_process_that_returns_for_a_call_may_go_again() {
+        let mut refused = RefusedInstructions::default();
+        for _ in 0..2 * ATTEMPTS_MAX {
+            assert_eq!(refused.next([1; 15], HOME_NODE, &[HOST]), Some(HOST));
+            refused.attempts = 0;
+        }
+    }
+
+    #[test]
+    fn one_that_cannot_leave_does_not_try_for_ever() {
+        let mut refused = RefusedInstructions::default();
+        let mut next = || refused.next([1; 15], HOME_NODE, &[HOST]);
+        for _ in 0..ATTEMPTS_MAX {
+            assert_eq!(next(), Some(HOST));
+        }
+        assert_eq!(next(), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! Migrations on request: of one process, of all, at intervals.
+
+use std::sync::Arc;
+
+use cluster::random::below;
+use node::api::job::Sharers;
+use protocol::messages::refusal::Refusal;
+
+use crate::process::inbox::{Destination, Done, Movers};
+use crate::process::phases::Goal;
+use crate::process::table::{Phase, Process};
+use crate::tracer::Tracer;
+
+/// Reason of a migration home on request.
+pub(crate) const ASKED: &str = "it was asked to";
+
+impl Tracer {
+    /// Migrates a process for a tool, or all of the job that are not there already.
+    pub(crate) fn move_asked(&mut self, who: Movers, to: &Destination, done: &Done) {
+        let Movers { pid, all, sharers } = who;
+        let pids = match all {
+            true => self.processes.pids().collect(),
+            false => vec![pid],
+        };
+        for pid in pids {
+            if all && self.is_there(pid, to) {
+                continue;
+            }
+            let started = match all {
+                true => self.start_move(pid, to),
+                false => self.start_move_with(pid, sharers, to),
+            };
+            match started {
+                Ok(()) => {
+                    if let Some(process) = self.processes.get_mut(pid) {
+                        process.movers.push(done.clone());
+                    }
+                }
+                // Fails if the tool is gone.
+                Err(why) => drop(done.send((pid, Err(why)))),
+            }
+        }
+    }
+
+    pub(crate) fn start_move(&mut self, pid: i32, to: &Destination) -> Result<(), String> {
+        let leader = self.tracees.get(&pid);
+        if leader.is_none_or(|leader| leader.pid != pid) {
+            return Err("there is no such process in the job".to_owned());
+        }
+        if let Some(to) = self.processes.get(pid).and_then(Process::leaves_for) {
+            return Err(match to {
+                None => "it is migrating home already".to_owned(),
+                Some(host) => format!("it is migrating to node {} already", host.name),
+            });
+        }
+        if self.is_there(pid, to) {
+            return Err("it is there already".to_owned());
+        }
+        self.check_processor(pid, to)?;
+        let to = match to {
+            Destination::Host(host) if !self.is_deputy(pid) => return self.migrate_out(pid, host),
+            Destination::Host(host) => {
+                host.check()?;
+                Some(Arc::clone(host))
+            }
+            Destination::Home => None,
+        };
+        if self.has_image(pid) {
+            return Err("it is in transit already".to_owned());
+        }
+        if self.tracees.get(&pid).is_some_and(|leader| leader.stopped) {
+            return Err("it is stopped".into());
+        }
+        let reason = ASKED.to_owned();
+        self.recall_to(pid, reason, false, to)
+            .map_err(|error| error.to_string())?;
+        if let Some(recall) = self.processes.recall_mut(pid) {
+            // Memory that is copied ahead goes by way of home, where paged objects would be closed.
+            recall.can_wait = !self.job.mapped.shared.is_apart(pid);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a process is at its destination.
+    fn is_there(&self, pid: i32, to: &Destination) -> bool {
+        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        match (thread, to) {
+            (None, Destination::Home) => true,
+            (Some(thread), Destination::Host(host)) => thread.deputy.is_at(host),
+            _ => false,
+        }
+    }
+
+    /// Notifies the callers that wait for the migration of a process.
+    pub(crate) fn moved(&mut self, pid: i32, result: &Result<(), String>) {
+        if let Err(why) = result {
+            self.job.journal.refused(pid, why);
+        }
+        if result.is_ok() {
+            self.job.narrator.set_reason(Some(pid), None);
+        }
+        let process = self.processes.get_mut(pid);
+        let movers = process.map(|process| {
+            process.sharing.leaves = Sharers::Together;
+            std::mem::take(&mut process.movers)
+        });
+        for done in movers.unwrap_or_default() {
+            // Fails if the tool is gone.
+            let _ = done.send((pid, result.clone()));
+        }
+    }
+
+    /// Cancels whatever is being done with process `pid`, because it has ended, executed another
+    /// program, or lost its host. Returns whether it was to migrate.
+    pub(crate) fn cancel(&mut self, pid: i32, reason: &str) -> bool {
+        self.job.precopies.end(pid);
+        match self.processes.settle(pid, reason) {
+            Some(Phase::Stopping(stopping)) => {
+                matches!(stopping.goal, Goal::Leave(..) | Goal::Precopy(_))
+            }
+            Some(Phase::PrecopyOut(_)) => true,
+            Some(Phase::PostcopyIn(postcopy)) => {
+                postcopy.arrival.forget(pid);
+                postcopy.next.is_some()
+            }
+            Some(Phase::PrecopyIn(copy)) => {
+                self.cancel_precopy_in(pid, copy);
+                true
+            }
+            Some(Phase::Recalled(recall)) => {
+                self.cancel_recall(pid, recall, &Refusal::Busy(reason.to_owned()));
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether a process of the job is migrating, or its memory is in transit.
+    pub(crate) fn is_moving(&self) -> bool {
+        let threads = || self.tracees.values().filter_map(|t| t.thread.as_ref());
+        self.processes.busy().next().is_some()
+            || self.saving.is_some()
+            || threads().any(|thread| thread.deputy.kept.is_needed())
+            || threads().any(|thread| thread.deputy.is_on_its_way())
+    }
+
+    /// Migrates every process of the job that can, to a node that is picked at random. They are in
+    /// the order of their pids: the same seed gives the same migrations as far as the processes
+    /// allow.
+    pub(crate) fn shuffle(&mut self) {
+        let hosts = self.job.hosts.others_ready();
+        let nodes = hosts.into_iter().map(Destination::Host);
+        let nodes: Vec<Destination> = std::iter::once(Destination::Home).chain(nodes).collect();
+        let mut pids: Vec<i32> = self.processes.pids().collect();
+        pids.sort_unstable();
+        for pid in pids {
+            let mut others: Vec<&Destination> = nodes.iter().collect();
+            others.retain(|to| !self.is_there(pid, to));
+            if others.is_empty() {
+                continue;
+            }
+            let to = others[below(&mut self.random, others.len())];
+            if let Err(why) = self.start_move_with(pid, Sharers::Together, to) {
+                tracing::debug!("process {pid} is not shuffled: {why}");
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Processes that have to leave their host.
+//!
+//! All threads of the deputy block all signals first, which stay pending in the kernel here until
+//! the process takes them where it resumes. Then its host is asked for its image. If the process
+//! cannot leave, home has its host resume it: who runs a process is decided here.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use image::process_state::resend_signals::resend;
+use protocol::messages::refusal::Refusal;
+use sys::ptrace;
+
+use crate::hosts::Host;
+use crate::process::phases::Recall;
+use crate::process::table::{Phase, Process};
+use crate::process::tracee::Signals;
+use crate::tracer::{Result, Tracer};
+
+impl Tracer {
+    /// Whether process `pid` is a guest that neither moves nor is stopped.
+    pub(crate) fn can_be_recalled(&self, pid: i32) -> bool {
+        let runs = self.is_deputy(pid) && !self.tracees[&pid].stopped;
+        let recall = self.processes.recall(pid);
+        runs && !self.has_image(pid) && recall.is_none_or(|recall| recall.snapshot.is_some())
+    }
+
+    /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
+    pub(crate) fn recall_home(&mut self, pid: i32, reason: String, binds: bool) -> Result<()> {
+        if let Some(recall) = self.processes.recall_mut(pid) {
+            recall.leave_instead(&reason, binds, None);
+            recall.can_wait = false;
+            if recall.to.take().is_some() {
+                let diverted = format!("it has to migrate home: {reason}");
+                (recall.reason, recall.binds) = (reason, binds);
+                self.moved(pid, &Err(diverted));
+            } else if binds && !recall.binds {
+                // Recalled for another reason before, it has to stay at home as well.
+                (recall.binds, recall.reason) = (true, reason);
+            }
+            return Ok(());
+        }
+        self.recall_to(pid, reason, binds, None)
+    }
+
+    /// Recalls a process from its host, to resume at home or at `to`.
+    pub(crate) fn recall_to(
+        &mut self,
+        pid: i32,
+        reason: String,
+        binds: bool,
+        to: Option<Arc<Host>>,
+    ) -> Result<()> {
+        if let Some(Phase::PrecopyIn(copy)) = self.processes.get(pid).map(Process::phase) {
+            let copy = Arc::clone(copy);
+            self.processes.settle(pid, &reason);
+            if !copy.goes_to(to.as_ref()) {
+                self.moved(pid, &Err(format!("it cannot go there now: {reason}")));
+            }
+            self.cancel_precopy_in(pid, copy);
+        }
+        self.recall_now(pid, reason, binds, to)
+    }
+
+    /// The same with the memory that has been copied ahead, if any has.
+    pub(crate) fn recall_now(
+        &mut self,
+        pid: i32,
+        reason: String,
+        binds: bool,
+        to: Option<Arc<Host>>,
+    ) -> Result<()> {
+        if let Some(recall) = self.processes.recall_mut(pid) {
+            recall.leave_instead(&reason, binds, to.as_ref());
+            return Ok(());
+        }
+        if !self.is_deputy(pid) {
+            return Ok(());
+        }
+        let threads = self.processes.threads_of(pid);
+        let precopy = match self.processes.get(pid).map(Process::phase) {
+            Some(Phase::PrecopyIn(copy)) => Some(Arc::clone(copy)),
+            _ => None,
+        };
+        let why = reason.clone();
+        let recall = Recall {
+            open: threads.iter().copied().collect(),
+            precopy,
+            ..Recall::new(reason, binds, to)
+        };
+        self.processes.enter(pid, Phase::Recalled(recall), &why);
+        for tid in threads {
+            if let Some(tracee) = self.tracees.get_mut(&tid) {
+                tracee.signals = Signals::Hold;
+                if let Some(thread) = &tracee.thread {
+                    thread.deputy.is_leaving.store(true, Ordering::SeqCst);
+                    // Release its calls, which are interrupted now.
+                    thread.deputy.is_withheld.store(false, Ordering::SeqCst);
+                }
+            }
+            // ESRCH: it has ended, which is seen next.
+            let _ = ptrace::interrupt(tid);
+        }
+        Ok(())
+    }
+
+    /// A recalled process resumes on its host.
+    pub(crate) fn stay_on_host(&mut self, pid: i32, reason: &Refusal) -> Result<()> {
+        let Some(recall) = self
+            .processes
+            .end_recall(pid, Phase::Away, &reason.to_string())
+        else {
+            return Ok(());
+        };
+        if recall.snapshot.is_some() {
+            match recall.intake {
+                Some(_) => self.note_refusal(pid, reason),
+                None => self.end_snapshot(pid, reason),
+            }
+            let stops = self.cancel_recall(pid, recall, reason);
+            return self.resume_on_host(pid, &stops);
+        }
+        if *reason == Refusal::TooLarge && self.job.setup.survive {
+            // Its host was asked for a snapshot before it had to leave.
+            let (why, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
+            let stops = self.cancel_recall(pid, recall, reason);
+            self.resume_on_host(pid, &stops)?;
+            return self.recall_to(pid, why, binds, to);
+        }
+        tracing::info!("process {pid} stays where it is: {reason}");
+        self.job.mapped.give_up(pid);
+        let stops = self.cancel_recall(pid, recall, reason);
+        self.moved(pid, &Err(reason.to_string()));
+        self.resume_on_host(pid, &stops)
+    }
+
+    /// Releases what was prepared for a recalled process. Returns its deferred signals.
+    pub(crate) fn cancel_recall(&self, pid: i32, recall: Recall, reason: &Refusal) -> Vec<i32> {
+        if let Some(copy) = recall.precopy {
+            self.cancel_precopy_in(pid, copy);
+        }
+        if let Some(returned) = recall.returned {
+            // Fails if its lane is gone.
+            let _ = returned.answer.send(Err(reason.to_owned()));
+        }
+        recall.stops
+    }
+
+    /// Resumes the body of a recalled process: it gets its signals, and the deferred `stops`.
+    pub(crate) fn resume_on_host(&mut self, pid: i32, stops: &[i32]) -> Result<()> {
+        for tid in self.processes.threads_of(pid) {
+            if let Some(tracee) = self.tracees.get_mut(&tid) {
+                tracee.signals = Signals::Release;
+            }
+            let _ = ptrace::interrupt(tid);
+        }
+        resend(pid, stops)
+    }
+}

@@ -1,0 +1,84 @@
+//! The image of a process on its way to a host.
+//!
+//! The image is fetched on its leader's lane, with the pages that must be there when the process
+//! resumes. Where the host can do without some for a while, [`crate::migration::page_lanes`] sends those.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+
+use image::postcopy::page_batch::CONTENT_BYTES_MAX;
+use image::postcopy::source::Source;
+use image::postcopy::working_set::split_later;
+use paging::PagesError;
+use protocol::{Frame, Kind, Sender};
+
+use crate::forwarding::high_descriptors;
+use crate::process::deputy::{Captured, Contents, Deputy};
+
+/// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its
+/// host was notified and that of its `program`, then the image, then the pages that come with it, each after its length. With
+/// `later_bytes_min` bytes or more, pages may follow later. `ships` is told before how many bytes are
+/// sent with the image: the process may run, and be listed, as soon as they are there.
+pub(crate) fn send_image(
+    (later_bytes_min, program): (u64, Option<u32>),
+    ships: impl FnOnce(u64),
+    deputy: &Deputy,
+    captured: &Captured,
+    frame: &Frame<'_>,
+    sender: &mut Sender,
+) -> Result<(), PagesError> {
+    let is_kept = matches!(captured.contents, Contents::Kept);
+    if is_kept {
+        protocol::fault_injection::point("ship")?;
+    }
+    let mut image = Cow::Borrowed(&captured.image);
+    let has_gone_ahead = !captured.image.before.is_empty();
+    if frame.payload == [1] && is_kept && !has_gone_ahead {
+        split_later(image.to_mut(), later_bytes_min);
+    }
+    deputy.kept.follow(&image.later);
+    let refuse = |_| PagesError::Malformed("an image that cannot be encoded");
+    let encoded = image.encode().map_err(refuse)?;
+    let page_bytes = image.page_bytes();
+    ships(encoded.len() as u64 + page_bytes);
+    // The host makes no body before it knows of the signals that are pending for it.
+    let signals = deputy.signals.load(Ordering::SeqCst);
+    high_descriptors::find(deputy);
+    let signals = signals | high_descriptors::flag(deputy);
+    sender.begin().extend_from_slice(
+        [signals, program.map_or(u64::MAX, u64::from)]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
+    sender.queue(Kind::ImagePart, frame.request)?;
+    send_parts(&encoded, frame, sender)?;
+    if let Contents::Bytes(pages) = &captured.contents {
+        send_parts(pages, frame, sender)?;
+        return Ok(());
+    }
+    sender.begin().extend_from_slice(&page_bytes.to_le_bytes());
+    sender.send_packed(Kind::ImagePart, frame.request)?;
+    let pid = deputy.pid;
+    let mut source = Source::new(pid, &image.pages);
+    loop {
+        let more = source
+            .contents(sender.begin())
+            .map_err(|source| PagesError::Read { pid, source })?;
+        if !more {
+            return Ok(());
+        }
+        sender.send_packed(Kind::ImagePart, frame.request)?;
+    }
+}
+
+/// A length, then so many bytes.
+fn send_parts(bytes: &[u8], frame: &Frame<'_>, sender: &mut Sender) -> Result<(), PagesError> {
+    let length = (bytes.len() as u64).to_le_bytes();
+    sender.begin().extend_from_slice(&length);
+    sender.queue(Kind::ImagePart, frame.request)?;
+    for part in bytes.chunks(CONTENT_BYTES_MAX) {
+        sender.begin().extend_from_slice(part);
+        sender.send_packed(Kind::ImagePart, frame.request)?;
+    }
+    Ok(sender.flush()?)
+}

@@ -1,0 +1,344 @@
+//! Deputies: the half at home of processes whose code runs on another node.
+
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use image::Image;
+use image::interrupted_calls::Shortened;
+use image::process_state::own_filters::{FILTERS_MAX, Filter};
+use protocol::messages::control::BodyId;
+use sys::thread::{Ranked, RankedGuard, lock};
+use sys::window::{Slot, Window};
+
+use crate::accounting::call_counts::CallCounts;
+use crate::checkpoint::spool::Intake;
+use crate::delegations::Delegable;
+use crate::delegations::replay::Replay;
+use crate::delegations::write_errors::WriteErrors;
+use crate::hosts::host::Host;
+use crate::lock_order::{PLACES, SLOT};
+use crate::migration::to_host::retained_memory::Kept;
+use crate::placement::traffic::GuestTraffic;
+use crate::procfs::open_files::OpenFiles;
+use crate::recovery::Recovery;
+use crate::signals::pending::set::{Waiting, has_due_signal};
+
+/// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
+const LOWEST_RESULT: i64 = -4095;
+/// Result of a call that did not return: the process has executed another program, whose image
+/// follows.
+pub(crate) const EXECUTED: i64 = i64::MIN + 1;
+/// Result of a call that did not return: the deputy's thread is gone.
+pub(crate) const GONE: i64 = i64::MIN + 2;
+/// Result of a call that did not return: the process has executed another program, which runs at
+/// home.
+pub(crate) const STAYS: i64 = i64::MIN + 3;
+/// Result of a vfork that was not made: if the process can migrate home it makes the call there.
+pub(crate) const VFORKS_AT_HOME: i64 = i64::MIN + 4;
+/// Result of a fork that was not made, because no more guests can be served: the process makes it at home.
+pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
+
+/// Longest time from a body's first call until the host reports that the body runs.
+const WITHHELD_MAX: Duration = Duration::from_secs(1);
+/// Interval at which that is checked.
+const WITHHELD_LOOK: Duration = Duration::from_micros(50);
+
+/// Whether a deputy's thread has returned from a call with this result.
+pub(crate) fn has_returned(result: i64) -> bool {
+    result >= LOWEST_RESULT
+}
+
+/// A window of a deputy.
+#[derive(Clone)]
+pub(crate) struct Place {
+    /// Our mapping.
+    pub(crate) window: Arc<Window>,
+    /// Address in the deputy.
+    pub(crate) address: u64,
+}
+
+/// Captured state of a process.
+pub(crate) struct Captured {
+    pub(crate) image: Image,
+    pub(crate) contents: Contents,
+}
+
+/// Contents of an image's pages.
+pub(crate) enum Contents {
+    /// Read already, since the process does not have them any more.
+    Bytes(Vec<u8>),
+    /// Still in the deputy: [`Deputy::kept`].
+    Kept,
+}
+
+/// The deputy of a process whose code runs on another node.
+pub(crate) struct Deputy {
+    /// Process id.
+    pub(crate) pid: i32,
+    /// The host of its body, which may still be in transit.
+    pub(crate) host: Arc<Host>,
+    /// Descriptor of the process.
+    pub(crate) pidfd: OwnedFd,
+    /// Its present body.
+    pub(crate) body: BodyId,
+    /// Number of the first body that it has had since it came to its host, or was born there.
+    pub(crate) first_body: u64,
+    /// Windows mapped in it; children inherit them.
+    pub(crate) places: Ranked<Vec<Place>>,
+    /// Read-locked while a child is made, write-locked while a window is: a child inherits exactly
+    /// the windows in `places`. The tracer never takes it.
+    pub(crate) births: RwLock<()>,
+    /// Number of the last signal that its host was notified of.
+    pub(crate) signals: AtomicU64,
+    /// Latest result of getppid; 0: not called yet.
+    pub(crate) parent: AtomicI32,
+    /// Image of the process until its body runs: if that fails, the process resumes at home.
+    pub(crate) image: Mutex<Option<Arc<Captured>>>,
+    /// What it continues from if its host is lost.
+    pub(crate) recovery: Recovery,
+    /// Where the pages of its next image go, while it is recalled for a checkpoint.
+    pub(crate) intake: Mutex<Weak<Intake>>,
+    /// Memory retained until the body has all of it.
+    pub(crate) kept: Kept,
+    /// Whether it has been forked and its host has bound no lane to it yet: its body may not exist.
+    pub(crate) lacks_body: AtomicBool,
+    /// Whether its body has made a call: then it runs, or did, even if its host has not reported
+    /// that.
+    pub(crate) has_begun: AtomicBool,
+    /// Signals that have gone to the host before the body ran. They are delivered at home if it never does.
+    pub(crate) early_signals: Mutex<Vec<image::schema::PendingSignal>>,
+    /// Whether the process was asked to make a vfork at home, which happens once, if its program
+    /// can trace.
+    pub(crate) was_told_to_vfork: AtomicBool,
+    /// Whether signals are deferred until its host reports that its body runs.
+    pub(crate) is_withheld: AtomicBool,
+    /// Whether signals are deferred because it is about to leave its host.
+    pub(crate) is_leaving: AtomicBool,
+    /// Open descriptors of procfs.
+    pub(crate) proc_files: OpenFiles,
+    /// Calls that its host has answered, and that it has yet to make.
+    pub(crate) replay: Replay,
+    /// Errors of writes that its host has answered. The next program of the process inherits them.
+    pub(crate) write_errors: Arc<WriteErrors>,
+    /// Whether another process had the same descriptor table when it left.
+    pub(crate) shares_descriptors: bool,
+    /// What may be delegated for it. Its children inherit that.
+    pub(crate) delegable: Delegable,
+    /// Signals that stay pending at home until the body takes them.
+    pub(crate) waiting: Waiting,
+    /// Whether it has high descriptors ([`syscalls::descriptors`]), or may soon have some.
+    pub(crate) has_high: AtomicBool,
+    /// Seccomp filters of its body, noted when that is about to execute a program.
+    pub(crate) filters: Mutex<Vec<Filter>>,
+    /// Calls that its body has forwarded from its present host.
+    pub(crate) calls: AtomicU64,
+    /// The same by name; the process takes them along when it executes another program.
+    pub(crate) call_counts: Arc<CallCounts>,
+    /// Traffic of its present program on its present host.
+    pub(crate) traffic: GuestTraffic,
+}
+
+/// One thread of a deputy.
+pub(crate) struct DeputyThread {
+    /// Thread id.
+    pub(crate) tid: i32,
+    /// Deputy of its process.
+    pub(crate) deputy: Arc<Deputy>,
+    /// Window with its slot.
+    pub(crate) place: Place,
+    /// Number of its slot, also while a lane thread holds the slot.
+    pub(crate) slot_index: usize,
+    /// Address of its slot in the deputy.
+    pub(crate) slot_address: u64,
+    /// Slot of the thread; held by the lane thread during a call.
+    pub(crate) slot: Arc<Ranked<Slot>>,
+    /// Request under way, for interruption; 0: none, whatever else the thread has been handed.
+    pub(crate) request: AtomicU64,
+    /// Request that is to be interrupted. It may not have arrived yet, since it comes on another
+    /// connection.
+    pub(crate) interrupt: AtomicU64,
+    /// Bytes or messages that the call under way had transferred when stops cut it short: its result counts only the rest.
+    pub(crate) copied: AtomicU64,
+    /// A stop has ended the read under way below its low-water mark.
+    pub(crate) is_below_low_water: AtomicBool,
+    /// Slot and kind (thread or process) of the child that the call under way makes.
+    pub(crate) newborn: Mutex<Option<(Place, Slot)>>,
+    /// Whether that child is a thread.
+    pub(crate) newborn_is_thread: AtomicBool,
+    /// Whether the call under way makes a child.
+    pub(crate) is_forking: AtomicBool,
+    /// Whether the thread is in a group-stop, as last seen by the tracer.
+    pub(crate) is_stopped: AtomicBool,
+    /// Whether the thread no longer belongs to the deputy: the process has migrated home, or to
+    /// another host.
+    pub(crate) is_over: AtomicBool,
+}
+
+impl Deputy {
+    /// Returns the deputy of a `body` that is about to run on `host`. The other fields
+    /// have the values of a process that has just been born there; other callers set them with
+    /// `..Deputy::new(...)`.
+    pub(crate) fn new(
+        body: BodyId,
+        host: &Arc<Host>,
+        pidfd: OwnedFd,
+        places: Vec<Place>,
+    ) -> Deputy {
+        Deputy {
+            pid: body.pid,
+            host: Arc::clone(host),
+            pidfd,
+            body,
+            first_body: body.number,
+            places: Ranked::new(&PLACES, places),
+            births: RwLock::default(),
+            signals: 0.into(),
+            parent: 0.into(),
+            image: Mutex::default(),
+            recovery: Recovery::default(),
+            intake: Mutex::default(),
+            kept: Kept::default(),
+            lacks_body: false.into(),
+            has_begun: false.into(),
+            early_signals: Mutex::default(),
+            was_told_to_vfork: false.into(),
+            is_withheld: false.into(),
+            is_leaving: false.into(),
+            proc_files: OpenFiles::default(),
+            replay: Replay::default(),
+            write_errors: Arc::default(),
+            shares_descriptors: false,
+            delegable: Delegable::All,
+            waiting: Waiting::new(0),
+            has_high: false.into(),
+            filters: Mutex::default(),
+            calls: 0.into(),
+            call_counts: Arc::default(),
+            traffic: GuestTraffic::default(),
+        }
+    }
+
+    /// Whether its body is on `host`, or about to be.
+    pub(crate) fn is_at(&self, host: &Arc<Host>) -> bool {
+        Arc::ptr_eq(&self.host, host)
+    }
+
+    /// Whether signals are deferred: until its body runs, or until it has left its host.
+    pub(crate) fn tells_later(&self) -> bool {
+        self.is_withheld.load(Ordering::SeqCst) || self.is_leaving.load(Ordering::SeqCst)
+    }
+
+    /// Notes filter number `index` of its body, and forgets those from there on. Returns the result for
+    /// the host, which is untrusted.
+    pub(crate) fn note_filter(&self, index: u64, flags: u64, program: &[u8]) -> i64 {
+        let mut filters = lock(&self.filters);
+        let index = usize::try_from(index).unwrap_or(usize::MAX);
+        match Filter::new(program.to_vec(), flags) {
+            Some(filter) if index <= filters.len() && index < FILTERS_MAX => {
+                filters.truncate(index);
+                filters.push(filter);
+                0
+            }
+            _ => -i64::from(libc::EINVAL),
+        }
+    }
+
+    /// Whether the process is in transit between two nodes.
+    pub(crate) fn is_on_its_way(&self) -> bool {
+        self.kept.departure() != 0 && lock(&self.image).is_some()
+    }
+}
+
+impl DeputyThread {
+    /// Creates a thread that serves `slot` of the window at `place`.
+    pub(crate) fn new(tid: i32, deputy: Arc<Deputy>, place: Place, slot: Slot) -> DeputyThread {
+        DeputyThread::serving(tid, deputy, place, Arc::new(Ranked::new(&SLOT, slot)))
+    }
+
+    /// Creates the same thread for `deputy`, which takes the place of its present one.
+    pub(crate) fn passed_to(&self, deputy: &Arc<Deputy>) -> DeputyThread {
+        let (place, slot) = (self.place.clone(), Arc::clone(&self.slot));
+        DeputyThread::serving(self.tid, Arc::clone(deputy), place, slot)
+    }
+
+    fn serving(
+        tid: i32,
+        deputy: Arc<Deputy>,
+        place: Place,
+        slot: Arc<Ranked<Slot>>,
+    ) -> DeputyThread {
+        let (slot_index, offset) = {
+            let slot = lock(&slot);
+            (slot.index(), slot.offset())
+        };
+        DeputyThread {
+            tid,
+            deputy,
+            slot_address: place.address + offset,
+            place,
+            slot_index,
+            slot,
+            request: AtomicU64::new(0),
+            interrupt: AtomicU64::new(0),
+            copied: AtomicU64::new(0),
+            is_below_low_water: AtomicBool::new(false),
+            newborn: Mutex::new(None),
+            newborn_is_thread: AtomicBool::new(false),
+            is_forking: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
+            is_over: AtomicBool::new(false),
+        }
+    }
+
+    /// The body has made a call, so it runs. Waits until its host has received the signals that
+    /// came before the call, but no longer than [`WITHHELD_MAX`].
+    pub(crate) fn begins(&self) {
+        let deputy = &self.deputy;
+        deputy.has_begun.store(true, Ordering::SeqCst);
+        let since = Instant::now();
+        while deputy.is_withheld.load(Ordering::SeqCst) && since.elapsed() < WITHHELD_MAX {
+            thread::sleep(WITHHELD_LOOK);
+        }
+    }
+
+    /// Whether a signal is pending for the thread of which its host is to be notified.
+    pub(crate) fn withholds_signal(&self) -> bool {
+        has_due_signal(self.tid, Some(self.deputy.waiting.set()))
+    }
+
+    /// Locks the slot for the thread of a lane. Waits for calls that were posted without waiting:
+    /// they unmap memory, or end the thread.
+    pub(crate) fn own_slot(&self) -> RankedGuard<'_, Slot> {
+        let slot = lock(&self.slot);
+        slot.wait(None);
+        slot
+    }
+
+    /// Ends all its calls: the thread has ended, or another thread has replaced its program.
+    pub(crate) fn abandon(&self) {
+        self.place.window.abandon(self.slot_index, GONE);
+    }
+
+    /// Ends the call under way, if any, with `result`, since the thread will not.
+    pub(crate) fn finish(&self, result: i64) {
+        self.place.window.finish(self.slot_index, result);
+    }
+
+    /// Returns the result of the whole call that has ended with `result`.
+    pub(crate) fn whole(&self, result: i64) -> i64 {
+        match self.copied.swap(0, Ordering::SeqCst) {
+            copied if has_returned(result) => Shortened::whole(copied, result),
+            _ => result,
+        }
+    }
+
+    /// Whether request `request` is under way.
+    pub(crate) fn is_executing(&self, request: u64) -> bool {
+        request != 0
+            && self.request.load(Ordering::SeqCst) == request
+            && self.place.window.is_busy(self.slot_index)
+    }
+}

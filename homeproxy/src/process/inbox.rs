@@ -1,0 +1,217 @@
+//! The tracer's inbox: what other threads ask of the one thread that traces.
+
+use std::fmt;
+use std::fs::File;
+use std::sync::mpsc::{Receiver, Sender};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use image::Image;
+use node::api::job::Sharers;
+use protocol::messages::control::ToHome;
+use protocol::messages::refusal::Refusal;
+use sys::ready::Bell;
+use sys::thread::lock;
+
+use super::deputy::Deputy;
+use crate::hosts::host::Host;
+use crate::migration::to_home::postcopy::Arrival;
+use crate::migration::to_host::precopy::Precopy;
+use crate::recovery::journal::Patches;
+use crate::recovery::snapshot::Snapshot;
+
+/// Orders to the tracer that it has not taken yet.
+pub(crate) struct Inbox {
+    /// Wakes the tracer.
+    bell: Bell,
+    /// `None`: the tracer has ended. Orders are dropped, so that a caller who waits for an answer
+    /// learns of it.
+    orders: Mutex<Option<Vec<Order>>>,
+}
+
+/// Requests of other threads to the tracer.
+#[derive(Debug)]
+pub(crate) enum Order {
+    /// Interrupt the thread's system call, if `request` is still under way.
+    Interrupt { tid: i32, request: u64 },
+    /// Interrupts a call for an internal reason: the host makes it again.
+    Free { tid: i32, request: u64 },
+    /// The body has ended with this wait status: end the deputy.
+    End { pid: i32, wait_status: i32 },
+    /// A thread of the body has ended.
+    EndThread { tid: i32 },
+    /// A host has sent a message about a process.
+    Said { host: Arc<Host>, message: ToHome },
+    /// Another process may write a file that the process may have mapped. The reason, for the user.
+    FileChanges { pid: i32, why: String },
+    /// Move a process, or all of the job.
+    Move {
+        who: Movers,
+        to: Destination,
+        done: Done,
+    },
+    /// This call waits for a snapshot of its process.
+    Snapshot { tid: i32, request: u64 },
+    /// Write a checkpoint of a process and its descendants into an empty file.
+    Save {
+        pid: i32,
+        file: File,
+        done: Sender<Taken>,
+        /// If there is one, the saved processes stay stopped. A message has them killed; its end resumes them.
+        kill: Option<Receiver<()>>,
+    },
+    /// List all processes.
+    List { done: Sender<Vec<Seen>> },
+    /// More signals of the process stay pending at home from now on.
+    HoldSignals { pid: i32 },
+    /// A deputy's thread is about to execute a `program` with this signal mask, or has failed to. `done`: its next call ends with its new mask.
+    SetMask {
+        tid: i32,
+        program: Option<u64>,
+        done: Sender<()>,
+    },
+    /// The image of a process that migrates home has arrived.
+    Return(Box<Returned>),
+    /// The post-copy of processes that run at home is over. If it has failed they have been killed.
+    Arrived {
+        arrival: Arc<Arrival>,
+        result: Result<(), String>,
+    },
+    /// The pre-copy of a process that leaves home is over.
+    Preceded {
+        copy: Arc<Precopy>,
+        result: Result<(), String>,
+    },
+    /// A guest is about to map shared memory: check whether processes at home do.
+    WatchAttachers { done: Sender<()> },
+    /// A host is lost: recover its guests, or end them.
+    HostLost { host: Arc<Host>, reason: String },
+    /// This host takes the place of the job's node, which is lost.
+    Replacement { host: Arc<Host> },
+}
+
+/// A process that has left its host, as the host has sent it.
+pub(crate) struct Returned {
+    pub(crate) pid: i32,
+    /// Number of the recall that the image answers.
+    pub(crate) recall: u64,
+    /// Deputy of the process when it left.
+    pub(crate) deputy: Arc<Deputy>,
+    pub(crate) image: Image,
+    pub(crate) pages: Vec<u8>,
+    /// The snapshot of a recovery, which has the pages instead.
+    pub(crate) snapshot: Option<Snapshot>,
+    /// What calls have written since the image was captured.
+    pub(crate) patches: Patches,
+    /// When the whole image had arrived.
+    pub(crate) since: Instant,
+    /// Receives whether the process runs elsewhere.
+    pub(crate) answer: Sender<Result<(), Refusal>>,
+}
+
+impl fmt::Debug for Returned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (pid, bytes) = (self.pid, self.pages.len());
+        write!(f, "process {pid} with {bytes} bytes of pages")
+    }
+}
+
+/// The processes that are to move.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Movers {
+    pub(crate) pid: i32,
+    /// All processes of the job instead.
+    pub(crate) all: bool,
+    pub(crate) sharers: Sharers,
+}
+
+impl Movers {
+    /// Process `pid`, and those that share its memory.
+    pub(crate) fn with(pid: i32) -> Movers {
+        Movers {
+            pid,
+            all: false,
+            sharers: Sharers::Together,
+        }
+    }
+}
+
+/// Node on which a process is to run.
+#[derive(Debug, Clone)]
+pub(crate) enum Destination {
+    Home,
+    /// A host, which was ready when this was asked for.
+    Host(Arc<Host>),
+}
+
+/// Receives the outcome of a migration: pid, and why the process stays where it was.
+pub(crate) type Done = Sender<(i32, Result<(), String>)>;
+
+/// Outcome of [`Order::Save`].
+pub(crate) struct Taken {
+    /// Files that the processes write, to be flushed before the checkpoint counts; or in words why there is none.
+    pub(crate) outputs: Result<Vec<File>, String>,
+    /// Processes that are at home only for the checkpoint, and their hosts.
+    pub(crate) guests: Vec<(i32, Arc<Host>)>,
+}
+
+/// A process as the tracer knows it.
+#[derive(Clone)]
+pub(crate) struct Seen {
+    pub(crate) pid: i32,
+    /// If its user code is elsewhere.
+    pub(crate) deputy: Option<Arc<Deputy>>,
+    /// Reason why the process has come home and may not leave yet.
+    pub(crate) bound: Option<String>,
+    /// Seconds until it may leave again; `None`: it has to execute another program first.
+    pub(crate) rests: Option<f64>,
+    /// How it shares memory with processes on other nodes, in words.
+    pub(crate) sharing: Option<String>,
+    /// Whether it has been too slow apart from them lately.
+    pub(crate) is_tied: bool,
+    /// Why there are nodes where the process cannot run, if there are.
+    pub(crate) refused: Option<String>,
+    /// Whether the process is in a group-stop.
+    pub(crate) is_stopped: bool,
+    /// Whether the process, or its memory, is in transit.
+    pub(crate) is_moving: bool,
+}
+
+impl Inbox {
+    pub(crate) fn new(bell: Bell) -> Inbox {
+        Inbox {
+            bell,
+            orders: Mutex::new(Some(Vec::new())),
+        }
+    }
+
+    /// Asks something of the tracer.
+    pub(crate) fn order(&self, order: Order) {
+        if !matches!(order, Order::List { .. }) {
+            recorder::event!("order {order:?}");
+        }
+        if let Some(orders) = lock(&self.orders).as_mut() {
+            orders.push(order);
+        }
+        self.bell.ring();
+    }
+
+    /// Returns all orders, the oldest first.
+    pub(crate) fn take(&self) -> Vec<Order> {
+        let mut orders = lock(&self.orders);
+        orders.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Waits for orders and for changes of traced processes, but no longer than `timeout_ms` (-1:
+    /// no limit).
+    pub(crate) fn wait(&self, timeout_ms: i32) {
+        self.bell.wait(timeout_ms);
+    }
+
+    /// Ends the inbox with the tracer.
+    pub(crate) fn close(&self) {
+        // Dropped outside of the lock: a thread that waits for an answer may ask again at once.
+        let left = lock(&self.orders).take();
+        drop(left);
+    }
+}

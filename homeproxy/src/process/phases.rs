@@ -1,0 +1,178 @@
+//! Data of the phases in which a process is being stopped, lacks memory, or has to leave its host.
+//! The phases themselves are in `process.rs`.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use image::capture::StoppedThread;
+use image::interrupted_calls::Unfinished;
+use image::interrupted_calls::wait_start::Seen;
+use image::process_state::resend_signals::STOPS;
+use sys::ptrace::Stop;
+
+use super::inbox::Returned;
+use crate::checkpoint::spool::Intake;
+use crate::hosts::Host;
+use crate::migration::to_home::postcopy::{Arrival, Offer};
+use crate::migration::to_home::precopy::Approach;
+use crate::migration::to_host::precopy::Precopy;
+
+/// A process at home whose threads are being stopped.
+pub(crate) struct Stopping {
+    /// Threads that are stopped.
+    pub(crate) held: HashSet<i32>,
+    /// Calls in which threads waited when they were interrupted, by thread id.
+    pub(crate) waits: HashMap<i32, Seen>,
+    /// Interrupted system calls of the stopped threads, by thread id.
+    pub(crate) unfinished: HashMap<i32, Unfinished>,
+    /// When they were interrupted.
+    pub(crate) since: Instant,
+    /// Reason why they are stopped.
+    pub(crate) goal: Goal,
+    /// Processes that leave with it because they share memory; it waits until they are stopped,
+    /// too.
+    pub(crate) with: Vec<i32>,
+    /// These go to several hosts, so that their shared memory becomes paged objects.
+    pub(crate) is_apart: bool,
+}
+
+impl Stopping {
+    /// The stopped `threads` of process `pid`, for a capture: the leader first.
+    pub(crate) fn threads(&self, pid: i32, threads: &[i32]) -> Vec<StoppedThread> {
+        let stopped = |tid: &i32| StoppedThread {
+            tid: *tid,
+            at_home: *tid,
+            unfinished: self.unfinished.get(tid).copied(),
+        };
+        let mut stopped: Vec<StoppedThread> = threads.iter().map(stopped).collect();
+        stopped.sort_by_key(|thread| (thread.tid != pid, thread.tid));
+        stopped
+    }
+
+    /// Memory of the process that has been copied to its next host.
+    pub(crate) fn precopy(&self) -> Option<&Arc<Precopy>> {
+        match &self.goal {
+            Goal::Leave(_, precopy) => precopy.as_ref(),
+            _ => None,
+        }
+    }
+}
+
+/// Reason why the threads of a process at home are stopped.
+pub(crate) enum Goal {
+    /// To copy its memory to this host while it runs.
+    Precopy(Arc<Host>),
+    /// To migrate to this host, where that memory is already.
+    Leave(Arc<Host>, Option<Arc<Precopy>>),
+    /// To be traced with the options of a process at home again.
+    Relax,
+    /// To take a checkpoint, when all other processes of that are stopped, too.
+    Save,
+}
+
+/// A process at home that lacks some of its memory.
+pub(crate) struct PostcopyIn {
+    /// Brings the missing memory, for the process and for the children that it has forked since.
+    pub(crate) arrival: Arc<Arrival>,
+    /// Where the process migrates as soon as it has its memory.
+    pub(crate) next: Option<Arc<Host>>,
+    /// Stops of its threads that are handled as soon as it has its memory.
+    pub(crate) postponed: Vec<(i32, Stop)>,
+}
+
+impl PostcopyIn {
+    pub(crate) fn new(arrival: Arc<Arrival>) -> PostcopyIn {
+        PostcopyIn {
+            arrival,
+            next: None,
+            postponed: Vec::new(),
+        }
+    }
+}
+
+/// A process that has to leave its host.
+pub(crate) struct Recall {
+    /// Why.
+    pub(crate) reason: String,
+    /// Whether it has to stay at home for a while at least.
+    pub(crate) binds: bool,
+    /// When home has asked for nothing but a snapshot, after which the process stays; `None`: it has to leave.
+    pub(crate) snapshot: Option<Instant>,
+    /// Most bytes of written pages for which such a snapshot is taken now.
+    pub(crate) bytes_max: u64,
+    /// Whether it may first run on until most of its memory has been copied.
+    pub(crate) can_wait: bool,
+    /// Where it resumes; `None`: at home.
+    pub(crate) to: Option<Arc<Host>>,
+    /// Threads whose signals are not deferred yet.
+    pub(crate) open: HashSet<i32>,
+    /// Its number in messages; 0 until the host is asked.
+    pub(crate) number: u64,
+    /// When its host was asked for its image.
+    pub(crate) asked: Option<Instant>,
+    /// Memory of the process that has been copied ahead.
+    pub(crate) precopy: Option<Arc<Approach>>,
+    /// For its memory that follows the image, if it may.
+    pub(crate) offer: Option<Arc<Offer>>,
+    /// Image of the process, while those of the processes that share its memory are missing, or a checkpoint holds it.
+    pub(crate) returned: Option<Box<Returned>>,
+    /// Where its pages go instead of into memory, if a checkpoint has asked for the image.
+    pub(crate) intake: Option<Arc<Intake>>,
+    /// Deferred signals that no mask blocks.
+    pub(crate) stops: Vec<i32>,
+}
+
+impl Recall {
+    pub(crate) fn new(reason: String, binds: bool, to: Option<Arc<Host>>) -> Recall {
+        Recall {
+            reason,
+            binds,
+            snapshot: None,
+            bytes_max: u64::MAX,
+            can_wait: false,
+            to,
+            open: HashSet::new(),
+            number: 0,
+            asked: None,
+            precopy: None,
+            offer: None,
+            returned: None,
+            intake: None,
+            stops: Vec::new(),
+        }
+    }
+
+    /// Has a process that is being stopped for a snapshot leave with that. Returns whether it is.
+    pub(crate) fn leave_instead(
+        &mut self,
+        reason: &str,
+        binds: bool,
+        to: Option<&Arc<Host>>,
+    ) -> bool {
+        let is_snapshot = self.snapshot.take().is_some();
+        if is_snapshot {
+            (self.reason, self.binds, self.to) = (reason.to_owned(), binds, to.cloned());
+            self.bytes_max = u64::MAX;
+        }
+        is_snapshot
+    }
+
+    /// Whether the host has been asked for its image: it takes no signals any more.
+    pub(crate) fn is_asked(&self) -> bool {
+        self.asked.is_some()
+    }
+
+    /// Defers a signal that no mask blocks until the process has migrated.
+    pub(crate) fn keep(&mut self, signal: i32) {
+        self.continued_by(signal);
+        self.stops.push(signal);
+    }
+
+    /// SIGCONT takes back what was to stop the process, signal(7).
+    pub(crate) fn continued_by(&mut self, signal: i32) {
+        if signal == libc::SIGCONT {
+            self.stops.retain(|kept| !STOPS.contains(kept));
+        }
+    }
+}

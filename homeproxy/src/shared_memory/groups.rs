@@ -1,0 +1,324 @@
+//! Processes that share memory migrate together, unless they [part](super::splitting).
+//!
+//! *From home:* when one is stopped, all that share its memory are stopped, too. Then all are
+//! captured before the first becomes a deputy. Their host resumes none before it has restored all;
+//! if one cannot be restored, or has ended, all resume at home.
+//!
+//! *To home:* when one is stopped, its host reports which processes share its memory, and these are
+//! recalled, too. Then all are captured and sent. None resumes before all images are here; if one
+//! cannot be restored, all resume where they were.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use image::process_state::shared_memory::{self, Group};
+use image::{Image, ImageError, capture};
+use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
+use sys::thread::RankedGuard;
+use sys::window::Slot;
+
+use super::splitting::{BUSY, JUST_COME};
+use crate::hosts::Host;
+use crate::migration::to_host::{ALL_STOPPED, twin};
+use crate::process::deputy::DeputyThread;
+use crate::process::inbox::Returned;
+use crate::process::phases::{Goal, Recall, Stopping};
+use crate::process::table::{Phase, Process};
+use crate::tracer::{Result, Tracer};
+
+impl Tracer {
+    /// Returns whether a stopped process shares memory with others, and stops those, too. The group
+    /// leaves as soon as all of it is stopped.
+    pub(crate) fn waits_for_group(&mut self, pid: i32) -> bool {
+        let Some(Goal::Leave(to, _) | Goal::Precopy(to)) =
+            self.processes.stopping(pid).map(|s| &s.goal)
+        else {
+            return false;
+        };
+        let to = Arc::clone(to);
+        let others: Vec<i32> = self
+            .processes
+            .pids()
+            .filter(|other| *other != pid)
+            .collect();
+        let mut group = shared_memory::sharers(pid, &others, |_| false);
+        if group.is_empty() {
+            return false;
+        }
+        if let Some(parent) = twin(pid, &group).filter(|twin| !self.is_stopped(*twin)) {
+            // The parent of a child of vfork(2) stops only when the child has given the memory back.
+            let why = format!("it has the memory of process {parent}");
+            self.cancel_stop(pid, &why);
+            return true;
+        }
+        if let Some(stopping) = self.processes.stopping_mut(pid) {
+            stopping.with.clone_from(&group);
+        }
+        let is_apart = self.parts(pid, &group);
+        for other in &group {
+            let along = match is_apart {
+                true => self.host_when_apart(*other),
+                false => Ok(Arc::clone(&to)),
+            };
+            if let Err(why) = along.and_then(|to| self.migrate_out_along(*other, &to)) {
+                let why = format!("it shares memory with process {other}: {why}");
+                self.cancel_stop(pid, &why);
+                return true;
+            }
+        }
+        if group.iter().all(|other| self.is_stopped(*other)) {
+            group.push(pid);
+            group.sort_unstable();
+            match is_apart {
+                true => self.leave_home_apart(&group),
+                false => self.leave_home_together(&group, &to),
+            }
+            // Others wait for those that shared their memory when they were stopped.
+            for left in group {
+                self.act_without(left);
+            }
+        }
+        true
+    }
+
+    /// Checks the processes again that are stopped because of `pid`, which has ended, left, or
+    /// executed a program.
+    pub(crate) fn act_without(&mut self, pid: i32) {
+        let waits = |phase: &Phase| phase.stopping().is_some_and(|s| s.with.contains(&pid));
+        for other in self.processes.busy_in(waits) {
+            self.act_if_stopped(other);
+        }
+    }
+
+    /// Stops a process, so that it leaves with another one whose memory it shares.
+    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> std::result::Result<(), String> {
+        match self.processes.stopping(pid).map(|stopping| &stopping.goal) {
+            Some(Goal::Leave(other, _) | Goal::Precopy(other)) if Arc::ptr_eq(other, to) => Ok(()),
+            Some(Goal::Leave(..) | Goal::Precopy(_)) => {
+                // The process that is stopped first decides.
+                let why = format!(
+                    "it migrates to node {} with others, whose memory it shares",
+                    to.name
+                );
+                self.moved(pid, &Err(why));
+                self.cancel_precopy_out(pid);
+                self.stop_all(pid, Goal::Leave(Arc::clone(to), None));
+                Ok(())
+            }
+            Some(_) => Err(BUSY.to_owned()),
+            None if self.processes.postcopy_in(pid).is_some() => Err(JUST_COME.to_owned()),
+            None => {
+                self.may_migrate_out(pid, to)?;
+                self.cancel_precopy_out(pid);
+                self.stop_all(pid, Goal::Leave(Arc::clone(to), None));
+                Ok(())
+            }
+        }
+    }
+
+    /// Ends the phase in which the processes of a group are being stopped.
+    pub(crate) fn take_stopped(&mut self, group: &[i32]) -> Vec<(i32, Stopping)> {
+        for pid in group {
+            self.cancel_precopy_out(*pid);
+        }
+        let stop = |pid: &i32| {
+            let stopping = self
+                .processes
+                .end_stopping(*pid, Phase::Stopped, ALL_STOPPED);
+            Some((*pid, stopping?))
+        };
+        group.iter().filter_map(stop).collect()
+    }
+
+    /// Captures the stopped processes of a group.
+    ///
+    /// # Errors
+    /// The first one that cannot leave, and why.
+    pub(crate) fn capture_group(
+        &mut self,
+        group: &[i32],
+        departing: &[(i32, Stopping)],
+    ) -> std::result::Result<Vec<Image>, (i32, ImageError)> {
+        let mut memory = Group::default();
+        let capture = |(pid, stopping): &(i32, Stopping)| {
+            let threads = self.processes.threads_of(*pid);
+            capture::may_leave(*pid, self.job.accounts.counts(*pid))
+                .and_then(|()| self.capture(*pid, &threads, stopping, Some((group, &mut memory))))
+                .map_err(|error| (*pid, error))
+        };
+        departing.iter().map(capture).collect()
+    }
+
+    /// Resumes stopped processes at home, because process `of` cannot leave.
+    pub(crate) fn keep_group(
+        &mut self,
+        departing: &[(i32, Stopping)],
+        (of, error): (i32, ImageError),
+    ) {
+        let why = format!("it shares memory with process {of}: {}", error.reason());
+        let mut error = Some(error);
+        for (pid, stopping) in departing {
+            let own = error.take_if(|_| *pid == of);
+            let own = own.unwrap_or_else(|| stays(*pid, &why));
+            self.stay_at_home(*pid, &self.processes.threads_of(*pid), stopping, own);
+        }
+    }
+
+    /// Migrates stopped processes: all of them or none.
+    fn leave_home_together(&mut self, group: &[i32], to: &Arc<Host>) {
+        let departing = self.take_stopped(group);
+        let checked = to.check().map_err(|why| (group[0], stays(group[0], &why)));
+        let mut images = match checked.and_then(|()| self.capture_group(group, &departing)) {
+            Ok(images) => images,
+            Err(failed) => return self.keep_group(&departing, failed),
+        };
+        let departure = self.job.next_placement();
+        for image in &mut images {
+            image.group = group.to_vec();
+            (image.departure, image.placement) = (departure, self.job.next_placement());
+        }
+        let mut lost = false;
+        for (image, (pid, departing)) in images.into_iter().zip(departing) {
+            let sent = match lost {
+                false => self
+                    .become_deputy(image, departing.since, to, 0)
+                    .map(|()| self.send_to(pid, to)),
+                true => Err(stays(pid, &Refusal::GroupChanged.to_string())),
+            };
+            if let Err(error) = sent {
+                lost = true;
+                to.tell(&ToHost::Withdraw { departure });
+                self.stay_at_home(pid, &self.processes.threads_of(pid), &departing, error);
+            }
+        }
+    }
+
+    /// Notifies a host that a process does not come with this image, nor do those that share its
+    /// memory, unless all run there already.
+    pub(crate) fn withdraw(to: &Host, image: &Image) {
+        if !image.group.is_empty() {
+            let departure = image.departure;
+            to.tell(&ToHost::Withdraw { departure });
+        }
+    }
+
+    /// Restores processes at home, and sends those on that are meant for another host: processes that share
+    /// memory, and one whose memory has been copied ahead, run here for a moment.
+    pub(crate) fn migrate_by_home(
+        &mut self,
+        all: Vec<Returned>,
+        threads: &[Vec<Arc<DeputyThread>>],
+        slots: Vec<Vec<RankedGuard<'_, Slot>>>,
+    ) -> Result<()> {
+        let goes_on = |pid: i32| Some((pid, self.processes.recall(pid)?.to.clone()?));
+        let pids = all.iter().map(|returned| returned.pid);
+        let pids: Vec<_> = pids.filter_map(goes_on).collect();
+        let done = self.restore_all(all, threads, slots);
+        for (pid, to) in pids {
+            let process = self.processes.get(pid);
+            let is_here =
+                |process: &Process| !process.is_away() && self.processes.stopping(pid).is_none();
+            if process.is_some_and(is_here)
+                && let Err(why) = self.migrate_out(pid, &to)
+            {
+                self.moved(pid, &Err(why));
+            }
+        }
+        done
+    }
+
+    /// Recalls process `pid` together with recalled `body`, whose memory it shares.
+    pub(crate) fn recall_along(&mut self, pid: i32, body: BodyId) -> Result<()> {
+        let with = body.pid;
+        let Some(recall) = self.processes.recall(with) else {
+            return Ok(());
+        };
+        let (to, is_snapshot) = (recall.to.clone(), recall.snapshot.is_some());
+        let spool = recall.intake.as_ref().map(|of| Arc::clone(&of.spool));
+        let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
+        if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
+            let (recall, refusal) = (Some(recall.number), Refusal::GroupStopped);
+            thread.deputy.host.tell(&ToHost::Remain {
+                body,
+                recall,
+                refusal,
+            });
+            return self.stay_on_host(with, &Refusal::GroupStopped);
+        }
+        if let Some(spool) = spool {
+            return self.recall_for_checkpoint(pid, &spool);
+        }
+        if is_snapshot {
+            return self.begin_snapshot(pid, u64::MAX);
+        }
+        let reason = format!("it shares memory with process {with}, which leaves");
+        let to = self.part_on_host(with).or(to);
+        self.recall_to(pid, reason, false, to)
+    }
+
+    /// Returns the whole group of a process as soon as all of its images are here. An image is
+    /// untrusted input: only recalled processes belong to a group.
+    pub(crate) fn gather(&mut self, returned: Returned) -> Result<Vec<Returned>> {
+        let group = returned.image.group.clone();
+        if group.is_empty() {
+            return Ok(vec![returned]);
+        }
+        let host = Arc::clone(&returned.deputy.host);
+        let comes = |pid: &i32| {
+            let leader = self.tracees.get(pid).and_then(|t| t.thread.as_ref());
+            let is_there = leader.is_some_and(|leader| leader.deputy.is_at(&host));
+            is_there && self.processes.recall(*pid).is_some_and(Recall::is_asked)
+        };
+        let is_whole = group.iter().all(comes);
+        if let Some(recall) = self.processes.recall_mut(returned.pid) {
+            recall.returned = Some(Box::new(returned));
+        }
+        if !is_whole {
+            return self.refuse_group(&group).map(|()| Vec::new());
+        }
+        let has_returned = |pid: &i32| {
+            let recall = self.processes.recall(*pid);
+            let returned = recall.and_then(|recall| recall.returned.as_ref());
+            returned.is_some_and(|returned| returned.image.group == group)
+        };
+        match group.iter().all(has_returned) {
+            true => Ok(self.take_returned(&group)),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Takes the images of a group that are here.
+    fn take_returned(&mut self, group: &[i32]) -> Vec<Returned> {
+        let take = |pid: &i32| {
+            let returned = &mut self.processes.recall_mut(*pid)?.returned;
+            returned.take_if(|returned| returned.image.group == group)
+        };
+        group.iter().filter_map(take).map(|boxed| *boxed).collect()
+    }
+
+    /// Refuses the images that wait for process `pid`, which has ended.
+    pub(crate) fn refuse_groups_of(&mut self, pid: i32) {
+        let group = |(_, process): (i32, &Process)| {
+            let group = &process.phase().recall()?.returned.as_ref()?.image.group;
+            group.binary_search(&pid).is_ok().then(|| group.clone())
+        };
+        let groups: BTreeSet<Vec<i32>> = self.processes.busy().filter_map(group).collect();
+        for group in groups {
+            if let Err(error) = self.refuse_group(&group) {
+                tracing::debug!("processes of a group that has changed: {error}");
+            }
+        }
+    }
+
+    fn refuse_group(&mut self, group: &[i32]) -> Result<()> {
+        let here = self.take_returned(group);
+        let refuse = |returned| self.refuse(returned, Refusal::GroupChanged);
+        here.into_iter().map(refuse).fold(Ok(()), Result::and)
+    }
+}
+
+pub(crate) fn stays(pid: i32, why: &str) -> ImageError {
+    let reason = why.to_owned();
+    ImageError::Stays { pid, reason }
+}
