@@ -1,11 +1,10 @@
 //! A guest's system call, from the seccomp notification to the answer.
 
 pub(crate) mod client;
-mod delegated;
-pub(crate) mod dispatch;
+pub(crate) mod delegated;
 pub(crate) mod fences;
 mod forward;
-mod interrupted;
+pub(crate) mod interrupted;
 pub(crate) mod latency;
 mod long_writes;
 mod low_water;

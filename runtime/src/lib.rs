@@ -28,6 +28,7 @@ mod background;
 mod clone;
 mod closing;
 mod coherence;
+mod dispatch;
 mod files;
 mod forwarding;
 mod guest;

@@ -3,34 +3,21 @@
 mod body;
 mod body_exit;
 mod clone;
-mod crash;
-mod errands;
 mod filters;
-mod fork_memory;
 mod high_descriptors;
 pub(crate) mod inbox;
 pub(crate) mod memory_policy;
-mod migrate_in;
-mod migrate_out;
 mod orders;
-mod orphans;
-mod outgrown;
 mod own_filter;
 mod paged_memory;
-mod precopy_in;
-mod precopy_out;
-mod refused_instruction;
-mod requests;
 mod resume;
 mod robust_futexes;
 mod segments;
-mod send_home;
 mod signal_delivery;
-mod snapshots;
-mod stop_threads;
 mod stopped_call;
-mod strangers;
-mod suspension;
+pub(crate) mod tasks;
+pub(crate) mod to_home;
+pub(crate) mod to_host;
 mod write_watch;
 
 use std::collections::{HashMap, HashSet};
@@ -97,9 +84,9 @@ pub(crate) struct Tracer {
     /// Bodies by pid at home, until their leaders are reaped.
     bodies: HashMap<i32, Body>,
     /// Bodies that wait for their images, by pid at home.
-    prepared: HashMap<i32, precopy_in::Waiting>,
+    prepared: HashMap<i32, to_host::precopy::Waiting>,
     /// Threads that may wait for a signal under a temporary mask.
-    suspended: HashMap<i32, suspension::Suspended>,
+    suspended: HashMap<i32, signal_delivery::suspension::Suspended>,
     /// Threads that repeat an interrupted call.
     shortenings: Shortenings,
 }

@@ -27,9 +27,9 @@ pub(crate) struct Miss {
     /// The delegations that are to come with its reply.
     pub(crate) ask: Ask,
     /// Bytes that it has transferred here.
-    pub(super) done: u64,
+    pub(crate) done: u64,
     /// What it is, if it is about files.
-    pub(super) call: Option<Call>,
+    pub(crate) call: Option<Call>,
 }
 
 impl From<Ask> for Miss {
@@ -86,7 +86,7 @@ impl Supervisor {
     }
 
     /// Logs the files that are no longer [mapped](crate::files::unmapped), before a call of `thread`.
-    pub(super) fn report_unmapped(&self, thread: &Thread) {
+    pub(crate) fn report_unmapped(&self, thread: &Thread) {
         // Another thread may be about to map the file again.
         if !thread.process.is_alone() || lock(&thread.state).mapped_data.is_empty() {
             return;
@@ -343,7 +343,7 @@ impl Worker {
     }
 
     /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
-    pub(super) fn end_transient(&self, thread: &Thread) {
+    pub(crate) fn end_transient(&self, thread: &Thread) {
         let table = thread.process.table;
         match self
             .supervisor

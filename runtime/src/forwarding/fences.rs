@@ -35,12 +35,12 @@ impl Fences {
     }
 
     /// The lane gets another thread.
-    pub(super) fn bind(&mut self) {
+    pub(crate) fn bind(&mut self) {
         (self.table, self.log_told) = (0, Some(0));
     }
 
     /// Sends the log with the changes of the thread's table, and has home apply it before the next frame of `sender`.
-    pub(super) fn put_after_log(&mut self, sender: &mut Sender) {
+    pub(crate) fn put_after_log(&mut self, sender: &mut Sender) {
         let (table, Some(told)) = (self.table, self.log_told) else {
             return;
         };
@@ -63,7 +63,7 @@ impl Fences {
     }
 
     /// Has home receive `told` messages about shared objects before the next frame of `sender`.
-    pub(super) fn put_after_changes(
+    pub(crate) fn put_after_changes(
         &mut self,
         told: u64,
         sender: &mut Sender,
@@ -76,7 +76,7 @@ impl Fences {
     }
 
     /// Waits for what `fence`, a frame of home, puts before the next answer.
-    pub(super) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
+    pub(crate) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
         match (fence.kind, fence.payload.first_chunk()) {
             (Kind::After, _) => self.delegations.await_updates(fence.request),
             (_, Some(count)) => self.objects.await_changes(u64::from_le_bytes(*count)),
@@ -86,7 +86,7 @@ impl Fences {
     }
 
     /// An answer has arrived.
-    pub(super) fn answered(&mut self) {
+    pub(crate) fn answered(&mut self) {
         if std::mem::take(&mut self.has_transient) {
             self.delegations
                 .with(|client| client.end_transient(self.table));

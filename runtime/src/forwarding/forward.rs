@@ -234,7 +234,7 @@ impl Worker {
 
     /// Position of the descriptor that is a call's first argument, or the errno of a descriptor
     /// without one.
-    pub(super) fn position(&mut self, thread: &Thread, args: &[u64; 6]) -> Verdict {
+    pub(crate) fn position(&mut self, thread: &Thread, args: &[u64; 6]) -> Verdict {
         let args = [args[0], 0, libc::SEEK_CUR as u64, 0, 0, 0];
         self.internal_call(thread, &SEEK, &args, &thread.memory())
     }

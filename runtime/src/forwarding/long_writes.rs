@@ -27,7 +27,7 @@ fn length(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<u64> {
 
 impl Worker {
     /// Has `forward` make a call. If that is a long write to a file, it travels whole, or its process migrates home for it.
-    pub(super) fn keep_whole(
+    pub(crate) fn keep_whole(
         &mut self,
         thread: &Thread,
         (row, args): (&Row, &[u64; 6]),

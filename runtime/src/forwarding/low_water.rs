@@ -16,7 +16,7 @@ const TERMINAL: u64 = 0x1000;
 const MINIMUM_AT: usize = std::mem::offset_of!(libc::termios, c_cc) + libc::VMIN;
 
 /// Returns the mark up to which a read continues that home has found cut short, if its descriptor has one.
-pub(super) fn mark(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6]) -> Option<u64> {
+pub(crate) fn mark(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6]) -> Option<u64> {
     asked(nr, args, &memory_of(thread.outer))?;
     if let Some(value) = option(worker, thread, args[0], libc::SO_RCVLOWAT) {
         // An error of the socket is for the next read.

@@ -30,7 +30,7 @@ const REACH_OTHERS: [i64; 7] = [
 
 impl Worker {
     /// Makes a call through a shortcut. `None`: it is for others, and no shortcut is in its way.
-    pub(super) fn through_pipe(
+    pub(crate) fn through_pipe(
         &mut self,
         thread: &Thread,
         row: &'static Row,
@@ -99,7 +99,7 @@ impl Worker {
     }
 
     /// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
-    pub(super) fn learn_pipe(&mut self, thread: &Thread, row: &Row, args: &[u64; 6], result: i64) {
+    pub(crate) fn learn_pipe(&mut self, thread: &Thread, row: &Row, args: &[u64; 6], result: i64) {
         /// Address of `struct stat` in the internal call.
         const AT: u64 = 0x1000;
         let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;

@@ -43,17 +43,17 @@ pub(crate) struct Worker {
     /// When the current call was notified, if calls are timed.
     pub(crate) started: Option<Instant>,
     /// The delegations that are to come with the reply to the guest's call.
-    pub(super) ask: Option<Ask>,
+    pub(crate) ask: Option<Ask>,
     /// Those that have come, and whether no request has followed.
-    pub(super) reply: Option<(Ask, Granted, bool)>,
+    pub(crate) reply: Option<(Ask, Granted, bool)>,
     /// [`Caller::epoch`](vfs::client::Caller::epoch) at the start of the call.
-    pub(super) epoch: Option<u64>,
+    pub(crate) epoch: Option<u64>,
     /// The current call has returned EINTR at home, as epoll_wait does at any stop of the deputy.
     pub(crate) has_waited: bool,
     /// A stop of the deputy has ended the current read below its low-water mark.
-    pub(super) is_below_low_water: bool,
+    pub(crate) is_below_low_water: bool,
     /// Data on their way into the log, or into the shortcut of a pipe.
-    pub(super) piece: Vec<u8>,
+    pub(crate) piece: Vec<u8>,
 }
 
 impl Worker {

@@ -11,60 +11,60 @@ use protocol::messages::control::Apart;
 use protocol::messages::refusal::Refusal;
 use sys::ptrace::SignalInfo;
 
-use super::precopy_out::Preceding;
-use super::requests::Request;
-use super::snapshots::Baseline;
+use super::to_home::precopy::Preceding;
+use super::to_home::requests::Request;
+use super::to_home::snapshots::Baseline;
 use crate::guest::Process;
 use crate::guest::phase::Phase;
 
 /// The tracer's state of one body.
-pub(super) struct Body {
-    pub(super) process: Arc<Process>,
+pub(crate) struct Body {
+    pub(crate) process: Arc<Process>,
     /// Empty in the phases `Running` and `Retired`.
-    pub(super) departure: Departure,
+    pub(crate) departure: Departure,
     /// A recall that begins when home has answered the last image, and all pages of the body have arrived.
-    pub(super) next_recall: Option<Recall>,
+    pub(crate) next_recall: Option<Recall>,
     /// Why the last attempt to migrate for a call has failed, unless that was transient.
-    pub(super) refusal: Option<Refusal>,
+    pub(crate) refusal: Option<Refusal>,
     /// Memory that is being pre-copied home.
-    pub(super) precopy: Option<Preceding>,
+    pub(crate) precopy: Option<Preceding>,
     /// The last snapshot that home has of it.
-    pub(super) baseline: Option<Baseline>,
+    pub(crate) baseline: Option<Baseline>,
 }
 
 /// Home's order to send an image.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Recall {
-    pub(super) number: u64,
+pub(crate) struct Recall {
+    pub(crate) number: u64,
     /// Which memory may be copied apart from the image.
-    pub(super) apart: Apart,
+    pub(crate) apart: Apart,
 }
 
 /// One attempt of a body to migrate home.
 #[derive(Default)]
-pub(super) struct Departure {
+pub(crate) struct Departure {
     /// Threads that wait for home's decision, in the phase `Asking`.
-    pub(super) requests: Vec<Request>,
+    pub(crate) requests: Vec<Request>,
     /// Whether a thread cannot continue on this host.
-    pub(super) needs_home: bool,
+    pub(crate) needs_home: bool,
     /// From the phase `Stopping` on.
-    pub(super) recall: Recall,
+    pub(crate) recall: Recall,
     /// When the threads were told to stop.
-    pub(super) since: Option<Instant>,
+    pub(crate) since: Option<Instant>,
     /// Signals that threads (outer id) are to receive at home.
-    pub(super) signals: HashMap<i32, SignalInfo>,
+    pub(crate) signals: HashMap<i32, SignalInfo>,
     /// Threads that are stopped, and the calls that this interrupted.
-    pub(super) held: HashMap<i32, Option<Unfinished>>,
+    pub(crate) held: HashMap<i32, Option<Unfinished>>,
     /// Waits of the threads at the time when they were told to stop.
-    pub(super) waits: HashMap<i32, Seen>,
+    pub(crate) waits: HashMap<i32, Seen>,
     /// Processes with the same memory that home was asked to recall as well.
-    pub(super) called: HashSet<i32>,
+    pub(crate) called: HashSet<i32>,
     /// Pages that are sent after the image, and the number for their lanes.
-    pub(super) follows: Option<(u64, Vec<PageRun>)>,
+    pub(crate) follows: Option<(u64, Vec<PageRun>)>,
 }
 
 impl Body {
-    pub(super) fn new(process: &Arc<Process>) -> Body {
+    pub(crate) fn new(process: &Arc<Process>) -> Body {
         Body {
             process: Arc::clone(process),
             departure: Departure::default(),
@@ -75,12 +75,12 @@ impl Body {
         }
     }
 
-    pub(super) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.process.phase.get()
     }
 
     /// The only place where the phase of a body changes. Returns the departure that this ends, or an empty one.
-    pub(super) fn enter(&mut self, next: Phase) -> Departure {
+    pub(crate) fn enter(&mut self, next: Phase) -> Departure {
         self.process.phase.enter(self.process.pid, next);
         match next {
             Phase::Running | Phase::Retired => std::mem::take(&mut self.departure),
@@ -88,7 +88,7 @@ impl Body {
         }
     }
 
-    pub(super) fn end_precopy(&mut self) {
+    pub(crate) fn end_precopy(&mut self) {
         if let Some(precopy) = self.precopy.take() {
             precopy.outgoing.end();
         }

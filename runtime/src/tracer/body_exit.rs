@@ -21,7 +21,7 @@ const KILLED_WAIT: Duration = Duration::from_secs(5);
 impl Tracer {
     /// For a job with a report: returns a thread that has ended, if that is the next event, and tells home how long it has waited for a
     /// core. Only its zombie shows that.
-    pub(super) fn report_queued(&self) -> Option<i32> {
+    pub(crate) fn report_queued(&self) -> Option<i32> {
         self.supervisor.times_waits.then_some(())?;
         let flags = WaitPidFlag::WEXITED
             | WaitPidFlag::WNOHANG
@@ -38,7 +38,7 @@ impl Tracer {
     }
 
     /// A body has ended and has used this. Reports it to home.
-    pub(super) fn has_used(&mut self, outer: i32, usage: Usage) {
+    pub(crate) fn has_used(&mut self, outer: i32, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);
         let thread = self.supervisor.threads.get(outer);
         let Some(process) = thread
@@ -75,7 +75,7 @@ impl Tracer {
     }
 
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
-    pub(super) fn ended(&mut self, outer: i32, wait_status: i32) {
+    pub(crate) fn ended(&mut self, outer: i32, wait_status: i32) {
         if let Some(birth) = self.births.remove(&outer) {
             self.has_no_body(birth.pid);
         }

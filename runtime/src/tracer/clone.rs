@@ -1,5 +1,9 @@
 //! The clone family: first the deputy forks at home, then the body forks.
 
+pub(crate) mod fork_memory;
+pub(crate) mod orphans;
+pub(crate) mod outgrown;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
@@ -13,9 +17,10 @@ use sys::thread::lock;
 use syscalls::effects::Effect;
 
 use super::body::Body;
+use super::clone::fork_memory;
 use super::inbox::Order;
 use super::resume::Resume;
-use super::{Result, Tracer, fork_memory};
+use super::{Result, Tracer};
 use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
 use crate::forwarding::client::{GONE, Link, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
@@ -28,7 +33,7 @@ use crate::supervisor::Supervisor;
 
 impl Tracer {
     /// A thread is stopped at a call of the clone family.
-    pub(super) fn asked_for_birth(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn asked_for_birth(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return self.resume(outer, Resume::Run);
         };
@@ -95,7 +100,7 @@ impl Tracer {
     }
 
     /// Home has answered the fork.
-    pub(super) fn home_forked(
+    pub(crate) fn home_forked(
         &mut self,
         outer: i32,
         result: i64,
@@ -132,7 +137,7 @@ impl Tracer {
 
     /// Lets a body fork, with the pid that home has given. One at a time: the pid is the next one
     /// of the whole namespace.
-    pub(super) fn release(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn release(&mut self, outer: i32) -> Result<()> {
         let Some(birth) = self.births.get(&outer).copied() else {
             return self.resume(outer, Resume::Run);
         };
@@ -155,7 +160,7 @@ impl Tracer {
 
     /// The body's fork has failed. If a pending signal was the reason, the kernel repeats the call
     /// after the signal. Otherwise this host lacks something that home has.
-    pub(super) fn not_forked(
+    pub(crate) fn not_forked(
         &mut self,
         outer: i32,
         birth: &Birth,
@@ -176,7 +181,7 @@ impl Tracer {
     }
 
     /// The body has forked and is stopped. Its child has stopped or is about to.
-    pub(super) fn born(&mut self, parent: i32) -> Result<()> {
+    pub(crate) fn born(&mut self, parent: i32) -> Result<()> {
         let child = ptrace::event_message(parent)? as i32;
         let (Some(thread), Some(birth)) = (
             self.supervisor.threads.get(parent),
@@ -267,7 +272,7 @@ impl Tracer {
     }
 
     /// Sends a thread the signals that were deferred until its child existed.
-    pub(super) fn give_held_back(&self, thread: &Thread) {
+    pub(crate) fn give_held_back(&self, thread: &Thread) {
         for sent in std::mem::take(&mut *lock(&thread.held_back)) {
             signals::inject(
                 &self.supervisor.home,
@@ -279,7 +284,7 @@ impl Tracer {
         }
     }
 
-    pub(super) fn start_newborn(&mut self, child: i32) -> Result<()> {
+    pub(crate) fn start_newborn(&mut self, child: i32) -> Result<()> {
         let Some(birth) = self.newborn.remove(&child) else {
             return Ok(());
         };

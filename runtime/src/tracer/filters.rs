@@ -7,31 +7,31 @@ use sys::seccomp::{Condition, DescriptorCalls, Rules, assemble};
 use syscalls::{descriptors, filter};
 
 /// Calls about high descriptors.
-pub(super) const HIGH_DESCRIPTORS: DescriptorCalls = DescriptorCalls {
+pub(crate) const HIGH_DESCRIPTORS: DescriptorCalls = DescriptorCalls {
     from: descriptors::HIGH,
     calls: &descriptors::CALLS,
 };
 
 /// A kind of body, as far as its filter depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Kind {
+pub(crate) struct Kind {
     /// The process has used CPU time elsewhere.
-    pub(super) counts: bool,
+    pub(crate) counts: bool,
     /// It may lock as much memory as at home.
-    pub(super) holds_locks: bool,
+    pub(crate) holds_locks: bool,
     /// It has high descriptors, or may soon have some.
-    pub(super) has_high: bool,
+    pub(crate) has_high: bool,
     /// It may have paged objects.
-    pub(super) is_apart: bool,
+    pub(crate) is_apart: bool,
 }
 
 /// System call filters of bodies. Each is assembled when it is first needed.
 #[derive(Default)]
-pub(super) struct Filters(HashMap<Kind, Vec<[u8; 8]>>);
+pub(crate) struct Filters(HashMap<Kind, Vec<[u8; 8]>>);
 
 impl Filters {
     /// That of a body.
-    pub(super) fn of(&mut self, kind: Kind) -> Result<&[[u8; 8]], String> {
+    pub(crate) fn of(&mut self, kind: Kind) -> Result<&[[u8; 8]], String> {
         Ok(match self.0.entry(kind) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(assemble(&rules(kind))?),

@@ -26,7 +26,7 @@ use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
 
 /// Whether the second filter stops threads before call `nr`.
-pub(super) fn is_about_them(nr: u64) -> bool {
+pub(crate) fn is_about_them(nr: u64) -> bool {
     let calls = descriptors::CALLS.iter();
     calls.map(|(nr, _)| u64::from(*nr)).any(|other| other == nr)
 }
@@ -52,7 +52,7 @@ fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Op
 
 impl Tracer {
     /// A thread is stopped before a call about a high descriptor.
-    pub(super) fn asked_about_descriptor(
+    pub(crate) fn asked_about_descriptor(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -69,7 +69,7 @@ impl Tracer {
 
     /// Installs the second filter, if the process of stopped thread `outer` needs it and does not
     /// have it yet.
-    pub(super) fn guard(&mut self, outer: i32, thread: &Arc<Thread>) -> Result<()> {
+    pub(crate) fn guard(&mut self, outer: i32, thread: &Arc<Thread>) -> Result<()> {
         let process = &thread.process;
         if process.is_guarded.swap(true, Ordering::SeqCst) {
             return Ok(());

@@ -148,7 +148,7 @@ pub(crate) enum Order {
 
 impl Order {
     /// The body that has to be here for the order. Outer ids and departures are not used again, so orders that name those need none.
-    pub(super) fn body(&self) -> Option<BodyId> {
+    pub(crate) fn body(&self) -> Option<BodyId> {
         match self {
             Order::Deliver { body, .. }
             | Order::GoHome { body, .. }

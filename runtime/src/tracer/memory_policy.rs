@@ -45,7 +45,7 @@ const ERRORS: std::ops::Range<i64> = -4095..0;
 
 impl Tracer {
     /// Home has checked the call at which a thread is stopped.
-    pub(super) fn home_has_checked(
+    pub(crate) fn home_has_checked(
         &mut self,
         outer: i32,
         checked: Checked,
@@ -243,7 +243,7 @@ fn nowhere(start: u64, bytes: u64) -> (u64, u64) {
 }
 
 /// Has home check a call. `None`: the thread is gone.
-pub(super) fn check(
+pub(crate) fn check(
     worker: &mut Worker,
     thread: &Thread,
     nr: u64,

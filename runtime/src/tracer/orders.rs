@@ -14,7 +14,7 @@ use crate::guest::Sent;
 
 impl Tracer {
     /// Does what another thread has ordered.
-    pub(super) fn obey(&mut self, order: Order) {
+    pub(crate) fn obey(&mut self, order: Order) {
         recorder::event!("obey {order:?}");
         if let Some(body) = order.body()
             && self

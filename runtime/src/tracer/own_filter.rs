@@ -15,7 +15,7 @@ use crate::guest::Thread;
 
 /// Installs the filter for which thread `outer` has called seccomp(2) or prctl(2), and gives the thread
 /// the result. It is stopped behind that call.
-pub(super) fn install(outer: i32, thread: &Thread, filter: Filter) -> io::Result<()> {
+pub(crate) fn install(outer: i32, thread: &Thread, filter: Filter) -> io::Result<()> {
     let process = &thread.process;
     let lines = maps::read(process.outer)?;
     let loan = Loan::of(process.outer, &lines).map_err(io::Error::other)?;

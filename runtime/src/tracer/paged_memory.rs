@@ -22,7 +22,7 @@ use crate::guest::phase::Phase;
 impl Tracer {
     /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its
     /// thread `outer` is stopped. Returns whether that thread may continue.
-    pub(super) fn watch_paged(
+    pub(crate) fn watch_paged(
         &mut self,
         outer: i32,
         process: &Process,
@@ -53,7 +53,7 @@ impl Tracer {
     }
 
     /// A thread of a guest that runs apart is about to end.
-    pub(super) fn exiting(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn exiting(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return self.resume(outer, Resume::Run);
         };

@@ -8,12 +8,12 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::body::Body;
-use super::suspension::Suspended;
+use super::signal_delivery::suspension::Suspended;
 use super::{Result, Tracer};
 
 /// How a stopped thread continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Resume {
+pub(crate) enum Resume {
     /// Without a signal.
     Run,
     /// With the signal that it was about to receive.
@@ -28,7 +28,7 @@ pub(super) enum Resume {
 
 impl Tracer {
     #[expect(clippy::disallowed_methods, reason = "this is the place")]
-    pub(super) fn resume(&self, outer: i32, how: Resume) -> Result<()> {
+    pub(crate) fn resume(&self, outer: i32, how: Resume) -> Result<()> {
         if how == Resume::Listen {
             return ptrace::listen(outer);
         }
@@ -47,13 +47,13 @@ impl Tracer {
     }
 
     /// Resumes a thread that is about to make the `rest` of a call, if there is one.
-    pub(super) fn resume_call(&mut self, outer: i32, rest: Option<Unfinished>) -> Result<()> {
+    pub(crate) fn resume_call(&mut self, outer: i32, rest: Option<Unfinished>) -> Result<()> {
         self.shortenings.prepare(outer, rest)?;
         self.resume(outer, Resume::Run)
     }
 
     /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
-    pub(super) fn request_stop(&self, outer: i32) {
+    pub(crate) fn request_stop(&self, outer: i32) {
         if !self.births.contains_key(&outer) {
             // ESRCH: it has ended.
             let _ = ptrace::interrupt(outer);

@@ -14,7 +14,7 @@ use crate::guest::Thread;
 const ENTRIES_MAX: usize = 2048;
 
 /// Marks the futexes that an ending thread holds, and wakes their waiters.
-pub(super) fn release(thread: &Thread, apart: &Apart) {
+pub(crate) fn release(thread: &Thread, apart: &Apart) {
     let is_held = |value: u32| value & FUTEX_TID_MASK == thread.tid as u32;
     for address in listed(thread).unwrap_or_default() {
         let Some(word) = apart
@@ -53,7 +53,7 @@ pub(super) fn release(thread: &Thread, apart: &Apart) {
 }
 
 /// Empties the list of a thread whose process has moved: it still holds its futexes there.
-pub(super) fn keep(thread: &Thread) {
+pub(crate) fn keep(thread: &Thread) {
     if let Ok((head @ 1.., _)) = ptrace::robust_list(thread.outer) {
         // If the list cannot be reached, the kernel cannot follow it either.
         let _ = thread

@@ -21,7 +21,7 @@ const DESCRIPTOR_MAX: u64 = 1023;
 
 /// Does what thread `outer` has called shmat(2) or shmdt(2) for, and gives it the result. It is stopped behind
 /// that call.
-pub(super) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io::Result<()> {
+pub(crate) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io::Result<()> {
     let process = &thread.process;
     let lines = maps::read(process.outer)?;
     let mut loan = Loan::of(process.outer, &lines).map_err(io::Error::other)?;

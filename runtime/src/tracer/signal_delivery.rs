@@ -1,5 +1,8 @@
 //! Signals of bodies: deferred, sent into the body, and delivered.
 
+pub(crate) mod strangers;
+pub(crate) mod suspension;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,7 +19,8 @@ use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::resume::Resume;
-use super::{Result, Tracer, strangers};
+use super::signal_delivery::strangers;
+use super::{Result, Tracer};
 use crate::guest::phase::Phase;
 use crate::guest::{Disposition, Process, Received, Sent, Thread};
 use crate::signals;
@@ -24,7 +28,7 @@ use crate::supervisor::Supervisor;
 
 impl Tracer {
     /// A thread is about to receive a signal.
-    pub(super) fn signal(&mut self, outer: i32, signal: i32) -> Result<()> {
+    pub(crate) fn signal(&mut self, outer: i32, signal: i32) -> Result<()> {
         if signal == libc::SIGTRAP && self.shortenings.stopped(outer)? {
             return self.resume(outer, Resume::Run);
         }
@@ -103,7 +107,7 @@ impl Tracer {
     }
 
     /// Delivers a signal, whose details are in place, to a thread that is about to receive it.
-    pub(super) fn deliver(&mut self, outer: i32, thread: &Arc<Thread>, signal: i32) -> Result<()> {
+    pub(crate) fn deliver(&mut self, outer: i32, thread: &Arc<Thread>, signal: i32) -> Result<()> {
         let process = &thread.process;
         if signal == libc::SIGILL && self.may_be_executed_elsewhere(outer, thread)? {
             return Ok(());
@@ -152,7 +156,7 @@ impl Tracer {
 
     /// Defers a signal that came between the deputy's fork and the body's: it is sent again when
     /// the child exists.
-    pub(super) fn hold_back(&mut self, outer: i32, thread: &Thread) -> Result<()> {
+    pub(crate) fn hold_back(&mut self, outer: i32, thread: &Thread) -> Result<()> {
         let info = ptrace::signal_info(outer)?;
         lock(&thread.held_back).push(Sent::Signal(info));
         self.resume(outer, Resume::Run)
@@ -160,7 +164,7 @@ impl Tracer {
 
     /// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
     /// before the call. A call that had begun before a migration counts as interrupted all the same.
-    pub(super) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
+    pub(crate) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
         let mut regs = ptrace::registers(outer)?;
         let begun = lock(&thread.state).begun;
         if let Some(regs) = begun.and_then(|call| call.interrupted(regs)) {
@@ -192,7 +196,7 @@ impl Tracer {
     /// A thread has returned from sigtimedwait: writes the details of a signal from home to `at`.
     /// If another thread was faster, the call is repeated. Returns whether the thread resumes: if
     /// not, it was notified of a signal that is pending at home.
-    pub(super) fn give_details(
+    pub(crate) fn give_details(
         &self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -235,7 +239,7 @@ impl Tracer {
     }
 
     /// Home has returned a signal that was pending there, or has none any more.
-    pub(super) fn taken(
+    pub(crate) fn taken(
         &mut self,
         outer: i32,
         received: Received,
@@ -268,7 +272,7 @@ impl Tracer {
         }
     }
 
-    pub(super) fn sent_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
+    pub(crate) fn sent_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
         self.sent.insert(pid, seq);
         self.waiting.entry(pid).or_default().push((tid, sent));
         if self
@@ -295,14 +299,14 @@ impl Tracer {
     }
 
     /// Keeps the signals that a body has not received for the next program of its process.
-    pub(super) fn take_back_signals(&mut self, process: &Process) {
+    pub(crate) fn take_back_signals(&mut self, process: &Process) {
         let left = std::mem::take(&mut *lock(&process.incoming));
         let waiting = self.waiting.entry(process.pid).or_default();
         waiting.splice(..0, left.into_iter().map(|i| (0, Sent::Signal(i.info))));
     }
 
     /// Returns them to home, where that program runs.
-    pub(super) fn return_signals(&mut self, process: &Process) {
+    pub(crate) fn return_signals(&mut self, process: &Process) {
         self.take_back_signals(process);
         for (_, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
             if let Sent::Signal(_) = sent {
@@ -315,7 +319,7 @@ impl Tracer {
     }
 
     /// Sends into the body the signals that home has sent for the process.
-    pub(super) fn deliver_waiting(&mut self, process: &Arc<Process>) {
+    pub(crate) fn deliver_waiting(&mut self, process: &Arc<Process>) {
         for (tid, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
             if (1..=64).contains(&sent.signal()) {
                 signals::inject_from_home(
@@ -334,7 +338,7 @@ impl Tracer {
 }
 
 /// Returns the forwarded call in which stopped thread `outer` has been waiting.
-pub(super) fn begun_call(outer: i32) -> Option<BegunCall> {
+pub(crate) fn begun_call(outer: i32) -> Option<BegunCall> {
     let call = BegunCall::of(&ptrace::registers(outer).ok()?)?;
     (row(call.nr.try_into().ok()?)?.route != Route::Here).then_some(call)
 }

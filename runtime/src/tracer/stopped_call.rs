@@ -12,25 +12,25 @@ use crate::forwarding::remote_call::Worker;
 use crate::guest::Thread;
 
 /// Asks home about a call, given by its number and arguments. `None`: the thread is gone.
-pub(super) type Check = fn(&mut Worker, &Thread, u64, &[u64; 6]) -> Option<Checked>;
+pub(crate) type Check = fn(&mut Worker, &Thread, u64, &[u64; 6]) -> Option<Checked>;
 
 impl Tracer {
     /// Resumes a thread so that it makes its call again, after any stop that it owes.
-    pub(super) fn repeat_call(&self, outer: i32, mut regs: Registers) -> Result<()> {
+    pub(crate) fn repeat_call(&self, outer: i32, mut regs: Registers) -> Result<()> {
         regs.rip -= 2;
         let nr = regs.orig_rax as i64;
         self.answer_call(outer, regs, nr)
     }
 
     /// Resumes a thread with the `result` of its call, which is not made.
-    pub(super) fn answer_call(&self, outer: i32, mut regs: Registers, result: i64) -> Result<()> {
+    pub(crate) fn answer_call(&self, outer: i32, mut regs: Registers, result: i64) -> Result<()> {
         (regs.rax, regs.orig_rax) = (result as u64, u64::MAX);
         ptrace::set_registers(outer, &regs)?;
         self.resume(outer, Resume::Run)
     }
 
     /// Has a helper ask home what becomes of the call at which a thread is stopped.
-    pub(super) fn ask_home(
+    pub(crate) fn ask_home(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -58,6 +58,6 @@ impl Tracer {
 }
 
 /// Arguments of the call that a thread makes.
-pub(super) fn arguments(regs: &Registers) -> [u64; 6] {
+pub(crate) fn arguments(regs: &Registers) -> [u64; 6] {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9]
 }

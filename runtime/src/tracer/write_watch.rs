@@ -12,7 +12,7 @@ use crate::guest::Process;
 impl Tracer {
     /// Begins to watch what `process` writes into shared objects. Its thread `outer` is stopped behind a
     /// call.
-    pub(super) fn watch_writes(&self, outer: i32, process: &Process) {
+    pub(crate) fn watch_writes(&self, outer: i32, process: &Process) {
         let log =
             |error: &ImageError| tracing::debug!("no watch for process {}: {error}", process.pid);
         let make = || watch(outer, process).inspect_err(log).ok();

@@ -19,18 +19,19 @@ use protocol::messages::control::ToHome;
 use protocol::messages::refusal::Refusal;
 use sys::thread::lock;
 
-use super::inbox::Order;
-use super::{Tracer, strangers};
 use crate::forwarding::latency;
 use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
+use crate::tracer::Tracer;
+use crate::tracer::inbox::Order;
+use crate::tracer::signal_delivery::strangers;
 
 impl Tracer {
     /// Captures and sends one stopped process, or all that share memory. All resume if one cannot
     /// migrate.
-    pub(super) fn send_group(&mut self, group: &[i32]) {
+    pub(crate) fn send_group(&mut self, group: &[i32]) {
         protocol::fault_injection::crash_point("stopped");
         let mut images = Vec::new();
         let mut memory = Group::default();
@@ -75,7 +76,7 @@ impl Tracer {
 
     /// Processes (pid at home) that share anonymous memory with this one, directly or through
     /// others.
-    pub(super) fn sharers(&self, process: &Process) -> Vec<i32> {
+    pub(crate) fn sharers(&self, process: &Process) -> Vec<i32> {
         let others = self
             .processes()
             .filter(|other| other.outer != process.outer);

@@ -11,22 +11,22 @@ use protocol::messages::control::{Before, Follow, ToHome};
 use protocol::messages::refusal::Refusal;
 use sys::userfault::watches_writes;
 
-use super::Tracer;
-use super::body::Body;
 use crate::guest::Process;
 use crate::guest::phase::Phase;
 use crate::migration::precopy;
+use crate::tracer::Tracer;
+use crate::tracer::body::Body;
 
 /// Memory that is being copied home, under the number that home has given.
-pub(super) struct Preceding {
-    pub(super) number: u64,
-    pub(super) outgoing: Arc<Outgoing>,
+pub(crate) struct Preceding {
+    pub(crate) number: u64,
+    pub(crate) outgoing: Arc<Outgoing>,
 }
 
 impl Tracer {
     /// All threads of a process are stopped: asks home for room if pre-copy is allowed and
     /// worthwhile. Returns whether the process waits for the answer.
-    pub(super) fn asks_for_room(&mut self, process: &Arc<Process>) -> bool {
+    pub(crate) fn asks_for_room(&mut self, process: &Arc<Process>) -> bool {
         let (pid, outer) = (process.pid, process.outer);
         let Some(body) = self.bodies.get_mut(&pid) else {
             return false;
@@ -62,7 +62,7 @@ impl Tracer {
 
     /// Home has answered whether it has room for memory of a process. If so, the process resumes
     /// here while its memory is copied; otherwise it migrates at once.
-    pub(super) fn precede(&mut self, pid: i32, number: u64, goes_on: Option<Sender<()>>) {
+    pub(crate) fn precede(&mut self, pid: i32, number: u64, goes_on: Option<Sender<()>>) {
         let may = |body: &&mut Body| {
             let before = body.departure.recall.apart.before;
             body.phase() == Phase::Stopped
@@ -87,7 +87,7 @@ impl Tracer {
     }
 
     /// Returns the pre-copied memory of process `pid`, if home has it.
-    pub(super) fn preceded(&self, pid: i32) -> Option<&Preceding> {
+    pub(crate) fn preceded(&self, pid: i32) -> Option<&Preceding> {
         let body = self.bodies.get(&pid)?;
         let apart = body.departure.recall.apart;
         let is_there = |preceding: &&Preceding| apart.before == Before::Are(preceding.number);

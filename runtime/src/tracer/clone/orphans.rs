@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 use protocol::messages::control::ToHome;
 use sys::ptrace;
 
-use super::Tracer;
+use crate::tracer::Tracer;
 
 /// Time after which the event of a birth is lost.
 const EVENT_MAX: Duration = Duration::from_secs(2);
 /// Interval at which such births are checked.
-pub(super) const ORPHANS_LOOK: Duration = Duration::from_millis(500);
+pub(crate) const ORPHANS_LOOK: Duration = Duration::from_millis(500);
 
 impl Tracer {
     /// Reports that the child with this pid at home gets no body. 0: home has not given it one.
-    pub(super) fn has_no_body(&self, pid: i32) {
+    pub(crate) fn has_no_body(&self, pid: i32) {
         if pid > 1 {
             self.supervisor.home.tell(&ToHome::Unborn { pid });
         }
     }
 
     /// Ends what the kernel has made of them.
-    pub(super) fn end_orphans(&mut self) {
+    pub(crate) fn end_orphans(&mut self) {
         let prepared = &self.prepared;
         let is_orphan = |outer: &i32, since: &mut Instant| {
             since.elapsed() >= EVENT_MAX && !prepared.values().any(|body| body.outer() == *outer)

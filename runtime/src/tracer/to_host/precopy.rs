@@ -9,10 +9,10 @@ use image::restore::precopy_target::{self, Prepared};
 use image::schema::PageRun;
 use paging::precopy::Incoming;
 
-use super::Tracer;
+use crate::tracer::Tracer;
 
 /// A waiting body.
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     departure: u64,
     prepared: Prepared,
     received: Arc<Incoming>,
@@ -20,14 +20,14 @@ pub(super) struct Waiting {
 
 impl Waiting {
     /// Pid on this node.
-    pub(super) fn outer(&self) -> i32 {
+    pub(crate) fn outer(&self) -> i32 {
         self.prepared.pid
     }
 }
 
 impl Tracer {
     /// Makes a waiting body, with room in `areas`.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         pid: i32,
         departure: u64,
@@ -65,7 +65,7 @@ impl Tracer {
     }
 
     /// Discards the waiting body of this departure, unless it runs by now.
-    pub(super) fn unprepare(&mut self, pid: i32, departure: u64) {
+    pub(crate) fn unprepare(&mut self, pid: i32, departure: u64) {
         if self
             .prepared
             .get(&pid)
@@ -78,7 +78,7 @@ impl Tracer {
     }
 
     /// A waiting body has ended and is reaped.
-    pub(super) fn prepared_ended(&mut self, outer: i32) {
+    pub(crate) fn prepared_ended(&mut self, outer: i32) {
         let own = |_: &i32, waiting: &mut Waiting| waiting.prepared.pid == outer;
         for (_, waiting) in self.prepared.extract_if(own) {
             waiting.received.close();
@@ -87,7 +87,7 @@ impl Tracer {
 
     /// Takes the waiting body for `image`, and the pages that have arrived. A body for another
     /// image of the same process is discarded.
-    pub(super) fn prepared_for(&mut self, image: &Image) -> Option<(Prepared, Vec<PageRun>)> {
+    pub(crate) fn prepared_for(&mut self, image: &Image) -> Option<(Prepared, Vec<PageRun>)> {
         let waiting = self.prepared.remove(&image.pid)?;
         let came = waiting.received.close();
         if waiting.departure != image.departure {

@@ -7,21 +7,21 @@ use protocol::messages::refusal::Refusal;
 use sys::ptrace::{self, SignalInfo};
 use sys::refused_instruction::Code;
 
-use super::inbox::Decision;
-use super::resume::Resume;
-use super::{Result, Tracer};
 use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
+use crate::tracer::inbox::Decision;
+use crate::tracer::resume::Resume;
+use crate::tracer::{Result, Tracer};
 
 /// A request to migrate home.
-pub(super) struct Request {
+pub(crate) struct Request {
     /// What home is told.
-    pub(super) message: ToHome,
-    pub(super) waiter: Waiter,
+    pub(crate) message: ToHome,
+    pub(crate) waiter: Waiter,
 }
 
 /// Who waits for the answer to a request. Threads are stopped, and named by their outer ids.
-pub(super) enum Waiter {
+pub(crate) enum Waiter {
     /// A worker whose call works only at home.
     Worker(Sender<Decision>),
     /// A thread before such a call.
@@ -36,7 +36,7 @@ pub(super) enum Waiter {
 
 impl Tracer {
     /// Has `waiter` wait for home's decision about `process`. Home is sent `message` unless it has been asked already.
-    pub(super) fn request(&mut self, process: &Process, message: ToHome, waiter: Waiter) {
+    pub(crate) fn request(&mut self, process: &Process, message: ToHome, waiter: Waiter) {
         let Some(body) = self.bodies.get_mut(&process.pid) else {
             return;
         };
@@ -53,13 +53,13 @@ impl Tracer {
     }
 
     /// As [`request`](Self::request), with a `reason` for the user.
-    pub(super) fn ask_to_return(&mut self, process: &Process, reason: String, waiter: Waiter) {
+    pub(crate) fn ask_to_return(&mut self, process: &Process, reason: String, waiter: Waiter) {
         let body = process.body;
         self.request(process, ToHome::AskReturn { body, reason }, waiter);
     }
 
     /// Releases a waiter of recalled process `pid`. Its thread stops again at once, and tries again where it resumes.
-    pub(super) fn grant(&mut self, pid: i32, waiter: Waiter) {
+    pub(crate) fn grant(&mut self, pid: i32, waiter: Waiter) {
         if let (Waiter::Signal(outer, info), Some(body)) = (&waiter, self.bodies.get_mut(&pid)) {
             body.departure.signals.insert(*outer, *info);
         }
@@ -76,7 +76,7 @@ impl Tracer {
     }
 
     /// Answers a request of a `process` that stays here. After a transient refusal the request is made again.
-    pub(super) fn deny(&mut self, process: &Process, request: Request, refusal: &Refusal) {
+    pub(crate) fn deny(&mut self, process: &Process, request: Request, refusal: &Refusal) {
         // Errors: the thread has been killed.
         match request.waiter {
             Waiter::Worker(_) | Waiter::Signal(..) if refusal.is_transient() => {
@@ -96,7 +96,7 @@ impl Tracer {
     }
 
     /// Returns why a thread of `process` need not ask to migrate home.
-    pub(super) fn obstacle(&mut self, process: &Process) -> Option<Refusal> {
+    pub(crate) fn obstacle(&mut self, process: &Process) -> Option<Refusal> {
         let last = &mut self.bodies.get_mut(&process.pid)?.refusal;
         // The stopped process may have been continued by the next call.
         let once = last.take_if(|refusal| *refusal == Refusal::GroupStopped);
@@ -105,7 +105,7 @@ impl Tracer {
     }
 
     /// A worker's thread makes a call that works only at home.
-    pub(super) fn asked_to_return(
+    pub(crate) fn asked_to_return(
         &mut self,
         process: &Process,
         reason: String,
@@ -119,7 +119,7 @@ impl Tracer {
     }
 
     /// A thread is stopped before a call that works only at home. It stays there until home has decided.
-    pub(super) fn park(&mut self, outer: i32, thread: &Thread, what: &str) -> Result<()> {
+    pub(crate) fn park(&mut self, outer: i32, thread: &Thread, what: &str) -> Result<()> {
         let process = &thread.process;
         if let Some(why) = self.obstacle(process) {
             self.supervisor.say_remains(process, what, &why.to_string());
@@ -130,7 +130,7 @@ impl Tracer {
     }
 
     /// A thread is stopped before a vfork: it makes the call at home, or here if its process cannot migrate.
-    pub(super) fn vfork_at_home(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn vfork_at_home(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
         };

@@ -12,15 +12,15 @@ use protocol::messages::control::ToHome;
 use sys::ptrace;
 
 use super::requests::Waiter;
-use super::{Result, Tracer};
 use crate::guest::{Incoming, Thread};
 use crate::handlers::paged_memory;
+use crate::tracer::{Result, Tracer};
 use sys::thread::lock;
 
 impl Tracer {
     /// Thread `outer` is about to receive `signal`, whose details are in place. If that would leave a
     /// core file the thread stays stopped until home has decided: the result is true.
-    pub(super) fn leaves_core(
+    pub(crate) fn leaves_core(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -35,7 +35,7 @@ impl Tracer {
 
     /// As [`Self::leaves_core`], for a signal with a handler: the kernel here would not wait for a page of the
     /// stack that is on another node.
-    pub(super) fn has_paged_stack(&mut self, outer: i32, thread: &Thread) -> Result<bool> {
+    pub(crate) fn has_paged_stack(&mut self, outer: i32, thread: &Thread) -> Result<bool> {
         /// Enough for a signal frame with the largest registers.
         const FRAME_BYTES: u64 = 16 << 10;
         if thread.process.apart().is_none() {
@@ -64,7 +64,7 @@ impl Tracer {
     }
 
     /// The signals that these threads of a process are to receive where it goes.
-    pub(super) fn fatal_signals(&self, pid: i32, threads: &[Arc<Thread>]) -> Vec<PendingSignal> {
+    pub(crate) fn fatal_signals(&self, pid: i32, threads: &[Arc<Thread>]) -> Vec<PendingSignal> {
         let crashed = self.bodies.get(&pid).map(|body| &body.departure.signals);
         let signal = |thread: &Arc<Thread>| {
             let info = *crashed?.get(&thread.outer)?;
@@ -77,7 +77,7 @@ impl Tracer {
     }
 
     /// Sends thread `outer` a signal again that it was to receive at home.
-    pub(super) fn send_again(&self, outer: i32, info: ptrace::SignalInfo) {
+    pub(crate) fn send_again(&self, outer: i32, info: ptrace::SignalInfo) {
         let signal = i32::from_ne_bytes([info[0], info[1], info[2], info[3]]);
         if let Some(thread) = self.supervisor.threads.get(outer) {
             let tid = thread.tid;

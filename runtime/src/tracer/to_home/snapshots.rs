@@ -10,8 +10,8 @@ use image::schema::{PAGE_BYTES, PageRun};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
-use super::Tracer;
 use crate::guest::Process;
+use crate::tracer::Tracer;
 
 /// Smaller mappings are not tracked, nor are those of files and the stack. Their pages are compared instead.
 const WATCHED_BYTES_MIN: u64 = 16 << 10;
@@ -19,7 +19,7 @@ const WATCHED_BYTES_MIN: u64 = 16 << 10;
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 
 /// The last snapshot of a process.
-pub(super) struct Baseline {
+pub(crate) struct Baseline {
     tracker: Tracker,
     number: u64,
     /// Those of its pages that the tracker has not seen written.
@@ -30,7 +30,7 @@ pub(super) struct Baseline {
 
 impl Tracer {
     /// Tracks the writes of a stopped process, which is about to be captured, if home keeps its snapshots.
-    pub(super) fn track_writes(&mut self, process: &Process) {
+    pub(crate) fn track_writes(&mut self, process: &Process) {
         let is_due = self.supervisor.survive && watches_writes();
         let Some(body) = self
             .bodies
@@ -69,7 +69,7 @@ impl Tracer {
     }
 
     /// Finds the pages that `process` has written since the last call. Returns whether its `image` has more of them than home wants.
-    pub(super) fn is_too_large(&mut self, process: &Process, image: &Image) -> bool {
+    pub(crate) fn is_too_large(&mut self, process: &Process, image: &Image) -> bool {
         let Some((since, _, bytes_max)) = self.asked_snapshot(process.pid) else {
             return false;
         };
@@ -88,7 +88,7 @@ impl Tracer {
 
     /// Takes the pages that home has out of the image of `process`, which is the next baseline. Call
     /// [`is_too_large`](Self::is_too_large) first.
-    pub(super) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
+    pub(crate) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
         let Some((_, number, _)) = self.asked_snapshot(process.pid) else {
             return;
         };

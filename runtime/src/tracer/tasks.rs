@@ -9,7 +9,7 @@ use crate::guest::{Errand, Thread};
 
 impl Tracer {
     /// Does the `errands` of a stopped thread, which may be in a `wait`. Returns whether the caller is to resume it.
-    pub(super) fn run_errands(
+    pub(crate) fn run_errands(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,

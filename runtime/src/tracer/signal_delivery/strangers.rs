@@ -4,15 +4,15 @@ use sys::errno::ERESTARTNOHAND;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::lock;
 
-use super::{Result, Tracer};
 use crate::guest::Thread;
 use crate::signals::{SI_TKILL, SI_USER};
+use crate::tracer::{Result, Tracer};
 
 /// `si_code` of sigqueue(3).
 const SI_QUEUE: i32 = -1;
 
 /// Whether a signal with these details was sent from outside the guests' namespace, which shows as pid 0.
-pub(super) fn is_from_outside(info: &SignalInfo) -> bool {
+pub(crate) fn is_from_outside(info: &SignalInfo) -> bool {
     let word = |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
     [SI_USER, SI_TKILL, SI_QUEUE].contains(&word(8)) && word(16) == 0
 }
@@ -27,7 +27,7 @@ fn is_expected(thread: &Thread, signal: i32) -> bool {
 
 impl Tracer {
     /// Discards the signal that thread `outer` is about to receive if a stranger has sent it. Returns whether it did.
-    pub(super) fn discard_strange(&mut self, outer: i32, signal: i32) -> Result<bool> {
+    pub(crate) fn discard_strange(&mut self, outer: i32, signal: i32) -> Result<bool> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(false);
         };

@@ -1,6 +1,8 @@
 //! Makes bodies of images that have arrived. Processes that share memory start together, when all
 //! bodies are made.
 
+pub(crate) mod precopy;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -27,8 +29,9 @@ use super::filters::Kind;
 use super::inbox::Arrival;
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
+use crate::dispatch;
+use crate::forwarding::round_trip;
 use crate::forwarding::workers::Pool;
-use crate::forwarding::{dispatch, round_trip};
 use crate::guest::{Disposition, Dispositions, Process, Thread};
 use crate::guest_memory::Common;
 use crate::migration::page_stage::Pages;
@@ -40,7 +43,7 @@ const EARLY_MAX: Duration = Duration::from_secs(20);
 
 impl Tracer {
     /// A program has arrived: its body is made now, or once the old body has ended.
-    pub(super) fn arrive(&mut self, arrival: Box<Arrival>) {
+    pub(crate) fn arrive(&mut self, arrival: Box<Arrival>) {
         protocol::fault_injection::crash_point("fetched");
         let pid = arrival.image.pid;
         match self.process(pid) {
@@ -60,7 +63,7 @@ impl Tracer {
 
     /// The old body is gone: makes the new one when all signals have been received that home had
     /// sent before.
-    pub(super) fn settle(&mut self, arrival: Box<Arrival>) {
+    pub(crate) fn settle(&mut self, arrival: Box<Arrival>) {
         match arrival.signals <= self.heard {
             true => self.gather(arrival),
             false => drop(self.unheard.insert(arrival.image.pid, arrival)),
@@ -68,7 +71,7 @@ impl Tracer {
     }
 
     /// Home has sent the signal with this number.
-    pub(super) fn hear(&mut self, seq: u64) {
+    pub(crate) fn hear(&mut self, seq: u64) {
         self.heard = self.heard.max(seq);
         let heard = self.heard;
         let ready = |_: &i32, arrival: &mut Box<Arrival>| arrival.signals <= heard;
@@ -79,7 +82,7 @@ impl Tracer {
     }
 
     /// Makes the body of a process as soon as all processes have arrived that share memory with it.
-    pub(super) fn gather(&mut self, arrival: Box<Arrival>) {
+    pub(crate) fn gather(&mut self, arrival: Box<Arrival>) {
         let (departure, count) = (arrival.image.departure, arrival.image.group.len());
         if count == 0 {
             return self.make_bodies(vec![*arrival]);
@@ -97,7 +100,7 @@ impl Tracer {
 
     /// Not all processes of this departure will arrive: returns those to home that are here and do
     /// not run yet.
-    pub(super) fn withdraw(&mut self, departure: u64) {
+    pub(crate) fn withdraw(&mut self, departure: u64) {
         self.withdrawn.insert(departure);
         let here = self.gathering.remove(&departure).unwrap_or_default();
         let ids = Vec::from_iter(here.iter().map(Arrival::body));
@@ -193,7 +196,7 @@ impl Tracer {
 
     /// Sets the clocks for the next body, of a process with this departure, to home's. The body of a
     /// program that was started by a process here has that process's clocks, which may differ a little.
-    pub(super) fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
+    pub(crate) fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
         if departure == 0 && !self.bodies.is_empty() {
             return Ok(());
         }

@@ -9,7 +9,7 @@ const PAGE_BYTES: u64 = 4096;
 /// Whether the kernel here refuses a copy of the memory of process `outer`: one area that the
 /// process may write is larger than all memory and swap space of this node,
 /// `/proc/sys/vm/overcommit_memory` in proc_sys_vm(5).
-pub(super) fn is_refused(outer: i32) -> bool {
+pub(crate) fn is_refused(outer: i32) -> bool {
     let Ok(node) = sysinfo() else {
         return false;
     };

@@ -8,8 +8,8 @@ use sys::refused_instruction::{self, Code};
 use sys::thread::lock;
 
 use super::requests::Waiter;
-use super::{Result, Tracer};
 use crate::guest::{Process, Thread};
+use crate::tracer::{Result, Tracer};
 
 /// Most instructions of a process that are remembered. Home is asked again for those that were forgotten.
 const REMEMBERED_MAX: usize = 1024;
@@ -17,7 +17,7 @@ const REMEMBERED_MAX: usize = 1024;
 impl Tracer {
     /// Thread `outer` is about to receive SIGILL. If another processor may execute its instruction, the
     /// thread stays stopped until home has decided: the result is true.
-    pub(super) fn may_be_executed_elsewhere(
+    pub(crate) fn may_be_executed_elsewhere(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -40,7 +40,7 @@ impl Tracer {
 }
 
 /// Records an instruction of `process` that no node executes.
-pub(super) fn remember(process: &Process, instruction: Code) {
+pub(crate) fn remember(process: &Process, instruction: Code) {
     let mut refused = lock(&process.refused);
     if refused.len() >= REMEMBERED_MAX {
         refused.clear();

@@ -1,6 +1,6 @@
 //! The path of a notified call: where it is executed, and what its thread is answered.
 //!
-//! [`serve`] decodes it, [answers it here](super::delegated) or [forwards](super::forward) it as the table says, and
+//! [`serve`] decodes it, [answers it here](crate::forwarding::delegated) or [forwards](crate::forwarding::forward) it as the table says, and
 //! replies.
 
 use std::os::fd::AsFd;

@@ -11,6 +11,14 @@
 //! The body stays stopped until home has answered, and home starts the process only when it has the
 //! whole image. So the process runs in at most one place.
 
+pub(crate) mod crash;
+pub(crate) mod precopy;
+pub(crate) mod refused_instruction;
+pub(crate) mod requests;
+pub(crate) mod send;
+pub(crate) mod snapshots;
+pub(crate) mod stop_threads;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,9 +32,9 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::body::{Body, Recall};
-use super::orphans::ORPHANS_LOOK;
+use super::clone::orphans::ORPHANS_LOOK;
 use super::signal_delivery::begun_call;
-use super::suspension::SUSPENDED_LOOK;
+use super::signal_delivery::suspension::SUSPENDED_LOOK;
 use super::{Tracer, is_executed_here};
 use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
@@ -44,7 +52,7 @@ const LOST_LEADER: &str = "its main thread has ended";
 
 impl Tracer {
     /// Returns what prevents a process from migrating home now, as far as that is known without a capture.
-    pub(super) fn present_obstacle(&self, process: &Process) -> Option<Refusal> {
+    pub(crate) fn present_obstacle(&self, process: &Process) -> Option<Refusal> {
         if let Some(why) = self
             .supervisor
             .keeps
@@ -68,7 +76,7 @@ impl Tracer {
     }
 
     /// Home defers the signals of a process and recalls it: stops its threads.
-    pub(super) fn recall(&mut self, pid: i32, recall: Recall) {
+    pub(crate) fn recall(&mut self, pid: i32, recall: Recall) {
         let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
@@ -98,7 +106,7 @@ impl Tracer {
     }
 
     /// Begins the recall of process `pid` that had to wait, if there is one.
-    pub(super) fn continue_recall(&mut self, pid: i32) {
+    pub(crate) fn continue_recall(&mut self, pid: i32) {
         if let Some(recall) = self
             .bodies
             .get_mut(&pid)
@@ -139,7 +147,7 @@ impl Tracer {
         }
     }
 
-    pub(super) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Refusal) {
+    pub(crate) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Refusal) {
         let refusal = refusal.clone();
         self.supervisor.home.tell(&ToHome::Remains {
             body,
@@ -149,7 +157,7 @@ impl Tracer {
     }
 
     /// Home has cancelled the `recall` with this number, or without one has refused a request.
-    pub(super) fn cancelled(&mut self, pid: i32, recall: Option<u64>, refusal: &Refusal) {
+    pub(crate) fn cancelled(&mut self, pid: i32, recall: Option<u64>, refusal: &Refusal) {
         let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
@@ -173,7 +181,7 @@ impl Tracer {
 
     /// Milliseconds until the next check for threads that do not stop; -1: there is nothing to
     /// check.
-    pub(super) fn patience_ms(&self) -> i32 {
+    pub(crate) fn patience_ms(&self) -> i32 {
         let next = self.stopping().map(|body| match lacks_leader(body) {
             true => LEADER_LOOK,
             false => STILL_TIMEOUT / 4,
@@ -184,7 +192,7 @@ impl Tracer {
     }
 
     /// Gives up migrating processes with a thread that does not stop.
-    pub(super) fn give_up_leaving(&mut self) {
+    pub(crate) fn give_up_leaving(&mut self) {
         let refusal = |body: &Body| {
             let waited = body.departure.since?.elapsed();
             let refusal = if waited >= LEADER_LOOK
@@ -205,7 +213,7 @@ impl Tracer {
     }
 
     /// Returns the recalled processes that wait for process `pid`, to migrate with it.
-    pub(super) fn waiting_for(&self, pid: i32) -> Vec<i32> {
+    pub(crate) fn waiting_for(&self, pid: i32) -> Vec<i32> {
         let waiting = self
             .stopping()
             .filter(|body| body.departure.called.contains(&pid));
@@ -213,7 +221,7 @@ impl Tracer {
     }
 
     /// Process `pid` is about to stop for a signal: neither it nor those that wait for it migrate.
-    pub(super) fn leave_not_with(&mut self, pid: i32) {
+    pub(crate) fn leave_not_with(&mut self, pid: i32) {
         self.give_up(&self.waiting_for(pid), &Refusal::GroupInterrupted);
         if self
             .bodies
@@ -225,7 +233,7 @@ impl Tracer {
     }
 
     /// Resumes these processes here, and others that were stopped only to migrate with one of them.
-    pub(super) fn give_up(&mut self, group: &[i32], refusal: &Refusal) {
+    pub(crate) fn give_up(&mut self, group: &[i32], refusal: &Refusal) {
         let mut group = group.to_vec();
         while let Some(pid) = group.pop() {
             group.extend(self.waiting_for(pid));
@@ -243,7 +251,7 @@ impl Tracer {
     }
 
     /// Home has decided about a process that was sent.
-    pub(super) fn returned(&mut self, pid: i32, result: Result<(), Refusal>) {
+    pub(crate) fn returned(&mut self, pid: i32, result: Result<(), Refusal>) {
         let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
@@ -263,7 +271,7 @@ impl Tracer {
     }
 
     /// Ends the departure of process `pid`, which resumes here.
-    pub(super) fn remain(&mut self, pid: i32, refusal: &Refusal) {
+    pub(crate) fn remain(&mut self, pid: i32, refusal: &Refusal) {
         let is_departing =
             |body: &&mut Body| !matches!(body.phase(), Phase::Running | Phase::Retired);
         let Some(body) = self.bodies.get_mut(&pid).filter(is_departing) else {

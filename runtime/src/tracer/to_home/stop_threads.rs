@@ -8,17 +8,17 @@ use protocol::messages::control::ToHome;
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::body::Body;
-use super::{Result, Tracer};
 use crate::guest::Thread;
 use crate::guest::phase::Phase;
 use crate::signals;
 use crate::signals::Sets;
+use crate::tracer::body::Body;
+use crate::tracer::{Result, Tracer};
 
 impl Tracer {
     /// A thread was stopped by the tracer, before the rest of a call if `unfinished` is given.
     /// Returns whether it stays stopped because its process migrates.
-    pub(super) fn hold(
+    pub(crate) fn hold(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
@@ -91,7 +91,7 @@ impl Tracer {
 
     /// Captures and sends the process if all its threads are stopped. Processes that share its
     /// memory migrate with it, so waits until they are stopped, too.
-    pub(super) fn leave_if_still(&mut self, pid: i32) {
+    pub(crate) fn leave_if_still(&mut self, pid: i32) {
         if !self.stands_still(pid) {
             return;
         }
@@ -128,7 +128,7 @@ impl Tracer {
     }
 
     /// A process has ended that others may wait for, to migrate with it.
-    pub(super) fn leave_without(&mut self, pid: i32) {
+    pub(crate) fn leave_without(&mut self, pid: i32) {
         for other in self.waiting_for(pid) {
             self.leave_if_still(other);
         }

@@ -7,15 +7,15 @@ use protocol::messages::control::ToHome;
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::inbox::Order;
-use super::{Result, Tracer};
 use crate::clone::{Birth, FORKS_AT_HOME};
 use crate::forwarding::remote_call::Worker;
+use crate::tracer::inbox::Order;
+use crate::tracer::{Result, Tracer};
 
 impl Tracer {
     /// A thread is stopped at such a fork, and its deputy has no child. If the process cannot migrate, the call fails
     /// as at a limit of the kernel.
-    pub(super) fn fork_at_home(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn fork_at_home(&mut self, outer: i32) -> Result<()> {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return Ok(());
         };
@@ -40,7 +40,7 @@ impl Tracer {
 
     /// The deputy has forked, but the body could not: removes the deputy's child, which has run no code of the
     /// program. The thread stays stopped, and then forks at home.
-    pub(super) fn undo_birth(&mut self, outer: i32, birth: &Birth) {
+    pub(crate) fn undo_birth(&mut self, outer: i32, birth: &Birth) {
         self.child_lanes.remove(&outer);
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return;

@@ -11,16 +11,16 @@ use sys::proc_text::stat::{self, Field};
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::{Result, Tracer};
 use crate::guest::{Borrowed, Errand, TemporaryMask, Thread};
 use crate::signals;
+use crate::tracer::{Result, Tracer};
 
 /// Time after which a thread that has not received its signal is checked.
-pub(super) const SUSPENDED_LOOK: Duration = Duration::from_millis(10);
+pub(crate) const SUSPENDED_LOOK: Duration = Duration::from_millis(10);
 
 /// State of a suspended thread.
 #[derive(PartialEq, Eq)]
-pub(super) enum Suspended {
+pub(crate) enum Suspended {
     /// It was expected to receive its signal at this time.
     Since(Instant),
     /// It has been found asleep, and is to stop.
@@ -30,7 +30,7 @@ pub(super) enum Suspended {
 impl Tracer {
     /// Begins the suspension of a stopped thread if a worker has asked for that, or ends one whose
     /// signal is gone. Takes and returns the call that the thread is to continue.
-    pub(super) fn mind_suspension(
+    pub(crate) fn mind_suspension(
         &mut self,
         outer: i32,
         thread: &Thread,
@@ -87,7 +87,7 @@ impl Tracer {
     }
 
     /// Stops the threads that sleep in their suspension, which a pending signal would have ended.
-    pub(super) fn wake_suspended(&mut self) {
+    pub(crate) fn wake_suspended(&mut self) {
         let threads = &self.supervisor.threads;
         self.suspended.retain(|outer, suspended| {
             let thread = threads.get(*outer);
@@ -104,7 +104,7 @@ impl Tracer {
     }
 
     /// Ends the wait under a temporary mask: restores the guest's own call.
-    pub(super) fn end_suspension(&self, outer: i32, thread: &Thread) -> Result<()> {
+    pub(crate) fn end_suspension(&self, outer: i32, thread: &Thread) -> Result<()> {
         let Some(own) = lock(&thread.state).suspended.take() else {
             return Ok(());
         };
