@@ -19,14 +19,17 @@ use node::api::server::{Serving, serve_each};
 use node::release::NOT_UNDERSTOOD;
 use sys::thread::lock;
 
-use crate::balancer;
-use crate::guests;
-use crate::members::Membership;
-use crate::node_permissions;
-use crate::placement;
-use crate::program_profiles;
-use crate::wire::{self, Answer};
-use crate::{Daemon, Purpose, STACK_BYTES, config, examine, expel, holders, peers, revocation};
+use crate::balancing::balancer;
+use crate::balancing::node_permissions;
+use crate::balancing::placement;
+use crate::balancing::program_profiles;
+use crate::hosting::expel;
+use crate::hosting::guests;
+use crate::membership::members::Membership;
+use crate::membership::revocation;
+use crate::network::wire::{self, Answer};
+use crate::network::{examine, peers};
+use crate::{Daemon, Purpose, STACK_BYTES, config, holders};
 
 /// Longest time that a tool may take to say what it wants.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -288,7 +291,7 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
     let may_see = |owner: u32| sees_all || owner == user;
     match request {
         Request::Status => Ok(Reply::Status(Box::new(status(daemon)?))),
-        Request::Cache { clear } => Ok(Reply::Cache(crate::cache::show(daemon, clear))),
+        Request::Cache { clear } => Ok(Reply::Cache(crate::hosting::cache::show(daemon, clear))),
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => invite(daemon, seconds, false),
         Request::InviteHost { seconds } => invite(daemon, seconds, true),

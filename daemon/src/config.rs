@@ -19,7 +19,7 @@ use node::config_file::{self, Allow, below_home, usual};
 use node::resources::baseline::Baseline;
 use node::resources::memory::{LIMIT_WORDS, limit};
 
-use crate::members::check_name;
+use crate::membership::members::check_name;
 pub use peers::Peer;
 
 /// Port of the node daemon, TCP and UDP.

@@ -1,8 +1,8 @@
 //! Entry points for the fuzzer of decoders (`tests/decoders/`): each takes any bytes, as a peer could send them.
 
-use crate::members::Members;
-use crate::members::proof::Entry;
-use crate::wire::{self, Answer, Join, Joined, Question};
+use crate::membership::members::Members;
+use crate::membership::members::proof::Entry;
+use crate::network::wire::{self, Answer, Join, Joined, Question};
 
 pub use crate::ssh::session::fuzz as tunnel_packets;
 

@@ -1,73 +1,35 @@
 //! The node daemon, `mosd`: one on each node. It knows the other nodes, runs guests of their jobs,
 //! and decides where this node's processes run.
 //!
-//! | file | concept |
+//! | module | concept |
 //! |---|---|
-//! | `config.rs` | the configuration file |
-//! | `identity.rs`, `token.rs`, `shared_secret.rs` | keys, invitations, the secret that admits nodes without one |
-//! | `admission.rs`, `revocation.rs` | letting nodes in, and shutting them out |
-//! | `members.rs`, `state.rs` | the list of members; everything that survives a restart |
-//! | `discovery.rs` | finding the configured peers |
-//! | `slurm.rs` | the nodes of a Slurm job, and clusters that last as long as one uses them |
-//! | `ssh.rs` | clusters of hosts that a job reaches through ssh |
-//! | `holders.rs` | how long such clusters last |
-//! | `port.rs`, `own_address.rs` | where this node listens, and where others see it |
-//! | `wire.rs`, `peers.rs` | messages and connections between daemons |
-//! | `gossip.rs`, `own_load.rs`, `measure.rs`, `fast_clocks.rs` | datagrams between daemons; this node's load; clocks that differ |
-//! | `link_probes.rs` | throughput of the links to other nodes |
-//! | `examine.rs` | tests of connections, for `mosctl doctor` |
-//! | `runtimes.rs`, `guests.rs` | runtimes for jobs of other nodes, and the guests that they run |
-//! | `expel.rs` | sending them home before this node goes down |
-//! | `placement.rs`, `program_profiles.rs` | where a program starts; what programs have needed |
-//! | `balancer.rs`, `process_samples.rs`, `core_demand.rs` | which process moves, and the samples that the decision needs |
-//! | `node_permissions.rs` | nodes that a user's processes may run on |
-//! | `api.rs` | requests of this node's tools and jobs |
-//! | `metrics.rs`, `web.rs`, `http.rs` | figures for monitoring systems; the web page; the server of both |
+//! | `config`, `state` | the configuration file; everything that survives a restart |
+//! | `api` | requests of this node's tools and jobs |
+//! | `membership` | keys, invitations, the list of members; letting nodes in, and shutting them out |
+//! | `network` | messages, connections and datagrams between daemons; probes of the links |
+//! | `balancing` | this node's load; where a program starts, and which process moves |
+//! | `hosting` | runtimes for jobs of other nodes, and their guests |
+//! | `ssh`, `slurm`, `holders` | clusters that last as long as a job uses them |
+//! | `observability` | figures for monitoring systems; the web page |
 //!
 //! A daemon that ends takes no job with it: runtimes and home proxies have connections of their
 //! own. Only SIGTERM, which may announce the end of the machine, sends guests home first.
 #![forbid(unsafe_code)]
 
-pub mod admission;
 mod api;
-mod balancer;
-mod cache;
+mod balancing;
 pub mod config;
-mod core_demand;
-mod discovery;
-mod examine;
-mod expel;
-mod fast_clocks;
 #[doc(hidden)]
 pub mod fuzzing;
-mod gossip;
-mod guests;
 mod holders;
-mod http;
-pub mod identity;
+mod hosting;
 pub mod init;
-mod link_probes;
-mod measure;
-pub mod members;
-mod metrics;
-mod node_permissions;
-mod oom_guard;
-mod own_address;
-mod own_load;
-mod peers;
-mod placement;
-mod port;
-mod process_samples;
-mod program_profiles;
-mod revocation;
-mod runtimes;
-pub mod shared_secret;
+pub mod membership;
+mod network;
+mod observability;
 pub mod slurm;
 pub mod ssh;
 pub mod state;
-pub mod token;
-mod web;
-mod wire;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -88,23 +50,23 @@ use sys::features::{self, Where};
 use sys::thread::lock;
 use tokio::sync::Notify;
 
+use crate::balancing::process_samples::Looked;
+use crate::balancing::program_profiles::Keeper;
 use crate::config::Config;
-pub use crate::examine::version;
-use crate::fast_clocks::FastClocks;
-use crate::gossip::View;
 use crate::holders::Holders;
-use crate::identity::{NodeKey, PublicKey};
-use crate::members::proof::Entry;
-use crate::members::{Member, Members};
-use crate::metrics::Counters;
-pub use crate::port::listen;
-use crate::process_samples::Looked;
-use crate::program_profiles::Keeper;
-use crate::runtimes::Running;
-use crate::shared_secret::SharedSecret;
+use crate::hosting::runtimes::Running;
+use crate::membership::identity::{NodeKey, PublicKey};
+use crate::membership::members::proof::Entry;
+use crate::membership::members::{Member, Members};
+use crate::membership::shared_secret::SharedSecret;
+use crate::membership::token::Invitations;
+pub use crate::network::examine::version;
+use crate::network::fast_clocks::FastClocks;
+use crate::network::gossip::View;
+pub use crate::network::port::listen;
+use crate::observability::metrics::Counters;
 use crate::slurm::home::JobCluster;
 use crate::state::State;
-use crate::token::Invitations;
 
 /// Stack of a thread in bytes.
 const STACK_BYTES: usize = 256 * 1024;
@@ -162,13 +124,13 @@ struct Daemon {
     /// Counters since the daemon's start.
     counters: Counters,
     /// The web page, if there is one.
-    web: Option<web::Page>,
+    web: Option<crate::observability::web::Page>,
     /// Of users of this node.
-    names: node_permissions::Names,
+    names: crate::balancing::node_permissions::Names,
     /// Latest samples of this node's processes.
     looked: Mutex<HashMap<i32, Looked>>,
     /// Demand of this node's processes for cores, here and on other nodes.
-    demand: Mutex<core_demand::CoreDemand>,
+    demand: Mutex<crate::balancing::core_demand::CoreDemand>,
     /// Measurements of the links to other nodes.
     links: Mutex<LinkTable>,
     /// The beginning of time for decisions.
@@ -206,7 +168,7 @@ impl Daemon {
         let programs = programs
             .parent()
             .context("our own program has no directory")?;
-        let (learned, said) = program_profiles::load(&state);
+        let (learned, said) = crate::balancing::program_profiles::load(&state);
         let daemon = Arc::new(Daemon {
             state,
             me: key.public(),
@@ -220,7 +182,7 @@ impl Daemon {
             runtimes: Mutex::default(),
             events: Mutex::default(),
             fast_clocks: Mutex::default(),
-            instance: placement::random()?.next_u64(),
+            instance: crate::balancing::placement::random()?.next_u64(),
             knocks: Mutex::default(),
             closed: AtomicBool::new(false),
             asleep: AtomicBool::new(false),
@@ -228,9 +190,12 @@ impl Daemon {
             leaves: AtomicBool::new(false),
             keeper: Mutex::new(Keeper::new(&learned)),
             learned: Mutex::new(learned),
-            random: Mutex::new(placement::random()?),
+            random: Mutex::new(crate::balancing::placement::random()?),
             counters: Counters::default(),
-            web: config.web.map(web::Page::new).transpose()?,
+            web: config
+                .web
+                .map(crate::observability::web::Page::new)
+                .transpose()?,
             names: Mutex::default(),
             looked: Mutex::default(),
             demand: Mutex::default(),
@@ -268,10 +233,10 @@ impl Daemon {
             || config.web.is_some()
             || config.memory.is_some()
         {
-            self.spawn("moving", balancer::run)?;
+            self.spawn("moving", crate::balancing::balancer::run)?;
         }
-        self.spawn("link-probes", link_probes::run)?;
-        self.spawn("learning", program_profiles::run)
+        self.spawn("link-probes", crate::network::link_probes::run)?;
+        self.spawn("learning", crate::balancing::program_profiles::run)
     }
 
     /// The secret that this node shares with the owner of `key`.
@@ -304,7 +269,7 @@ impl Daemon {
         if !(members.sign_own(&self.key) || is_new) {
             return;
         }
-        revocation::enforce(self, &before, &members);
+        crate::membership::revocation::enforce(self, &before, &members);
         if let Err(error) = self.state.save(&members) {
             tracing::error!("the list of members is not saved: {error:#}");
         }
@@ -322,7 +287,7 @@ impl Daemon {
         let mut changed = members.clone();
         changed.change(&self.key, key, change);
         self.state.save(&changed)?;
-        revocation::enforce(self, &members, &changed);
+        crate::membership::revocation::enforce(self, &members, &changed);
         *members = changed;
         drop(members);
         self.list_changed.notify_one();
@@ -435,11 +400,13 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
         needed,
     } = beginning;
     let (listener, datagrams) = port;
-    let metrics = config.metrics.map(|address| http::bind(address, "metrics"));
+    let metrics = config
+        .metrics
+        .map(|address| crate::observability::http::bind(address, "metrics"));
     let metrics = metrics.transpose()?;
     let web = config
         .web
-        .map(|address| http::bind(address, "the web page"));
+        .map(|address| crate::observability::http::bind(address, "the web page"));
     let web = web.transpose()?;
     let daemon = Daemon::new(config, state, (key, members), shared, purpose)?;
     if let Some(why) = &daemon.unable {
@@ -455,27 +422,35 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     for complaint in daemon.config.complaints(&nodes) {
         daemon.event(&format!("the configuration: {complaint}"));
     }
-    daemon.spawn("peers", move |daemon| peers::listen(daemon, &listener))?;
-    daemon.spawn("gossip", move |daemon| gossip::run(daemon, datagrams))?;
+    daemon.spawn("peers", move |daemon| {
+        crate::network::peers::listen(daemon, &listener)
+    })?;
+    daemon.spawn("gossip", move |daemon| {
+        crate::network::gossip::run(daemon, datagrams)
+    })?;
     if let Some(secret) = daemon
         .shared
         .clone()
         .filter(|_| !daemon.config.peers.is_empty())
     {
-        daemon.spawn("seeking", move |daemon| discovery::run(daemon, &secret))?;
+        daemon.spawn("seeking", move |daemon| {
+            crate::membership::discovery::run(daemon, &secret)
+        })?;
     }
     if let Some(listener) = metrics {
         daemon.spawn("metrics", move |daemon| {
-            metrics::serve::run(daemon, listener)
+            crate::observability::metrics::serve::run(daemon, listener)
         })?;
     }
     if let Some(listener) = web {
-        daemon.spawn("web", move |daemon| web::run(daemon, listener))?;
+        daemon.spawn("web", move |daemon| {
+            crate::observability::web::run(daemon, listener)
+        })?;
     }
     if nix::unistd::geteuid().is_root() {
-        daemon.spawn("cache", |daemon| cache::watch(daemon))?;
+        daemon.spawn("cache", |daemon| crate::hosting::cache::watch(daemon))?;
     }
-    daemon.spawn("memory", |daemon| oom_guard::run(daemon))?;
+    daemon.spawn("memory", |daemon| crate::hosting::oom_guard::run(daemon))?;
     daemon.start_balancing()?;
     let (end, ended) = mpsc::channel();
     let (found, original) = mpsc::channel();
@@ -489,7 +464,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     }
     let ends = end.clone();
     daemon.spawn("original", move |daemon| {
-        let address = peers::original(daemon);
+        let address = crate::network::peers::original(daemon);
         // Both fail if the daemon is ending already.
         let _ = found.send(address);
         if address.is_some() {
@@ -507,7 +482,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     // Mostly the answer comes at once: from this daemon.
     copied(original.recv_timeout(ORIGINAL_WITHIN).unwrap_or_default())?;
     let served = local.serve(&daemon, end, &ended);
-    program_profiles::keep(&daemon);
+    crate::balancing::program_profiles::keep(&daemon);
     copied(original.try_recv().unwrap_or_default())?;
     served
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
 use daemon::config::Config;
-use daemon::members::check_name;
+use daemon::membership::members::check_name;
 use daemon::slurm;
 
 /// Runs this node's part of the cluster, until `mosctl stop` or a signal. Make or join a cluster with

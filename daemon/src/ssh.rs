@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::PublicKey;
+use crate::membership::identity::PublicKey;
 pub use command::assist;
 
 /// Silence after which home gives a host up.

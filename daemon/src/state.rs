@@ -16,9 +16,9 @@ use nix::fcntl::{Flock, FlockArg};
 use node::api::paths::{OWNER, machine};
 
 use crate::config::Config;
-use crate::identity::NodeKey;
-use crate::members::proof::Entry;
-use crate::members::{Member, Members, Membership};
+use crate::membership::identity::NodeKey;
+use crate::membership::members::proof::Entry;
+use crate::membership::members::{Member, Members, Membership};
 use crate::unix_seconds;
 
 const KEY: &str = "key";

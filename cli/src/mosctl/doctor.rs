@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use daemon::config::{self, Config};
-use daemon::shared_secret::SharedSecret;
+use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
 use node::api::daemon::{Client, Link, Reply, Request, Status};
 use serde::Serialize;

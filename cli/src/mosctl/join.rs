@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use daemon::admission::{self, NewNode};
 use daemon::config::{Config, PORT, Peer};
-use daemon::identity::NodeKey;
-use daemon::members::{Members, check_name};
-use daemon::shared_secret::SharedSecret;
+use daemon::membership::admission::{self, NewNode};
+use daemon::membership::identity::NodeKey;
+use daemon::membership::members::{Members, check_name};
+use daemon::membership::shared_secret::SharedSecret;
+use daemon::membership::token::Token;
 use daemon::state::State;
-use daemon::token::Token;
 use node::api::daemon::{Client, Reply, Request, Status};
 
 use crate::args::{Cli, INVITATION_MINUTES, New};

@@ -27,7 +27,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, bail};
 use clap::Parser;
 use daemon::config::Config;
-use daemon::shared_secret::SharedSecret;
+use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
 use node::api::daemon::{Client, Cores, Reply, Request};
 

@@ -4,7 +4,7 @@
 use nix::unistd::User;
 
 use super::Config;
-use crate::measure::online_cpus;
+use crate::balancing::measure::online_cpus;
 
 impl Config {
     /// What does not fit this machine and a cluster with these nodes, with what to do: a line each. No nodes:

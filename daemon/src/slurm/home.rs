@@ -9,7 +9,7 @@ use node::api::slurm::job;
 
 use super::srun::Step;
 use super::{OWN_NAME, config, free_port, nodes};
-use crate::shared_secret::SharedSecret;
+use crate::membership::shared_secret::SharedSecret;
 use crate::state::State;
 use crate::{Beginning, Daemon, Purpose, api, begin};
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use super::{OWN_NAME, config, free_port};
 use crate::config::Peer;
-use crate::shared_secret::SharedSecret;
+use crate::membership::shared_secret::SharedSecret;
 use crate::state::State;
 use crate::{Beginning, Purpose, api, begin};
 

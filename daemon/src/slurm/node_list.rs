@@ -3,7 +3,7 @@
 
 use anyhow::{Context, bail, ensure};
 
-use crate::members::MEMBERS_MAX;
+use crate::membership::members::MEMBERS_MAX;
 
 /// Most digits of a number.
 const DIGITS_MAX: usize = 9;

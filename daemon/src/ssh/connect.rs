@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use super::bundle::Bundle;
 use super::command::{self, Attempt, VARIABLE};
 use super::tunnel::Pipes;
-use crate::identity::PublicKey;
+use crate::membership::identity::PublicKey;
 
 /// Signals of the terminal, which are the job's: ssh shares its process group, in order to prompt.
 const IGNORED: [i32; 6] = [

@@ -18,11 +18,13 @@ use tokio::sync::Notify;
 use super::bundle::Bundle;
 use super::connect::terminal;
 use super::listen_on_loopback;
+use crate::balancing::own_load::OwnLoad;
+use crate::balancing::program_profiles;
 use crate::config::Config;
-use crate::own_load::OwnLoad;
+use crate::network::peers;
 use crate::ssh::home::unreachable::Unreachable;
 use crate::state::State;
-use crate::{Daemon, Purpose, api, peers, program_profiles};
+use crate::{Daemon, Purpose, api};
 
 const HOSTS_MAX: usize = 256;
 /// Most hosts that are connected at once. The sshd of a jump host drops connections while ten are logging in.

@@ -23,13 +23,14 @@ use tokio::time::sleep;
 
 use super::tunnel::{Heard, Pipes, Tunnel};
 use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
-use crate::gossip::MEASURED_EACH;
-use crate::identity::PublicKey;
-use crate::members::{Member, Membership};
-use crate::own_load::OwnLoad;
+use crate::membership::identity::PublicKey;
+use crate::membership::members::{Member, Membership};
+use crate::network::gossip::MEASURED_EACH;
+use crate::network::peers;
 use crate::state::State;
-use crate::{Daemon, Purpose, api, peers};
+use crate::{Daemon, Purpose, api};
 
 /// Shortest silence of home after which nothing is left here: longer than home tries to come back.
 const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));

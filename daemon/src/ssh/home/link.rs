@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
-use crate::members::proof::Terms;
-use crate::members::{Member, Membership};
+use crate::membership::members::proof::Terms;
+use crate::membership::members::{Member, Membership};
 use crate::ssh::bundle::Bundle;
 use crate::ssh::command::{Attempt, has_askpass, overrides};
 use crate::ssh::connect::{Ssh, terminal};

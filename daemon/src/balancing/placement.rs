@@ -1,0 +1,296 @@
+//! Chooses where a program of this node starts: the cluster's policy applied to this node's
+//! knowledge.
+
+use std::sync::{Arc, MutexGuard};
+
+use cluster::candidates::Rules;
+use cluster::distance::Route;
+use cluster::explanation::{Action, Decision};
+use cluster::link::Links;
+use cluster::link_table::SharedLinks;
+use cluster::load::{Known, Load, NodeId};
+use cluster::placement::{Job, Start, place as decide, prefetch};
+use cluster::program::{Need, Program};
+use cluster::random::Random;
+use cluster::settings::Settings;
+use nix::errno::Errno;
+use nix::unistd::Pid;
+use node::api::daemon::{Cores, Reply, StartContext};
+use node::api::reason;
+use sys::thread::lock;
+
+use super::core_demand::{CoreDemand, Demand};
+use super::{measure, process_samples};
+use crate::Daemon;
+
+/// CPU time in seconds from which a program counts fully: shorter ones are over before they could be in another's way.
+const LONG_SECONDS: f64 = 0.1;
+/// Most processes at home whose state is read for one decision. Further ones count as running.
+const EXAMINED_MAX: usize = 256;
+
+/// Settings of the policy as configured.
+pub(crate) fn settings(daemon: &Daemon) -> Settings {
+    Settings {
+        leave_above: daemon.config.balance.leave_above,
+        ..Settings::default()
+    }
+}
+
+/// Returns the demand of this node's processes, without those that have ended.
+pub(crate) fn demand(daemon: &Daemon) -> MutexGuard<'_, CoreDemand> {
+    let mut demand = lock(&daemon.demand);
+    let lives = |pid| nix::sys::signal::kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
+    demand.retain(lives, daemon.began.elapsed());
+    demand
+}
+
+/// Other nodes that live, as the policy wants them: with this node's own processes there as they are now.
+pub(crate) fn known(daemon: &Daemon) -> Vec<Known> {
+    let view = lock(&daemon.view);
+    let demand = demand(daemon);
+    let (ours, now) = (demand.by_node(), daemon.began.elapsed());
+    let alive = view.loads.iter().filter(|(id, _)| view.alive.contains(id));
+    alive
+        .map(|(id, (load, taken))| {
+            let taken = now.saturating_sub(taken.elapsed());
+            let (mut load, mut others) = (*load, demand.of_others(load, taken));
+            if load.guests <= 1 && demand.was_on(*id) {
+                // Its guests are ours, however many threads they and their runtime have had.
+                others = others.min(load.runnable_own);
+            }
+            load.runnable = others + ours.get(id).map_or(0.0, |ours| *ours as f32);
+            load.runnable_own = load.runnable_own.min(others);
+            Known { load, taken }
+        })
+        .collect()
+}
+
+/// Returns the cores of this node, and of those that take its guests and are `allowed`.
+pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
+    let Some(own) = lock(&daemon.view).own else {
+        return Cores::alone();
+    };
+    let is_open = |load: &Load| {
+        !own.closed
+            && !load.closed
+            && load.guests_max > 0
+            && load.version == own.version
+            && allowed.is_none_or(|allowed| allowed.contains(&load.node))
+    };
+    let open = known(daemon)
+        .into_iter()
+        .map(|known| known.load)
+        .filter(is_open);
+    Cores {
+        home: own.cores.into(),
+        hosts: open
+            .filter_map(|load| Some((name(daemon, load.node)?, load.cores.into())))
+            .collect(),
+    }
+}
+
+/// The links to these nodes, as this node's guests share them now.
+pub(crate) fn links(daemon: &Daemon, known: &[Known]) -> SharedLinks {
+    let demand = lock(&daemon.demand);
+    let guests: Vec<_> = demand.all().map(|(_, of)| (of.node, of.traffic)).collect();
+    drop(demand);
+    lock(&daemon.links).shared(known.iter().map(|known| known.load.node), &guests)
+}
+
+/// Demand for home's cores at this moment, without the program that starts.
+#[derive(Debug, Default)]
+struct AtHome {
+    /// Of the program's own job.
+    of_job: f64,
+    /// Of all jobs.
+    of_jobs: f64,
+}
+
+fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
+    let parent = context
+        .pid
+        .and_then(measure::runs_and_parent)
+        .map(|(_, parent)| parent);
+    let me = daemon.me.node_id();
+    let here: Vec<(i32, Demand)> = {
+        let demand = demand(daemon);
+        let here = demand.all().filter(|(_, demand)| demand.node == me);
+        here.map(|(pid, demand)| (pid, *demand)).collect()
+    };
+    let mut sums = AtHome::default();
+    for (index, (pid, demand)) in here.into_iter().enumerate() {
+        // A parent that has just forked mostly is about to wait.
+        let is_passing = Some(pid) == context.pid || Some(pid) == parent && !demand.is_sampled;
+        let runs =
+            || index >= EXAMINED_MAX || measure::runs_and_parent(pid).is_some_and(|(runs, _)| runs);
+        if !is_passing && runs() {
+            sums.of_jobs += demand.cores;
+            sums.of_job += if demand.proxy == context.proxy {
+                demand.cores
+            } else {
+                0.0
+            };
+        }
+    }
+    sums
+}
+
+/// Answers [`Request::Place`](node::api::daemon::Request::Place); the program may run on the nodes `allowed`, all if `None`.
+pub(crate) fn place(
+    daemon: &Daemon,
+    executable: &str,
+    arguments: &[String],
+    allowed: Option<Arc<[NodeId]>>,
+    context: &StartContext,
+) -> Reply {
+    let settings = settings(daemon);
+    let program = Program::new(executable.as_bytes(), arguments);
+    let need = lock(&daemon.learned).expect_or_guess(program, &settings);
+    let known = known(daemon);
+    let links = links(daemon, &known);
+    let (own, wanting, nodes) = {
+        let view = lock(&daemon.view);
+        (view.own, view.wanting, view.alive.len() + 1)
+    };
+    let Some(own) = own else {
+        return Reply::Place {
+            node: None,
+            why: "this node's load has not been measured yet".to_owned(),
+            prefetch: None,
+        };
+    };
+    let at_home = at_home(daemon, context);
+    // The measured load still shows those of our processes that have just ended.
+    let measured = Load {
+        runnable: wanting.all as f32,
+        ..own
+    };
+    let others = demand(daemon).of_others(&measured, daemon.began.elapsed());
+    let runnable = at_home.of_jobs as f32 + others;
+    let home = Load {
+        runnable,
+        runnable_own: runnable - others.min(wanting.guests as f32),
+        ..own
+    };
+    let hosts = hosts(daemon, context, known.len());
+    let warm = Vec::from_iter(
+        hosts
+            .iter()
+            .filter(|(_, has_run)| *has_run)
+            .map(|(node, _)| *node),
+    );
+    let hosts = Vec::from_iter(hosts.iter().map(|(node, _)| *node));
+    let lacking = lacking(daemon, &known, context);
+    let start = Start {
+        need: &need,
+        job: Job {
+            age: process_samples::seconds(context.age).as_secs_f64(),
+            at_home: at_home.of_job,
+            hosts: &hosts,
+            warm: &warm,
+            lacking: &lacking,
+            is_parallel: context.is_parallel,
+            has_peers: context.has_peers,
+        },
+        rules: &Rules {
+            allowed,
+            ..Rules::default()
+        },
+        home: &home,
+        lately: f64::from(own.runnable),
+        known: &known,
+        links: &links,
+        nodes,
+        now: daemon.began.elapsed(),
+    };
+    let decision = decide(&start, &settings, &mut *lock(&daemon.random));
+    let (place, prefetch) = match decision.action {
+        Action::Stay => (
+            own.node,
+            prefetch(&start, &settings, &mut *lock(&daemon.random)),
+        ),
+        Action::Go(id) => (id, None),
+    };
+    if let Some(pid) = context.pid.filter(|pid| *pid > 0) {
+        let demand = Demand {
+            proxy: context.proxy,
+            node: place,
+            cores: (need.cpu / LONG_SECONDS).min(1.0) * computing(&need, own.node, place, &links),
+            traffic: need.traffic,
+            is_sampled: false,
+            at: start.now,
+        };
+        lock(&daemon.demand).set(pid, demand);
+    }
+    // Its memory counts there until that node's next vector.
+    let mut view = lock(&daemon.view);
+    let load = match place == own.node {
+        true => view.own.as_mut().filter(|_| context.has_peers),
+        false => view.loads.get_mut(&place).map(|(load, _)| load),
+    };
+    if let Some(load) = load {
+        load.memory_free = load.memory_free.saturating_sub(need.memory);
+    }
+    drop(view);
+    let why = words(daemon, own.node, &decision);
+    tracing::debug!("{executable} starts on node {place}: {why}");
+    Reply::Place {
+        node: (place != own.node).then(|| name(daemon, place)).flatten(),
+        why,
+        prefetch: prefetch.and_then(|node| name(daemon, node)),
+    }
+}
+
+/// Returns at most `count` nodes on which a job has a runtime, and whether it has run the program there.
+fn hosts(daemon: &Daemon, context: &StartContext, count: usize) -> Vec<(NodeId, bool)> {
+    let members = lock(&daemon.members);
+    let named = context.hosts.iter().take(count);
+    named
+        .filter_map(|(name, has_run)| Some((members.by_name(name)?.key.node_id(), *has_run)))
+        .collect()
+}
+
+/// Returns the nodes that lack only a share of a program's files, with that share.
+fn lacking(daemon: &Daemon, known: &[Known], context: &StartContext) -> Vec<(NodeId, f64)> {
+    let prefetched: Vec<NodeId> = {
+        let members = lock(&daemon.members);
+        let named = context.prefetched.iter().take(known.len());
+        named
+            .filter_map(|name| Some(members.by_name(name)?.key.node_id()))
+            .collect()
+    };
+    let links = lock(&daemon.links);
+    let share = |node| match prefetched.contains(&node) {
+        true => (node, 0.0),
+        false => (node, links.lacks(node)),
+    };
+    let shares = known.iter().map(|known| share(known.load.node));
+    shares.filter(|(_, share)| *share < 1.0).collect()
+}
+
+/// Returns the share of its time in which a process of `home` computes on `node`, rather than waits for home.
+pub(crate) fn computing(need: &Need, home: NodeId, node: NodeId, links: &SharedLinks) -> f64 {
+    match node == home {
+        true => 1.0,
+        false => 1.0 / (1.0 + Route::new(links.between(home, node)).waiting(&need.traffic)),
+    }
+}
+
+/// Name of a node as users know it.
+pub(crate) fn name(daemon: &Daemon, id: NodeId) -> Option<String> {
+    let members = lock(&daemon.members);
+    members.by_id(id).map(|member| member.name.clone())
+}
+
+/// Returns the reason of a decision about a process on node `here`, with its figures.
+pub(crate) fn words(daemon: &Daemon, here: NodeId, decision: &Decision) -> String {
+    let here = name(daemon, here).unwrap_or_else(|| here.to_string());
+    reason::of(decision, &here)
+}
+
+/// A generator of random numbers that differ between daemons.
+pub(crate) fn random() -> anyhow::Result<Random> {
+    let mut seed = [0; 8];
+    seed.copy_from_slice(&protocol::transport::key_bytes::random_bytes()?[..8]);
+    Ok(Random::new(u64::from_le_bytes(seed)))
+}

@@ -1,0 +1,96 @@
+//! Probes of the throughput to another node and back: a short transfer, timed at its receiver.
+//!
+//! [`LinkTable`](cluster::link_table::LinkTable) says which link is due. Round-trip times come from echoes among the gossip.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use cluster::load::NodeId;
+use protocol::{Kind, Receiver, Sender};
+use sys::thread::lock;
+
+use super::peers;
+use super::wire::{self, Question};
+use crate::Daemon;
+use crate::membership::members::Member;
+
+/// Interval at which one link may be probed.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes of one frame, and the fewest and most frames of one direction.
+const FRAME_BYTES: usize = 32 << 10;
+const FRAMES_MIN: usize = 4;
+const FRAMES_MAX: usize = 48;
+/// Time after which no further frame is sent, on a slow link.
+const SENDING_MAX: Duration = Duration::from_millis(500);
+/// Longest time for a whole probe.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until the daemon ends.
+pub(crate) fn run(daemon: &Arc<Daemon>) {
+    loop {
+        std::thread::sleep(INTERVAL);
+        let (used, alive) = (used(daemon), lock(&daemon.view).alive.clone());
+        let due = lock(&daemon.links).next_probe(&used, &alive, daemon.began.elapsed());
+        let member = due.and_then(|node| lock(&daemon.members).by_id(node).cloned());
+        if let Some(member) = member {
+            probe(daemon, &member);
+        }
+    }
+}
+
+/// Returns the other nodes on which processes of this node run.
+pub(crate) fn used(daemon: &Daemon) -> Vec<NodeId> {
+    let nodes = lock(&daemon.demand).by_node().into_keys();
+    nodes.filter(|node| *node != daemon.me.node_id()).collect()
+}
+
+/// Probes the link to `member`, and records its throughput. A failure leaves the earlier figures.
+pub(crate) fn probe(daemon: &Daemon, member: &Member) {
+    let measured = peers::connect(daemon, member).and_then(|lane| {
+        wire::within(lane, TIMEOUT, |mut sender, mut receiver| {
+            wire::send(&mut sender, &Question::Throughput)?;
+            let inbound = receive(&mut receiver)?;
+            send(&mut sender)?;
+            Ok((wire::recv::<f64>(&mut receiver)?, inbound))
+        })
+    });
+    match measured {
+        Ok((out, back)) => lock(&daemon.links).add_probe(member.key.node_id(), out, back),
+        Err(error) => tracing::debug!("probe the link to {}: {error:#}", member.name),
+    }
+}
+
+/// The other end of [`probe`].
+pub(crate) fn answer(sender: &mut Sender, receiver: &mut Receiver) -> anyhow::Result<()> {
+    send(sender)?;
+    wire::send(sender, &receive(receiver)?)
+}
+
+/// Sends frames for a limited time; an empty one is the last.
+fn send(sender: &mut Sender) -> anyhow::Result<()> {
+    // Otherwise the socket would take all frames at once, and occupy a slow link for long.
+    socket2::SockRef::from(&sender.stream()).set_tcp_notsent_lowat(FRAME_BYTES as u32)?;
+    let began = Instant::now();
+    for frame in 0..FRAMES_MAX {
+        if frame >= FRAMES_MIN && began.elapsed() > SENDING_MAX {
+            break;
+        }
+        sender.begin_sized(FRAME_BYTES);
+        sender.send(Kind::FilePart, 0)?;
+    }
+    Ok(sender.send(Kind::FilePart, 0)?)
+}
+
+/// Receives those frames. Returns the throughput of the later ones in bytes a second: the first are slowed by TCP's slow start.
+fn receive(receiver: &mut Receiver) -> anyhow::Result<f64> {
+    let mut arrivals = Vec::new();
+    while !receiver.recv()?.payload.is_empty() {
+        arrivals.push(Instant::now());
+        ensure!(arrivals.len() <= FRAMES_MAX, "too many frames");
+    }
+    ensure!(arrivals.len() >= FRAMES_MIN, "too few frames");
+    let later = &arrivals[arrivals.len() / 3..];
+    let seconds = (later[later.len() - 1] - later[0]).as_secs_f64();
+    Ok(((later.len() - 1) * FRAME_BYTES) as f64 / seconds.max(1e-5))
+}
