@@ -16,7 +16,7 @@ use crate::user_message;
 pub(crate) struct Confined {
     pub(crate) supervisor: Arc<Supervisor>,
     /// Starts runtimes on this machine, one at a time.
-    pub(crate) warden: Mutex<UnixStream>,
+    pub(crate) broker: Mutex<UnixStream>,
     /// Standard error as the command has got it, and only as long as that lives: its reader waits for the end.
     errors: Mutex<Option<File>>,
 }
@@ -35,7 +35,7 @@ impl Confined {
         sys::thread::spawn("confine", sys::thread::STACK_BYTES, move || serving.run())?;
         Ok(Some(Confined {
             supervisor,
-            warden: Mutex::new(take(job.warden)?.into()),
+            broker: Mutex::new(take(job.broker)?.into()),
             errors: Mutex::new(user_message::standard_error(target).ok()),
         }))
     }

@@ -37,7 +37,7 @@ use vfs::messages::DeputyCall;
 use crate::files::mapped_files::Mapped;
 use crate::process::deputy::{Captured, Deputy};
 use journal::{Journal, Undoable};
-use output_writer::Outlet;
+use output_writer::OutputWriter;
 use pace::Pace;
 use receipts::Expected;
 use snapshot::{Snapshot, Stored};
@@ -75,7 +75,7 @@ struct State {
     /// For each thread whose call waits for held output: the number of the snapshot at that time.
     flushing: HashMap<i32, u64>,
     /// `None`: no output was ever held.
-    outlet: Option<Arc<Outlet>>,
+    writer: Option<Arc<OutputWriter>>,
     /// A write from the log is under way.
     is_writing: bool,
     postponed: Postponed,
@@ -111,7 +111,7 @@ pub(crate) enum Admission {
     Now(Option<Pending>),
     AfterSnapshot,
     /// When this has written the earlier output.
-    AfterOutput(Arc<Outlet>),
+    AfterOutput(Arc<OutputWriter>),
     /// No: its data are held, and this is its result.
     Held(i64),
     /// Its host is lost.
@@ -133,7 +133,7 @@ impl State {
             tracing::debug!("a process is exposed: {why}");
             let pieces = journal.held.into_pieces();
             if !pieces.is_empty() {
-                self.outlet.get_or_insert_default().release(pieces);
+                self.writer.get_or_insert_default().release(pieces);
             }
         }
         self.snapshot
@@ -160,10 +160,10 @@ impl State {
         self.journal.as_ref().is_some_and(|of| !of.held.is_empty())
     }
 
-    /// The outlet, while it has output to write.
-    fn busy_outlet(&self) -> Option<Arc<Outlet>> {
-        let outlet = self.outlet.as_ref();
-        outlet.filter(|of| !of.wait(Duration::ZERO)).cloned()
+    /// The writer, while it has output to write.
+    fn busy_writer(&self) -> Option<Arc<OutputWriter>> {
+        let writer = self.writer.as_ref();
+        writer.filter(|of| !of.wait(Duration::ZERO)).cloned()
     }
 
     /// Returns what a call has to wait for that must not overtake the output before it, or the end of a thread.
@@ -188,7 +188,7 @@ impl State {
                 self.expose(OUTPUT_RELEASED);
             }
         }
-        self.busy_outlet().map(Admission::AfterOutput)
+        self.busy_writer().map(Admission::AfterOutput)
     }
 
     /// Whether an effect may wait for the next snapshot. Through shared memory others could overtake it.
@@ -238,8 +238,8 @@ impl State {
         }
         if expected.is_none() && self.holds_output() {
             self.expose(OUTPUT_RELEASED);
-            if let Some(outlet) = self.busy_outlet() {
-                return Admission::AfterOutput(outlet);
+            if let Some(writer) = self.busy_writer() {
+                return Admission::AfterOutput(writer);
             }
         }
         self.missed.remove(&tid);
@@ -274,14 +274,14 @@ impl Recovery {
         }
     }
 
-    /// Exposes a process that has ended: what it has written must stay. Returns the outlet if some of that has yet to be written.
-    pub(crate) fn end(&self) -> Option<Arc<Outlet>> {
+    /// Exposes a process that has ended: what it has written must stay. Returns the writer if some of that has yet to be written.
+    pub(crate) fn end(&self) -> Option<Arc<OutputWriter>> {
         self.expose("it has ended");
         let mut state = lock(&self.state);
         state.has_ended = true;
-        let outlet = state.outlet.clone();
+        let writer = state.writer.clone();
         drop(state);
-        outlet.filter(|outlet| !outlet.wait(LAST_OUTPUT_WAIT))
+        writer.filter(|writer| !writer.wait(LAST_OUTPUT_WAIT))
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -296,7 +296,7 @@ impl Recovery {
     /// Whether home is still making writes that the process has been told are done.
     pub(crate) fn is_writing(&self) -> bool {
         let state = lock(&self.state);
-        state.is_writing || state.busy_outlet().is_some()
+        state.is_writing || state.busy_writer().is_some()
     }
 
     /// Admits a call of `deputy`, whose slot the caller holds.

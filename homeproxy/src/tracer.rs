@@ -192,8 +192,8 @@ impl Tracer {
                 self.needs.finish();
                 return Ok(());
             }
-            let patience_ms = self.patience_ms();
-            self.job.inbox.wait(patience_ms);
+            let timeout_ms = self.timeout_ms();
+            self.job.inbox.wait(timeout_ms);
             self.do_what_is_due();
         }
     }
@@ -225,7 +225,7 @@ impl Tracer {
     }
 
     /// Returns the milliseconds to wait for events; -1: no limit.
-    fn patience_ms(&mut self) -> i32 {
+    fn timeout_ms(&mut self) -> i32 {
         let shuffle = self.shuffle.map(|(_, next)| next);
         let due = [
             self.held_until(),

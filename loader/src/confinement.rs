@@ -1,4 +1,4 @@
-//! The steps of `--confine` in mosexec: what the job gets, its warden, and the home proxy's domain.
+//! The steps of `--confine` in mosexec: what the job gets, its broker, and the home proxy's domain.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use confine::own_shm::SHM;
-use confine::{domain, grants, warden};
+use confine::{broker, domain, grants};
 use node::api::job_setup::{Confinement, Right};
 use node::config_file::Allow;
 use sys::process;
@@ -15,10 +15,10 @@ use sys::process;
 use crate::args::Args;
 use crate::orphan;
 
-/// Number of the warden's socket in its process.
+/// Number of the broker's socket in its process.
 const SOCKET: i32 = 3;
 
-/// Confines this process as the home `proxy`, which it is about to start, is to be. Returns the socket to the warden, too.
+/// Confines this process as the home `proxy`, which it is about to start, is to be. Returns the socket to the broker, too.
 pub(crate) fn begin(
     args: &Args,
     proxy: &Path,
@@ -65,12 +65,12 @@ pub(crate) fn begin(
         all.iter()
             .any(|(path, right)| *right == Right::All && shm.starts_with(path))
     });
-    let tmp = warden::make_directory(&std::env::temp_dir())?;
+    let tmp = broker::make_directory(&std::env::temp_dir())?;
     let shm = (!has_shm)
-        .then(|| warden::make_directory(SHM.as_ref()).ok())
+        .then(|| broker::make_directory(SHM.as_ref()).ok())
         .flatten();
     let own = Vec::from_iter([tmp.clone()].into_iter().chain(shm.clone()));
-    let socket = start_warden(proxy.parent().unwrap_or(proxy), &own)
+    let socket = start_broker(proxy.parent().unwrap_or(proxy), &own)
         .inspect_err(|_| own.iter().for_each(|path| _ = fs::remove_dir(path)))?;
     all.extend(own.into_iter().map(|path| (path.into(), Right::All)));
     // What other jobs have used stays out of reach.
@@ -86,24 +86,24 @@ pub(crate) fn begin(
             .and_then(|cache| fs::canonicalize(cache).ok())
             .map(Into::into),
         listener: -1,
-        warden: socket.as_raw_fd(),
+        broker: socket.as_raw_fd(),
     };
     domain::enter_outer(&confinement, &of_proxy)?;
     sys::exec::set_variables(&[("TMPDIR", &confinement.tmp)]);
     Ok((confinement, socket))
 }
 
-fn start_warden(programs: &Path, directories: &[PathBuf]) -> anyhow::Result<UnixStream> {
-    let (ours, theirs) = UnixStream::pair().context("make a socket to the warden")?;
+fn start_broker(programs: &Path, directories: &[PathBuf]) -> anyhow::Result<UnixStream> {
+    let (ours, theirs) = UnixStream::pair().context("make a socket to the broker")?;
     let serve = || {
         let prepared = process::detach(false).and_then(|()| process::place(theirs.as_fd(), SOCKET));
         process::close_from(SOCKET as u32 + 1);
         let Some(socket) = prepared.ok().and_then(|()| process::inherited(SOCKET)) else {
             return 1;
         };
-        warden::serve(&socket.into(), programs, directories);
+        broker::serve(&socket.into(), programs, directories);
         0
     };
-    orphan::fork(serve).context("start the warden")?;
+    orphan::fork(serve).context("start the broker")?;
     Ok(ours)
 }

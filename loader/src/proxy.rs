@@ -88,7 +88,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     let confined = args
         .confine
         .then(|| confinement::begin(args, &programs.join(PROXY), stats.as_deref()));
-    let (confinement, _warden) = confined.transpose()?.unzip();
+    let (confinement, _broker) = confined.transpose()?.unzip();
     let checkpoint = args.checkpoint.as_deref().map(in_words).transpose()?;
     let mut setup = Setup {
         target: std::process::id() as i32,

@@ -25,7 +25,7 @@ use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
-use crate::guest::{Errand, Thread};
+use crate::guest::{Task, Thread};
 use crate::handlers;
 use crate::supervisor::Supervisor;
 
@@ -68,7 +68,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
         Err(verdict) => verdict,
     };
 
-    note_errands(worker, &thread, notified, &verdict);
+    note_tasks(worker, &thread, notified, &verdict);
     let interrupted = call.end(worker, &thread, &verdict);
     let verdict = match verdict {
         Verdict::Answer(result) => Verdict::Answer(call.answer(worker, &thread, result)),
@@ -85,14 +85,14 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
 }
 
 /// Has the thread stop behind its call if the tracer has something to do there.
-fn note_errands(worker: &Worker, thread: &Thread, notified: &Notification, verdict: &Verdict) {
+fn note_tasks(worker: &Worker, thread: &Thread, notified: &Notification, verdict: &Verdict) {
     let process = &thread.process;
     handlers::process_vm::note_call(process, notified.nr as u32);
     if matches!(verdict, Verdict::Answer(0..))
         && worker.supervisor.objects.wants_watch(process.outer)
         && !process.is_leaving()
     {
-        thread.add_errand(Errand::WatchWrites);
+        thread.add_task(Task::WatchWrites);
         worker.supervisor.stop_behind_call(thread);
     }
     if process.has_high.load(Ordering::SeqCst) {
@@ -173,7 +173,7 @@ fn guard(worker: &Worker, thread: &Thread) -> bool {
     if thread.process.is_guarded.load(Ordering::SeqCst) {
         return false;
     }
-    thread.add_errand(Errand::Guard);
+    thread.add_task(Task::Guard);
     worker.supervisor.stop_behind_call(thread)
 }
 

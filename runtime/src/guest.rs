@@ -25,7 +25,7 @@ use vfs::client::TableId;
 
 use crate::coherence::spaces::{Apart, Change};
 use crate::files::unmapped::MappedData;
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::latency::Calls;
 use crate::forwarding::workers::Pool;
 use crate::guest::phase::{AtomicPhase, Phase};
@@ -267,8 +267,8 @@ impl Process {
         self.signals_changed.notify_all();
     }
 
-    /// Heeds the number that comes with each answer of home: that of the last signal, and flags.
-    pub(crate) fn heed(&self, number: u64) {
+    /// Applies the number that comes with each answer of home: that of the last signal, and flags.
+    pub(crate) fn apply_signal_number(&self, number: u64) {
         if number & HIGH_DESCRIPTORS != 0 {
             self.has_high.store(true, Ordering::SeqCst);
         }
@@ -401,7 +401,7 @@ pub(crate) struct Borrowed {
 
 /// Work for the tracer at the next stop of a thread, in the order in which it is done.
 #[derive(Debug)]
-pub(crate) enum Errand {
+pub(crate) enum Task {
     /// Do this with a System V segment.
     Attach(Attachment),
     /// List the mappings of paged objects again.
@@ -418,22 +418,22 @@ pub(crate) enum Errand {
     Suspend(TemporaryMask),
 }
 
-impl Errand {
+impl Task {
     fn rank(&self) -> u8 {
         match self {
-            Errand::Attach(_) => 0,
-            Errand::Remap(_) => 1,
-            Errand::GiveDetails(_) => 2,
-            Errand::Install(_) => 3,
-            Errand::Guard => 4,
-            Errand::WatchWrites => 5,
-            Errand::Suspend(_) => 6,
+            Task::Attach(_) => 0,
+            Task::Remap(_) => 1,
+            Task::GiveDetails(_) => 2,
+            Task::Install(_) => 3,
+            Task::Guard => 4,
+            Task::WatchWrites => 5,
+            Task::Suspend(_) => 6,
         }
     }
 
     /// Whether it changes mappings, which is done even for a thread that stays stopped.
     pub(crate) fn is_mapping(&self) -> bool {
-        matches!(self, Errand::Attach(_) | Errand::Remap(_))
+        matches!(self, Task::Attach(_) | Task::Remap(_))
     }
 }
 
@@ -454,7 +454,7 @@ pub(crate) struct CallState {
     /// The thread blocks a signal that a terminal has sent to the deputy for this call.
     pub(crate) minds_terminal: bool,
     /// What the tracer is to do at its next stop.
-    pub(crate) errands: Vec<Errand>,
+    pub(crate) tasks: Vec<Task>,
     /// Signals that it waits for in rt_sigtimedwait.
     pub(crate) awaited: u64,
     /// The descriptor that the body has got for its last mapping, and the file. Holds if it is alone.
@@ -487,7 +487,7 @@ pub(crate) struct Thread {
     pub(crate) outer: i32,
     pub(crate) process: Arc<Process>,
     /// The thread's lane; empty only while the thread is being set up.
-    pub(crate) link: Ranked<Option<Link>>,
+    pub(crate) link: Ranked<Option<CallLane>>,
     pub(crate) state: Mutex<CallState>,
     /// Signals that came between the deputy's fork and the body's.
     pub(crate) held_back: Mutex<Vec<Sent>>,
@@ -501,7 +501,7 @@ impl Thread {
         tid: i32,
         outer: i32,
         process: Arc<Process>,
-        mut link: Option<Link>,
+        mut link: Option<CallLane>,
     ) -> Thread {
         if let Some(link) = &mut link {
             link.fences.table = process.table;
@@ -528,23 +528,18 @@ impl Thread {
     }
 
     /// Queues work for the tracer, in place of earlier work of its kind.
-    pub(crate) fn add_errand(&self, errand: Errand) {
-        let errands = &mut lock(&self.state).errands;
-        let replaced = errands
-            .extract_if(.., |old| old.rank() == errand.rank())
-            .next();
-        errands.insert(
-            errands.partition_point(|old| old.rank() < errand.rank()),
-            errand,
-        );
+    pub(crate) fn add_task(&self, task: Task) {
+        let tasks = &mut lock(&self.state).tasks;
+        let replaced = tasks.extract_if(.., |old| old.rank() == task.rank()).next();
+        tasks.insert(tasks.partition_point(|old| old.rank() < task.rank()), task);
         drop(replaced);
     }
 
     /// Takes the queued work that `is_meant`.
-    pub(crate) fn take_errands(&self, is_meant: impl Fn(&Errand) -> bool) -> Vec<Errand> {
+    pub(crate) fn take_tasks(&self, is_meant: impl Fn(&Task) -> bool) -> Vec<Task> {
         lock(&self.state)
-            .errands
-            .extract_if(.., |errand| is_meant(errand))
+            .tasks
+            .extract_if(.., |task| is_meant(task))
             .collect()
     }
 

@@ -339,7 +339,9 @@ pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
     let answer = link.receive_answer().ok()?;
     let result = call.scatter(answer.result, answer.data, &memory).ok()?;
     // The notification of the next signal must be in the body before the thread can look for it.
-    thread.process.heed(answer.signals & !MORE_SIGNALS);
+    thread
+        .process
+        .apply_signal_number(answer.signals & !MORE_SIGNALS);
     let mut details = [0; 128];
     details.copy_from_slice(&memory.bytes()[24..]);
     (result == i64::from(signal)).then_some(details)

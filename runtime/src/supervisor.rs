@@ -27,7 +27,7 @@ use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
 use crate::files::large::LargeFiles;
 use crate::files::shared_objects::SharedObjects;
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::fences::Fences;
 use crate::forwarding::trace;
 use crate::guest::{Process, Thread, Threads};
@@ -95,7 +95,7 @@ pub(crate) struct Supervisor {
     pub(crate) objects: Arc<SharedObjects>,
     /// Memory that guests share with other hosts, once there is some; or why there can be none.
     coherence: OnceLock<Result<Arc<Coherence>, String>>,
-    spare: Mutex<Vec<Link>>,
+    spare: Mutex<Vec<CallLane>>,
 }
 
 /// Features of this node's processors, of which faults may take or add one.
@@ -193,7 +193,7 @@ impl Supervisor {
     }
 
     /// Receives the image that home sends on `link`, and finds or fetches its files.
-    pub(crate) fn arrival(&self, mut link: Link) -> Result<Arrival, LaneError> {
+    pub(crate) fn arrival(&self, mut link: CallLane) -> Result<Arrival, LaneError> {
         let ([signals, program], image, pages) = link.receive_image()?;
         let granted = link.granted.take().unwrap_or_default();
         let files = image
@@ -270,7 +270,7 @@ impl Supervisor {
     /// [`LaneError::Io`] where this node cannot have the file; otherwise the lane has failed.
     pub(crate) fn file(
         &self,
-        link: &mut Link,
+        link: &mut CallLane,
         wanted: &FileIdentity,
     ) -> Result<Arc<File>, LaneError> {
         if !wanted.is_large() {
@@ -290,18 +290,18 @@ impl Supervisor {
     }
 
     /// A lane bound to thread `tid`.
-    pub(crate) fn link(&self, tid: i32) -> Result<Link, LaneError> {
+    pub(crate) fn link(&self, tid: i32) -> Result<CallLane, LaneError> {
         let mut link = self.unbound_link()?;
         link.bind(tid)?;
         Ok(link)
     }
 
     /// A lane that is to be bound to a thread.
-    pub(crate) fn unbound_link(&self) -> Result<Link, LaneError> {
+    pub(crate) fn unbound_link(&self) -> Result<CallLane, LaneError> {
         let spare = lock(&self.spare).pop();
         let mut link = match spare {
             Some(link) => link,
-            None => Link::over(
+            None => CallLane::over(
                 self.home.lane()?,
                 Fences::new(&self.objects, &self.delegations),
             )?,
@@ -311,7 +311,7 @@ impl Supervisor {
     }
 
     /// Takes back the lane of a thread that has ended.
-    pub(crate) fn recycle(&self, link: Link) {
+    pub(crate) fn recycle(&self, link: CallLane) {
         let mut spare = lock(&self.spare);
         if spare.len() < SPARE_LINKS {
             spare.push(link);
@@ -325,7 +325,7 @@ impl Supervisor {
         self.objects.tell_unused(&self.home, bodies)
     }
 
-    /// Has the tracer stop `thread` behind the call that it is in, where it runs the thread's errands.
+    /// Has the tracer stop `thread` behind the call that it is in, where it runs the thread's tasks.
     /// Returns `false` if the tracer is gone.
     pub(crate) fn stop_behind_call(&self, thread: &Thread) -> bool {
         let (done, is_done) = mpsc::channel();

@@ -36,8 +36,8 @@ use syscalls::row::Route;
 use syscalls::{filter, row};
 
 use crate::clone::Birth;
-use crate::forwarding::client::Link;
-use crate::guest::{Errand, Process, Sent, Thread};
+use crate::forwarding::client::CallLane;
+use crate::guest::{Process, Sent, Task, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
@@ -60,7 +60,7 @@ pub(crate) struct Tracer {
     /// Calls of the clone family under way, by the parent's outer id.
     births: HashMap<i32, Birth>,
     /// Lanes for their children, likewise.
-    child_lanes: HashMap<i32, Link>,
+    child_lanes: HashMap<i32, CallLane>,
     /// Newborn children that have not stopped yet, with their parent's call.
     newborn: HashMap<i32, Birth>,
     /// Newborn children that have stopped before their parent's event, and since when.
@@ -154,8 +154,8 @@ impl Tracer {
                 }
                 self.obey(order);
             }
-            let patience_ms = self.patience_ms();
-            self.supervisor.inbox.wait(patience_ms);
+            let timeout_ms = self.timeout_ms();
+            self.supervisor.inbox.wait(timeout_ms);
             self.give_up_leaving();
             self.end_orphans();
             self.wake_suspended();
@@ -245,9 +245,9 @@ impl Tracer {
             return self.start_newborn(outer);
         }
         // Before all else: others wait for these, and the thread may stay stopped.
-        let mappings = thread.take_errands(Errand::is_mapping);
+        let mappings = thread.take_tasks(Task::is_mapping);
         let has_remapped = !mappings.is_empty();
-        if !self.run_errands(outer, &thread, mappings, None)? {
+        if !self.run_tasks(outer, &thread, mappings, None)? {
             return Ok(());
         }
         if let Some(held) = self.frozen.get_mut(&thread.process.body) {
@@ -257,13 +257,13 @@ impl Tracer {
         if signal != libc::SIGTRAP {
             return self.resume(outer, Resume::Listen);
         }
-        let had_business = has_remapped || !lock(&thread.state).errands.is_empty();
-        let errands = thread.take_errands(|errand| !matches!(errand, Errand::Suspend(_)));
+        let had_tasks = has_remapped || !lock(&thread.state).tasks.is_empty();
+        let tasks = thread.take_tasks(|task| !matches!(task, Task::Suspend(_)));
         let mut wait = self.shortenings.end(outer)?;
-        if !had_business && self.hold(outer, &thread, wait)? {
+        if !had_tasks && self.hold(outer, &thread, wait)? {
             return Ok(());
         }
-        if !self.run_errands(outer, &thread, errands, wait)? {
+        if !self.run_tasks(outer, &thread, tasks, wait)? {
             return Ok(());
         }
         wait = self.mind_suspension(outer, &thread, wait)?;
@@ -274,7 +274,7 @@ impl Tracer {
         }
         self.resume(
             outer,
-            if had_business {
+            if had_tasks {
                 Resume::Run
             } else {
                 Resume::Uninterrupted

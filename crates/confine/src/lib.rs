@@ -1,7 +1,7 @@
 //! `mosexec --confine`: home's kernel keeps a job to what it was given, whatever its hosts ask for.
 //!
 //! ```text
-//! warden                       not confined: starts runtimes here, removes the job's own directories
+//! broker                       not confined: starts runtimes here, removes the job's own directories
 //! ┌ outer Landlock domain ──   the job's files; no capabilities, no signals or tracing outside
 //! │ home proxy                 also the network, and its cache
 //! │ ┌ inner domain ─────────   no sockets outside; a seccomp filter, whose listener is in the home proxy
@@ -17,7 +17,7 @@
 //! | `hints.rs` | what was denied, and the options that would allow it |
 //! | `own_shm.rs` | the job's own `/dev/shm` |
 //! | `caller.rs`, `attributes.rs` | arguments of such a call; changes of modes, owners and times |
-//! | `warden.rs` | the process outside |
+//! | `broker.rs` | the process outside |
 #![forbid(unsafe_code)]
 
 mod attributes;
@@ -30,4 +30,4 @@ mod hints;
 pub mod own_shm;
 pub mod supervisor;
 
-pub mod warden;
+pub mod broker;

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use image::postcopy::fault_handler::{Filled, Filler, Heeded, Missed};
+use image::postcopy::fault_handler::{FaultEvent, Filled, Filler, Missed};
 use image::postcopy::page_batch;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use protocol::messages::pages::Wanted;
@@ -105,7 +105,7 @@ fn serve_faults(
             Ok(_) | Err(nix::Error::EINTR) => {}
             Err(error) => return Err(std::io::Error::from(error).into()),
         }
-        if fds[0].any() == Some(true) || !heed(filler, &mut queue) {
+        if fds[0].any() == Some(true) || !read_event(filler, &mut queue) {
             return Ok(());
         }
         while let Some(missed) = queue.pop_front() {
@@ -123,7 +123,7 @@ fn serve_faults(
                 let filled = lock(filler).fill(parcel)?;
                 match filled {
                     Filled::All => break,
-                    Filled::Busy if heed(filler, &mut queue) => {}
+                    Filled::Busy if read_event(filler, &mut queue) => {}
                     Filled::Busy | Filled::Gone => return Ok(()),
                 }
             }
@@ -136,12 +136,12 @@ fn serve_faults(
 
 /// Handles pending userfaultfd events; pages that are missed go to `queue`.
 /// Returns `false` if the process has ended.
-fn heed(filler: &Mutex<Filler>, queue: &mut VecDeque<Missed>) -> bool {
+fn read_event(filler: &Mutex<Filler>, queue: &mut VecDeque<Missed>) -> bool {
     loop {
-        match lock(filler).heed() {
+        match lock(filler).read_event() {
             Ok(None) => return true,
-            Ok(Some(Heeded::Done | Heeded::Forked)) => {}
-            Ok(Some(Heeded::Missed(missed))) => queue.push_back(missed),
+            Ok(Some(FaultEvent::Done | FaultEvent::Forked)) => {}
+            Ok(Some(FaultEvent::Missed(missed))) => queue.push_back(missed),
             Err(error) => {
                 tracing::debug!("events of a process's memory: {error}");
                 return false;

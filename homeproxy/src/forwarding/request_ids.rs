@@ -28,7 +28,7 @@ impl Requests {
     ///
     /// # Errors
     /// It is a request that may have been executed already: the lane is to be closed.
-    pub(crate) fn heed(&mut self, kind: Kind, request: u64) -> Result<Belongs, &'static str> {
+    pub(crate) fn classify(&mut self, kind: Kind, request: u64) -> Result<Belongs, &'static str> {
         if matches!(
             kind,
             Kind::Bind | Kind::After | Kind::Ask | Kind::Objects | Kind::Waited
@@ -61,10 +61,10 @@ mod tests {
     use super::*;
 
     /// Classifies a sequence of frames; `None`: refused.
-    fn heed(frames: &[(Kind, u64)]) -> Vec<Option<Belongs>> {
+    fn classify(frames: &[(Kind, u64)]) -> Vec<Option<Belongs>> {
         let mut requests = Requests::default();
-        let heed = |&(kind, request)| requests.heed(kind, request).ok();
-        frames.iter().map(heed).collect()
+        let classify = |&(kind, request)| requests.classify(kind, request).ok();
+        frames.iter().map(classify).collect()
     }
 
     #[test]
@@ -72,13 +72,13 @@ mod tests {
         use Belongs::New;
         use Kind::{Call, Exec, Fork};
         let gaps = [(Call, 1), (Fork, 2), (Exec, 9), (Call, u64::MAX)];
-        assert_eq!(heed(&gaps), [Some(New); 4]);
-        assert_eq!(heed(&[(Call, 0)]), [None]);
-        assert_eq!(heed(&[(Call, 2), (Call, 2)]), [Some(New), None]);
-        assert_eq!(heed(&[(Call, 2), (Fork, 1)]), [Some(New), None]);
+        assert_eq!(classify(&gaps), [Some(New); 4]);
+        assert_eq!(classify(&[(Call, 0)]), [None]);
+        assert_eq!(classify(&[(Call, 2), (Call, 2)]), [Some(New), None]);
+        assert_eq!(classify(&[(Call, 2), (Fork, 1)]), [Some(New), None]);
         // A refused one changes nothing.
         let after = [(Call, 2), (Call, 1), (Call, 3)];
-        assert_eq!(heed(&after), [Some(New), None, Some(New)]);
+        assert_eq!(classify(&after), [Some(New), None, Some(New)]);
     }
 
     #[test]
@@ -87,7 +87,10 @@ mod tests {
         use Kind::{After, Ask, Bind, Call};
         let frames = [(Call, 5), (Bind, 0), (After, 9), (Ask, 0), (Call, 6)];
         let aside = Some(Aside);
-        assert_eq!(heed(&frames), [Some(New), aside, aside, aside, Some(New)]);
+        assert_eq!(
+            classify(&frames),
+            [Some(New), aside, aside, aside, Some(New)]
+        );
     }
 
     #[test]
@@ -96,25 +99,28 @@ mod tests {
         use Kind::{Call, Exec, Fork, Part, Return};
         let (new, last) = (Some(New), Some(Last));
         let whole = [(Part, 1), (Part, 1), (Exec, 1), (Exec, 1), (Part, 1)];
-        assert_eq!(heed(&whole), [new, last, last, None, None]);
-        assert_eq!(heed(&[(Part, 1), (Fork, 1)]), [new, None]);
-        assert_eq!(heed(&[(Return, 1), (Return, 1)]), [new, last]);
-        assert_eq!(heed(&[(Return, 1), (Part, 1)]), [new, None]);
+        assert_eq!(classify(&whole), [new, last, last, None, None]);
+        assert_eq!(classify(&[(Part, 1), (Fork, 1)]), [new, None]);
+        assert_eq!(classify(&[(Return, 1), (Return, 1)]), [new, last]);
+        assert_eq!(classify(&[(Return, 1), (Part, 1)]), [new, None]);
         // Given up by the host.
         assert_eq!(
-            heed(&[(Return, 1), (Call, 2), (Return, 2)]),
+            classify(&[(Return, 1), (Call, 2), (Return, 2)]),
             [new, new, None]
         );
-        assert_eq!(heed(&[(Part, 1), (Call, 2), (Call, 1)]), [new, new, None]);
+        assert_eq!(
+            classify(&[(Part, 1), (Call, 2), (Call, 1)]),
+            [new, new, None]
+        );
     }
 
     #[test]
     fn a_finished_request_does_not_go_on() {
         let mut requests = Requests::default();
-        assert_eq!(requests.heed(Kind::Return, 1), Ok(Belongs::New));
-        assert_eq!(requests.heed(Kind::Return, 1), Ok(Belongs::Last));
+        assert_eq!(requests.classify(Kind::Return, 1), Ok(Belongs::New));
+        assert_eq!(requests.classify(Kind::Return, 1), Ok(Belongs::Last));
         requests.finish();
-        assert!(requests.heed(Kind::Return, 1).is_err());
-        assert_eq!(requests.heed(Kind::Return, 2), Ok(Belongs::New));
+        assert!(requests.classify(Kind::Return, 1).is_err());
+        assert_eq!(requests.classify(Kind::Return, 2), Ok(Belongs::New));
     }
 }

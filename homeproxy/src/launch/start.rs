@@ -56,7 +56,7 @@ pub(crate) fn on_this_machine(
     told: &RuntimeSetup,
 ) -> anyhow::Result<Runtime> {
     if let Some(confined) = &job.confined {
-        let (pid, log) = confine::warden::start_runtime(&lock(&confined.warden), told)?;
+        let (pid, log) = confine::broker::start_runtime(&lock(&confined.broker), told)?;
         host.runtime.get_or_init(|| pid);
         return Ok(Runtime {
             child: None,

@@ -32,13 +32,13 @@ pub(super) struct Piece {
 
 /// The released output of one process.
 #[derive(Default)]
-pub(crate) struct Outlet {
+pub(crate) struct OutputWriter {
     /// `None`: all is written.
     queue: Mutex<Option<VecDeque<Piece>>>,
     drained: Condvar,
 }
 
-impl Outlet {
+impl OutputWriter {
     pub(super) fn release(self: &Arc<Self>, pieces: Vec<Piece>) {
         let mut queue = lock(&self.queue);
         let has_writer = queue.is_some();

@@ -1,4 +1,4 @@
-//! Processes that share memory migrate together, unless they [part](super::splitting).
+//! Processes that share memory migrate together, unless they [split](super::splitting).
 //!
 //! *From home:* when one is stopped, all that share its memory are stopped, too. Then all are
 //! captured before the first becomes a deputy. Their host resumes none before it has restored all;
@@ -55,7 +55,7 @@ impl Tracer {
         if let Some(stopping) = self.processes.stopping_mut(pid) {
             stopping.with.clone_from(&group);
         }
-        let is_apart = self.parts(pid, &group);
+        let is_apart = self.splits(pid, &group);
         for other in &group {
             let along = match is_apart {
                 true => self.host_when_apart(*other),
@@ -253,7 +253,7 @@ impl Tracer {
             return self.begin_snapshot(pid, u64::MAX);
         }
         let reason = format!("it shares memory with process {with}, which leaves");
-        let to = self.part_on_host(with).or(to);
+        let to = self.split_on_host(with).or(to);
         self.recall_to(pid, reason, false, to)
     }
 

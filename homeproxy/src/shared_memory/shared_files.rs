@@ -15,7 +15,7 @@
 //! From then on nothing needs to be compared: who opens the file waits in the kernel until it is
 //! current and, if that is no guest of the same host, until all guests are home.
 //!
-//! [`object`] has the files themselves, [`company`] who else uses them, [`calls`] what guests do to them by
+//! [`object`] has the files themselves, [`other_users`] who else uses them, [`calls`] what guests do to them by
 //! calls, [`admission`] who may map them, [`attachers`] who does so at home, [`segments`] what is different
 //! for segments. [`paged`] and [`paged_calls`] have what is different where guests of several hosts share an
 //! object, [`rollback`] what a recovery takes back.
@@ -110,7 +110,7 @@ pub(crate) struct SharedFiles {
     /// Whether the job has `--survive`.
     survives: bool,
     /// Has a second owner while processes at home have objects mapped and do not run: they become guests, or
-    /// wait for guests. Meanwhile they would count as company.
+    /// wait for guests. Until then they would be mistaken for other users of the file.
     pub(crate) settling: Arc<()>,
     /// Has a second owner while a guest is about to map an object.
     attaching: Arc<()>,
@@ -534,7 +534,7 @@ mod tests {
         file.as_file().set_len(1 << 40).unwrap();
         files.tell_changes(&host);
         let refused = files.share(Wanted::File(file.as_file()), true, &mapper, &[]);
-        assert_eq!(refused, Err(GROWN.to_owned()));
+        assert_eq!(refused, Err(GROWN.into()));
         files.release_of(mapper.pid);
     }
 

@@ -1,6 +1,6 @@
 //! Processes that share memory go to different nodes.
 //!
-//! They part at home, while all of them are stopped: their shared memory becomes paged objects, and each
+//! They split at home, while all of them are stopped: their shared memory becomes paged objects, and each
 //! leaves for a host of its own. Those that are to stay on the home node become guests of the near host,
 //! because only a guest's faults and futex calls can be served. From then on each moves by itself.
 
@@ -95,29 +95,29 @@ impl Tracer {
     }
 
     /// Whether process `pid` and the `others` that share its memory go to different hosts.
-    pub(crate) fn parts(&self, pid: i32, others: &[i32]) -> bool {
+    pub(crate) fn splits(&self, pid: i32, others: &[i32]) -> bool {
         let all = others
             .iter()
             .chain([&pid])
             .filter_map(|pid| Some(&self.processes.get(*pid)?.sharing));
         let asks = |sharers| all.clone().any(|sharing| sharing.leaves == sharers);
         let may_try = || {
-            all.clone().all(|sharing| sharing.may_part(Instant::now())) && self.near_host().is_ok()
+            all.clone().all(|sharing| sharing.may_split(Instant::now())) && self.near_host().is_ok()
         };
         asks(Sharers::Apart) || asks(Sharers::Trial) && may_try()
     }
 
-    /// Returns where a process at home goes when its group parts.
+    /// Returns where a process at home goes when its group splits.
     pub(crate) fn host_when_apart(&self, pid: i32) -> Result<Arc<Host>, String> {
         let own = self.processes.stopping(pid).and_then(host_of);
         own.map_or_else(|| self.near_host(), Ok)
     }
 
     /// Recalled guest `pid` shares memory with others on its host. If it is to leave them, returns that host: all
-    /// come home to part, and the others go back there.
-    pub(crate) fn part_on_host(&mut self, pid: i32) -> Option<Arc<Host>> {
+    /// come home to split, and the others go back there.
+    pub(crate) fn split_on_host(&mut self, pid: i32) -> Option<Arc<Host>> {
         let host = Arc::clone(&self.tracees.get(&pid)?.thread.as_ref()?.deputy.host);
-        if !self.parts(pid, &[])
+        if !self.splits(pid, &[])
             || host.check_shares_pages().is_err()
             || self.processes.recall(pid)?.binds
         {
@@ -156,7 +156,7 @@ impl Tracer {
             image.departure = self.job.next_placement();
             image.placement = image.departure;
             if let Err(error) = self.become_deputy(image, stopping.since, to, 0) {
-                return self.undo_parting(&departing, index, (*pid, error));
+                return self.undo_split(&departing, index, (*pid, error));
             }
         }
         for ((pid, _), to) in departing.iter().zip(&hosts) {
@@ -199,7 +199,7 @@ impl Tracer {
 
     /// Resumes a group at home, of which the first `deputies` have become deputies. No host has heard of them,
     /// so all still have their old shared memory.
-    fn undo_parting(
+    fn undo_split(
         &mut self,
         departing: &[(i32, Stopping)],
         deputies: usize,

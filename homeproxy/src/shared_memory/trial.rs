@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use node::api::job::Sharers;
 
-/// Share of a node's time that may be lost in waiting for such pages. Two processes that part gain half of theirs.
+/// Share of a node's time that may be lost in waiting for such pages. Two processes that split gain half of theirs.
 const LOST_MAX: f64 = 0.25;
 /// Looks in a row at which more is lost, before the trial ends: one may be a phase, such as the start of a pool.
 const SLOW_LOOKS: u32 = 2;
@@ -32,7 +32,7 @@ pub(crate) struct Sharing {
     pub(crate) leaves: Sharers,
     /// Whether the user wants it apart from them, whatever that costs.
     pub(crate) is_forced: bool,
-    /// It could not part because its shared memory is locked.
+    /// It could not split because its shared memory is locked.
     pub(crate) has_locks: bool,
     /// How many times in a row it was recalled to its shared memory.
     pub(crate) refusals: u32,
@@ -44,7 +44,7 @@ pub(crate) struct Sharing {
 
 impl Sharing {
     /// Whether another trial may begin.
-    pub(crate) fn may_part(&self, now: Instant) -> bool {
+    pub(crate) fn may_split(&self, now: Instant) -> bool {
         !self.has_locks && self.time_together(now).is_none()
     }
 
@@ -123,8 +123,8 @@ mod tests {
             let ends = [None, look(0.5, false), look(0.5, false)]
                 .map(|seen| sharing.is_too_slow(seen, now));
             assert_eq!(ends, [false, false, true]);
-            assert!(!sharing.may_part(now + Duration::from_secs(seconds - 1)));
-            assert!(sharing.may_part(now + Duration::from_secs(seconds + 1)));
+            assert!(!sharing.may_split(now + Duration::from_secs(seconds - 1)));
+            assert!(sharing.may_split(now + Duration::from_secs(seconds + 1)));
         }
     }
 }

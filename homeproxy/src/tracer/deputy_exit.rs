@@ -15,23 +15,23 @@ use crate::delegations::write_errors;
 use crate::process::deputy::{DeputyThread, GONE};
 use crate::process::inbox::Order;
 use crate::process::tracee::Ending;
-use crate::recovery::output_writer::Outlet;
+use crate::recovery::output_writer::OutputWriter;
 
 /// Longest time that a process which a signal has ended waits for its held output.
 const KILLED_WAIT: Duration = Duration::from_secs(1);
 
 impl Tracer {
-    /// Ends a deputy when `outlet` has written its last output.
+    /// Ends a deputy when `writer` has written its last output.
     pub(crate) fn end_after_output(
         &mut self,
         pid: i32,
         wait_status: i32,
-        outlet: Arc<Outlet>,
+        writer: Arc<OutputWriter>,
     ) -> Result<()> {
         let (job, leader) = (Arc::clone(&self.job), self.job.deputies.thread(pid));
         let wait = move || {
             let is_there = || leader.as_ref().is_some_and(|of| !job.deputies.is_gone(of));
-            while !outlet.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
+            while !writer.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
             if is_there() {
                 job.inbox.order(Order::End { pid, wait_status });
             }

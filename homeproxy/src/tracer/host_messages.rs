@@ -105,11 +105,11 @@ impl Tracer {
             ToHome::BodyExited { body, wait_status } => {
                 let pid = body.pid;
                 let deputy = self.job.deputies.deputy(pid);
-                let outlet = deputy.and_then(|deputy| deputy.recovery.end());
+                let writer = deputy.and_then(|deputy| deputy.recovery.end());
                 self.ended_away(pid);
                 self.tell_command_over(pid);
-                match outlet {
-                    Some(outlet) => self.end_after_output(pid, wait_status, outlet),
+                match writer {
+                    Some(writer) => self.end_after_output(pid, wait_status, writer),
                     None => self.end(pid, wait_status),
                 }
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protocol::LaneError;
 
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::fences::Fences;
 use crate::supervisor::Supervisor;
 
@@ -23,7 +23,7 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, number: u64) {
 fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
     let fences = Fences::new(&supervisor.objects, &supervisor.delegations);
-    let mut link = Link::over(supervisor.home.lane()?, fences)?;
+    let mut link = CallLane::over(supervisor.home.lane()?, fences)?;
     for wanted in link.files_ahead(number)? {
         supervisor.file(&mut link, &wanted)?;
     }

@@ -17,7 +17,7 @@ use crate::forwarding::round_trip;
 use crate::migration::home_clocks::RoundTrip;
 
 /// One lane.
-pub(crate) struct Link {
+pub(crate) struct CallLane {
     pub(crate) sender: Sender,
     receiver: Receiver,
     request: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Answer<'a> {
     /// The result, or one of the marks below -4095.
     pub(crate) result: i64,
     /// Number of the last signal sent to the process before the result, and flags:
-    /// [`heed`](crate::guest::Process::heed).
+    /// [`apply_signal_number`](crate::guest::Process::apply_signal_number).
     pub(crate) signals: u64,
     /// Data that the call has written.
     pub(crate) data: &'a [u8],
@@ -64,12 +64,12 @@ fn result_of(payload: &[u8]) -> Result<(i64, u64, &[u8]), LaneError> {
     ))
 }
 
-impl Link {
+impl CallLane {
     /// Wraps the host's end of a lane that is bound to no thread yet.
-    pub(crate) fn over(lane: Lane, fences: Fences) -> Result<Link, LaneError> {
+    pub(crate) fn over(lane: Lane, fences: Fences) -> Result<CallLane, LaneError> {
         let (sender, receiver) = lane.split()?;
         round_trip::measure(sender.stream());
-        Ok(Link {
+        Ok(CallLane {
             sender,
             receiver,
             request: 0,
@@ -91,7 +91,7 @@ impl Link {
     /// Asks home for the time of its clocks. `behind` may send another request before the answer is there.
     pub(crate) fn clocks(
         &mut self,
-        behind: impl FnOnce(&mut Link) -> Result<(), LaneError>,
+        behind: impl FnOnce(&mut CallLane) -> Result<(), LaneError>,
     ) -> Result<RoundTrip, LaneError> {
         self.begin_request();
         let sent = Clocks::now();

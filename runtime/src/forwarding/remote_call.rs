@@ -157,7 +157,7 @@ impl Worker {
                 Ok(answer) => answer,
                 Err(error) => return self.lost(thread, &error),
             };
-            thread.process.heed(answer.signals);
+            thread.process.apply_signal_number(answer.signals);
             self.is_below_low_water |= answer.signals & BELOW_LOW_WATER != 0;
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();

@@ -18,9 +18,9 @@ use vfs::messages::{DATA_MAX, Digest};
 
 use crate::coherence::spaces::Change;
 use crate::files::contents;
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Attachment, Errand, Thread};
+use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
 
@@ -127,7 +127,7 @@ pub(crate) fn map(
     }
     lock(&thread.state).installed = Some(now);
     if is_timed && !thread.process.is_leaving() {
-        thread.add_errand(Errand::WatchWrites);
+        thread.add_task(Task::WatchWrites);
         worker.supervisor.stop_behind_call(thread);
     }
     Verdict::Native
@@ -204,7 +204,7 @@ fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Op
 pub(super) fn ask(
     worker: &Worker,
     thread: &Thread,
-    question: impl FnOnce(&mut Link) -> Result<Result<Mappable, i32>, LaneError>,
+    question: impl FnOnce(&mut CallLane) -> Result<Result<Mappable, i32>, LaneError>,
 ) -> Result<Result<Mappable, i32>, Verdict> {
     let supervisor = &worker.supervisor;
     let mut link = lock(&thread.link);

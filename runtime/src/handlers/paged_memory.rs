@@ -12,14 +12,14 @@ use super::futex;
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Errand, Thread};
+use crate::guest::{Task, Thread};
 use crate::tracer::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;
 
 /// Decides again about a call that the kernel here was to execute.
-pub(crate) fn check(worker: &Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
+pub(crate) fn check(worker: &mut Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
     let Some(apart) = thread.process.apart() else {
         return Verdict::Native;
     };
@@ -128,7 +128,7 @@ pub(crate) fn reason(row: &Row) -> String {
 
 /// Has the mappings listed again behind the call.
 fn remap(worker: &Worker, thread: &Thread, apart: &Apart) -> Verdict {
-    thread.add_errand(Errand::Remap(apart.begin_change()));
+    thread.add_task(Task::Remap(apart.begin_change()));
     match worker.supervisor.stop_behind_call(thread) {
         true => Verdict::Native,
         false => Verdict::Gone,

@@ -17,7 +17,7 @@ use syscalls::row::Row;
 
 use super::paged_memory;
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Errand, TemporaryMask, Thread};
+use crate::guest::{Task, TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::signals;
 
@@ -184,7 +184,7 @@ fn finish(
     if thread.process.is_leaving() && !signals::is_due(thread, Some(temporary)) {
         return Verdict::Answer(ERESTARTNOHAND);
     }
-    thread.add_errand(Errand::Suspend(temporary));
+    thread.add_task(Task::Suspend(temporary));
     if !worker.supervisor.stop_behind_call(thread) {
         return Verdict::Gone;
     }

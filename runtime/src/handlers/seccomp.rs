@@ -9,7 +9,7 @@ use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{ACTION_KNOWN, GET_CAPABILITIES, LISTENER_SIZES, NOTE_FILTER};
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Errand, Thread};
+use crate::guest::{Task, Thread};
 use crate::guest_memory::{Literal, Scratch};
 use sys::thread::lock;
 
@@ -82,7 +82,7 @@ pub(crate) fn install(
     let Some(filter) = Filter::new(program, flags) else {
         return worker.migrate_home(thread, call);
     };
-    thread.add_errand(Errand::Install(filter));
+    thread.add_task(Task::Install(filter));
     if !worker.supervisor.stop_behind_call(thread) {
         return Verdict::Gone;
     }

@@ -11,7 +11,7 @@ use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Attachment, Errand, Thread};
+use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::migration::page_stage::Stage;
 
@@ -169,9 +169,9 @@ fn attachments(worker: &Worker, outer: i32, id: Option<i32>) -> Vec<(u64, (u64, 
 
 /// Leaves the rest to the tracer, which gives the thread the result before it runs.
 pub(super) fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
-    thread.add_errand(Errand::Attach(attachment));
+    thread.add_task(Task::Attach(attachment));
     if let Some(apart) = thread.process.apart() {
-        thread.add_errand(Errand::Remap(apart.begin_change()));
+        thread.add_task(Task::Remap(apart.begin_change()));
     }
     match worker.supervisor.stop_behind_call(thread) {
         true => Verdict::Answer(0),

@@ -13,7 +13,7 @@ use sys::thread::lock;
 use syscalls::GuestMemory;
 
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Disposition, Errand, Thread};
+use crate::guest::{Disposition, Task, Thread};
 use crate::signals;
 
 /// Interval of checks: a signal may also come from the kernel here, as that of a timer of CPU time.
@@ -48,7 +48,7 @@ pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Ve
     let verdict = await_pending(thread, set, deadline);
     lock(&thread.state).awaited = 0;
     if let Verdict::Native = verdict {
-        thread.add_errand(Errand::GiveDetails(info_at));
+        thread.add_task(Task::GiveDetails(info_at));
         if !worker.supervisor.stop_behind_call(thread) {
             return Verdict::Gone;
         }

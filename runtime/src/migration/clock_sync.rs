@@ -6,7 +6,7 @@ use image::process_state::clocks::Clocks;
 use protocol::LaneError;
 use sys::thread::lock;
 
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::round_trip;
 use crate::supervisor::Supervisor;
 
@@ -16,7 +16,7 @@ const DOUBT_MAX: Duration = Duration::from_micros(300);
 const WORTH_MAX: Duration = Duration::from_secs(2);
 
 /// Sends the request that follows the measurement.
-type Next<'a> = &'a dyn Fn(&mut Link) -> Result<(), LaneError>;
+type Next<'a> = &'a dyn Fn(&mut CallLane) -> Result<(), LaneError>;
 
 impl Supervisor {
     /// Asks home for the time of its clocks, on a lane bound to thread `tid`, and has the `next` request sent. Returns the
@@ -29,7 +29,7 @@ impl Supervisor {
         tid: i32,
         patience: Duration,
         next: Next<'_>,
-    ) -> Result<(Link, Clocks), LaneError> {
+    ) -> Result<(CallLane, Clocks), LaneError> {
         let ask = || {
             let mut link = self.link(tid)?;
             let seen = self.clocks_by(&mut link, patience, next)?;
@@ -46,7 +46,7 @@ impl Supervisor {
     /// the `next` request does not wait for it.
     fn clocks_by(
         &self,
-        link: &mut Link,
+        link: &mut CallLane,
         patience: Duration,
         next: Next<'_>,
     ) -> Result<Clocks, LaneError> {
@@ -62,8 +62,8 @@ impl Supervisor {
         };
         // No answer can be more precise than the link's round trip.
         let is_precise =
-            |link: &Link| doubt() < DOUBT_MAX + round_trip::of(link.sender.stream()) * 5 / 4;
-        let ask = |link: &mut Link, behind: Next<'_>| {
+            |link: &CallLane| doubt() < DOUBT_MAX + round_trip::of(link.sender.stream()) * 5 / 4;
+        let ask = |link: &mut CallLane, behind: Next<'_>| {
             let trip = link.clocks(behind)?;
             lock(&self.clocks).learn(&trip);
             Ok::<_, LaneError>(trip.home)

@@ -11,7 +11,7 @@ use sys::ptrace::Usage;
 use sys::thread::lock;
 
 use super::Tracer;
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::forwarding::latency;
 use crate::guest::Thread;
 
@@ -152,7 +152,7 @@ impl Tracer {
         let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
         self.supervisor.helpers.run(Box::new(move || {
             // Fails if nobody waits any more.
-            let _ = done.send(lock(&thread.link).as_mut().map(Link::barrier).is_some());
+            let _ = done.send(lock(&thread.link).as_mut().map(CallLane::barrier).is_some());
         }));
         self.supervisor.helpers.run(Box::new(move || {
             let longest = if libc::WIFEXITED(wait_status) {

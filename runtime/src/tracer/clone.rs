@@ -22,9 +22,9 @@ use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
-use crate::forwarding::client::{GONE, Link, VFORKS_AT_HOME};
+use crate::forwarding::client::{CallLane, GONE, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
-use crate::guest::{Errand, Process, Thread};
+use crate::guest::{Process, Task, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::handlers::paged_memory;
 use crate::migration::page_stage::Stage;
@@ -54,7 +54,7 @@ impl Tracer {
         };
         if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
             // The child may get high descriptors by calls of the parent, and the other way round.
-            thread.add_errand(Errand::Guard);
+            thread.add_task(Task::Guard);
             return self.repeat_call(outer, regs);
         }
         if !birth.shares_memory()
@@ -104,7 +104,7 @@ impl Tracer {
         &mut self,
         outer: i32,
         result: i64,
-        lane: Option<Box<Link>>,
+        lane: Option<Box<CallLane>>,
     ) -> Result<()> {
         let Some(birth) = self.births.get_mut(&outer) else {
             self.has_no_body(i32::try_from(result).unwrap_or(0));

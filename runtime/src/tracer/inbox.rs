@@ -18,7 +18,7 @@ use sys::ready::Bell;
 use sys::thread::lock;
 use vfs::messages::Granted;
 
-use crate::forwarding::client::Link;
+use crate::forwarding::client::CallLane;
 use crate::guest::Received;
 
 /// A program to run, fetched from home.
@@ -35,7 +35,7 @@ pub(crate) struct Arrival {
     pub(crate) pages: Vec<u8>,
     pub(crate) files: Vec<Arc<File>>,
     /// One for each thread of the image.
-    pub(crate) links: Vec<Link>,
+    pub(crate) links: Vec<CallLane>,
     /// Time of home's clocks that the process may have seen before it stopped there.
     pub(crate) seen: Clocks,
     /// Whether the process has high descriptors, or may soon have some.
@@ -88,7 +88,7 @@ pub(crate) enum Order {
     Born {
         outer: i32,
         result: i64,
-        lane: Option<Box<Link>>,
+        lane: Option<Box<CallLane>>,
     },
     /// Home has checked the call at which this thread (outer id) is stopped.
     Checked {

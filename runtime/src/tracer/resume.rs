@@ -67,7 +67,7 @@ impl Tracer {
         };
         let process = &thread.process;
         let is_held = |body: &Body| body.departure.held.contains_key(&outer);
-        let has_tasks = !lock(&thread.state).errands.is_empty();
+        let has_tasks = !lock(&thread.state).tasks.is_empty();
         has_tasks
             || self.suspended.get(&outer) == Some(&Suspended::InVain)
             || process.is_leaving() && !self.bodies.get(&process.pid).is_some_and(is_held)

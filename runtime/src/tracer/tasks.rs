@@ -5,37 +5,37 @@ use std::sync::Arc;
 use image::interrupted_calls::Unfinished;
 
 use super::{Result, Tracer, own_filter, segments};
-use crate::guest::{Errand, Thread};
+use crate::guest::{Task, Thread};
 
 impl Tracer {
-    /// Does the `errands` of a stopped thread, which may be in a `wait`. Returns whether the caller is to resume it.
-    pub(crate) fn run_errands(
+    /// Does the `tasks` of a stopped thread, which may be in a `wait`. Returns whether the caller is to resume it.
+    pub(crate) fn run_tasks(
         &mut self,
         outer: i32,
         thread: &Arc<Thread>,
-        errands: Vec<Errand>,
+        tasks: Vec<Task>,
         wait: Option<Unfinished>,
     ) -> Result<bool> {
-        for errand in errands {
-            let goes_on = match errand {
-                Errand::Attach(attachment) => {
+        for task in tasks {
+            let goes_on = match task {
+                Task::Attach(attachment) => {
                     segments::attach(outer, thread, attachment)?;
                     // Home counts who has a segment attached.
                     self.supervisor.tell_unused_objects();
                     true
                 }
-                Errand::Remap(change) => self.watch_paged(outer, &thread.process, Some(change)),
-                Errand::GiveDetails(at) => self.give_details(outer, thread, at, wait)?,
-                Errand::Install(filter) => {
+                Task::Remap(change) => self.watch_paged(outer, &thread.process, Some(change)),
+                Task::GiveDetails(at) => self.give_details(outer, thread, at, wait)?,
+                Task::Install(filter) => {
                     own_filter::install(outer, thread, filter).map(|()| true)?
                 }
-                Errand::Guard => self.guard(outer, thread).map(|()| true)?,
-                Errand::WatchWrites => {
+                Task::Guard => self.guard(outer, thread).map(|()| true)?,
+                Task::WatchWrites => {
                     self.watch_writes(outer, &thread.process);
                     true
                 }
                 // `mind_suspension` takes it, after all others.
-                Errand::Suspend(_) => true,
+                Task::Suspend(_) => true,
             };
             if !goes_on {
                 return Ok(false);

@@ -181,7 +181,7 @@ impl Tracer {
 
     /// Milliseconds until the next check for threads that do not stop; -1: there is nothing to
     /// check.
-    pub(crate) fn patience_ms(&self) -> i32 {
+    pub(crate) fn timeout_ms(&self) -> i32 {
         let next = self.stopping().map(|body| match lacks_leader(body) {
             true => LEADER_LOOK,
             false => STILL_TIMEOUT / 4,

@@ -145,22 +145,22 @@ impl Filler {
     ///
     /// # Errors
     /// All processes have ended, or there is no free memory.
-    pub fn heed(&mut self) -> io::Result<Option<Heeded>> {
+    pub fn read_event(&mut self) -> io::Result<Option<FaultEvent>> {
         let mut gone = None;
         for index in 0..self.memories.len() {
             let Some(memory) = &mut self.memories[index] else {
                 continue;
             };
-            match memory.heed() {
+            match memory.read_event() {
                 Ok(None) => {}
-                Ok(Some(Happened::Nothing)) => return Ok(Some(Heeded::Done)),
+                Ok(Some(Happened::Nothing)) => return Ok(Some(FaultEvent::Done)),
                 Ok(Some(Happened::Missed(gap))) => {
                     let memory = index;
-                    return Ok(Some(Heeded::Missed(Missed { memory, gap })));
+                    return Ok(Some(FaultEvent::Missed(Missed { memory, gap })));
                 }
                 Ok(Some(Happened::Forked(child))) => {
                     self.memories.push(Some(child));
-                    return Ok(Some(Heeded::Forked));
+                    return Ok(Some(FaultEvent::Forked));
                 }
                 Err(error) => {
                     self.memories[index] = None;
@@ -267,7 +267,7 @@ impl Memory {
         missing
     }
 
-    fn heed(&mut self) -> io::Result<Option<Happened>> {
+    fn read_event(&mut self) -> io::Result<Option<Happened>> {
         let Some(event) = self.userfault.event()? else {
             return Ok(None);
         };
@@ -307,7 +307,7 @@ impl Memory {
 
 /// Effect of an event.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Heeded {
+pub enum FaultEvent {
     /// The event is handled.
     Done,
     /// A thread waits for the first page of a gap.

@@ -150,7 +150,7 @@ pub struct Confinement {
     /// Descriptors of the [`target`](Setup::target), open until the answer to the setup: the listener of its seccomp filter.
     pub listener: RawFd,
     /// The socket to the process that starts runtimes on this machine.
-    pub warden: RawFd,
+    pub broker: RawFd,
 }
 
 /// What may be done with a file, or with everything below a directory.

@@ -34,7 +34,7 @@ impl Server<'_> {
             if thread.is_over.load(SeqCst) {
                 return (slot, Err(GONE));
             }
-            let outlet = match deputy.recovery.admit(deputy, request, &self.job.mapped) {
+            let writer = match deputy.recovery.admit(deputy, request, &self.job.mapped) {
                 Admission::Now(pending) => return (slot, Ok(pending)),
                 Admission::Never => return (slot, Err(GONE)),
                 Admission::Held(result) => return (slot, Err(result)),
@@ -47,11 +47,11 @@ impl Server<'_> {
                     return (slot, Err(ERESTARTNOINTR));
                 }
                 Admission::AfterSnapshot => None,
-                Admission::AfterOutput(outlet) => Some(outlet),
+                Admission::AfterOutput(writer) => Some(writer),
             };
             drop(slot);
-            match outlet {
-                Some(outlet) if outlet.wait(OUTPUT_INTERVAL) => {}
+            match writer {
+                Some(writer) if writer.wait(OUTPUT_INTERVAL) => {}
                 Some(_) if self.job.deputies.is_gone(thread) => {
                     return (thread.own_slot(), Err(GONE));
                 }

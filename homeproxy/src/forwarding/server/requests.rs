@@ -35,7 +35,7 @@ const BEHIND_MAX: Duration = Duration::from_secs(20);
 impl Server<'_> {
     /// Handles one frame.
     pub(super) fn serve(&mut self, frame: &Frame<'_>) -> Result<(), End> {
-        let belongs = self.requests.heed(frame.kind, frame.request);
+        let belongs = self.requests.classify(frame.kind, frame.request);
         if belongs.map_err(End::Malformed)? == Belongs::New {
             if let Some(thread) = &self.thread {
                 self.counter
@@ -223,7 +223,7 @@ impl Server<'_> {
             view: true,
             descriptors: true,
             // The deputy of a process that moves may be stopped.
-            snapshot: captured.image.departure == 0,
+            sample: captured.image.departure == 0,
             ..Ask::default()
         };
         let mut granted = asks::grant(job, thread, &mut thread.own_slot(), &ask, 0);

@@ -10,13 +10,13 @@ use protocol::messages::control;
 use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
 use protocol::{DESCRIBES_APART, DESCRIBES_SEGMENT, Kind, LaneError};
 
-use super::Link;
+use super::CallLane;
 
 /// Parts of a file that are requested before they are needed. That is more than TCP's window, which therefore sets the pace,
 /// and the requests fit the smallest socket buffer.
 const PARTS_AHEAD: u64 = 32;
 
-impl Link {
+impl CallLane {
     /// Fetches descriptions of the files of a process that is about to arrive, under the number
     /// that home has given them.
     pub(crate) fn files_ahead(&mut self, number: u64) -> Result<Vec<FileIdentity>, LaneError> {

@@ -9,14 +9,14 @@ use protocol::messages::control;
 use protocol::messages::refusal::Refusal;
 use protocol::{Kind, LaneError};
 
-use super::Link;
+use super::CallLane;
 
 /// Most bytes for which memory is reserved before they arrive.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
 /// Bytes of an image in one frame.
 const PART_BYTES: usize = 512 * 1024;
 
-impl Link {
+impl CallLane {
     /// Asks for the image of the bound process. `later`: pages may follow when the process runs already.
     pub(crate) fn ask_for_image(&mut self, later: bool) -> Result<(), LaneError> {
         self.begin_request();

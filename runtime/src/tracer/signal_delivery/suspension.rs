@@ -11,7 +11,7 @@ use sys::proc_text::stat::{self, Field};
 use sys::ptrace;
 use sys::thread::lock;
 
-use crate::guest::{Borrowed, Errand, TemporaryMask, Thread};
+use crate::guest::{Borrowed, Task, TemporaryMask, Thread};
 use crate::signals;
 use crate::tracer::{Result, Tracer};
 
@@ -37,9 +37,9 @@ impl Tracer {
         wait: Option<Unfinished>,
     ) -> Result<Option<Unfinished>> {
         let asked = thread
-            .take_errands(|errand| matches!(errand, Errand::Suspend(_)))
+            .take_tasks(|task| matches!(task, Task::Suspend(_)))
             .pop();
-        if let Some(Errand::Suspend(temporary)) = asked {
+        if let Some(Task::Suspend(temporary)) = asked {
             return Ok(self.suspend(outer, thread, temporary)?.or(wait));
         }
         let is_suspended = lock(&thread.state).suspended.is_some();

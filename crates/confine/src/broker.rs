@@ -1,4 +1,4 @@
-//! The warden: the one process of a confined job that is outside of its domains.
+//! The broker: the one process of a confined job that is outside of its domains.
 //!
 //! It starts the runtimes on this machine, since Landlock would forbid their mounts, and removes the job's own directories when
 //! the home proxy has ended in any way.
@@ -18,7 +18,7 @@ use sys::fdpass;
 use crate::caller::link_to;
 
 const PREFIX: &str = "homenode-job-";
-/// Time in which a warden locks a new directory.
+/// Time in which a broker locks a new directory.
 const LOCKED_WITHIN: Duration = Duration::from_secs(60);
 /// Most levels of directories whose modes are mended for their removal.
 const DEPTH_MAX: u32 = 100;
@@ -74,10 +74,10 @@ pub fn serve(socket: &UnixStream, programs: &Path, directories: &[PathBuf]) {
     }
 }
 
-/// Has the warden behind `socket` start a runtime. Returns its pid and its standard error.
+/// Has the broker behind `socket` start a runtime. Returns its pid and its standard error.
 ///
 /// # Errors
-/// The warden's.
+/// The broker's.
 pub fn start_runtime(mut socket: &UnixStream, setup: &RuntimeSetup) -> anyhow::Result<(u32, File)> {
     socket.write_all(format!("{}\n", serde_json::to_string(setup)?).as_bytes())?;
     let mut said = [0; 1024];
@@ -97,7 +97,7 @@ fn locked(directory: &Path) -> Option<File> {
         .filter(|file| file.try_lock().is_ok())
 }
 
-/// Removes the directories of this user's jobs whose warden was killed.
+/// Removes the directories of this user's jobs whose broker was killed.
 fn remove_abandoned(parent: &Path) {
     let is_old_and_ours = |meta: fs::Metadata| {
         let is_old = meta
