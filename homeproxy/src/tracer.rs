@@ -30,6 +30,7 @@ use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::{self, Unfinished, wait_start};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
+use protocol::messages::refusal::Refusal;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
 use sys::ptrace::{self, Change, EVENT_STOP, Stop, options};
 use sys::stub;
@@ -318,7 +319,7 @@ impl Tracer {
             self.job.journal.ended(tid, status, is_last);
             let why = "it has ended";
             self.cancel(tid, why);
-            self.moved(tid, &Err(why.to_owned()));
+            self.stayed(tid, why);
             self.processes.remove_thread(tid, tid);
             self.refuse_groups_of(tid);
             self.act_without(tid);
@@ -367,7 +368,7 @@ impl Tracer {
             interrupted_calls::keep_endless(tid)?;
             self.resume(tid, Resume::Listen)?;
             // Whoever is to continue it may be waiting for it, as processes that share memory do.
-            self.cancel_stop(pid, "it is stopped");
+            self.cancel_stop(pid, &Refusal::Stopped);
             self.act_without(pid);
             return Ok(());
         }

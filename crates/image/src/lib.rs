@@ -42,6 +42,9 @@ pub enum ImageError {
         /// Reason, for the user.
         reason: String,
     },
+    /// As [`Stays`](ImageError::Stays), for a reason that passes by itself.
+    #[error("{0}")]
+    Busy(String),
     /// The image is damaged, of another version, or no image.
     #[error("image refused: {0}")]
     Refused(String),

@@ -9,6 +9,7 @@ use image::capture;
 use image::capture::maps::{self, Line};
 use image::process_state::mapped_files::FileIdentity;
 use node::api::job::{HOME_NODE, Migrated, Sharers};
+use protocol::messages::refusal::Refusal;
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
@@ -16,7 +17,6 @@ use crate::job::Job;
 use crate::launch;
 use crate::placement::ask_daemon;
 use crate::process::inbox::{Destination, Movers, Order};
-use crate::shared_memory::splitting;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
@@ -75,7 +75,7 @@ fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> M
     for (pid, outcome) in order(job, who, &to) {
         match outcome {
             Ok(()) => answer.moved.push(pid),
-            Err(why) => answer.stayed.push((pid, why)),
+            Err(why) => answer.stayed.push((pid, why.to_string())),
         }
     }
     job.narrator.set_reason(movers, None);
@@ -84,7 +84,7 @@ fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> M
 
 /// Has the tracer move processes, and returns the outcome for each. One that is to leave others behind
 /// waits while it is moving because of them.
-fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), String>)> {
+fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Refusal>)> {
     let since = Instant::now();
     loop {
         let (done, outcomes) = mpsc::channel();
@@ -95,7 +95,13 @@ fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Strin
         });
         // Ends when the tracer has dropped every sender.
         let outcomes: Vec<_> = outcomes.into_iter().collect();
-        let is_busy = matches!(&outcomes[..], [(_, Err(why))] if splitting::is_passing(why));
+        let is_busy = matches!(
+            &outcomes[..],
+            [(
+                _,
+                Err(Refusal::Busy(_) | Refusal::GroupChanged | Refusal::NoBody)
+            )]
+        );
         if !is_busy || who.sharers == Sharers::Together || since.elapsed() > BUSY_MAX {
             return outcomes;
         }

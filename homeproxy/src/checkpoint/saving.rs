@@ -57,7 +57,7 @@ pub(crate) struct Saving {
     /// Hosts of the processes that have been guests meanwhile.
     hosts: HashMap<i32, Arc<Host>>,
     /// Outcomes of recalls home.
-    outcomes: Receiver<(i32, Result<(), String>)>,
+    outcomes: Receiver<(i32, Result<(), Refusal>)>,
     /// Their sender.
     recalled: Done,
     /// The last guest that its host has not sent, and why.
@@ -359,7 +359,7 @@ impl Tracer {
         self.release_guests();
         for pid in self.processes.pids().collect::<Vec<_>>() {
             if self.is_held_for_checkpoint(pid) {
-                self.cancel_stop(pid, "the checkpoint is over");
+                self.cancel_stop(pid, &"the checkpoint is over".into());
             }
         }
     }

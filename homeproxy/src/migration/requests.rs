@@ -42,23 +42,26 @@ impl Tracer {
         }
     }
 
-    pub(crate) fn start_move(&mut self, pid: i32, to: &Destination) -> Result<(), String> {
+    pub(crate) fn start_move(&mut self, pid: i32, to: &Destination) -> Result<(), Refusal> {
         let leader = self.tracees.get(&pid);
         if leader.is_none_or(|leader| leader.pid != pid) {
-            return Err("there is no such process in the job".to_owned());
+            return Err("there is no such process in the job".into());
         }
         if let Some(to) = self.processes.get(pid).and_then(Process::leaves_for) {
             return Err(match to {
                 None => "it is migrating home already".to_owned(),
                 Some(host) => format!("it is migrating to node {} already", host.name),
-            });
+            }
+            .into());
         }
         if self.is_there(pid, to) {
-            return Err("it is there already".to_owned());
+            return Err("it is there already".into());
         }
         self.check_processor(pid, to)?;
         let to = match to {
-            Destination::Host(host) if !self.is_deputy(pid) => return self.migrate_out(pid, host),
+            Destination::Host(host) if !self.is_deputy(pid) => {
+                return Ok(self.migrate_out(pid, host)?);
+            }
             Destination::Host(host) => {
                 host.check()?;
                 Some(Arc::clone(host))
@@ -66,10 +69,10 @@ impl Tracer {
             Destination::Home => None,
         };
         if self.has_image(pid) {
-            return Err("it is in transit already".to_owned());
+            return Err("it is in transit already".into());
         }
         if self.tracees.get(&pid).is_some_and(|leader| leader.stopped) {
-            return Err("it is stopped".into());
+            return Err(Refusal::Stopped);
         }
         let reason = ASKED.to_owned();
         self.recall_to(pid, reason, false, to)
@@ -91,20 +94,25 @@ impl Tracer {
         }
     }
 
-    /// Notifies the callers that wait for the migration of a process.
-    pub(crate) fn moved(&mut self, pid: i32, result: &Result<(), String>) {
-        if let Err(why) = result {
-            self.job.journal.refused(pid, why);
-        }
-        if result.is_ok() {
-            self.job.narrator.set_reason(Some(pid), None);
-        }
-        let process = self.processes.get_mut(pid);
-        let movers = process.map(|process| {
-            process.sharing.leaves = Sharers::Together;
-            std::mem::take(&mut process.movers)
-        });
-        for done in movers.unwrap_or_default() {
+    /// Notifies the callers that wait for the migration of a process that it has arrived.
+    pub(crate) fn moved(&mut self, pid: i32) {
+        self.job.narrator.set_reason(Some(pid), None);
+        self.answer_movers(pid, &Ok(()));
+    }
+
+    /// Notifies them that it stays where it is.
+    pub(crate) fn stayed(&mut self, pid: i32, why: impl Into<Refusal>) {
+        let why = why.into();
+        self.job.journal.refused(pid, &why.to_string());
+        self.answer_movers(pid, &Err(why));
+    }
+
+    fn answer_movers(&mut self, pid: i32, result: &Result<(), Refusal>) {
+        let Some(process) = self.processes.get_mut(pid) else {
+            return;
+        };
+        process.sharing.leaves = Sharers::Together;
+        for done in std::mem::take(&mut process.movers) {
             // Fails if the tool is gone.
             let _ = done.send((pid, result.clone()));
         }

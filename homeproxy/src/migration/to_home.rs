@@ -368,7 +368,7 @@ impl Tracer {
             .came_home(pid, &recall.reason, page_bytes, recall.asked);
         self.has_arrived(pid);
         if recall.to.is_none() {
-            self.moved(pid, &Ok(()));
+            self.moved(pid);
         }
         let mut signals = recall.stops;
         signals.extend(stops);
@@ -423,7 +423,7 @@ impl Tracer {
         let recall = self.processes.recall_mut(pid);
         let mut stops = recall.map_or_else(Vec::new, |recall| std::mem::take(&mut recall.stops));
         self.cancel(pid, reason);
-        self.moved(pid, &Err(reason.to_owned()));
+        self.stayed(pid, reason);
         for tid in self.processes.threads_of(pid) {
             if let Some(tracee) = self.tracees.get_mut(&tid) {
                 (tracee.signals, tracee.own_mask) = (Signals::Leave, None);

@@ -15,6 +15,7 @@ pub(crate) mod precopy;
 pub(crate) mod precopy_phase;
 pub(crate) mod retained_memory;
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -29,6 +30,7 @@ use image::interrupted_calls::{self, Unfinished};
 use image::process_state::shared_memory::{self, Group};
 use image::{Image, ImageError};
 use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::refusal::Refusal;
 use sys::ptrace::{self, options};
 use sys::{pidfd, process};
 
@@ -39,7 +41,6 @@ use crate::process::phases::{Goal, Stopping};
 use crate::process::table::{Phase, Process};
 use crate::process::tracee::{PassingStop, Signals};
 use crate::procfs::open_files::OpenFiles;
-use crate::shared_memory::groups::stays;
 use crate::shared_memory::mapping_source::{self, Source};
 use crate::shared_memory::shared_files::paged::GATHERING;
 use crate::shared_memory::shared_files::{Mapper, Wanted};
@@ -262,10 +263,11 @@ impl Tracer {
         self.job.mapped.shared.withdraw(pid);
         self.job.mapped.release_of(pid);
         match error {
-            ImageError::Stays { reason, .. } => {
+            ImageError::Stays { .. } | ImageError::Busy(_) => {
+                let reason = refusal_of(&error);
                 tracing::info!("process {pid} stays at home: {reason}");
-                self.processes.settle(pid, &reason);
-                self.moved(pid, &Err(reason));
+                self.processes.settle(pid, &reason.to_string());
+                self.stayed(pid, reason);
                 self.resume_threads(threads, &stopping.unfinished);
             }
             lost => self.lose(pid, "is lost while it left home", &lost),
@@ -289,7 +291,7 @@ impl Tracer {
             stopping.is_some_and(|stopping| stopping.since + STILL_TIMEOUT <= now)
         };
         for pid in self.processes.busy_in(is_late) {
-            self.cancel_stop(pid, "one of its threads does not stop");
+            self.cancel_stop(pid, &"one of its threads does not stop".into());
         }
         let lacks_leader = |(pid, process): (i32, &Process)| {
             let stopping = process.phase().stopping()?;
@@ -298,13 +300,15 @@ impl Tracer {
         };
         let lost: Vec<i32> = self.processes.busy().filter_map(lacks_leader).collect();
         for pid in lost {
-            self.cancel_stop(pid, LOST_LEADER);
+            self.cancel_stop(pid, &LOST_LEADER.into());
         }
     }
 
     /// Resumes a process whose threads are being stopped.
-    pub(crate) fn cancel_stop(&mut self, pid: i32, reason: &str) {
-        let stopping = self.processes.end_stopping(pid, Phase::Home, reason);
+    pub(crate) fn cancel_stop(&mut self, pid: i32, reason: &Refusal) {
+        let stopping = self
+            .processes
+            .end_stopping(pid, Phase::Home, &reason.to_string());
         let Some(mut stopping) = stopping else {
             return;
         };
@@ -321,7 +325,7 @@ impl Tracer {
         match &stopping.goal {
             Goal::Leave(..) | Goal::Precopy(_) => {
                 tracing::info!("process {pid} stays at home: {reason}");
-                self.moved(pid, &Err(reason.to_owned()));
+                self.stayed(pid, reason.clone());
             }
             Goal::Relax | Goal::Save => {}
         }
@@ -490,6 +494,7 @@ impl Tracer {
         let pids = pids.unwrap_or_default();
         let precopy = stopping.precopy();
         let watched = precopy.map(|copy| copy.areas().clone()).unwrap_or_default();
+        let is_busy = Cell::new(false);
         let mut surroundings = Surroundings {
             identify: &mut |line| {
                 let found = capture::at_home(line, &self.job.digests);
@@ -504,7 +509,13 @@ impl Tracer {
                     false => Unidentified::Stays(why.to_string()),
                 })
             },
-            behind: &mut |line| self.behind(pid, pids, line, stopping),
+            behind: &mut |line| {
+                self.behind(pid, pids, line, stopping)
+                    .unwrap_or_else(|refusal| {
+                        is_busy.set(refusal.is_transient());
+                        Behind::Stays(refusal.to_string())
+                    })
+            },
             watched: &watched,
             group: memory,
             sharer: &|line| {
@@ -519,22 +530,31 @@ impl Tracer {
             pid,
             reason: error.to_string(),
         })?;
-        capture::running(&stopped, &mut surroundings).map_err(|error| still_whole(pid, error))
+        capture::running(&stopped, &mut surroundings).map_err(|error| match is_busy.get() {
+            true => ImageError::Busy(error.reason()),
+            false => still_whole(pid, error),
+        })
     }
 }
 
 impl Tracer {
     /// Returns what is behind a shared mapping of process `pid`, which leaves with the processes
     /// `along`, and has its host share the file.
-    fn behind(&self, pid: i32, along: &[i32], line: &Line, stopping: &Stopping) -> Behind {
+    fn behind(
+        &self,
+        pid: i32,
+        along: &[i32],
+        line: &Line,
+        stopping: &Stopping,
+    ) -> std::result::Result<Behind, Refusal> {
         if self.job.mapped.shared.is_gathering(line.mapped()) {
-            return Behind::Stays(GATHERING.to_owned());
+            return Err(Refusal::Busy(GATHERING.to_owned()));
         }
         if shared_memory::is_anonymous(line) {
-            return Behind::Memory;
+            return Ok(Behind::Memory);
         }
         let (Goal::Leave(to, _) | Goal::Precopy(to)) = &stopping.goal else {
-            return Behind::Stays("others may write it".to_owned());
+            return Err("others may write it".into());
         };
         let by = Mapper {
             pid,
@@ -549,12 +569,11 @@ impl Tracer {
             let number = shared.share(wanted, may_write, &by, along);
             number.map(Behind::Home)
         };
-        let found = mapping_source::find(pid, along, line).and_then(|source| match source {
+        match mapping_source::find(pid, along, line)? {
             Source::Memory => Ok(Behind::Memory),
             Source::File(file) => share(Wanted::File(&file)),
             Source::Segment(id) => share(Wanted::Segment(id)),
-        });
-        found.unwrap_or_else(Behind::Stays)
+        }
     }
 }
 
@@ -580,5 +599,21 @@ fn is_program(pid: i32, line: &Line) -> bool {
 /// Marks an error as harmless: nothing has changed in process `pid`, which resumes here unless it
 /// has ended.
 fn still_whole(pid: i32, error: ImageError) -> ImageError {
-    stays(pid, &error.reason())
+    stays(pid, error.reason())
+}
+
+/// Returns the error of a process that is unchanged, and stays at home.
+pub(crate) fn stays(pid: i32, why: impl Into<Refusal>) -> ImageError {
+    match why.into() {
+        Refusal::Obstacle(reason) => ImageError::Stays { pid, reason },
+        transient => ImageError::Busy(transient.to_string()),
+    }
+}
+
+/// The inverse of [`stays`].
+pub(crate) fn refusal_of(error: &ImageError) -> Refusal {
+    match error {
+        ImageError::Busy(why) => Refusal::Busy(why.clone()),
+        other => Refusal::Obstacle(other.reason()),
+    }
 }

@@ -68,9 +68,11 @@ impl Tracer {
                 bound.retry = now + bound.pause;
             }
             let host = self.job.hosts.ready(self.node);
-            let sent = host.and_then(|host| self.start_move(pid, &Destination::Host(host)));
+            let sent = host
+                .map_err(Into::into)
+                .and_then(|host| self.start_move(pid, &Destination::Host(host)));
             if let Err(why) = &sent {
-                self.job.journal.refused(pid, why);
+                self.job.journal.refused(pid, &why.to_string());
             }
         }
     }

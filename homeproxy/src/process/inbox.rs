@@ -145,7 +145,7 @@ pub(crate) enum Destination {
 }
 
 /// Receives the outcome of a migration: pid, and why the process stays where it was.
-pub(crate) type Done = Sender<(i32, Result<(), String>)>;
+pub(crate) type Done = Sender<(i32, Result<(), Refusal>)>;
 
 /// Outcome of [`Order::Save`].
 pub(crate) struct Taken {

@@ -18,9 +18,8 @@ use protocol::messages::refusal::Refusal;
 use sys::thread::RankedGuard;
 use sys::window::Slot;
 
-use super::splitting::{BUSY, JUST_COME};
 use crate::hosts::Host;
-use crate::migration::to_host::{ALL_STOPPED, twin};
+use crate::migration::to_host::{ALL_STOPPED, refusal_of, stays, twin};
 use crate::process::deputy::DeputyThread;
 use crate::process::inbox::Returned;
 use crate::process::phases::{Goal, Recall, Stopping};
@@ -49,7 +48,7 @@ impl Tracer {
         if let Some(parent) = twin(pid, &group).filter(|twin| !self.is_stopped(*twin)) {
             // The parent of a child of vfork(2) stops only when the child has given the memory back.
             let why = format!("it has the memory of process {parent}");
-            self.cancel_stop(pid, &why);
+            self.cancel_stop(pid, &why.into());
             return true;
         }
         if let Some(stopping) = self.processes.stopping_mut(pid) {
@@ -61,9 +60,11 @@ impl Tracer {
                 true => self.host_when_apart(*other),
                 false => Ok(Arc::clone(&to)),
             };
-            if let Err(why) = along.and_then(|to| self.migrate_out_along(*other, &to)) {
-                let why = format!("it shares memory with process {other}: {why}");
-                self.cancel_stop(pid, &why);
+            if let Err(why) = along
+                .map_err(Refusal::from)
+                .and_then(|to| self.migrate_out_along(*other, &to))
+            {
+                self.cancel_stop(pid, &why.of_sharer(*other));
                 return true;
             }
         }
@@ -92,7 +93,7 @@ impl Tracer {
     }
 
     /// Stops a process, so that it leaves with another one whose memory it shares.
-    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> std::result::Result<(), String> {
+    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> std::result::Result<(), Refusal> {
         match self.processes.stopping(pid).map(|stopping| &stopping.goal) {
             Some(Goal::Leave(other, _) | Goal::Precopy(other)) if Arc::ptr_eq(other, to) => Ok(()),
             Some(Goal::Leave(..) | Goal::Precopy(_)) => {
@@ -101,13 +102,15 @@ impl Tracer {
                     "it migrates to node {} with others, whose memory it shares",
                     to.name
                 );
-                self.moved(pid, &Err(why));
+                self.stayed(pid, why);
                 self.cancel_precopy_out(pid);
                 self.stop_all(pid, Goal::Leave(Arc::clone(to), None));
                 Ok(())
             }
-            Some(_) => Err(BUSY.to_owned()),
-            None if self.processes.postcopy_in(pid).is_some() => Err(JUST_COME.to_owned()),
+            Some(_) => Err(Refusal::Busy("that is busy".to_owned())),
+            None if self.processes.postcopy_in(pid).is_some() => {
+                Err(Refusal::Busy("that has just come".to_owned()))
+            }
             None => {
                 self.may_migrate_out(pid, to)?;
                 self.cancel_precopy_out(pid);
@@ -156,11 +159,11 @@ impl Tracer {
         departing: &[(i32, Stopping)],
         (of, error): (i32, ImageError),
     ) {
-        let why = format!("it shares memory with process {of}: {}", error.reason());
+        let why = refusal_of(&error).of_sharer(of);
         let mut error = Some(error);
         for (pid, stopping) in departing {
             let own = error.take_if(|_| *pid == of);
-            let own = own.unwrap_or_else(|| stays(*pid, &why));
+            let own = own.unwrap_or_else(|| stays(*pid, why.clone()));
             self.stay_at_home(*pid, &self.processes.threads_of(*pid), stopping, own);
         }
     }
@@ -168,7 +171,7 @@ impl Tracer {
     /// Migrates stopped processes: all of them or none.
     fn leave_home_together(&mut self, group: &[i32], to: &Arc<Host>) {
         let departing = self.take_stopped(group);
-        let checked = to.check().map_err(|why| (group[0], stays(group[0], &why)));
+        let checked = to.check().map_err(|why| (group[0], stays(group[0], why)));
         let mut images = match checked.and_then(|()| self.capture_group(group, &departing)) {
             Ok(images) => images,
             Err(failed) => return self.keep_group(&departing, failed),
@@ -184,7 +187,7 @@ impl Tracer {
                 false => self
                     .become_deputy(image, departing.since, to, 0)
                     .map(|()| self.send_to(pid, to)),
-                true => Err(stays(pid, &Refusal::GroupChanged.to_string())),
+                true => Err(stays(pid, Refusal::GroupChanged)),
             };
             if let Err(error) = sent {
                 lost = true;
@@ -222,7 +225,7 @@ impl Tracer {
             if process.is_some_and(is_here)
                 && let Err(why) = self.migrate_out(pid, &to)
             {
-                self.moved(pid, &Err(why));
+                self.stayed(pid, why);
             }
         }
         done
@@ -316,9 +319,4 @@ impl Tracer {
         let refuse = |returned| self.refuse(returned, Refusal::GroupChanged);
         here.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
-}
-
-pub(crate) fn stays(pid: i32, why: &str) -> ImageError {
-    let reason = why.to_owned();
-    ImageError::Stays { pid, reason }
 }

@@ -12,36 +12,16 @@ use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
 use protocol::messages::refusal::Refusal;
 
-use super::groups::stays;
 use super::shared_files::Mapper;
-use super::shared_files::paged::GATHERING;
 use crate::hosts::Host;
 use crate::launch;
+use crate::migration::to_host::stays;
 use crate::process::inbox::Destination;
 use crate::process::phases::{Goal, Stopping};
 use crate::tracer::Tracer;
 
 /// Longest time that the tracer waits for the start of the near host, which mostly takes milliseconds.
 const START_MAX: Duration = Duration::from_millis(1500);
-/// Reasons why a process that shares memory with another cannot leave with it now.
-pub(crate) const BUSY: &str = "that is busy";
-pub(crate) const JUST_COME: &str = "that has just come";
-/// Reason why a process cannot move now.
-const MOVING: &str = "it is moving already";
-
-/// Whether a process that has stayed for this reason can move a moment later.
-pub(crate) fn is_passing(why: &str) -> bool {
-    [
-        BUSY,
-        JUST_COME,
-        MOVING,
-        GATHERING,
-        &Refusal::GroupChanged.to_string(),
-        &Refusal::NoBody.to_string(),
-    ]
-    .iter()
-    .any(|reason| why.ends_with(reason))
-}
 
 impl Tracer {
     /// As [`start_move`](Self::start_move). `asked`: what becomes of the processes that share its memory, unless
@@ -51,19 +31,19 @@ impl Tracer {
         pid: i32,
         asked: Sharers,
         to: &Destination,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let mut sharers = self.job.setup.sharers.unwrap_or(asked);
         if let Destination::Host(host) = to
             && let Err(why) = host.check_shares_pages()
         {
             if sharers == Sharers::Apart {
-                return Err(why);
+                return Err(why.into());
             }
             sharers = Sharers::Together;
         }
         match (asked, sharers) {
             (Sharers::Apart, Sharers::Together) => {
-                return Err("it was started with --together".to_owned());
+                return Err("it was started with --together".into());
             }
             (_, Sharers::Together) => return self.start_move(pid, to),
             _ => {}
@@ -73,7 +53,7 @@ impl Tracer {
             || self.processes.recall(pid).is_some()
             || self.has_image(pid);
         if is_taken_along {
-            return Err(MOVING.to_owned());
+            return Err(Refusal::Busy("it is moving already".to_owned()));
         }
         match to {
             Destination::Home if is_apart => {
@@ -145,7 +125,7 @@ impl Tracer {
                 let paged = self.make_paged(&mut images, &hosts);
                 paged
                     .map(|()| images)
-                    .map_err(|why| (group[0], stays(group[0], &why)))
+                    .map_err(|why| (group[0], stays(group[0], why)))
             });
         let images = match captured {
             Ok(images) => images,
@@ -166,7 +146,7 @@ impl Tracer {
     }
 
     /// Turns the anonymous shared memory of the images into paged objects, as their capture has done with files.
-    fn make_paged(&mut self, images: &mut [Image], hosts: &[Arc<Host>]) -> Result<(), String> {
+    fn make_paged(&mut self, images: &mut [Image], hosts: &[Arc<Host>]) -> Result<(), Refusal> {
         hosts
             .iter()
             .try_for_each(|host| host.check_shares_pages())?;
@@ -175,7 +155,7 @@ impl Tracer {
                 if let Some(process) = self.processes.get_mut(image.pid) {
                     process.sharing.has_locks = true;
                 }
-                return Err(format!("process {} {why}", image.pid));
+                return Err(format!("process {} {why}", image.pid).into());
             }
         }
         let files = shared_memory::extract(images)

@@ -42,7 +42,7 @@ impl Tracer {
             .is_some_and(|p| !p.movers.is_empty())
         {
             // The process was to migrate to another host through home.
-            self.moved(pid, &Err(BEGINS_TO_TRACE.to_owned()));
+            self.stayed(pid, BEGINS_TO_TRACE);
         }
         for thread in &image.threads {
             self.forget(thread.tid);
@@ -106,9 +106,9 @@ impl Tracer {
     /// Detaches all threads of a process, each at its next stop.
     fn detach_all(&mut self, pid: i32) {
         let why = BEGINS_TO_TRACE;
-        self.cancel_stop(pid, why);
+        self.cancel_stop(pid, &why.into());
         self.cancel_precopy_out(pid);
-        self.moved(pid, &Err(why.to_owned()));
+        self.stayed(pid, why);
         self.job.journal.released(pid);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {

@@ -51,7 +51,7 @@ impl Tracer {
         let recall = self.processes.recall_mut(pid);
         let stops = recall.map(|recall| std::mem::take(&mut recall.stops));
         if self.cancel(pid, why) {
-            self.moved(pid, &Err(why.to_owned()));
+            self.stayed(pid, why);
         }
         self.act_without(pid);
         self.beginnings.remove(&pid);

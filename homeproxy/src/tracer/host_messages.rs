@@ -155,7 +155,7 @@ impl Tracer {
                 // A snapshot may have begun, after the first call of its body.
                 let recall = self.processes.recall(pid);
                 if recall.is_none_or(|recall| recall.snapshot.is_some()) {
-                    self.moved(pid, &Ok(()));
+                    self.moved(pid);
                     self.release_signals(pid);
                     self.has_arrived(pid);
                 }

@@ -39,6 +39,29 @@ impl Refusal {
     pub fn is_transient(&self) -> bool {
         !matches!(self, Refusal::GroupStopped | Refusal::Obstacle(_))
     }
+
+    /// Returns the refusal of a process that shares memory with process `other`, to which this one applies.
+    #[must_use]
+    pub fn of_sharer(&self, other: i32) -> Refusal {
+        let why = format!("it shares memory with process {other}: {self}");
+        match self {
+            Refusal::Busy(_) | Refusal::GroupChanged => Refusal::Busy(why),
+            _ => Refusal::Obstacle(why),
+        }
+    }
+}
+
+/// A reason that is only known in words counts as lasting.
+impl From<String> for Refusal {
+    fn from(why: String) -> Refusal {
+        Refusal::Obstacle(why)
+    }
+}
+
+impl From<&str> for Refusal {
+    fn from(why: &str) -> Refusal {
+        Refusal::Obstacle(why.to_owned())
+    }
 }
 
 impl fmt::Display for Refusal {

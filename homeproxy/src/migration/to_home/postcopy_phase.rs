@@ -59,7 +59,7 @@ impl Tracer {
             if let Some(to) = postcopy.next
                 && let Err(why) = self.migrate_out(pid, &to)
             {
-                self.moved(pid, &Err(why));
+                self.stayed(pid, why);
             }
         }
     }

@@ -77,7 +77,7 @@ impl Tracer {
         };
         if let Some(Err(why)) = approach.to.as_ref().map(|to| to.check()) {
             self.cancel(pid, &why);
-            self.moved(pid, &Err(why));
+            self.stayed(pid, why);
             return Ok(());
         }
         self.recall_now(pid, approach.reason.clone(), false, approach.to.clone())

@@ -33,7 +33,7 @@ impl Tracer {
             if recall.to.take().is_some() {
                 let diverted = format!("it has to migrate home: {reason}");
                 (recall.reason, recall.binds) = (reason, binds);
-                self.moved(pid, &Err(diverted));
+                self.stayed(pid, diverted);
             } else if binds && !recall.binds {
                 // Recalled for another reason before, it has to stay at home as well.
                 (recall.binds, recall.reason) = (true, reason);
@@ -55,7 +55,7 @@ impl Tracer {
             let copy = Arc::clone(copy);
             self.processes.settle(pid, &reason);
             if !copy.goes_to(to.as_ref()) {
-                self.moved(pid, &Err(format!("it cannot go there now: {reason}")));
+                self.stayed(pid, format!("it cannot go there now: {reason}"));
             }
             self.cancel_precopy_in(pid, copy);
         }
@@ -130,7 +130,7 @@ impl Tracer {
         tracing::info!("process {pid} stays where it is: {reason}");
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);
-        self.moved(pid, &Err(reason.to_string()));
+        self.stayed(pid, reason.clone());
         self.resume_on_host(pid, &stops)
     }
 

@@ -56,7 +56,7 @@ impl Tracer {
         if let Some(Beginning { host, .. }) = self.beginnings.remove(&pid)
             && let Err(why) = self.start_move(pid, &Destination::Host(host))
         {
-            self.job.journal.refused(pid, &why);
+            self.job.journal.refused(pid, &why.to_string());
         }
     }
 

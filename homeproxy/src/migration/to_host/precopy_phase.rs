@@ -65,7 +65,7 @@ impl Tracer {
             Ok(()) => self.stop_all(pid, Goal::Leave(to, precopy)),
             Err(why) => {
                 self.cancel_precopy_out(pid);
-                self.moved(pid, &Err(why));
+                self.stayed(pid, why);
             }
         }
     }
@@ -95,7 +95,7 @@ impl Tracer {
         };
         for pid in self.processes.busy_in(goes_there) {
             self.cancel_precopy_out(pid);
-            self.moved(pid, &Err(why.to_owned()));
+            self.stayed(pid, why);
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 
 use image::schema::is_paged;
 use paging::shared_objects::Contents;
+use protocol::messages::refusal::Refusal;
 use protocol::messages::shared_objects::{FromHome, is_watchable};
 use sys::thread::lock;
 
@@ -31,7 +32,7 @@ impl SharedFiles {
         is_written: bool,
         by: &Mapper<'_>,
         along: &[i32],
-    ) -> Result<u64, String> {
+    ) -> Result<u64, Refusal> {
         let _adding = lock(&self.adding);
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);
@@ -44,7 +45,7 @@ impl SharedFiles {
             let is_current = object.is_at(by.host) && !object.rollback.is_applied;
             if is_current && !(by.is_apart && object.by.is_empty()) {
                 if object.bytes() > BYTES_MAX {
-                    return Err(GROWN.to_owned());
+                    return Err(GROWN.into());
                 }
                 if is_written && !object.is_written {
                     object.copy.reopen(wanted.open(true)?);
@@ -62,7 +63,7 @@ impl SharedFiles {
                 drop(state);
                 let why = format!("processes on node {node} have it mapped, too");
                 self.recall(number, &why);
-                return Err(why);
+                return Err(why.into());
             }
             state.remove(number);
         }

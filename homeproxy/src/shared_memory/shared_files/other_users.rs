@@ -108,7 +108,7 @@ impl SharedFiles {
                 let is_guest = |pid| self.is_guest(object.host.as_ref(), pid);
                 if let Some(pid) = object.identity.writer(is_guest) {
                     let path = &object.path;
-                    self.recall_for_company(
+                    self.recall_for_other_user(
                         *number,
                         &format!("process {pid} at home has {path} open"),
                     );
@@ -158,7 +158,7 @@ impl SharedFiles {
         for (number, object) in mapped {
             if object.identity.is_written_by(pid) {
                 let path = &object.path;
-                self.recall_for_company(
+                self.recall_for_other_user(
                     number,
                     &format!("process {pid} may have passed {path} on"),
                 );
@@ -239,7 +239,7 @@ impl SharedFiles {
         }
         for (number, host, path) in awaited {
             if self.opening.load(Ordering::SeqCst) == 0 {
-                self.recall_for_company(number, &format!("a process at home opens {path}"));
+                self.recall_for_other_user(number, &format!("a process at home opens {path}"));
                 continue;
             }
             if let Some(object) = lock(&self.state).objects.get_mut(&number) {
@@ -290,7 +290,7 @@ impl SharedFiles {
         for (number, object) in mapped {
             // No descriptor stands for a segment.
             if segment_of(number).is_none() && object.identity.is_written_by(pid) {
-                self.recall_for_company(
+                self.recall_for_other_user(
                     number,
                     &format!("process {pid} at home has {} open", object.path),
                 );
@@ -311,7 +311,7 @@ impl SharedFiles {
     }
 
     /// Recalls the guests of an object in which a process at home may go to sleep before they are there.
-    pub(crate) fn recall_for_company(&self, number: u64, why: &str) {
+    pub(crate) fn recall_for_other_user(&self, number: u64, why: &str) {
         if let Some(object) = lock(&self.state).objects.get_mut(&number) {
             object.has_company = true;
         }

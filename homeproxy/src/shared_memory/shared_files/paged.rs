@@ -12,6 +12,7 @@ use image::schema::{PAGED, is_paged};
 use nix::sys::inotify::{InitFlags, Inotify};
 use paging::shared_objects::Contents;
 use protocol::messages::coherence::Description;
+use protocol::messages::refusal::Refusal;
 use sys::maps::MappedInode;
 use sys::thread::lock;
 
@@ -75,7 +76,7 @@ impl SharedFiles {
         (contents, origin): (Contents, Origin),
         is_written: bool,
         by: &Mapper<'_>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, Refusal> {
         let visits = self.visits()?;
         let watch = match wanted {
             Wanted::File(file) if origin.watch.is_some() => {
@@ -126,17 +127,20 @@ impl SharedFiles {
         (number, wanted): (u64, Wanted<'_>),
         is_written: bool,
         by: &Mapper<'_>,
-    ) -> Result<u64, String> {
-        let object = state.objects.get_mut(&number).ok_or(GATHERING)?;
+    ) -> Result<u64, Refusal> {
+        let object = state
+            .objects
+            .get_mut(&number)
+            .ok_or_else(|| Refusal::Busy(GATHERING.to_owned()))?;
         if !by.is_apart || object.paged().is_some_and(|paged| paged.closed.is_some()) {
             let why = format!("process {} maps {} at home", by.pid, object.origin.path);
             drop(state);
             match wanted {
-                Wanted::File(_) => self.recall_for_company(number, &why),
+                Wanted::File(_) => self.recall_for_other_user(number, &why),
                 // The process waits behind its shmat(2).
                 Wanted::Segment(_) => self.recall(number, &why),
             }
-            return Err(GATHERING.to_owned());
+            return Err(Refusal::Busy(GATHERING.to_owned()));
         }
         if is_written && !object.is_written {
             object.copy.reopen(wanted.open(true)?);
@@ -153,7 +157,7 @@ impl SharedFiles {
     ///
     /// # Errors
     /// In words, why it cannot be shared.
-    pub(crate) fn share_memory(&self, file: &Arc<File>, by: &Mapper<'_>) -> Result<u64, String> {
+    pub(crate) fn share_memory(&self, file: &Arc<File>, by: &Mapper<'_>) -> Result<u64, Refusal> {
         let (wanted, state) = (Wanted::File(file), lock(&self.state));
         if let Some(number) = state.number_of(wanted) {
             return self.join_paged(state, (number, wanted), true, by);

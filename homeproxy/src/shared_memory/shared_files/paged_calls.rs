@@ -108,7 +108,10 @@ impl SharedFiles {
         }
         for (number, identity, path) in visited {
             if let Some(pid) = identity.any_writer(|pid| self.is_guest(None, pid)) {
-                self.recall_for_company(number, &format!("process {pid} at home has {path} open"));
+                self.recall_for_other_user(
+                    number,
+                    &format!("process {pid} at home has {path} open"),
+                );
             }
         }
         for number in changed {

@@ -120,7 +120,7 @@ impl SharedFiles {
             match identity.writer(|pid| by.contains(&pid)) {
                 Some(pid) => {
                     let why = format!("process {pid} at home has its shared memory attached, too");
-                    self.recall_for_company(number, &why);
+                    self.recall_for_other_user(number, &why);
                 }
                 None => drop(harmless.insert(number, count)),
             }
