@@ -21,10 +21,11 @@ mod temporary;
 mod write;
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
@@ -145,4 +146,10 @@ fn has_event(file: impl AsFd, event: i16) -> bool {
 /// Duplicates descriptor `number` of process `pid`.
 fn duplicate(pid: i32, number: i32) -> io::Result<OwnedFd> {
     pidfd::getfd(pidfd::open(pid)?.as_fd(), number)
+}
+
+/// Whether `path` is a name of the file with this metadata.
+pub(super) fn leads_to(path: &[u8], meta: &fs::Metadata) -> bool {
+    fs::metadata(as_path(path))
+        .is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()))
 }

@@ -49,15 +49,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Longest wait for hosts to release recalled files.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What may be delegated for a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Delegable {
-    All,
-    /// Only what its deputy has opened: it may lack rights that the home proxy has.
-    OpenFiles,
-    Nothing,
-}
-
 /// The delegations of a job.
 pub(crate) struct Delegations {
     /// Locked while one file is examined, never while a host or a deputy is waited for.

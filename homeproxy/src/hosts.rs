@@ -3,6 +3,7 @@
 pub(crate) mod body_queries;
 pub(crate) mod body_usage;
 pub(crate) mod host;
+pub(crate) mod log;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
 pub(crate) mod silence;
@@ -13,8 +14,8 @@ use std::sync::{Arc, Mutex};
 use node::api::job_setup::Setup;
 use sys::thread::lock;
 
-use crate::launch::start::Log;
 pub(crate) use host::Host;
+use log::Log;
 use nodes::Nodes;
 
 /// All hosts of a job.
@@ -92,12 +93,12 @@ impl Hosts {
     }
 
     /// Keeps the log of a host that has started, for [`Hosts::finish_logs`].
-    fn keep_log(&self, log: Log) {
+    pub(crate) fn keep_log(&self, log: Log) {
         lock(&self.known).logs.push(log);
     }
 
     /// Returns the host on `node`, in any state, and whether it has yet to be started.
-    fn enter(&self, node: u32) -> anyhow::Result<(Arc<Host>, bool)> {
+    pub(crate) fn enter(&self, node: u32) -> anyhow::Result<(Arc<Host>, bool)> {
         if let Some(refusal) = &self.refusal {
             anyhow::bail!("{refusal}");
         }

@@ -16,14 +16,13 @@ use sys::thread::Ranked;
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
-use crate::checkpoint::on_signal::Trigger;
 use crate::confined::Confined;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
-use crate::forwarding::counted_moves::CountedMoves;
+use crate::forwarding::counted_moves::state::CountedMoves;
 use crate::hosts::Hosts;
 use crate::lock_order::SAVING;
 use crate::migration::deputy_memory::DeputyMemory;
@@ -103,8 +102,8 @@ pub(crate) struct Job {
     pub(crate) precopies: Precopies,
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
-    /// The checkpoint of `--checkpoint-on`.
-    pub(crate) trigger: Mutex<Trigger>,
+    /// While the checkpoint of `--checkpoint-on` is taken: the processes that have not been given their signal.
+    pub(crate) trigger: Mutex<Option<Vec<i32>>>,
     /// Locked while a checkpoint is taken and written.
     pub(crate) saving: Ranked<()>,
 }

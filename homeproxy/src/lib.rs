@@ -84,7 +84,7 @@ pub fn run() -> anyhow::Result<()> {
     }
     let mut why = String::new();
     if setup.jobs.is_some() {
-        setup.first_reason = Some(tracer::DRIVES.to_owned());
+        setup.first_reason = Some(parallelism::DRIVES.to_owned());
     } else if setup.best && refusal.is_none() {
         let nodes = hosts::nodes::Nodes::of(&setup);
         let (node, reason) = placement::ask_daemon::first(&setup, &nodes);

@@ -20,6 +20,9 @@ use tempfile::TempDir;
 
 use jobserver::Jobserver;
 use tools::Offer;
+
+/// Reason why a tool runs at home: the children of a guest would all start on its host.
+pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 pub(crate) use tools::{Role, Tool};
 
 /// Interval at which the daemon is asked for the cores, and the longest wait for its answer.

@@ -20,6 +20,7 @@ mod receipts;
 pub(crate) mod recover;
 pub(crate) mod replacement;
 pub(crate) mod snapshot;
+pub(crate) mod subject;
 pub(crate) mod take_snapshots;
 
 use std::collections::HashMap;
@@ -34,8 +35,8 @@ use sys::thread::lock;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
 
-use crate::files::mapped_files::Mapped;
-use crate::process::deputy::{Captured, Deputy};
+use crate::process::captured::Captured;
+use crate::recovery::subject::{FindFile, Subject};
 use journal::{Journal, Undoable};
 use output_writer::OutputWriter;
 use pace::Pace;
@@ -192,7 +193,7 @@ impl State {
     }
 
     /// Whether an effect may wait for the next snapshot. Through shared memory others could overtake it.
-    fn may_hold(&self, deputy: &Deputy, request: &Request<'_>) -> bool {
+    fn may_hold(&self, deputy: Subject<'_>, request: &Request<'_>) -> bool {
         let is_alone = |of: &Snapshot| of.image().group.is_empty() && of.image().shared.is_empty();
         request.may_hold
             && !deputy.shares_descriptors
@@ -202,9 +203,9 @@ impl State {
 
     fn admit_effect(
         &mut self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         request: &Request<'_>,
-        files: &Mapped,
+        files: FindFile<'_>,
     ) -> Admission {
         let (tid, call) = (request.tid, request.call);
         let is_next = |journal: &Journal| journal.allows_receipt(tid, call);
@@ -302,9 +303,9 @@ impl Recovery {
     /// Admits a call of `deputy`, whose slot the caller holds.
     pub(crate) fn admit(
         &self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         request: &Request<'_>,
-        files: &Mapped,
+        files: FindFile<'_>,
     ) -> Admission {
         let Some(mut state) = self.unfrozen() else {
             return Admission::Never;
@@ -329,10 +330,10 @@ impl Recovery {
     /// Records the `result` of an admitted call. `response` collects what the call has written; `None`: it was cut short.
     pub(crate) fn record(
         &self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         (request, pending): (&Request<'_>, Pending),
         (result, response): (i64, impl FnOnce() -> Option<Vec<u8>>),
-        files: &Mapped,
+        files: FindFile<'_>,
     ) {
         let (mut state, tid) = (lock(&self.state), request.tid);
         let name = syscalls::row(request.call.nr).map_or("a system call", |row| row.name);
@@ -357,7 +358,13 @@ impl Recovery {
     }
 
     /// Has `write` make a write from the log, unless it is too late.
-    pub(crate) fn write(&self, deputy: &Deputy, fd: i32, at: Option<u64>, write: impl FnOnce()) {
+    pub(crate) fn write(
+        &self,
+        deputy: Subject<'_>,
+        fd: i32,
+        at: Option<u64>,
+        write: impl FnOnce(),
+    ) {
         const WHY: &str = "it wrote over a file's content, or others write that file too";
         if let Some(mut state) = self.unfrozen() {
             state.note(WHY, |journal| journal.begin_write(deputy, fd, at));
@@ -374,7 +381,7 @@ impl Recovery {
     /// Has `queue` pass on a call that the host has answered, unless it is too late.
     pub(crate) fn defer<T>(
         &self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         call: DeputyCall,
         queue: impl FnOnce(DeputyCall) -> T,
     ) -> Option<T> {

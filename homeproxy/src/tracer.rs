@@ -38,13 +38,17 @@ use sys::thread::lock;
 
 use crate::checkpoint::origin::Origin;
 use crate::checkpoint::reopen::Restarted;
+use crate::checkpoint::saving::state::Saving;
 use crate::job::Job;
+use crate::migration::to_host::beginning::state::Beginning;
 use crate::placement::program_usage::Needs;
 use crate::process::deputy::DeputyThread;
 use crate::process::table::Processes;
 use crate::process::tracee::{Held, PassingStop, Tracee};
+use crate::recovery::evacuation::state::Evacuation;
+use crate::recovery::host_loss::state::Loss;
+use crate::shared_memory::attachers::state::Attachers;
 use crate::user_message;
-pub(crate) use exec::DRIVES;
 use resume::Resume;
 
 const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
@@ -77,19 +81,19 @@ pub(crate) struct Tracer {
     /// Checkpoint that the command resumes from, until it has executed its program.
     pub(crate) restart: Option<Box<Restarted>>,
     /// The checkpoint that is being taken.
-    pub(crate) saving: Option<crate::checkpoint::saving::Saving>,
+    pub(crate) saving: Option<Saving>,
     /// What mosexec was started with.
     pub(crate) origin: Origin,
     /// Whether a program has been placed on a node.
     pub(crate) has_placed: bool,
     /// Programs that begin at home and then migrate, by pid.
-    pub(crate) beginnings: HashMap<i32, crate::migration::to_host::beginning::Beginning>,
+    pub(crate) beginnings: HashMap<i32, Beginning>,
     /// Threads at home that wait until guests are.
-    pub(crate) attachers: crate::shared_memory::attachers::Attachers,
+    pub(crate) attachers: Attachers,
     /// Hosts that are about to end.
-    pub(crate) evacuations: Vec<crate::recovery::evacuation::Evacuation>,
+    pub(crate) evacuations: Vec<Evacuation>,
     /// Hosts that are lost, and have guests left.
-    pub(crate) losses: Vec<crate::recovery::host_loss::Loss>,
+    pub(crate) losses: Vec<Loss>,
     /// The node of the job: the one of its setup, until that is replaced.
     pub(crate) node: u32,
     /// Under `--survive`: the nodes that it has lost.
@@ -135,7 +139,7 @@ impl Tracer {
             saving: None,
             has_placed: false,
             beginnings: HashMap::new(),
-            attachers: crate::shared_memory::attachers::Attachers::default(),
+            attachers: Attachers::default(),
             evacuations: Vec::new(),
             losses: Vec::new(),
             node: setup.node,

@@ -20,12 +20,10 @@ use image::checkpoint::schema::{
 use sys::proc_text::status_field;
 use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
 
-use super::descriptors::events;
-use super::descriptors::pseudo_terminals;
-use super::descriptors::sockets;
-use super::home_state::{Stat, leads_to};
+use super::home_state::Stat;
 use super::origin::Origin;
 use super::{as_path, duplicate, shown};
+use crate::checkpoint::leads_to;
 use pipes::Pipes;
 use pseudo_terminals::PseudoTerminals;
 use regular_files::{RegularFiles, Use};

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, ensure};
 use image::Image;
@@ -14,8 +13,9 @@ use image::schema::MemoryLimit;
 use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
 
+use super::leads_to;
 use super::origin::Origin;
-use super::{as_path, shown};
+use super::shown;
 
 /// Fields of proc_pid_stat(5).
 #[derive(Debug, Clone, Copy, Default)]
@@ -224,10 +224,4 @@ fn named(pid: i32, link: &str, what: &str) -> anyhow::Result<Vec<u8>> {
         shown(&path)
     );
     Ok(path)
-}
-
-/// Whether `path` is a name of the file with this metadata.
-pub(super) fn leads_to(path: &[u8], meta: &fs::Metadata) -> bool {
-    fs::metadata(as_path(path))
-        .is_ok_and(|there| (there.dev(), there.ino()) == (meta.dev(), meta.ino()))
 }

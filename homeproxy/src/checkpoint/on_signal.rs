@@ -8,16 +8,6 @@ use sys::thread::{STACK_BYTES, lock};
 use crate::job::Job;
 use crate::user_message;
 
-/// Progress of such a checkpoint.
-#[derive(Default)]
-pub(crate) enum Trigger {
-    /// The signal has not come.
-    #[default]
-    Armed,
-    /// It is being taken. These processes have not been given their signal.
-    Saving(Vec<i32>),
-}
-
 /// Whether `info` is of the `wanted` signal, and has not been sent by a process that `is_own`, or by one of the job's timers.
 pub(crate) fn is_trigger(
     wanted: Option<i32>,
@@ -40,10 +30,10 @@ pub(crate) fn is_trigger(
 /// Begins the checkpoint, unless it is under way, for `signal` to process `pid`. If it fails, the process gets its signal.
 pub(crate) fn begin(job: &Arc<Job>, pid: i32, signal: i32) {
     let mut trigger = lock(&job.trigger);
-    if let Trigger::Saving(pids) = &mut *trigger {
+    if let Some(pids) = &mut *trigger {
         return pids.extend((!pids.contains(&pid)).then_some(pid));
     }
-    *trigger = Trigger::Saving(vec![pid]);
+    *trigger = Some(vec![pid]);
     drop(trigger);
     let own = Arc::clone(job);
     let save = move || save(&own).unwrap_or_else(|why| give_up(&own, signal, &why));
@@ -70,7 +60,7 @@ fn save(job: &Job) -> Result<(), String> {
 fn give_up(job: &Job, signal: i32, why: &str) {
     let text = format!("no checkpoint: {why}; the job gets signal {signal} instead");
     user_message::write(job.setup.target, &text);
-    if let Trigger::Saving(pids) = std::mem::take(&mut *lock(&job.trigger)) {
+    if let Some(pids) = std::mem::take(&mut *lock(&job.trigger)) {
         // ESRCH: it has ended.
         let own = pids
             .into_iter()

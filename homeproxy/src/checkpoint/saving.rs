@@ -4,6 +4,8 @@
 //! 2. All are stopped, guests [where they are](super::saved_guests). They fork, execute programs and end until the last one is.
 //! 3. They are written, and resume or are killed.
 
+pub(crate) mod state;
+
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
 use crate::checkpoint::descriptors::check_kinds;
+use crate::checkpoint::saving::state::Saving;
 use crate::checkpoint::spool::Spool;
 use crate::checkpoint::take::{Members, Stopped, take};
 use crate::hosts::Host;
@@ -33,46 +36,6 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which they are checked.
 const INTERVAL: Duration = Duration::from_millis(10);
-
-/// A checkpoint that has been asked for.
-pub(crate) struct Saving {
-    /// The process that was named.
-    first: i32,
-    pub(crate) spool: Arc<Spool>,
-    done: Sender<Taken>,
-    /// See [`Order::Save`](crate::process::inbox::Order::Save).
-    kill: Option<Receiver<()>>,
-    /// Beginning of the present step, or its last progress.
-    since: Instant,
-    /// Most processes so far that were being stopped at home, or held on hosts.
-    most_held: usize,
-    /// Whether the processes are being stopped.
-    is_stopping: bool,
-    /// Earliest time at which guests are recalled again.
-    next: Instant,
-    /// The processes that the job had at the beginning.
-    known: HashSet<i32>,
-    /// Guests whose images have shown that they have to be captured at home.
-    pub(crate) come_home: HashSet<i32>,
-    /// Hosts of the processes that have been guests meanwhile.
-    hosts: HashMap<i32, Arc<Host>>,
-    /// Outcomes of recalls home.
-    outcomes: Receiver<(i32, Result<(), Refusal>)>,
-    /// Their sender.
-    recalled: Done,
-    /// The last guest that its host has not sent, and why.
-    refusal: Option<(i32, String)>,
-}
-
-impl Saving {
-    /// Says of process `pid` what is wrong with it.
-    fn about(&self, pid: i32, why: &str) -> String {
-        match pid == self.first {
-            true => why.to_owned(),
-            false => format!("process {pid}: {why}"),
-        }
-    }
-}
 
 impl Tracer {
     /// Begins a checkpoint of process `first`, into `file`.

@@ -5,6 +5,3 @@ mod save;
 
 pub(super) use put_back::{Made, reset};
 pub(super) use save::save;
-
-/// The temporary directories that all programs share.
-pub(super) const PUBLIC_DIRECTORIES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];

@@ -17,9 +17,10 @@ use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, Op
 
 use super::files::{Length, attrs_of};
 use super::reservations::{Credit, credit_max};
-use super::{Delegable, snapshot, view};
+use super::{snapshot, view};
 use crate::files::file_systems::is_local_at;
 use crate::job::Job;
+use crate::process::deputy::Delegable;
 use crate::process::deputy::{Deputy, DeputyThread};
 
 /// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.

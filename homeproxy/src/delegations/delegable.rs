@@ -7,7 +7,7 @@ use std::fs;
 
 use sys::process::have_same_descriptors;
 
-use crate::delegations::Delegable;
+use crate::process::deputy::Delegable;
 use crate::tracer::Tracer;
 
 /// What the descriptors of inotify(7) and fanotify(7) link to. Their owners are told of opens and reads.

@@ -116,7 +116,7 @@ fn apply(
         } => {
             if let Some(deputy) = deputy(pid) {
                 let write = || write(job, &deputy, fd, offset, &data);
-                deputy.recovery.write(&deputy, fd, offset, write);
+                deputy.recovery.write(deputy.subject(), fd, offset, write);
             }
         }
         Op::ReturnCredit { pid, fd } => {
@@ -151,7 +151,10 @@ fn apply(
             };
             if let Some(deputy) = deputy(pid) {
                 let queue = |call| deputy.replay.push(call, opened);
-                deputy.recovery.defer(&deputy, call, queue).transpose()?;
+                deputy
+                    .recovery
+                    .defer(deputy.subject(), call, queue)
+                    .transpose()?;
             }
         }
         Op::Barrier => {

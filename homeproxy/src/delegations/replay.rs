@@ -2,6 +2,8 @@
 //!
 //! They wait in a queue of their process, so a deputy that is stopped or blocked holds up no other.
 
+pub(crate) mod queue;
+
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -25,40 +27,9 @@ use crate::process::deputy::{DeputyThread, GONE, has_returned};
 use crate::process::inbox::Order;
 use crate::user_message;
 
-/// Most calls that wait for one deputy.
-const CALLS_MAX: usize = 16 << 10;
 /// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a
 /// file while the kernel has no room for one.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
-
-/// The queue of one process: each call, with the file that it opens.
-#[derive(Default)]
-pub(crate) struct Replay {
-    queue: Mutex<VecDeque<(DeputyCall, Option<Arc<File>>)>>,
-    /// Locked by the lane that has the deputy make them. A call leaves the queue when it is made.
-    making: Mutex<()>,
-}
-
-impl Replay {
-    pub(super) fn push(
-        &self,
-        call: DeputyCall,
-        file: Option<Arc<File>>,
-    ) -> Result<(), &'static str> {
-        let mut queue = lock(&self.queue);
-        if queue.len() >= CALLS_MAX
-            || matches!(&call, DeputyCall::Write { data, .. } if data.len() > PIPE_BUF)
-        {
-            return Err("more deferred calls than allowed");
-        }
-        queue.push_back((call, file));
-        Ok(())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.queue).is_empty()
-    }
-}
 
 /// Has `thread` make the calls that wait for its process.
 pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {

@@ -14,10 +14,10 @@ use sys::proc_text::status_field;
 use syscalls::descriptors::NEARLY_HIGH;
 use vfs::messages::{DelegationId, Descriptors, Need, View};
 
-use super::Delegable;
 use super::files::attrs_at;
 use crate::hosts::Host;
 use crate::job::Job;
+use crate::process::deputy::Delegable;
 use crate::process::deputy::DeputyThread;
 
 /// Most descriptors that are listed, and that are checked for locks.

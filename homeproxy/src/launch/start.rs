@@ -1,22 +1,18 @@
 //! Starting a supervisor: on this machine, or by the node daemons on another.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 use std::process::Child;
-use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
 
 use node::api::daemon::{Client, Reply, Request};
 use node::release;
-use node::supervisor_process::{self, LINE_BYTES_MAX};
+use node::supervisor_process::{self};
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::lock;
 
 use crate::hosts::Host;
+use crate::hosts::log::Log;
 use crate::job::Job;
-
-/// Longest time that its last log lines may take after the end of the job.
-const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A supervisor that has been started. It reports by its control lane that it is ready.
 pub(crate) struct Runtime {
@@ -82,7 +78,7 @@ impl Runtime {
         match &mut self.child {
             // ECHILD: it has, and the tracer has reaped it.
             Some(child) => !matches!(child.try_wait(), Ok(None)),
-            None => lock(&self.log.lines).has_ended,
+            None => self.log.has_ended(),
         }
     }
 
@@ -94,11 +90,7 @@ impl Runtime {
             let _ = child.wait();
         }
         // A supervisor elsewhere ends by itself when home is gone.
-        if self.child.is_some() || ended {
-            let _ = self.log.ended.recv_timeout(LOG_TIMEOUT);
-        }
-        let lines = lock(&self.log.lines);
-        match String::from_utf8_lossy(&lines.kept).trim() {
+        match self.log.kept(self.child.is_some() || ended).trim() {
             "" => "its runtime ended, or was silent for too long".to_owned(),
             why => why.to_owned(),
         }
@@ -108,60 +100,5 @@ impl Runtime {
     pub(crate) fn log(self) -> Log {
         self.log.pass_on();
         self.log
-    }
-}
-
-/// Log lines of a supervisor: kept until it is ready, then passed on to our own log.
-pub(crate) struct Log {
-    lines: Arc<Mutex<Lines>>,
-    /// Notified when there are no more.
-    ended: mpsc::Receiver<()>,
-}
-
-#[derive(Default)]
-struct Lines {
-    /// Lines until the supervisor is ready, not much longer than [`LINE_BYTES_MAX`].
-    kept: Vec<u8>,
-    is_passed_on: bool,
-    has_ended: bool,
-}
-
-impl Lines {
-    /// Takes a whole line, so that lines do not mix with ours.
-    fn take(&mut self, line: &[u8]) {
-        if self.is_passed_on {
-            // A failure cannot be reported anywhere.
-            let _ = std::io::stderr().write_all(line);
-        } else if self.kept.len() < LINE_BYTES_MAX as usize {
-            self.kept.extend(line);
-        }
-    }
-}
-
-impl Log {
-    fn of(log: Box<dyn Read + Send>) -> anyhow::Result<Log> {
-        let (end, ended) = mpsc::channel();
-        let lines = Arc::new(Mutex::new(Lines::default()));
-        let taking = Arc::clone(&lines);
-        sys::thread::spawn("host-log", SMALL_STACK_BYTES, move || {
-            supervisor_process::each_line(log, |line| lock(&taking).take(line));
-            lock(&taking).has_ended = true;
-            // Fails if no thread waits any more.
-            let _ = end.send(());
-        })?;
-        Ok(Log { lines, ended })
-    }
-
-    fn pass_on(&self) {
-        let mut lines = lock(&self.lines);
-        lines.is_passed_on = true;
-        let kept = std::mem::take(&mut lines.kept);
-        lines.take(&kept);
-    }
-
-    /// Waits until the runtime has ended and its last line is written.
-    pub(crate) fn finish(self) {
-        // On time-out its last lines are lost.
-        let _ = self.ended.recv_timeout(LOG_TIMEOUT);
     }
 }

@@ -22,7 +22,8 @@ use sys::window::Slot;
 
 use super::to_home::{IN_A_CALL, returning};
 use crate::hosts::Host;
-use crate::process::deputy::{Captured, Contents, Deputy, DeputyThread};
+use crate::process::captured::{Captured, Contents};
+use crate::process::deputy::{Deputy, DeputyThread};
 use crate::process::inbox::Returned;
 use crate::process::table::Phase;
 use crate::process::tracee::Signals;

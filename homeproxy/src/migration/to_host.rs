@@ -36,7 +36,8 @@ use sys::{pidfd, process};
 
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
-use crate::process::deputy::{Captured, Contents, Deputy, DeputyThread, Place};
+use crate::process::captured::{Captured, Contents};
+use crate::process::deputy::{Deputy, DeputyThread, Place};
 use crate::process::phases::{Goal, Stopping};
 use crate::process::table::{Phase, Process};
 use crate::process::tracee::{PassingStop, Signals};

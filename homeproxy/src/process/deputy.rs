@@ -1,22 +1,21 @@
 //! Deputies: the half at home of processes whose code runs on another node.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use image::Image;
 use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
 use protocol::messages::control::BodyId;
 use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
+use super::captured::Captured;
 use crate::accounting::call_counts::CallCounts;
 use crate::checkpoint::spool::Intake;
-use crate::delegations::Delegable;
-use crate::delegations::replay::Replay;
+use crate::delegations::replay::queue::Replay;
 use crate::delegations::write_errors::WriteErrors;
 use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
@@ -24,6 +23,7 @@ use crate::migration::to_host::retained_memory::Kept;
 use crate::placement::traffic::GuestTraffic;
 use crate::procfs::open_files::OpenFiles;
 use crate::recovery::Recovery;
+use crate::recovery::subject::Subject;
 use crate::signals::pending::set::{Waiting, has_due_signal};
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
@@ -51,6 +51,15 @@ pub(crate) fn has_returned(result: i64) -> bool {
     result >= LOWEST_RESULT
 }
 
+/// What may be delegated for a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delegable {
+    All,
+    /// Only what its deputy has opened: it may lack rights that the home proxy has.
+    OpenFiles,
+    Nothing,
+}
+
 /// A window of a deputy.
 #[derive(Clone)]
 pub(crate) struct Place {
@@ -58,20 +67,6 @@ pub(crate) struct Place {
     pub(crate) window: Arc<Window>,
     /// Address in the deputy.
     pub(crate) address: u64,
-}
-
-/// Captured state of a process.
-pub(crate) struct Captured {
-    pub(crate) image: Image,
-    pub(crate) contents: Contents,
-}
-
-/// Contents of an image's pages.
-pub(crate) enum Contents {
-    /// Read already, since the process does not have them any more.
-    Bytes(Vec<u8>),
-    /// Still in the deputy: [`Deputy::kept`].
-    Kept,
 }
 
 /// The deputy of a process whose code runs on another node.
@@ -218,6 +213,16 @@ impl Deputy {
             calls: 0.into(),
             call_counts: Arc::default(),
             traffic: GuestTraffic::default(),
+        }
+    }
+
+    /// What its recovery has to know of it.
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        Subject {
+            pid: self.pid,
+            pidfd: self.pidfd.as_fd(),
+            shares_descriptors: self.shares_descriptors,
+            write_errors: &self.write_errors,
         }
     }
 

@@ -30,12 +30,12 @@ use sys::ptrace::SignalInfo;
 use super::inbox::Done;
 use super::phases::{PostcopyIn, Recall, Stopping};
 use crate::hosts::Host;
-use crate::migration::refused_instructions::RefusedInstructions;
+use crate::migration::refused_instructions::record::RefusedInstructions;
 use crate::migration::to_home::precopy::Approach;
 use crate::migration::to_host::precopy::Precopy;
 use crate::placement::bound::Bound;
+use crate::process::tables::Tables;
 use crate::shared_memory::trial::Sharing;
-use crate::tracer::shared_tables::Tables;
 
 /// Where a process is, or in which transition.
 pub(crate) enum Phase {

@@ -1,23 +1,19 @@
 //! A host that is about to end: its guests come home, also those of `--lock`, and then its runtime is ended.
 
+pub(crate) mod state;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHost;
 
 use crate::hosts::Host;
+use crate::recovery::evacuation::state::Evacuation;
 use crate::tracer::Tracer;
 
 /// Bounds of the time between two attempts, which grows: a guest may be unable to move for a moment, or for good.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
-
-/// A host that has guests left.
-pub(crate) struct Evacuation {
-    host: Arc<Host>,
-    since: Instant,
-    next: Instant,
-}
 
 impl Tracer {
     /// Begins to take all guests from `host`.

@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,8 +17,8 @@ use syscalls::wire::WireCall;
 
 use super::effects;
 use super::output_writer::{Piece, Stream};
+use super::subject::Subject;
 use crate::files::file_systems::is_local_at;
-use crate::process::deputy::Deputy;
 
 /// Most bytes that are held for a file or a terminal. A pipe gets only what it has room for.
 const BYTES_MAX: usize = 4 << 20;
@@ -81,14 +80,14 @@ fn data_of(call: &WireCall<'_>) -> Option<Vec<u8>> {
 }
 
 /// Opens descriptor `fd` of `deputy`, and returns how much may be held for it. `None`: only its own write would do the same.
-fn open(deputy: &Deputy, fd: i32) -> Option<(Arc<Stream>, usize)> {
+fn open(deputy: Subject<'_>, fd: i32) -> Option<(Arc<Stream>, usize)> {
     let link = format!("/proc/{}/fd/{fd}", deputy.pid);
     let meta = std::fs::metadata(&link).ok()?;
     let is_unlimited = |pid| limits::get(pid, RLIMIT_FSIZE).is_ok_and(|of| of.soft == UNLIMITED);
     // A file without a name may be a memfd, which can be sealed.
     let is_plain = || meta.nlink() > 0 && is_unlimited(deputy.pid) && is_unlimited(0);
     (!meta.is_file() || is_local_at(link.as_ref()) && is_plain()).then_some(())?;
-    let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
+    let file = File::from(pidfd::getfd(deputy.pidfd, fd).ok()?);
     let flags = fcntl(&file, FcntlArg::F_GETFL).ok()?;
     let is_special = flags & (libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC) != 0;
     (flags & libc::O_ACCMODE != libc::O_RDONLY && !is_special).then_some(())?;
@@ -103,7 +102,7 @@ fn open(deputy: &Deputy, fd: i32) -> Option<(Arc<Stream>, usize)> {
         fd,
         file,
         is_file: meta.is_file(),
-        errors: Arc::clone(&deputy.write_errors),
+        errors: Arc::clone(deputy.write_errors),
     };
     Some((Arc::new(stream), room))
 }
@@ -123,7 +122,12 @@ impl HeldOutput {
     }
 
     /// Holds a write to descriptor `fd`. Returns its result; `None`: it has to be executed.
-    pub(super) fn hold(&mut self, deputy: &Deputy, fd: i32, call: &WireCall<'_>) -> Option<i64> {
+    pub(super) fn hold(
+        &mut self,
+        deputy: Subject<'_>,
+        fd: i32,
+        call: &WireCall<'_>,
+    ) -> Option<i64> {
         (self.pieces.len() < PIECES_MAX && !deputy.write_errors.has_any()).then_some(())?;
         let (stream, room) = match self.streams.get(&fd) {
             Some(known) => known.clone(),

@@ -1,6 +1,8 @@
 //! The loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if they were in
 //! transit to it. The others end as if killed, and one of them tells its user why.
 
+pub(crate) mod state;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +13,7 @@ use super::recover::Progress;
 use crate::hosts::Host;
 use crate::migration::to_home::take_slots;
 use crate::process::deputy::Deputy;
+use crate::recovery::host_loss::state::Loss;
 use crate::tracer::Tracer;
 use crate::user_message;
 
@@ -19,22 +22,6 @@ const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Intervals at which that is checked, and whether a stopped one has been continued.
 const BUSY_INTERVAL: Duration = Duration::from_millis(1);
 const STOPPED_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Lost bodies whose deputies are left.
-pub(crate) struct Loss {
-    host: Arc<Host>,
-    /// The processes; `None`: all guests of the host.
-    only: Option<Vec<i32>>,
-    /// In words.
-    what: String,
-    /// Files that may lack what guests have written last.
-    incomplete: Vec<String>,
-    /// Guests that end with the host.
-    killed: Vec<i32>,
-    is_told: bool,
-    next: Instant,
-    deadline: Instant,
-}
 
 impl Tracer {
     pub(crate) fn host_lost(&mut self, host: &Arc<Host>, reason: &str) {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use image::restore::at_home::Returning;
@@ -21,8 +20,8 @@ use super::held_output::{self, HeldOutput};
 use super::outputs::{self, Before, Outputs};
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
+use super::subject::Subject;
 use super::{Admission, Pending};
-use crate::process::deputy::Deputy;
 
 /// Most descriptors, files or signals in a journal.
 const ENTRIES_MAX: usize = 256;
@@ -58,14 +57,14 @@ fn changes_descriptors(call: &WireCall<'_>) -> bool {
 }
 
 /// Returns the flags of a descriptor, and all of proc_pid_fdinfo(5).
-fn flags_of(deputy: &Deputy, fd: i32) -> Option<(i32, String)> {
+fn flags_of(deputy: Subject<'_>, fd: i32) -> Option<(i32, String)> {
     let info = sys::proc_text::read(format!("/proc/{}/fdinfo/{fd}", deputy.pid)).ok()?;
     let flags = i32::from_str_radix(status_field(&info, "flags:")?, 8).ok()?;
     Some((flags, info))
 }
 
 /// Whether the process may hold a record lock. A close of any descriptor of that file releases it, fcntl(2).
-fn has_locks(deputy: &Deputy) -> bool {
+fn has_locks(deputy: Subject<'_>) -> bool {
     let Ok(mut all) = fs::read_dir(format!("/proc/{}/fdinfo", deputy.pid)) else {
         return true;
     };
@@ -90,7 +89,7 @@ impl Journal {
     /// Prepares for a forwarded call. `None`: it could not be undone.
     pub(super) fn begin(
         &mut self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         effect: Effect,
         call: &WireCall<'_>,
     ) -> Option<Undoable> {
@@ -125,7 +124,7 @@ impl Journal {
     }
 
     /// Records the `result` of that call. Returns whether it can still be undone.
-    pub(super) fn end(&mut self, deputy: &Deputy, undoable: Undoable, result: i64) -> bool {
+    pub(super) fn end(&mut self, deputy: Subject<'_>, undoable: Undoable, result: i64) -> bool {
         let (Undoable(effect, before), pid) = (undoable, deputy.pid);
         self.changes += 1;
         let (is_undoable, made) = match (effect, i32::try_from(result)) {
@@ -150,7 +149,7 @@ impl Journal {
     }
 
     /// Prepares for a write from the log, `at` an offset. Returns whether it can be undone.
-    pub(super) fn begin_write(&mut self, deputy: &Deputy, fd: i32, at: Option<u64>) -> bool {
+    pub(super) fn begin_write(&mut self, deputy: Subject<'_>, fd: i32, at: Option<u64>) -> bool {
         self.changes += 1;
         if self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd) {
             return true;
@@ -162,12 +161,12 @@ impl Journal {
             .is_some_and(|(at, file)| self.outputs.extend(file, at))
     }
 
-    pub(super) fn end_write(&mut self, deputy: &Deputy, fd: i32) -> bool {
+    pub(super) fn end_write(&mut self, deputy: Subject<'_>, fd: i32) -> bool {
         self.outputs.note_length(deputy.pid, fd)
     }
 
     /// Records a call that the host has answered. Returns whether it can be undone.
-    pub(super) fn defer(&mut self, deputy: &Deputy, call: &DeputyCall) -> bool {
+    pub(super) fn defer(&mut self, deputy: Subject<'_>, call: &DeputyCall) -> bool {
         self.changes += 1;
         let (used, made) = match *call {
             DeputyCall::Open { fd, .. } => (None, Some(fd)),
@@ -189,7 +188,7 @@ impl Journal {
     }
 
     /// As [`save`](Self::save). `None`: it is no plain file.
-    fn touch(&mut self, deputy: &Deputy, fd: i32) -> Option<&mut Former> {
+    fn touch(&mut self, deputy: Subject<'_>, fd: i32) -> Option<&mut Former> {
         let is_known = self.touched.iter().any(|(former, _)| former.fd == fd);
         (is_known || outputs::is_repeatable(deputy.pid, fd)).then_some(())?;
         let (former, offset) = self.save(deputy, fd)?;
@@ -200,14 +199,14 @@ impl Journal {
     }
 
     /// Saves descriptor `fd` of the snapshot before its first change. `None`: it has a lock, which our copy would keep.
-    fn save(&mut self, deputy: &Deputy, fd: i32) -> Option<&mut (Former, Option<u64>)> {
+    fn save(&mut self, deputy: Subject<'_>, fd: i32) -> Option<&mut (Former, Option<u64>)> {
         let known = self.touched.iter().position(|(former, _)| former.fd == fd);
         if known.is_none() {
             let (flags, info) = flags_of(deputy, fd)?;
             (!info.contains("\nlock:")).then_some(())?;
             let former = Former {
                 fd,
-                file: Arc::new(File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?)),
+                file: Arc::new(File::from(pidfd::getfd(deputy.pidfd, fd).ok()?)),
                 is_cloexec: flags & libc::O_CLOEXEC != 0,
                 is_closed: false,
             };
@@ -220,7 +219,7 @@ impl Journal {
     /// Holds a write of thread `tid` to standard output or error, or the effect of a close. `None`: it cannot be held.
     pub(super) fn hold(
         &mut self,
-        deputy: &Deputy,
+        deputy: Subject<'_>,
         tid: i32,
         call: &WireCall<'_>,
     ) -> Option<Admission> {
@@ -240,7 +239,7 @@ impl Journal {
     }
 
     /// Keeps the open file of `fd`, which the deputy is about to close: others notice nothing until the journal ends.
-    fn hold_close(&mut self, deputy: &Deputy, fd: i32) -> Option<()> {
+    fn hold_close(&mut self, deputy: Subject<'_>, fd: i32) -> Option<()> {
         (held_output::may_close(deputy.pid, fd) && !has_locks(deputy)).then_some(())?;
         let is_read = flags_of(deputy, fd)?.0 & libc::O_ACCMODE == libc::O_RDONLY;
         self.save(deputy, fd)?.0.is_closed = true;

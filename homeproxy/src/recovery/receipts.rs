@@ -17,7 +17,7 @@ use syscalls::wire::{CALL_BYTES_MAX, WireCall};
 
 use super::Request;
 use super::snapshot::Stored;
-use crate::files::mapped_files::Mapped;
+use super::subject::FindFile;
 
 /// Bytes for a process's memory, by address.
 pub(crate) type Patches = Vec<(u64, Vec<u8>)>;
@@ -45,7 +45,11 @@ pub(super) fn can_have_one(call: &WireCall<'_>) -> bool {
 }
 
 impl Expected {
-    pub(super) fn of(stored: &Stored, request: &Request<'_>, files: &Mapped) -> Option<Expected> {
+    pub(super) fn of(
+        stored: &Stored,
+        request: &Request<'_>,
+        files: FindFile<'_>,
+    ) -> Option<Expected> {
         let (thread, memory) = (stored.thread(request.tid)?, Memory::of(stored, files));
         let read = |at, into: &mut [u8]| memory.read(at, into).is_ok();
         let next = next_call::of(thread, &read)?;
@@ -73,7 +77,7 @@ impl Expected {
         stored: &Stored,
         result: i64,
         response: &[u8],
-        files: &Mapped,
+        files: FindFile<'_>,
     ) -> Option<Receipt> {
         let memory = Memory::of(stored, files);
         let own = self.call.scatter(result, response, &memory).ok()?;
@@ -105,12 +109,12 @@ impl Receipt {
 /// The private memory of a snapshot. What is written to it is only collected.
 struct Memory<'a> {
     stored: &'a Stored,
-    files: &'a Mapped,
+    files: FindFile<'a>,
     patches: RefCell<Patches>,
 }
 
 impl<'a> Memory<'a> {
-    fn of(stored: &'a Stored, files: &'a Mapped) -> Memory<'a> {
+    fn of(stored: &'a Stored, files: FindFile<'a>) -> Memory<'a> {
         Memory {
             stored,
             files,
@@ -136,7 +140,7 @@ impl<'a> Memory<'a> {
             }
             Backing::Anonymous => Some(()),
             Backing::File { file, offset } => {
-                let file = self.files.find(image.files.get(file as usize)?)?;
+                let file = (self.files)(image.files.get(file as usize)?)?;
                 let offset = offset.checked_add(at - mapping.start)?;
                 file.read_at(into, offset).ok().map(drop)
             }

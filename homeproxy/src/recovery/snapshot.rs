@@ -10,9 +10,7 @@ use image::schema::{CpuTime, PageRun, Thread};
 use sys::maps::MappedInode;
 
 use super::page_store::{self, PageStore};
-use crate::job::Job;
-use crate::process::deputy::{Captured, Contents, Deputy};
-use crate::user_message;
+use crate::process::captured::{Captured, Contents};
 
 pub(crate) enum Snapshot {
     /// The image of a program that has just been executed.
@@ -244,32 +242,4 @@ fn copy(store: &mut PageStore, pid: i32, runs: &[PageRun]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-impl Job {
-    /// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
-    pub(crate) fn keep_snapshot(
-        &self,
-        deputy: &Deputy,
-        stored: Result<Stored, NoSnapshot>,
-    ) -> bool {
-        let why = match stored {
-            Ok(stored) => {
-                deputy.recovery.cover(Snapshot::Stored(Box::new(stored)));
-                return true;
-            }
-            Err(why) => why,
-        };
-        let text = format!(
-            "process {} would end with node {}: {why}",
-            deputy.pid, deputy.host.name
-        );
-        let is_new = deputy.recovery.fail(&why.to_string());
-        match why {
-            NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
-            NoSnapshot::Process(_) if is_new => self.narrator.say(|| text),
-            _ => {}
-        }
-        false
-    }
 }

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use node::api::job::Kept;
 use protocol::messages::refusal::Refusal;
 
+use crate::job::Job;
 use crate::process::deputy::Deputy;
 use crate::process::inbox::{Order, Returned};
-use crate::recovery::snapshot::{Snapshot, Stored};
+use crate::recovery::snapshot::{NoSnapshot, Snapshot, Stored};
 use crate::tracer::{Result, Tracer};
+use crate::user_message;
 
 /// Interval at which guests are checked. An exposed one waits that long for its next snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -215,5 +217,33 @@ impl Tracer {
         for file in unneeded.files {
             self.job.mapped.unmap(deputy.pid, file);
         }
+    }
+}
+
+impl Job {
+    /// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
+    pub(crate) fn keep_snapshot(
+        &self,
+        deputy: &Deputy,
+        stored: std::result::Result<Stored, NoSnapshot>,
+    ) -> bool {
+        let why = match stored {
+            Ok(stored) => {
+                deputy.recovery.cover(Snapshot::Stored(Box::new(stored)));
+                return true;
+            }
+            Err(why) => why,
+        };
+        let text = format!(
+            "process {} would end with node {}: {why}",
+            deputy.pid, deputy.host.name
+        );
+        let is_new = deputy.recovery.fail(&why.to_string());
+        match why {
+            NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
+            NoSnapshot::Process(_) if is_new => self.narrator.say(|| text),
+            _ => {}
+        }
+        false
     }
 }

@@ -6,6 +6,8 @@
 //!   mapping.
 //! * It has come home with an object that another guest has mapped while it was on its way.
 
+pub(crate) mod state;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,41 +18,13 @@ use sys::ptrace::{self, Registers};
 use super::shared_files::attachers::Attached;
 use crate::process::table::Phase;
 use crate::process::tracee::{PassingStop, Watched};
+use crate::shared_memory::attachers::state::Attacher;
 use crate::tracer::Tracer;
 
 /// Longest time that a thread waits: guests that cannot come home continue with their own copy.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Interval at which guests are recalled again: a move may be refused, and more of them may map the object.
 const INTERVAL: Duration = Duration::from_millis(10);
-
-/// The threads that wait, by id.
-#[derive(Default)]
-pub(crate) struct Attachers {
-    waiting: HashMap<i32, Attacher>,
-}
-
-/// A thread that is stopped until guests are home.
-struct Attacher {
-    /// Numbers of the objects that it shares with them.
-    objects: Vec<u64>,
-    /// The call that it continues then.
-    rest: Option<Unfinished>,
-    next_recall: Instant,
-    until: Instant,
-    _settling: Arc<()>,
-}
-
-impl Attachers {
-    /// Removes a thread that has ended.
-    pub(crate) fn forget(&mut self, tid: i32) {
-        self.waiting.remove(&tid);
-    }
-
-    /// When waiting threads are to be checked.
-    pub(crate) fn until(&self) -> Option<Instant> {
-        self.waiting.values().map(|of| of.next_recall).min()
-    }
-}
 
 impl Tracer {
     /// Checks the calls of all threads at home from now on: a guest is about to share memory that they could map.

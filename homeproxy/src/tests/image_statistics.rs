@@ -12,7 +12,7 @@ use protocol::{Frame, Kind, Lane, Secret};
 
 use super::hostile_host::{BOUND, Served, job};
 use crate::migration::to_host::image_sender::send_image;
-use crate::process::deputy::{Captured, Contents};
+use crate::process::captured::{Captured, Contents};
 
 /// The smallest image that there is.
 fn image() -> Image {

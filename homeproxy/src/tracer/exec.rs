@@ -19,9 +19,10 @@ use super::{Result, Tracer, home_options};
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::migration::to_host::beginning::BEGINS;
-use crate::parallelism::Role;
+use crate::parallelism::{DRIVES, Role};
 use crate::placement::ask_daemon;
-use crate::process::deputy::{Captured, Contents, Deputy, DeputyThread, EXECUTED, Place, STAYS};
+use crate::process::captured::{Captured, Contents};
+use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
 use crate::procfs::open_files::OpenFiles;
 use crate::recovery::Recovery;
@@ -29,8 +30,6 @@ use crate::signals::pending::set::{self, Waiting};
 
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
-/// The same for a tool under `--jobs`: the children of a guest would all start on its host.
-pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 
 impl Tracer {
     /// Handles a successful execve.

@@ -14,7 +14,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::stat::Mode;
 
 use super::Found;
-use crate::checkpoint::home_state::leads_to;
+use crate::checkpoint::leads_to;
 use crate::checkpoint::{as_path, duplicate, has_event, link_to, shown};
 
 /// The pipes of the processes of a checkpoint.
@@ -37,7 +37,7 @@ struct Held {
 
 impl Pipes {
     /// Adds an end of a pipe.
-    pub(crate) fn add(&mut self, found: &Found) -> io::Result<Target> {
+    pub(super) fn add(&mut self, found: &Found) -> io::Result<Target> {
         let is_named = found.path.starts_with(b"/") && leads_to(&found.path, &found.meta);
         let end = File::from(duplicate(found.pid, found.number)?);
         if is_named && !found.is_written() && awaits_writer(&end)? {

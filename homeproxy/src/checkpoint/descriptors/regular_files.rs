@@ -14,10 +14,12 @@ use image::checkpoint::schema::{Extent, Fingerprint, RegularFile, Role};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use crate::checkpoint::home_state::leads_to;
-use crate::checkpoint::temporary::PUBLIC_DIRECTORIES;
+use crate::checkpoint::leads_to;
 use crate::checkpoint::{as_path, link_to, shown};
 use crate::shared_memory::mapping_source::other_name;
+
+/// The temporary directories that all programs share.
+pub(crate) const PUBLIC_DIRECTORIES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 /// Longest file that is saved or, as an input, known by its content. An output that the job does not read is known by so many
 /// bytes before its end: neither its name nor its inode tell that it has not been replaced or rewritten.

@@ -18,9 +18,9 @@ use anyhow::{Context, ensure};
 use image::checkpoint::file::{MAGIC, Writer};
 use image::checkpoint::schema::{Checkpoint, RegularFile, Role, Temporary, TemporaryKind};
 
-use super::PUBLIC_DIRECTORIES;
 use crate::checkpoint::as_path;
 use crate::checkpoint::descriptors::regular_files;
+use crate::checkpoint::descriptors::regular_files::PUBLIC_DIRECTORIES;
 use crate::checkpoint::origin::Origin;
 
 /// Most entries of a checkpoint.

@@ -34,7 +34,9 @@ impl Server<'_> {
             if thread.is_over.load(SeqCst) {
                 return (slot, Err(GONE));
             }
-            let writer = match deputy.recovery.admit(deputy, request, &self.job.mapped) {
+            let writer = match deputy.recovery.admit(deputy.subject(), request, &|file| {
+                self.job.mapped.find(file)
+            }) {
                 Admission::Now(pending) => return (slot, Ok(pending)),
                 Admission::Never => return (slot, Err(GONE)),
                 Admission::Held(result) => return (slot, Err(result)),
@@ -103,6 +105,8 @@ impl Server<'_> {
         let outcome = (result, response);
         deputy
             .recovery
-            .record(deputy, admitted, outcome, &self.job.mapped);
+            .record(deputy.subject(), admitted, outcome, &|file| {
+                self.job.mapped.find(file)
+            });
     }
 }

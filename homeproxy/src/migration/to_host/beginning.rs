@@ -6,6 +6,8 @@
 //! would fail in it. The dynamic loader has done all that when it jumps to the program's entry
 //! point: a breakpoint of the processor stops the thread there.
 
+pub(crate) mod state;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,7 @@ use image::proc_files::entry_point;
 use sys::ptrace::{self, Breakpoint};
 
 use crate::hosts::Host;
+use crate::migration::to_host::beginning::state::Beginning;
 use crate::process::inbox::Destination;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
@@ -22,14 +25,6 @@ pub(crate) const BEGINS: &str =
     "it starts at home, since its node has other CPU features, and then migrates there";
 /// Time that a program without a dynamic loader is given to begin.
 const UNSEEN: Duration = Duration::from_millis(100);
-
-/// A program that begins at home.
-pub(crate) struct Beginning {
-    /// Where it goes then.
-    host: Arc<Host>,
-    /// When it counts as begun; `None`: at its entry point.
-    due: Option<Instant>,
-}
 
 impl Tracer {
     /// Process `pid` has executed a program that goes to `host` when it has begun. It is stopped at

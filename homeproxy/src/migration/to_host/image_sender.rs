@@ -13,7 +13,8 @@ use paging::PagesError;
 use protocol::{Frame, Kind, Sender};
 
 use crate::forwarding::high_descriptors;
-use crate::process::deputy::{Captured, Contents, Deputy};
+use crate::process::captured::{Captured, Contents};
+use crate::process::deputy::Deputy;
 
 /// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its
 /// host was notified and that of its `program`, then the image, then the pages that come with it, each after its length. With

@@ -1,0 +1,40 @@
+//! The calls that wait for one deputy.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::sync::{Arc, Mutex};
+
+use sys::thread::lock;
+use vfs::messages::{DeputyCall, PIPE_BUF};
+
+/// Most calls that wait for one deputy.
+const CALLS_MAX: usize = 16 << 10;
+
+/// The queue of one process: each call, with the file that it opens.
+#[derive(Default)]
+pub(crate) struct Replay {
+    pub(super) queue: Mutex<VecDeque<(DeputyCall, Option<Arc<File>>)>>,
+    /// Locked by the lane that has the deputy make them. A call leaves the queue when it is made.
+    pub(super) making: Mutex<()>,
+}
+
+impl Replay {
+    pub(crate) fn push(
+        &self,
+        call: DeputyCall,
+        file: Option<Arc<File>>,
+    ) -> Result<(), &'static str> {
+        let mut queue = lock(&self.queue);
+        if queue.len() >= CALLS_MAX
+            || matches!(&call, DeputyCall::Write { data, .. } if data.len() > PIPE_BUF)
+        {
+            return Err("more deferred calls than allowed");
+        }
+        queue.push_back((call, file));
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.queue).is_empty()
+    }
+}
