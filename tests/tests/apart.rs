@@ -54,6 +54,14 @@ fn no_addition_is_lost_when_a_process_at_home_maps_their_file() {
 }
 
 #[test]
+fn a_lock_passes_to_its_waiter_when_its_owner_ends() {
+    let migrate = mosexec().with_file_name("migrate");
+    let case = guest("apart_owners").env("MIGRATE", &migrate.to_string_lossy());
+    check(Way::AtHome, &guest("apart_owners"));
+    ends_with(Running::start(&case, Way::AmongThree), "OK apart_owners\n");
+}
+
+#[test]
 fn waits_keep_their_end_and_no_call_or_pin_ends_a_process() {
     let migrate = mosexec().with_file_name("migrate");
     let case = guest("apart_pins").env("MIGRATE", &migrate.to_string_lossy());

@@ -14,6 +14,7 @@ const fn row(nr: i64, name: &'static str, args: &'static [Arg]) -> Row {
         interruption: syscalls::interruption::Interruption::NONE,
         needs: None,
         effect: syscalls::effects::Effect::Uses,
+        replay: syscalls::replay::Replay::Never,
     }
 }
 
@@ -44,6 +45,12 @@ pub(crate) static CLONE: Row = row(
         Arg::Int,
         Arg::Int,
     ],
+);
+/// futex with FUTEX_TRYLOCK_PI, to learn whether the thread that a word names can own a lock.
+pub(crate) static TRY_LOCK: Row = row(
+    libc::SYS_futex,
+    "futex",
+    &[Arg::In(Size::Bytes(4)), Arg::Int],
 );
 /// clock_gettime, to read a clock of home.
 pub(crate) static CLOCK: Row = row(

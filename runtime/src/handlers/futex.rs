@@ -17,14 +17,19 @@ use syscalls::GuestMemory;
 use crate::coherence::access::{Absent, Then};
 use crate::coherence::spaces::Apart;
 use crate::coherence::{Asked, Coherence};
+use crate::forwarding::own_calls::TRY_LOCK;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
+use crate::guest_memory::Literal;
 use crate::signals;
 
 /// Bits of a waiter or waker that names none, and the count that wakes all.
 const ALL: u32 = u32::MAX;
 /// Interval at which a waiting thread is checked for signals that the runtime has not sent.
 const SIGNALS_LOOK: Duration = Duration::from_secs(1);
+
+/// Interval at which a thread that waits for a lock checks that its owner lives.
+const OWNER_LOOK: Duration = Duration::from_millis(100);
 
 /// A count, or an errno or a restart code below zero.
 type Outcome = Result<i64, i64>;
@@ -34,7 +39,12 @@ const fn error(errno: i32) -> i64 {
 }
 
 /// Serves a futex call of a guest that runs apart.
-pub(super) fn call(worker: &Worker, thread: &Thread, apart: &Apart, args: &[u64; 6]) -> Verdict {
+pub(super) fn call(
+    worker: &mut Worker,
+    thread: &Thread,
+    apart: &Apart,
+    args: &[u64; 6],
+) -> Verdict {
     let operation = args[1] as i32;
     let command = operation & libc::FUTEX_CMD_MASK;
     let has_second = matches!(
@@ -62,7 +72,7 @@ pub(super) fn call(worker: &Worker, thread: &Thread, apart: &Apart, args: &[u64;
                 is_realtime,
             };
             Verdict::Answer(
-                call.make(command, word, second)
+                call.make(worker, command, word, second)
                     .unwrap_or_else(|error| error),
             )
         }
@@ -81,7 +91,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn make(&self, command: i32, word: Spot, second: Spot) -> Outcome {
+    fn make(&self, worker: &mut Worker, command: i32, word: Spot, second: Spot) -> Outcome {
         let [_, _, value, other, _, third] = self.args.map(|arg| arg as u32);
         let takes_clock = matches!(
             command,
@@ -112,17 +122,20 @@ impl Call<'_> {
                 self.requeue(word, Some(third), value, Some((second, other)))
             }
             libc::FUTEX_WAKE_OP => self.wake_op((word, value), (second, other), third),
-            libc::FUTEX_LOCK_PI => {
-                self.lock(word, true, self.deadline(Some(ClockId::CLOCK_REALTIME))?)
-            }
-            libc::FUTEX_LOCK_PI2 => self.lock(word, true, self.deadline(clock)?),
-            libc::FUTEX_TRYLOCK_PI => self.lock(word, false, None),
+            libc::FUTEX_LOCK_PI => self.lock(
+                worker,
+                word,
+                true,
+                self.deadline(Some(ClockId::CLOCK_REALTIME))?,
+            ),
+            libc::FUTEX_LOCK_PI2 => self.lock(worker, word, true, self.deadline(clock)?),
+            libc::FUTEX_TRYLOCK_PI => self.lock(worker, word, false, None),
             libc::FUTEX_UNLOCK_PI => self.unlock(word),
             libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI if word == second => {
                 Err(error(libc::EINVAL))
             }
             libc::FUTEX_WAIT_REQUEUE_PI => {
-                self.wait_and_lock(word, value, second, self.deadline(clock)?)
+                self.wait_and_lock(worker, word, value, second, self.deadline(clock)?)
             }
             libc::FUTEX_CMP_REQUEUE_PI if value != 1 => Err(error(libc::EINVAL)),
             // Each woken thread waits for the lock by itself.
@@ -277,10 +290,20 @@ impl Call<'_> {
         }
     }
 
-    fn lock(&self, word: Spot, waits: bool, deadline: Option<Instant>) -> Outcome {
+    /// Takes a lock. One whose owner ends during the wait passes to the caller; one whose owner had ended before gives ESRCH.
+    fn lock(
+        &self,
+        worker: &mut Worker,
+        word: Spot,
+        waits: bool,
+        deadline: Option<Instant>,
+    ) -> Outcome {
         const TAKEN: i64 = 1;
         let own = self.thread.tid as u32;
+        // The owners that home has last found alive and dead, and the one that it has just been asked about.
+        let (mut alive, mut dead, mut checked) = (0, 0, 0);
         loop {
+            let mut unchecked = None;
             let asked =
                 self.with_word(word, Access::Write, |value| match *value & FUTEX_TID_MASK {
                     0 => {
@@ -288,16 +311,53 @@ impl Call<'_> {
                         Then::Return(TAKEN)
                     }
                     owner if owner == own => Then::Return(error(libc::EDEADLK)),
+                    owner if owner != checked => {
+                        unchecked = Some(owner);
+                        Then::Return(0)
+                    }
+                    owner if owner == dead && owner == alive => {
+                        *value = own | FUTEX_OWNER_DIED | FUTEX_WAITERS;
+                        Then::Return(TAKEN)
+                    }
+                    owner if owner == dead => {
+                        *value |= FUTEX_WAITERS;
+                        Then::Return(error(libc::ESRCH))
+                    }
                     _ if !waits => Then::Return(error(libc::EAGAIN)),
                     _ => {
                         *value |= FUTEX_WAITERS;
                         Then::Ask(Question::Wait(word, ALL))
                     }
                 })?;
-            if self.await_wake(&asked, deadline, ERESTARTNOINTR)? == TAKEN {
-                return Ok(0);
+            if let Some(owner) = unchecked {
+                *if self.has_ended(worker, owner) {
+                    &mut dead
+                } else {
+                    &mut alive
+                } = owner;
+                checked = owner;
+                continue;
+            }
+            let look = Instant::now() + OWNER_LOOK;
+            let until = deadline.map_or(look, |end| end.min(look));
+            match self.await_wake(&asked, Some(until), ERESTARTNOINTR) {
+                Ok(TAKEN) => return Ok(0),
+                Err(errno) if errno != error(libc::ETIMEDOUT) || until < look => return Err(errno),
+                _ => checked = 0,
             }
         }
+    }
+
+    /// Asks home's kernel whether thread `owner` has ended, by trying a lock that names it.
+    fn has_ended(&self, worker: &mut Worker, owner: u32) -> bool {
+        const AT: u64 = 0x1000;
+        let word = Literal {
+            at: AT,
+            bytes: &owner.to_ne_bytes(),
+        };
+        let args = [AT, libc::FUTEX_TRYLOCK_PI as u64, 0, 0, 0, 0];
+        let verdict = worker.internal_call(self.thread, &TRY_LOCK, &args, &word);
+        matches!(verdict, Verdict::Answer(result) if result == error(libc::ESRCH))
     }
 
     /// Wakes all waiters: those that do not get the lock mark it again.
@@ -319,6 +379,7 @@ impl Call<'_> {
 
     fn wait_and_lock(
         &self,
+        worker: &mut Worker,
         word: Spot,
         expected: u32,
         lock: Spot,
@@ -328,7 +389,7 @@ impl Call<'_> {
             Err(ERESTARTSYS | ERESTARTNOHAND) => return Err(ERESTARTNOINTR),
             woken => woken?,
         };
-        match self.lock(lock, true, deadline) {
+        match self.lock(worker, lock, true, deadline) {
             // As natively: the wake-up is used, so the call is not repeated.
             Err(ERESTARTNOINTR) => Err(error(libc::EAGAIN)),
             locked => locked,
