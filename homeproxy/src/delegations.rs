@@ -16,7 +16,7 @@ pub(crate) mod outbox;
 mod private_descriptors;
 pub(crate) mod replay;
 mod reservations;
-mod snapshot;
+mod sample;
 mod view;
 pub(crate) mod write_errors;
 

@@ -1,24 +1,18 @@
 //! The home proxy: the process at home that traces one job and serves its lanes.
 //!
-//! Three layers, each of which knows only those below it:
+//! Each feature has one folder, with its state and with its part of the tracer (`impl Tracer`).
 //!
-//! | layer | files | |
-//! |---|---|---|
-//! | services | `tracer` | the one thread that traces all processes |
-//! | | `forwarding/server.rs`, `hosts/accept.rs`, `migration/page_lanes.rs` | the lanes of hosts |
-//! | | `hosts/launch.rs` | hosts are started when they are first used |
-//! | | `api`, `placement`, `checkpoint` | what tools and users ask for |
-//! | composition | `job.rs` | the state of all features of one job |
-//! | features | `inbox.rs` | what other threads ask of the tracer |
-//! | | `deputies.rs`, `deputy.rs` | processes whose user code is elsewhere |
-//! | | `pending_signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
-//! | | `confined.rs` | the supervisor of a job with `--confine` |
-//! | | `parallelism` | the number of processes under `--jobs` |
-//! | | `recovery` | snapshots, from which guests continue when their host is lost |
-//! | | `delegations` | what hosts may do with files, and their logs |
-//! | | `files` | mapped files, shared objects, shortcuts of pipes |
-//! | | `migration` | images and pages on the wire |
-//! | | `hosts` | the machines that run this job's guests |
+//! | module | |
+//! |---|---|
+//! | `tracer` | the one thread that traces all processes: its loop, births, execs and exits |
+//! | `launch`, `forwarding`, `api` | the other threads: they start hosts, serve their lanes, and answer tools |
+//! | `job` | composes the state of all features |
+//! | `process`, `hosts` | data: processes, deputies and the tracer's inbox; the machines that run guests |
+//! | `migration`, `placement` | moves to a host, home and onward; where programs run |
+//! | `recovery`, `checkpoint` | snapshots, from which guests continue when their host is lost; jobs in a file |
+//! | `delegations`, `files`, `shared_memory` | what hosts may do with files; mapped files and pipes; memory that processes share |
+//! | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
+//! | `confined`, `parallelism` | `--confine` and `--jobs` |
 
 mod accounting;
 mod api;
@@ -104,7 +98,7 @@ pub fn run() -> anyhow::Result<()> {
         .map_err(|why| anyhow::anyhow!("--nodes: {why}"))
         .and_then(|()| match job.setup.node {
             HOME_NODE => Ok(()),
-            node => match hosts::launch::reach(&job, node) {
+            node => match launch::reach(&job, node) {
                 // The cluster has chosen that node, not the user: the command runs at home.
                 Err(_) if job.setup.best => {
                     is_reached = false;
@@ -137,11 +131,11 @@ pub fn run() -> anyhow::Result<()> {
             checkpoint::periodic::start(&job);
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {
-                hosts::launch::start_all(&job);
+                launch::start_all(&job);
             }
             let hosts = job.parallelism.iter().flat_map(|all| all.hosts());
             for node in hosts.filter_map(|name| job.hosts.nodes.find(&name).ok()) {
-                hosts::launch::start_soon(&job, node);
+                launch::start_soon(&job, node);
             }
             tracer.run()?;
             job.parallelism.iter().for_each(|all| all.finish());

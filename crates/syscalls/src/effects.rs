@@ -18,7 +18,7 @@ pub enum Needs {
     /// Credentials and working directory.
     View,
     /// A recent answer to the same call.
-    Snapshot,
+    Sample,
 }
 
 /// What a call does to the descriptors of its process, and to the meaning of paths.
@@ -109,7 +109,7 @@ impl Row {
         let is_about_itself = match self.name {
             "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
             "close" | "rt_sigaction" | "uname" | "sched_getaffinity" => true,
-            _ => matches!(self.needs, Some(Needs::View | Needs::Snapshot)),
+            _ => matches!(self.needs, Some(Needs::View | Needs::Sample)),
         };
         !is_about_itself
     }

@@ -40,7 +40,7 @@ pub enum Call {
     Id(usize),
     /// setresuid(2) with 0, setresgid(2) with 1; and the new ids.
     SetIds(usize, [u32; 3]),
-    /// A call that a snapshot answers.
+    /// A call that a sample answers.
     Probe(Probe),
     /// read(2), pread(2).
     Read {
@@ -118,7 +118,7 @@ impl Call {
                 let at = if nr == libc::SYS_ioctl { args[2] } else { at };
                 Some((Call::Descriptor(fd as i32, command(nr, args)?), at))
             }
-            Needs::Snapshot => match (nr, *args) {
+            Needs::Sample => match (nr, *args) {
                 (libc::SYS_sysinfo, [at, ..]) => Some((Call::Probe(Probe::System), at)),
                 (libc::SYS_getrlimit, [resource, at, ..])
                 | (libc::SYS_prlimit64, [0, resource, 0, at @ (1..), ..]) => {

@@ -9,7 +9,7 @@ mod log;
 mod lookups;
 mod readahead;
 mod reads;
-mod snapshot;
+mod sample;
 mod validity;
 mod writes;
 
@@ -176,7 +176,7 @@ impl Client {
         let table = self.add_table(pid);
         (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
         table.set_descriptors(granted.descriptors);
-        table.set_snapshot(caller, granted.snapshot);
+        table.set_sample(caller, granted.sample);
         table.id
     }
 
@@ -322,13 +322,13 @@ impl Client {
     pub fn has_transient(&self, table: TableId) -> bool {
         self.tables
             .get(&table)
-            .is_some_and(|table| table.stream.is_some() || table.snapshot.is_some())
+            .is_some_and(|table| table.stream.is_some() || table.sample.is_some())
     }
 
     /// Ends them. The deputy has made all deferred writes.
     pub fn end_transient(&mut self, table: TableId) {
         if let Some(table) = self.tables.get_mut(&table) {
-            (table.stream, table.snapshot) = (None, None);
+            (table.stream, table.sample) = (None, None);
         }
     }
 

@@ -222,7 +222,7 @@ pub struct Ask {
     /// Its [`Descriptors`].
     pub descriptors: bool,
     /// The answers to all [`Probe`]s.
-    pub snapshot: bool,
+    pub sample: bool,
     /// An [`OpenFile`].
     pub file: Option<AskFile>,
 }
@@ -267,10 +267,10 @@ pub struct Granted {
     /// As asked, if the file can be delegated.
     pub file: Option<OpenFile>,
     /// As asked.
-    pub snapshot: Vec<Probed>,
+    pub sample: Vec<Probed>,
 }
 
-/// A call whose answer is part of a snapshot.
+/// A call whose answer is part of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
     /// getrlimit(2) for this resource.

@@ -17,7 +17,7 @@ use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, Op
 
 use super::files::{Length, attrs_of};
 use super::reservations::{Credit, credit_max};
-use super::{snapshot, view};
+use super::{sample, view};
 use crate::files::file_systems::is_local_at;
 use crate::job::Job;
 use crate::process::deputy::Delegable;
@@ -56,8 +56,8 @@ pub(crate) fn grant(
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
-        snapshot: if ask.snapshot {
-            snapshot::take(thread, slot)
+        sample: if ask.sample {
+            sample::take(thread, slot)
         } else {
             Vec::new()
         },

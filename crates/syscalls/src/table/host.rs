@@ -11,7 +11,7 @@ const KEXEC: &str = "brings the process home: its list of segments points at fur
 pub(super) const ROWS: &[Row] = &[
     home(63, "uname", &[Out(bytes(390))], "").replays(Replay::Repeats),
     home(99, "sysinfo", &[Out(bytes(112))], "")
-        .needs(Needs::Snapshot)
+        .needs(Needs::Sample)
         .replays(Replay::Looks),
     home(103, "syslog", &[Int32, OutRet(counted_by(2), 1), Int32], ""),
     gone(134, "uselib"),

@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, InOutAny(bytes(4)), Int32, InOut(bytes(144))],
         CHILDS_RESOURCES,
     ).replays(Replay::Takes),
-    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Snapshot).replays(Replay::Looks),
+    home(97, "getrlimit", &[Int32, Out(bytes(16))], "").needs(Needs::Sample).replays(Replay::Looks),
     go_home(101, "ptrace", &[Int, Int, Addr, Addr], TRACED),
     home(102, "getuid", &[], "").needs(Needs::View).replays(Replay::Looks),
     home(104, "getgid", &[], "").needs(Needs::View).replays(Replay::Looks),
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Row] = &[
         "prlimit64",
         &[Int32, Int32, In(bytes(16)), Out(bytes(16))],
         LIMIT,
-    ).needs(Needs::Snapshot).does(Effect::SetsLimit).replays(Replay::SetsLimit(1)),
+    ).needs(Needs::Sample).does(Effect::SetsLimit).replays(Replay::SetsLimit(1)),
     go_home(
         298,
         "perf_event_open",

@@ -10,7 +10,7 @@ use foldhash::HashMap;
 use super::forwarded::InFlight;
 use super::log::Log;
 use super::readahead::Readahead;
-use super::snapshot::Snapshot;
+use super::sample::Sample;
 use super::writes::{Credit, Stream};
 use super::{Shared, TableId};
 use crate::messages::{Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Op, View};
@@ -76,7 +76,7 @@ pub(super) struct FdTable {
     pub(super) last_file: u64,
     pub(super) remote: HashMap<i32, Remote>,
     pub(super) stream: Option<Stream>,
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) sample: Option<Sample>,
     /// Calls for the deputy that are not logged yet.
     pub(super) pending: Vec<DeputyCall>,
     /// Calls are logged that no request has had the deputy make.

@@ -241,7 +241,7 @@ impl Client {
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
                 }
-                table.set_snapshot(caller, granted.snapshot);
+                table.set_sample(caller, granted.sample);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));
                 if let (Some(asked), Some(file)) = (ask.file, &granted.file)
                     && let Some(fd) = asked.fd.or_else(|| i32::try_from(result?).ok())

@@ -1,5 +1,5 @@
 //! What the tracer needs to hold back threads of the job that map at home what guests share
-//! (`tracer/attachers.rs`). The kernel reports no mapping, so the tracer sees their calls as long as they could.
+//! (`shared_memory/attachers.rs`). The kernel reports no mapping, so the tracer sees their calls as long as they could.
 
 use std::sync::{Arc, mpsc};
 
