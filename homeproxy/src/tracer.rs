@@ -32,7 +32,7 @@ use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
 use protocol::messages::refusal::Refusal;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
-use sys::ptrace::{self, Change, EVENT_STOP, Stop, options};
+use sys::ptrace::{self, Change, Stop, options};
 use sys::stub;
 use sys::thread::lock;
 
@@ -258,31 +258,12 @@ impl Tracer {
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),
-            Stop::Event {
-                event: EVENT_STOP,
-                signal,
-            } => self.stop(tid, signal),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_EXEC,
-                ..
-            } => self.executed(tid),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_VFORK,
-                ..
-            } if self.is_to_be_detached(tid) => self.detach_with_child(tid),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
-                ..
-            } => self.born(tid),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_EXIT,
-                ..
-            } => self.exiting(tid),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_SECCOMP,
-                ..
-            } => self.stopped_by_filter(tid),
-            Stop::Event { .. } => self.resume(tid, Resume::Run),
+            Stop::Trap(signal) => self.stop(tid, signal),
+            Stop::Exec => self.executed(tid),
+            Stop::Vfork if self.is_to_be_detached(tid) => self.detach_with_child(tid),
+            Stop::Fork | Stop::Vfork => self.born(tid),
+            Stop::Exit => self.exiting(tid),
+            Stop::Seccomp => self.stopped_by_filter(tid),
         };
         if let Err(error) = result {
             // ESRCH: killed while stopped; its end is reported next.
@@ -480,6 +461,11 @@ impl Tracer {
         Ok(())
     }
 
+    /// Returns the half of thread `tid` in a deputy; `None`: it runs at home, or is not traced.
+    pub(crate) fn deputy_thread(&self, tid: i32) -> Option<&Arc<DeputyThread>> {
+        self.tracees.get(&tid)?.thread.as_ref()
+    }
+
     /// Returns whether `pid` is a deputy of this job. Messages of a host are untrusted input.
     pub(crate) fn is_deputy(&self, pid: i32) -> bool {
         self.tracees
@@ -518,8 +504,7 @@ impl Tracer {
         if !error.has_ended() {
             self.message(pid, &format!("process {pid} {what}: {error}"));
         }
-        // ESRCH: it has ended.
-        let _ = ptrace::kill(pid, libc::SIGKILL);
+        ptrace::kill_if_alive(pid);
     }
 
     /// Writes to the standard error of `pid`.

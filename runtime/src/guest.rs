@@ -17,7 +17,7 @@ use image::process_state::own_filters::Filter;
 use protocol::messages::control::{
     BELOW_LOW_WATER, BodyId, HIGH_DESCRIPTORS, MORE_SIGNALS, OPENED_PIPE,
 };
-use sys::ptrace::SignalInfo;
+use sys::ptrace::{SignalFields, SignalInfo};
 use sys::refused_instruction::Code;
 use sys::thread::{Ranked, lock};
 use syscalls::Row;
@@ -89,7 +89,7 @@ impl Sent {
     /// The signal's number.
     pub(crate) fn signal(&self) -> i32 {
         match self {
-            Sent::Signal([a, b, c, d, ..]) => i32::from_ne_bytes([*a, *b, *c, *d]),
+            Sent::Signal(info) => info.signal(),
             Sent::Word(signal) => *signal,
         }
     }

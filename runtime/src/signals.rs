@@ -15,6 +15,7 @@ use protocol::Kind;
 use protocol::messages::control::{MORE_SIGNALS, ToHome};
 use sys::limits;
 use sys::proc_text::set_field;
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::lock;
 use syscalls::marshal::Marshalled;
@@ -24,6 +25,7 @@ use crate::guest::Threads;
 use crate::guest::{Disposition, Incoming, Process, Sent, TemporaryMask, Thread};
 use crate::guest_memory::Scratch;
 use crate::home::Home;
+use crate::supervisor::Supervisor;
 
 use pending::bit;
 pub(crate) use pending::{Sets, blocked, sets};
@@ -85,17 +87,12 @@ pub(crate) fn interrupt_if_due(home: &Home, thread: &Thread) {
     }
 }
 
-/// `si_code` of a signal.
-fn code_of(info: &SignalInfo) -> i32 {
-    i32::from_ne_bytes([info[8], info[9], info[10], info[11]])
-}
-
 /// Whether a signal with these details is for the process, whichever thread of the deputy received
 /// it: the deputy's threads have other masks than the body's, and while the process migrates some
 /// block all signals before others do.
 fn is_for_process(signal: i32, info: &SignalInfo) -> bool {
-    match code_of(info) {
-        SI_USER => true,
+    match info.code() {
+        libc::SI_USER => true,
         // The signal of a descriptor may be for the thread that owns the descriptor, fcntl(2).
         SI_KERNEL => signal != libc::SIGIO,
         code => signal == libc::SIGCHLD && code > 0,
@@ -105,21 +102,19 @@ fn is_for_process(signal: i32, info: &SignalInfo) -> bool {
 /// Sends a signal to thread `tid` of `process`. With 0 sends it to the process: to a thread that
 /// does not block it, preferably the leader. Returns whether it ends the process.
 pub(crate) fn inject(
-    home: &Home,
-    threads: &Threads,
+    supervisor: &Supervisor,
     process: &Arc<Process>,
     tid: i32,
     sent: &Sent,
 ) -> bool {
-    inject_first(home, threads, process, (tid, tid), sent)
+    inject_first(supervisor, process, (tid, tid), sent)
 }
 
 /// Sends a signal that the deputy received in thread `tid`, or with 0 in its leader. A signal for
 /// the process goes to that thread only if the thread does not block it: the kernel reports the end
 /// of a child to the thread that has created it.
 pub(crate) fn inject_from_home(
-    home: &Home,
-    threads: &Threads,
+    supervisor: &Supervisor,
     process: &Arc<Process>,
     tid: i32,
     sent: &Sent,
@@ -128,26 +123,27 @@ pub(crate) fn inject_from_home(
         Sent::Signal(info) if is_for_process(sent.signal(), info) => 0,
         _ => tid,
     };
-    inject_first(home, threads, process, (only, tid), sent);
+    inject_first(supervisor, process, (only, tid), sent);
 }
 
 /// Sends a signal to thread `tid`, or with 0 to the process, whose thread `first` is checked first.
 fn inject_first(
-    home: &Home,
-    threads: &Threads,
+    supervisor: &Supervisor,
     process: &Arc<Process>,
     (tid, first): (i32, i32),
     sent: &Sent,
 ) -> bool {
-    let signal = sent.signal();
-    let mut threads = threads.of(process.pid);
+    let (signal, home) = (sent.signal(), &supervisor.home);
+    let mut threads = supervisor.threads.of(process.pid);
     threads.sort_by_key(|thread| thread.tid != first);
     let mut receivers = lock(&process.receivers);
     threads.retain(|thread| !receivers.has_exited(thread.outer));
     let tid = match threads.iter().any(|thread| thread.tid == tid) {
         true => tid,
         // As natively, a signal for a thread that has ended is lost.
-        false if tid != 0 && matches!(sent, Sent::Signal(info) if code_of(info) == SI_TKILL) => {
+        false
+            if tid != 0 && matches!(sent, Sent::Signal(info) if info.code() == libc::SI_TKILL) =>
+        {
             return false;
         }
         false => 0,
@@ -266,7 +262,7 @@ const FIRST_QUEUED: i32 = 32;
 pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
     let limit = || limits::get(process.outer, limits::RLIMIT_SIGPENDING);
     Sent::Signal(*info).signal() >= FIRST_QUEUED
-        && code_of(info) != SI_USER
+        && info.code() != libc::SI_USER
         && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
 }
 
@@ -362,7 +358,7 @@ pub(crate) fn take_pending(uid: u32, thread: &Thread, set: u64) -> Vec<Incoming>
         taken.extend(std::iter::from_fn(|| take_next(&mut incoming, tid, signal)));
         if taken.len() == before {
             // The kernel here has sent it.
-            let info = info_of_kill(signal, SI_TKILL, process.pid, uid);
+            let info = info_of_kill(signal, libc::SI_TKILL, process.pid, uid);
             taken.push(Incoming { tid, signal, info });
         }
     }
@@ -374,12 +370,8 @@ pub(crate) fn give_back(thread: &Thread, pending: Vec<Incoming>) {
     lock(&thread.process.incoming).extend(pending);
 }
 
-/// `si_code` of kill(2).
-pub(crate) const SI_USER: i32 = 0;
 /// `si_code` of signals that the kernel sends.
 const SI_KERNEL: i32 = 0x80;
-/// `si_code` of tgkill(2).
-pub(crate) const SI_TKILL: i32 = -6;
 
 /// `siginfo_t` of kill(2) or tgkill(2) by process `pid` of user `uid`.
 pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> SignalInfo {
@@ -393,7 +385,7 @@ pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> Signal
 
 /// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if
 /// it has to receive one first.
-pub(crate) fn may_exit(home: &Home, threads: &Threads, thread: &Thread) -> bool {
+pub(crate) fn may_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
     let process = &thread.process;
     let mut receivers = lock(&process.receivers);
     let chosen = receivers.for_process(thread.outer);
@@ -410,7 +402,7 @@ pub(crate) fn may_exit(home: &Home, threads: &Threads, thread: &Thread) -> bool 
     for signal in (1..=64).filter(|signal| pending & bit(*signal) != 0) {
         let sent = take_incoming(process, 0, signal).map(Sent::Signal);
         if let Some(sent) = sent.or(process.holds(signal).then_some(Sent::Word(signal))) {
-            inject(home, threads, process, 0, &sent);
+            inject(supervisor, process, 0, &sent);
         }
     }
     true

@@ -6,6 +6,7 @@ mod clone;
 mod filters;
 mod high_descriptors;
 pub(crate) mod inbox;
+mod injection;
 pub(crate) mod memory_policy;
 mod orders;
 mod own_filter;
@@ -30,7 +31,7 @@ use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
 use protocol::messages::control::{BodyId, ToHost};
 use sys::limits::{self, UNLIMITED};
-use sys::ptrace::{self, Change, EVENT_STOP, Stop};
+use sys::ptrace::{self, Change, Stop};
 use sys::thread::lock;
 use syscalls::row::Route;
 use syscalls::{filter, row};
@@ -149,7 +150,7 @@ impl Tracer {
             for order in self.supervisor.inbox.take() {
                 if let Order::Over | Order::Home(ToHost::Shutdown) = order {
                     // All bodies end with init.
-                    let _ = ptrace::kill(self.init.pid, libc::SIGKILL);
+                    ptrace::kill_if_alive(self.init.pid);
                     return;
                 }
                 self.obey(order);
@@ -165,23 +166,11 @@ impl Tracer {
     fn handle(&mut self, outer: i32, stop: Stop) {
         let result = match stop {
             Stop::Signal(signal) => self.signal(outer, signal),
-            Stop::Event {
-                event: EVENT_STOP,
-                signal,
-            } => self.stop(outer, signal),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_SECCOMP,
-                ..
-            } => self.stopped_by_filter(outer),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
-                ..
-            } => self.born(outer),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_EXIT,
-                ..
-            } => self.exiting(outer),
-            Stop::Event { .. } => self.resume(outer, Resume::Run),
+            Stop::Trap(signal) => self.stop(outer, signal),
+            Stop::Seccomp => self.stopped_by_filter(outer),
+            Stop::Fork | Stop::Vfork => self.born(outer),
+            Stop::Exit => self.exiting(outer),
+            Stop::Exec => self.resume(outer, Resume::Run),
         };
         if let Err(error) = result {
             tracing::debug!("thread {outer} at {stop:?}: {error}");

@@ -479,7 +479,7 @@ fn run_to_trap(pid: i32, signals: &mut Vec<i32>) -> Result<Registers, ImageError
                 return ptrace::registers(pid).map_err(step("read the registers"));
             }
             Stop::Signal(signal) => signals.push(signal),
-            Stop::Event { .. } => {}
+            _ => {}
         }
     }
 }

@@ -220,7 +220,7 @@ impl Injector {
         {
             self.taken.push(signal);
         }
-        Ok(matches!(stop, Stop::Event { event, .. } if event == libc::PTRACE_EVENT_SECCOMP))
+        Ok(stop == Stop::Seccomp)
     }
 
     /// Makes a call that writes `N` words to the scratch memory; argument `at` is replaced by its

@@ -45,27 +45,34 @@ pub enum Change {
 pub enum Stop {
     /// It is about to receive this signal. SIGTRAP also marks both ends of a traced call.
     Signal(i32),
-    /// At a `PTRACE_EVENT_*`; `signal` is SIGTRAP or, for
-    /// `PTRACE_EVENT_STOP`, the stopping signal of a group-stop.
-    Event {
-        /// One of `libc::PTRACE_EVENT_*`.
-        event: i32,
-        /// Signal part of the status.
-        signal: i32,
-    },
+    /// `PTRACE_EVENT_STOP`: with SIGTRAP it is newborn, interrupted or continued; with another signal it is in a group-stop.
+    Trap(i32),
+    /// It has made a child by fork(2) or clone(2).
+    Fork,
+    /// It has made a child by vfork(2).
+    Vfork,
+    /// It has executed a program.
+    Exec,
+    /// It is about to end.
+    Exit,
+    /// A seccomp filter has stopped it before a call.
+    Seccomp,
 }
 
 impl Stop {
     fn of(code: i32) -> Stop {
         match (code >> 8, code & 0xff) {
             (0, signal) => Stop::Signal(signal),
-            (event, signal) => Stop::Event { event, signal },
+            (libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_CLONE, _) => Stop::Fork,
+            (libc::PTRACE_EVENT_VFORK, _) => Stop::Vfork,
+            (libc::PTRACE_EVENT_EXEC, _) => Stop::Exec,
+            (libc::PTRACE_EVENT_EXIT, _) => Stop::Exit,
+            (libc::PTRACE_EVENT_SECCOMP, _) => Stop::Seccomp,
+            // No option asks for another event.
+            (_, signal) => Stop::Trap(signal),
         }
     }
 }
-
-/// `PTRACE_EVENT_STOP`: newborn, group-stop or interrupted tracee.
-pub const EVENT_STOP: i32 = 128;
 
 /// Returns the next change of any child or tracee, and reaps it if it has ended. Only the main loop of a tracer
 /// calls this, so that no end is lost: every other wait is one for a stop ([`await_stop`]).
@@ -127,14 +134,12 @@ pub fn poll_stop(tid: i32) -> io::Result<Option<Stop>> {
 }
 
 fn take_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
-    let is_exit =
-        |stop| matches!(stop, Stop::Event { event, .. } if event == libc::PTRACE_EVENT_EXIT);
     let ending = || io::Error::from_raw_os_error(libc::ESRCH);
     match wait_for_stop(tid, flags | libc::WNOWAIT)? {
-        Some(stop) if is_exit(stop) => Err(ending()),
+        Some(Stop::Exit) => Err(ending()),
         Some(_) => match wait_for_stop(tid, libc::WNOHANG)? {
             // It was killed between the two waits, and no other waiter will see this stop.
-            Some(stop) if is_exit(stop) => resume(tid, 0).and(Err(ending())),
+            Some(Stop::Exit) => resume(tid, 0).and(Err(ending())),
             stop => Ok(stop),
         },
         None => Ok(None),
@@ -197,9 +202,14 @@ pub fn set_options(pid: i32, options: i32) -> io::Result<()> {
     request(libc::PTRACE_SETOPTIONS, pid, 0, options as u64).map(drop)
 }
 
-/// Asks a running tracee to stop with [`EVENT_STOP`].
+/// Asks a running tracee to stop with [`Stop::Trap`].
 pub fn interrupt(pid: i32) -> io::Result<()> {
     request(libc::PTRACE_INTERRUPT, pid, 0, 0).map(drop)
+}
+
+/// As [`interrupt`], for a tracee that may have ended: its end is reported then.
+pub fn interrupt_if_alive(tid: i32) {
+    let _ = interrupt(tid);
 }
 
 /// Lets a stopped tracee run on, delivering `signal` (0: none).
@@ -272,8 +282,7 @@ fn debug_register(number: u64) -> u64 {
 pub fn is_stopped_there(pid: i32) -> io::Result<bool> {
     /// `si_code` of such a SIGTRAP, sigaction(2).
     const TRAP_HWBKPT: i32 = 4;
-    let info = signal_info(pid)?;
-    Ok(i32::from_ne_bytes([info[8], info[9], info[10], info[11]]) == TRAP_HWBKPT)
+    Ok(signal_info(pid)?.code() == TRAP_HWBKPT)
 }
 
 /// Stops tracing; the tracee runs on natively.
@@ -351,6 +360,30 @@ pub fn set_signal_mask(pid: i32, mask: u64) -> io::Result<()> {
 
 /// A `siginfo_t` as 128 opaque bytes.
 pub type SignalInfo = [u8; 128];
+
+/// The fields at the front of a [`SignalInfo`], sigaction(2).
+pub trait SignalFields {
+    /// `si_signo`.
+    fn signal(&self) -> i32;
+    /// `si_code`.
+    fn code(&self) -> i32;
+    /// `si_pid`, if the code says that there is one.
+    fn sender(&self) -> i32;
+}
+
+impl SignalFields for SignalInfo {
+    fn signal(&self) -> i32 {
+        i32::from_ne_bytes(self.as_chunks().0[0])
+    }
+
+    fn code(&self) -> i32 {
+        i32::from_ne_bytes(self.as_chunks().0[2])
+    }
+
+    fn sender(&self) -> i32 {
+        i32::from_ne_bytes(self.as_chunks().0[4])
+    }
+}
 
 #[repr(C, align(8))]
 struct AlignedInfo(SignalInfo);
@@ -498,6 +531,11 @@ pub fn tgkill(pid: i32, tid: i32, signal: i32) -> io::Result<()> {
 pub fn kill(pid: i32, signal: i32) -> io::Result<()> {
     // SAFETY: no pointers are passed.
     crate::check(i64::from(unsafe { libc::kill(pid, signal) })).map(drop)
+}
+
+/// Kills process `pid`, unless it has ended already.
+pub fn kill_if_alive(pid: i32) {
+    let _ = kill(pid, libc::SIGKILL);
 }
 
 #[cfg(test)]

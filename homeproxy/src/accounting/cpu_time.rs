@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use image::Image;
 use image::process_state::cpu_time::{self, CpuTime, Elsewhere, TICK_NS};
 use sys::proc_text::set_field;
+use sys::ptrace::SignalFields;
 use sys::thread::lock;
 use sys::{ptrace, vm};
 use syscalls::wire::WireCall;
@@ -301,13 +302,11 @@ impl Accounts {
 
     /// Adds to the details of a signal if it is a SIGCHLD, once. Returns whether that has changed them.
     pub(crate) fn add_to_details(&self, info: &mut [u8; 128]) -> bool {
-        let word =
-            |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
         // From the kernel.
-        if word(0) != libc::SIGCHLD || word(8) <= 0 {
+        if info.signal() != libc::SIGCHLD || info.code() <= 0 {
             return false;
         }
-        let pid = word(INFO_PID);
+        let pid = info.sender();
         let mut of = lock(&self.of);
         let ended = of.get_mut(&pid).filter(|a| a.has_ended && !a.is_told);
         let used = match ended {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::{STACK_BYTES, lock};
 
@@ -14,10 +15,9 @@ pub(crate) fn is_trigger(
     info: &SignalInfo,
     is_own: impl Fn(i32) -> bool,
 ) -> bool {
-    let [signal, code, sender] =
-        [0, 2, 4].map(|field| i32::from_ne_bytes(info.as_chunks().0[field]));
-    Some(signal) == wanted
-        && match code {
+    let sender = info.sender();
+    Some(info.signal()) == wanted
+        && match info.code() {
             libc::SI_USER | libc::SI_QUEUE | libc::SI_TKILL => {
                 sender != std::process::id().cast_signed() && !is_own(sender)
             }

@@ -100,7 +100,7 @@ fn end(pid: i32) {
     if ptrace::interrupt(pid).is_err() {
         return;
     }
-    let _ = ptrace::kill(pid, libc::SIGKILL);
+    ptrace::kill_if_alive(pid);
     threads(pid)
         .into_iter()
         .filter(|tid| *tid != pid)

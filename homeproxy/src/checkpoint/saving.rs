@@ -20,9 +20,8 @@ use crate::checkpoint::descriptors::check_kinds;
 use crate::checkpoint::saving::state::Saving;
 use crate::checkpoint::spool::Spool;
 use crate::checkpoint::take::{Members, Stopped, take};
-use crate::hosts::Host;
 use crate::migration::to_host::twin;
-use crate::process::inbox::{Destination, Done, Movers, Taken};
+use crate::process::inbox::{Destination, Movers, Taken};
 use crate::process::phases::Goal;
 use crate::process::table::Process;
 use crate::tracer::Tracer;
@@ -314,8 +313,7 @@ impl Tracer {
         let _ = saving.done.send(Taken { outputs, guests });
         if saving.kill.is_some_and(|kill| kill.recv().is_ok()) {
             for pid in self.members(saving.first) {
-                // ESRCH: it has ended.
-                let _ = ptrace::kill(pid, libc::SIGKILL);
+                ptrace::kill_if_alive(pid);
             }
             return;
         }

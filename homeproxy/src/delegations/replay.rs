@@ -4,14 +4,12 @@
 
 pub(crate) mod queue;
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sys::errno::RESTARTS;
@@ -20,7 +18,7 @@ use sys::ptrace;
 use sys::thread::lock;
 use sys::window::Call;
 use vfs::call::OPEN_FLAGS;
-use vfs::messages::{DeputyCall, PIPE_BUF};
+use vfs::messages::DeputyCall;
 
 use crate::job::Job;
 use crate::process::deputy::{DeputyThread, GONE, has_returned};
@@ -142,8 +140,7 @@ fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64
              (result {result}); run it with --path-cache off"
         );
         user_message::write(pid, &text);
-        // ESRCH: it has ended by itself.
-        let _ = ptrace::kill(pid, libc::SIGKILL);
+        ptrace::kill_if_alive(pid);
     }
     result
 }

@@ -86,7 +86,7 @@ impl Tracer {
 
     /// Returns whether a process is at its destination.
     fn is_there(&self, pid: i32, to: &Destination) -> bool {
-        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        let thread = self.deputy_thread(pid);
         match (thread, to) {
             (None, Destination::Home) => true,
             (Some(thread), Destination::Host(host)) => thread.deputy.is_at(host),

@@ -39,7 +39,6 @@ use sys::userfault::Userfault;
 use sys::window::Slot;
 
 use super::requests::ASKED;
-use super::to_home::postcopy;
 use crate::placement::bound::Bound;
 use crate::process::captured::Contents;
 use crate::process::deputy::DeputyThread;
@@ -75,7 +74,7 @@ impl Tracer {
     /// with the processes that share its memory.
     pub(crate) fn image_arrived(&mut self, mut returned: Returned) -> Result<()> {
         let pid = returned.pid;
-        let current = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        let current = self.deputy_thread(pid);
         let is_asked = |recall: &Recall| recall.is_asked() && recall.number == returned.recall;
         if !current.is_some_and(|thread| Arc::ptr_eq(&thread.deputy, &returned.deputy))
             || !self.processes.recall(pid).is_some_and(is_asked)
@@ -289,8 +288,7 @@ impl Tracer {
                     "process {pid} is lost: the result of its last call cannot be given to it"
                 ),
             );
-            // ESRCH: it has ended.
-            let _ = ptrace::kill(pid, libc::SIGKILL);
+            ptrace::kill_if_alive(pid);
         }
         let recall = self.processes.recall_mut(pid);
         let offer = recall.and_then(|recall| recall.offer.take());
@@ -399,8 +397,7 @@ impl Tracer {
     /// Returns whether the process can still be restored from the image that its host was to fetch:
     /// its body has never run. A call of the body may arrive before the message that it runs.
     pub(crate) fn has_image(&self, pid: i32) -> bool {
-        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
-        thread.is_some_and(|thread| {
+        self.deputy_thread(pid).is_some_and(|thread| {
             let begun = thread.deputy.has_begun.load(Ordering::SeqCst);
             lock(&thread.deputy.image).is_some() && !begun
         })
@@ -409,7 +406,7 @@ impl Tracer {
     /// Returns whether a process is in transit to its host, as far as home can tell: the host may
     /// have made the body already, but that has made no call.
     pub(crate) fn has_not_begun(&self, pid: i32) -> bool {
-        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        let thread = self.deputy_thread(pid);
         self.has_image(pid) && thread.is_some_and(|thread| thread.deputy.is_on_its_way())
     }
 
@@ -458,7 +455,7 @@ impl Tracer {
 
     /// Restores a process at home that was in transit to a host which cannot run it.
     pub(crate) fn bring_back(&mut self, pid: i32, reason: &str) -> Result<()> {
-        let Some(thread) = self.tracees.get(&pid).and_then(|t| t.thread.clone()) else {
+        let Some(thread) = self.deputy_thread(pid).cloned() else {
             return Ok(());
         };
         let Some(captured) = lock(&thread.deputy.image).take() else {

@@ -160,8 +160,7 @@ impl Tracer {
         };
         self.processes.enter(pid, Phase::Stopping(stopping), why);
         for tid in threads {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
     }
 

@@ -105,8 +105,7 @@ impl Tracer {
                 .min();
             // Only now: the fate of a child depends on where its parent is.
             for pid in &loss.killed[killed_before..] {
-                // ESRCH: it has ended by itself.
-                let _ = ptrace::kill(*pid, libc::SIGKILL);
+                ptrace::kill_if_alive(*pid);
             }
             if let Some(interval) = wait {
                 loss.next = now + interval;

@@ -113,8 +113,7 @@ impl Tracer {
         let holds = tracee.own_mask.is_some() && tracee.signals == Signals::Leave;
         if !holds {
             tracee.signals = Signals::Hold;
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
         holds
     }

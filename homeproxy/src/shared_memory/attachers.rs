@@ -8,7 +8,6 @@
 
 pub(crate) mod state;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -39,8 +38,7 @@ impl Tracer {
                 .map(|process| process.phase());
             if !tracee.stopped && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped)) {
                 tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(*tid)));
-                // ESRCH: it has ended.
-                let _ = ptrace::interrupt(*tid);
+                ptrace::interrupt_if_alive(*tid);
             }
         }
     }

@@ -149,7 +149,6 @@ impl Tracer {
 
     fn end_sharer(&self, pid: i32, why: &str) {
         self.message(pid, &format!("process {pid} has ended: {why}"));
-        // ESRCH: it has ended by itself.
-        let _ = ptrace::kill(pid, libc::SIGKILL);
+        ptrace::kill_if_alive(pid);
     }
 }

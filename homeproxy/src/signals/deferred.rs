@@ -71,15 +71,14 @@ impl Tracer {
         tracee.program_mask = program;
         if tracee.own_mask.replace(mask).is_none() && tracee.signals != Signals::Hold {
             tracee.signals = Signals::Release;
-            // ESRCH: it has ended, which is seen next.
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
     }
 
     /// Handles that the signals of one more thread are not deferred any more.
     fn signals_released(&self, pid: i32) {
         let mut own = self.tracees.values().filter(|t| t.pid == pid);
-        let thread = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        let thread = self.deputy_thread(pid);
         if let Some(thread) = thread
             && own.all(|tracee| tracee.own_mask.is_none())
         {
@@ -99,8 +98,7 @@ impl Tracer {
         let threads = self.processes.threads_of(pid);
         // A single thread has called for it, and blocks them already.
         for tid in threads.iter().filter(|_| threads.len() > 1) {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(*tid);
+            ptrace::interrupt_if_alive(*tid);
         }
     }
 
@@ -121,7 +119,7 @@ impl Tracer {
                     Some(host) => host.takes_pages_later(),
                     None => !recall.binds && !self.job.debuggers.checks_leaks(pid),
                 };
-                if let Some(leader) = self.tracees.get(&pid).and_then(|t| t.thread.as_ref()) {
+                if let Some(leader) = self.tracees.get(&pid).and_then(|of| of.thread.as_ref()) {
                     let deputy = Arc::clone(&leader.deputy);
                     let arrivals = &self.job.arrivals;
                     // Pages that follow would be lost with their host.
@@ -157,8 +155,7 @@ impl Tracer {
                 && tracee.own_mask.is_some()
             {
                 tracee.signals = Signals::Release;
-                // ESRCH: it has ended, which is seen next.
-                let _ = ptrace::interrupt(tid);
+                ptrace::interrupt_if_alive(tid);
             }
         }
     }
@@ -169,7 +166,7 @@ impl Tracer {
         if !is_recalled && !is_ours(ptrace::signal_mask(child)?) {
             return Ok(());
         }
-        let waiting = self.tracees.get(&child).and_then(|t| t.thread.as_ref());
+        let waiting = self.deputy_thread(child);
         let mask = waiting.map_or(0, |t| t.deputy.waiting.set());
         ptrace::set_signal_mask(child, mask)?;
         if is_recalled && let Some(tracee) = self.tracees.get_mut(&child) {

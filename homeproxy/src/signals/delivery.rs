@@ -6,6 +6,7 @@ use image::process_state::{fatal_signals, vdso};
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 
@@ -38,8 +39,7 @@ impl Tracer {
         pid: i32,
         info: &ptrace::SignalInfo,
     ) -> Option<ptrace::SignalInfo> {
-        let [signal, code, sender] =
-            [0, 2, 4].map(|field| i32::from_ne_bytes(info.as_chunks().0[field]));
+        let (signal, code, sender) = (info.signal(), info.code(), info.sender());
         let kept = self.processes.get_mut(pid)?.kept_details.remove(&signal);
         kept.filter(|_| (code, sender) == (libc::SI_USER, std::process::id() as i32))
     }
@@ -168,9 +168,7 @@ impl Tracer {
             return self.resume(tid, Resume::Signal(signal));
         }
         // A process-directed signal goes to the leader if that is alive.
-        const SI_TKILL: i32 = -6;
-        let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
-        let target = if code == SI_TKILL || tid != tracee.pid {
+        let target = if info.code() == libc::SI_TKILL || tid != tracee.pid {
             tid
         } else {
             0
@@ -229,11 +227,10 @@ fn restart_if_only_waited(tid: i32) -> Result<()> {
 
 /// Returns whether the deputy itself has caused this signal, by a fault in the stub.
 fn is_own_fault(signal: i32, info: &ptrace::SignalInfo) -> bool {
-    let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
     matches!(
         signal,
         libc::SIGSEGV | libc::SIGBUS | libc::SIGILL | libc::SIGFPE | libc::SIGTRAP
-    ) && code > 0
+    ) && info.code() > 0
 }
 
 /// Whether thread `tid` is about to receive a signal of a terminal that a deputy has used in the background, by

@@ -26,7 +26,7 @@ impl Tracer {
             self.inherit_tables(parent, child);
             return self.resume(parent, Resume::Run);
         }
-        let thread = self.tracees.get(&parent).and_then(|t| t.thread.clone());
+        let thread = self.deputy_thread(parent).cloned();
         match thread {
             Some(thread) if lock(&thread.newborn).is_none() => {
                 // Only an incorrect or hostile host causes this. The child would run the stub
@@ -115,7 +115,7 @@ impl Tracer {
 
     /// Starts a child: both its first stop and the event of its parent have been reported.
     pub(crate) fn start_newborn(&mut self, child: i32) -> Result<()> {
-        if let Some(thread) = self.tracees.get(&child).and_then(|t| t.thread.clone()) {
+        if let Some(thread) = self.deputy_thread(child).cloned() {
             let mut regs = ptrace::registers(child)?;
             // The child's lane may have posted the first call already.
             point_at_slot(&mut regs, thread.place.address, thread.slot_address);

@@ -14,7 +14,8 @@
 use image::Image;
 use image::interrupted_calls::{self, Unfinished};
 use sys::proc_text::status_field;
-use sys::ptrace::{self, EVENT_STOP, Stop};
+use sys::ptrace::SignalFields;
+use sys::ptrace::{self, Stop};
 
 use super::{Result, Tracer};
 use crate::process::table::Phase;
@@ -91,16 +92,12 @@ impl Tracer {
     /// Detaches the process of thread `parent`, which is stopped at its vfork(2), and the child.
     pub(crate) fn detach_with_child(&mut self, parent: i32) -> Result<()> {
         let pid = self.tracees.get(&parent).map_or(parent, |t| t.pid);
-        let birth = Stop::Event {
-            event: libc::PTRACE_EVENT_VFORK,
-            signal: libc::SIGTRAP,
-        };
         if let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
-            postcopy.postponed.push((parent, birth));
+            postcopy.postponed.push((parent, Stop::Vfork));
             return Ok(());
         }
         self.detach_all(pid);
-        self.detach(parent, birth)
+        self.detach(parent, Stop::Vfork)
     }
 
     /// Detaches all threads of a process, each at its next stop.
@@ -112,8 +109,7 @@ impl Tracer {
         self.job.journal.released(pid);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
     }
 
@@ -219,17 +215,9 @@ impl Tracer {
                 self.shortenings.signalled(tid)?;
                 deliver = signal;
             }
-            Stop::Event {
-                event: EVENT_STOP, ..
-            } => drop(self.shortenings.interrupted(tid)?),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_EXEC,
-                ..
-            } => self.forget_threads_of(tid, tid),
-            Stop::Event {
-                event: libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK | libc::PTRACE_EVENT_CLONE,
-                ..
-            } => {
+            Stop::Trap(_) => drop(self.shortenings.interrupted(tid)?),
+            Stop::Exec => self.forget_threads_of(tid, tid),
+            Stop::Fork | Stop::Vfork => {
                 let child = ptrace::event_message(tid)? as i32;
                 if self.early.remove(&child).is_some() {
                     // ESRCH: killed meanwhile.
@@ -272,7 +260,6 @@ pub(crate) fn parent_of(pid: i32) -> i32 {
 
 /// Returns whether a thread that was stopped by SIGTRAP is before or after a call.
 fn is_at_call(tid: i32) -> Result<bool> {
-    let info = ptrace::signal_info(tid)?;
     // si_code of such a stop, ptrace(2).
-    Ok(info[8..12] == libc::SIGTRAP.to_ne_bytes())
+    Ok(ptrace::signal_info(tid)?.code() == libc::SIGTRAP)
 }

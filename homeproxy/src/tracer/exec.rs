@@ -54,7 +54,7 @@ impl Tracer {
         }
         self.act_without(pid);
         self.beginnings.remove(&pid);
-        let caller = self.tracees.get(&former).and_then(|t| t.thread.clone());
+        let caller = self.deputy_thread(former).cloned();
         self.forget_threads_of(pid, former);
         self.needs.executed(pid);
         // Stop signals that were deferred while it was recalled. ESRCH: killed meanwhile.

@@ -19,7 +19,7 @@ impl Tracer {
         let Some(body) = message.body() else {
             return false;
         };
-        let leader = self.tracees.get(&body.pid).and_then(|t| t.thread.as_ref());
+        let leader = self.deputy_thread(body.pid);
         let Some(deputy) = leader
             .map(|thread| &thread.deputy)
             .filter(|of| of.pid == body.pid && of.is_at(host))
@@ -43,33 +43,30 @@ impl Tracer {
         match message {
             // The process ended in transit: its host did not know it yet when it was notified of that.
             ToHome::Running { body } if !self.tracees.contains_key(&body.pid) => {
-                host.tell(&ToHost::Kill { pid: body.pid });
-                Ok(())
+                host.tell(&ToHost::Kill { pid: body.pid })
             }
             _ if self.is_stale(host, &message) => {
-                tracing::debug!("stale message of node {}: {message:?}", host.name);
-                Ok(())
+                tracing::debug!("stale message of node {}: {message:?}", host.name)
             }
             // Accept the message even if the process has left that host since: the kernel decides
             // all the same.
-            ToHome::StopSelf { pid, signal } if self.was_at(pid, host) => self.stop_by(pid, signal),
+            ToHome::StopSelf { pid, signal } if self.was_at(pid, host) => {
+                self.stop_by(pid, signal)?
+            }
             ToHome::Undelivered { pid, signal } if self.has_executed_from(pid, host) => {
-                ptrace::kill(pid, signal)
+                ptrace::kill(pid, signal)?
             }
             ToHome::Interrupt { tid, request } if self.is_at(tid, host) => {
-                self.interrupt(tid, request)
+                self.interrupt(tid, request)?
             }
             ToHome::ThreadExited { tid, .. } if self.is_at(tid, host) => {
                 let thread = self.job.deputies.thread(tid);
                 match thread.is_some_and(|thread| thread.deputy.recovery.postpones_exit(tid)) {
-                    true => Ok(()),
-                    false => self.end_thread(tid),
+                    true => {}
+                    false => self.end_thread(tid)?,
                 }
             }
-            ToHome::Queued { us } => {
-                self.job.journal.queued(|| us);
-                Ok(())
-            }
+            ToHome::Queued { us } => self.job.journal.queued(|| us),
             // The process may have come home or executed a program since.
             ToHome::Used {
                 pid,
@@ -81,26 +78,18 @@ impl Tracer {
                 self.job.accounts.used(pid, used);
                 self.job.journal.computed(host.node, used);
                 self.needs.used(pid, host.node, used, peak_bytes);
-                Ok(())
             }
             ToHome::BodyExited { body, .. } | ToHome::Cannot { body, .. }
-                if self.is_recovering(body.pid) =>
-            {
-                Ok(())
-            }
+                if self.is_recovering(body.pid) => {}
             // By the host's OOM killer, say. One that has killed itself does so again at home.
             ToHome::BodyExited {
                 body,
                 wait_status: libc::SIGKILL,
-            } if self.outlives_body(body.pid) => {
-                self.body_lost(body.pid, host, "it was killed");
-                Ok(())
-            }
+            } if self.outlives_body(body.pid) => self.body_lost(body.pid, host, "it was killed"),
             ToHome::Cannot { body, reason }
                 if self.outlives_body(body.pid) && !self.has_image(body.pid) =>
             {
                 self.body_lost(body.pid, host, &reason);
-                Ok(())
             }
             ToHome::BodyExited { body, wait_status } => {
                 let pid = body.pid;
@@ -109,27 +98,18 @@ impl Tracer {
                 self.ended_away(pid);
                 self.tell_command_over(pid);
                 match writer {
-                    Some(writer) => self.end_after_output(pid, wait_status, writer),
-                    None => self.end(pid, wait_status),
+                    Some(writer) => self.end_after_output(pid, wait_status, writer)?,
+                    None => self.end(pid, wait_status)?,
                 }
             }
             ToHome::Cannot { body, reason } | ToHome::Starved { body, reason } => {
                 self.tell_command_over(body.pid);
-                self.cannot(body.pid, &reason)
+                self.cannot(body.pid, &reason)?
             }
-            ToHome::Unborn { pid } if self.leads_at(pid, host) => {
-                end_orphan(pid);
-                Ok(())
-            }
-            ToHome::Say { pid, text } if self.is_at(pid, host) => {
-                self.message(pid, &text);
-                Ok(())
-            }
-            ToHome::AskReturn { body, reason } => self.recall_home(body.pid, reason, true),
-            ToHome::Closing => {
-                self.evacuate(host);
-                Ok(())
-            }
+            ToHome::Unborn { pid } if self.leads_at(pid, host) => end_orphan(pid),
+            ToHome::Say { pid, text } if self.is_at(pid, host) => self.message(pid, &text),
+            ToHome::AskReturn { body, reason } => self.recall_home(body.pid, reason, true)?,
+            ToHome::Closing => self.evacuate(host),
             ToHome::Crashed { body } => {
                 if core_file::is_left_by(body.pid) {
                     return self.recall_home(body.pid, core_file::REASON.to_owned(), true);
@@ -140,14 +120,13 @@ impl Tracer {
                     recall: None,
                     refusal,
                 });
-                Ok(())
             }
-            ToHome::Refused { body, instruction } => self.was_refused(body, host, instruction),
-            ToHome::Remains { body, refusal, .. } => self.stay_on_host(body.pid, &refusal),
-            ToHome::Precedes { body, number } => self.begin_precopy_in(body.pid, number),
-            ToHome::Preceded { body, number } => self.precopy_in_over(body.pid, number),
+            ToHome::Refused { body, instruction } => self.was_refused(body, host, instruction)?,
+            ToHome::Remains { body, refusal, .. } => self.stay_on_host(body.pid, &refusal)?,
+            ToHome::Precedes { body, number } => self.begin_precopy_in(body.pid, number)?,
+            ToHome::Preceded { body, number } => self.precopy_in_over(body.pid, number)?,
             ToHome::GoesAlong { body, other, .. } if self.leads_at(other, host) => {
-                self.recall_along(other, body)
+                self.recall_along(other, body)?
             }
             ToHome::Running { body } => {
                 let pid = body.pid;
@@ -159,25 +138,24 @@ impl Tracer {
                     self.release_signals(pid);
                     self.has_arrived(pid);
                 }
-                Ok(())
             }
             message => {
                 let node = &host.name;
                 tracing::debug!(
                     "word of node {node} about a process that is not there: {message:?}"
                 );
-                Ok(())
             }
         }
+        Ok(())
     }
 
     /// Reports what a program has used whose body has ended.
     fn ended_away(&mut self, pid: i32) {
-        let deputy = self.tracees.get(&pid).and_then(|t| t.thread.as_ref());
+        let deputy = self.deputy_thread(pid).cloned();
         let mapped = self.job.mapped.of(pid).into_iter();
         let end = End {
             pid,
-            deputy: deputy.map(|thread| &*thread.deputy),
+            deputy: deputy.as_ref().map(|thread| &*thread.deputy),
             files: mapped.map(|(file, _)| file.bytes).sum(),
             program_files: &self.job.program_files,
             name: &|node| self.job.hosts.nodes.name(node),
@@ -187,8 +165,8 @@ impl Tracer {
 
     /// Returns whether the body of a thread is on `host`.
     pub(crate) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
-        let thread = self.tracees.get(&tid).and_then(|t| t.thread.as_ref());
-        thread.is_some_and(|thread| thread.deputy.is_at(host))
+        self.deputy_thread(tid)
+            .is_some_and(|thread| thread.deputy.is_at(host))
     }
 
     /// Returns whether the body of process `pid` is on `host`.

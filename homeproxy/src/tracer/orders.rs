@@ -1,6 +1,6 @@
 //! Requests of other threads to the tracer.
 
-use super::Tracer;
+use super::{Result, Tracer};
 use crate::process::inbox::Order;
 
 impl Tracer {
@@ -10,76 +10,52 @@ impl Tracer {
         if !matches!(order, Order::List { .. }) {
             recorder::event!("obey {order:?}");
         }
-        let result = match order {
+        if let Err(error) = self.carry_out(order) {
+            tracing::debug!("order not carried out, its process is gone: {error}");
+        }
+    }
+
+    fn carry_out(&mut self, order: Order) -> Result<()> {
+        match order {
             Order::End { pid, .. } if !self.is_deputy(pid) => {
-                tracing::debug!("an order about process {pid}, which has no body");
-                Ok(())
+                tracing::debug!("an order about process {pid}, which has no body")
             }
-            Order::Said { host, message } => self.handle_message(&host, message),
-            Order::Interrupt { tid, request } => self.interrupt(tid, request),
-            Order::Free { tid, request } => self.end_call(tid, request),
-            Order::End { pid, wait_status } => self.end(pid, wait_status),
-            Order::EndThread { tid } => self.end_thread(tid),
+            Order::Said { host, message } => self.handle_message(&host, message)?,
+            Order::Interrupt { tid, request } => self.interrupt(tid, request)?,
+            Order::Free { tid, request } => self.end_call(tid, request)?,
+            Order::End { pid, wait_status } => self.end(pid, wait_status)?,
+            Order::EndThread { tid } => self.end_thread(tid)?,
             Order::FileChanges { pid, why } if self.is_deputy(pid) => {
-                self.recall_home(pid, why, false)
+                self.recall_home(pid, why, false)?
             }
-            Order::FileChanges { pid, .. } => {
-                self.job.mapped.give_up(pid);
-                Ok(())
-            }
-            Order::Move { who, to, done } => {
-                self.move_asked(who, &to, &done);
-                Ok(())
-            }
-            Order::Snapshot { tid, request } => self.snapshot_for(tid, request),
+            Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
+            Order::Move { who, to, done } => self.move_asked(who, &to, &done),
+            Order::Snapshot { tid, request } => self.snapshot_for(tid, request)?,
             Order::Save {
                 pid,
                 file,
                 done,
                 kill,
-            } => {
-                self.save(pid, file, done, kill);
-                Ok(())
-            }
+            } => self.save(pid, file, done, kill),
             Order::List { done } => {
                 // Fails if the tool is gone.
                 let _ = done.send(self.seen());
-                Ok(())
             }
-            Order::HoldSignals { pid } => {
-                self.block_signals(pid);
-                Ok(())
-            }
+            Order::HoldSignals { pid } => self.block_signals(pid),
             Order::SetMask { tid, program, done } => {
                 self.set_mask(tid, program);
                 let _ = done.send(());
-                Ok(())
             }
-            Order::Return(returned) => self.image_arrived(*returned),
-            Order::Arrived { arrival, result } => {
-                self.postcopy_in_over(&arrival, &result);
-                Ok(())
-            }
-            Order::Preceded { copy, result } => {
-                self.precopy_out_over(&copy, result);
-                Ok(())
-            }
+            Order::Return(returned) => self.image_arrived(*returned)?,
+            Order::Arrived { arrival, result } => self.postcopy_in_over(&arrival, &result),
+            Order::Preceded { copy, result } => self.precopy_out_over(&copy, result),
             Order::WatchAttachers { done } => {
                 self.watch_attachers();
                 let _ = done.send(());
-                Ok(())
             }
-            Order::Replacement { host } => {
-                self.replaced(&host);
-                Ok(())
-            }
-            Order::HostLost { host, reason } => {
-                self.host_lost(&host, &reason);
-                Ok(())
-            }
-        };
-        if let Err(error) = result {
-            tracing::debug!("order not carried out, its process is gone: {error}");
+            Order::Replacement { host } => self.replaced(&host),
+            Order::HostLost { host, reason } => self.host_lost(&host, &reason),
         }
+        Ok(())
     }
 }

@@ -117,6 +117,5 @@ fn lacks_body(tracee: &Tracee) -> bool {
 /// Ends a child that has no body and will have none.
 pub(crate) fn end_orphan(child: i32) {
     tracing::info!("process {child} ends: its parent was killed while it forked");
-    // ESRCH: it has ended.
-    let _ = ptrace::kill(child, libc::SIGKILL);
+    ptrace::kill_if_alive(child);
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use libc::{SI_TKILL, SI_USER};
+use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
@@ -12,7 +14,7 @@ use syscalls::row::Row;
 use crate::forwarding::own_calls::USER;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Sent, Thread};
-use crate::signals::{self, SI_TKILL, SI_USER};
+use crate::signals;
 
 /// Longest time a process may take to die of its own signal.
 const DEATH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -108,7 +110,7 @@ pub(crate) fn queue(
     if !is_own || thread.memory().read(details, &mut info).is_err() {
         return worker.forward(thread, row, args);
     }
-    let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
+    let code = info.code();
     // With the code of kill or tgkill a thread may signal only itself, by its own id.
     let needs_self = [SI_USER, SI_TKILL].contains(&code);
     let target = if tid == 0 { pid } else { tid };

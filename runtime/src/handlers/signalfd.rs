@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::HELD_MAX;
+use sys::ptrace::SignalFields;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
@@ -15,7 +16,7 @@ use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL, QUEUE_SIGNAL};
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Incoming, Thread};
 use crate::guest_memory::{Literal, Scratch};
-use crate::signals::{self, SI_TKILL};
+use crate::signals;
 
 /// Address in the internal calls at which their data appear.
 const LITERAL: u64 = 0x1000;
@@ -83,11 +84,11 @@ fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
         at: LITERAL,
         bytes: info,
     };
-    let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
+    let code = info.code();
     let (pid, tid) = (thread.process.pid as u64, thread.tid as u64);
     let signal = *signal as u64;
     let verdict = match code {
-        SI_TKILL => {
+        libc::SI_TKILL => {
             let args = [pid, tid, signal, LITERAL, 0, 0];
             worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory)
         }

@@ -38,7 +38,7 @@ pub(crate) fn start(
     });
     if let Err(error) = started {
         starved(supervisor, process, &format!("no thread: {error}"));
-        let _ = ptrace::kill(process.outer, libc::SIGKILL);
+        ptrace::kill_if_alive(process.outer);
         process.pages.set(Stage::Alone);
     }
     drop(last);
@@ -131,8 +131,7 @@ pub(crate) fn follow(
                 of.pid
             );
         }
-        // ESRCH: it has been killed.
-        let _ = ptrace::kill(of.outer, libc::SIGKILL);
+        ptrace::kill_if_alive(of.outer);
     });
     if let Err(error) = started {
         // Home waits in vain for the pages, and ends the process.
@@ -140,7 +139,7 @@ pub(crate) fn follow(
             "the remaining pages of process {} cannot be sent home: {error}",
             process.pid
         );
-        let _ = ptrace::kill(process.outer, libc::SIGKILL);
+        ptrace::kill_if_alive(process.outer);
     }
 }
 

@@ -56,7 +56,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
                 body: owner.body,
                 reason,
             });
-            let _ = sys::ptrace::kill(owner.outer, libc::SIGKILL);
+            sys::ptrace::kill_if_alive(owner.outer);
         }
     }
     shortcut.set_over();

@@ -17,7 +17,6 @@ use sys::thread::lock;
 use syscalls::effects::Effect;
 
 use super::body::Body;
-use super::clone::fork_memory;
 use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
@@ -154,7 +153,7 @@ impl Tracer {
         self.resume(outer, Resume::ToCallEnd)?;
         match ptrace::await_stop(outer)? {
             Stop::Signal(libc::SIGTRAP) => self.not_forked(outer, &birth, memory),
-            Stop::Signal(_) | Stop::Event { .. } => self.born(outer),
+            _ => self.born(outer),
         }
     }
 
@@ -252,8 +251,7 @@ impl Tracer {
                 // with its process.
                 if !birth.is_thread() {
                     self.bodies.remove(&birth.pid);
-                    // ESRCH: it has ended.
-                    let _ = ptrace::kill(child, libc::SIGKILL);
+                    ptrace::kill_if_alive(child);
                 }
                 self.give_held_back(&thread);
                 return self.resume(parent, Resume::Run);
@@ -274,13 +272,7 @@ impl Tracer {
     /// Sends a thread the signals that were deferred until its child existed.
     pub(crate) fn give_held_back(&self, thread: &Thread) {
         for sent in std::mem::take(&mut *lock(&thread.held_back)) {
-            signals::inject(
-                &self.supervisor.home,
-                &self.supervisor.threads,
-                &thread.process,
-                thread.tid,
-                &sent,
-            );
+            signals::inject(&self.supervisor, &thread.process, thread.tid, &sent);
         }
     }
 

@@ -9,10 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
-use image::capture::maps;
-use image::inject::{Injector, Loan};
 use image::process_state::own_filters;
-use image::process_state::resend_signals::resend;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::ptrace;
 use sys::seccomp::stopping;
@@ -20,6 +17,7 @@ use syscalls::{descriptors, row};
 
 use super::filters::HIGH_DESCRIPTORS;
 use super::inbox::Checked;
+use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -74,7 +72,7 @@ impl Tracer {
         if process.is_guarded.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
-        if let Err(error) = install(outer, process.outer) {
+        if let Err(error) = install(outer) {
             if error.raw_os_error() == Some(libc::ESRCH) {
                 // The thread has ended.
                 return Err(error);
@@ -89,14 +87,11 @@ impl Tracer {
     }
 }
 
-fn install(outer: i32, leader: i32) -> io::Result<()> {
-    let lines = maps::read(leader)?;
-    let loan = Loan::of(leader, &lines).map_err(io::Error::other)?;
-    let mut injector = Injector::begin(outer, loan)?;
-    let result = own_filters::install_internal(&mut injector, &stopping(&HIGH_DESCRIPTORS))?;
-    let signals = injector.end()?;
-    resend(leader, &signals)?;
-    match result {
+fn install(outer: i32) -> io::Result<()> {
+    let filter = stopping(&HIGH_DESCRIPTORS);
+    match inject(outer, false, |thread| {
+        own_filters::install_internal(thread, &filter)
+    })? {
         0 => Ok(()),
         errno => Err(io::Error::other(format!("errno {}", -errno))),
     }

@@ -6,16 +6,22 @@ use protocol::messages::control::{BodyId, ToHost};
 use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
-use super::Tracer;
 use super::body::Recall;
 use super::inbox::Order;
 use super::resume::Resume;
+use super::{Result, Tracer};
 use crate::guest::Sent;
 
 impl Tracer {
     /// Does what another thread has ordered.
     pub(crate) fn obey(&mut self, order: Order) {
         recorder::event!("obey {order:?}");
+        if let Err(error) = self.carry_out(order) {
+            tracing::debug!("order not carried out, its thread is gone: {error}");
+        }
+    }
+
+    fn carry_out(&mut self, order: Order) -> Result<()> {
         if let Some(body) = order.body()
             && self
                 .process(body.pid)
@@ -25,7 +31,7 @@ impl Tracer {
             if let Order::Home(ToHost::CallHome { recall, .. }) = order {
                 self.refuse_recall(body, recall, &Refusal::NoBody);
             }
-            return;
+            return Ok(());
         }
         match order {
             Order::Arrive(arrival) => self.arrive(arrival),
@@ -33,32 +39,20 @@ impl Tracer {
                 outer,
                 result,
                 lane,
-            } => {
-                if let Err(error) = self.home_forked(outer, result, lane) {
-                    tracing::debug!("fork of thread {outer}: {error}");
-                }
-            }
+            } => self.home_forked(outer, result, lane)?,
             Order::Checked {
                 outer,
                 checked,
                 started,
-            } => {
-                if let Err(error) = self.home_has_checked(outer, checked, started) {
-                    tracing::debug!("a call of thread {outer} that home has checked: {error}");
-                }
-            }
+            } => self.home_has_checked(outer, checked, started)?,
             Order::Taken {
                 outer,
                 received,
                 info,
-            } => {
-                if let Err(error) = self.taken(outer, received, info) {
-                    tracing::debug!("signal of thread {outer}: {error}");
-                }
-            }
+            } => self.taken(outer, received, info)?,
             Order::Interrupt { outer, done } => {
                 // ESRCH: it has ended. The sender continues in any case.
-                let _ = ptrace::interrupt(outer);
+                ptrace::interrupt_if_alive(outer);
                 let _ = done.send(());
             }
             Order::Deliver { body, done } => {
@@ -71,7 +65,7 @@ impl Tracer {
             Order::Discard { body } => {
                 if let Some(process) = self.process(body.pid) {
                     self.return_signals(&process);
-                    let _ = ptrace::kill(process.outer, libc::SIGKILL);
+                    ptrace::kill_if_alive(process.outer);
                 }
             }
             Order::GoHome {
@@ -98,10 +92,10 @@ impl Tracer {
             } => self.precede(body.pid, number, goes_on),
             Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
             Order::Home(message) => self.told_by_home(message),
-            // ESRCH: it has been killed.
-            Order::Resume { outer } => drop(self.resume(outer, Resume::Run)),
+            Order::Resume { outer } => self.resume(outer, Resume::Run)?,
             Order::Over => {}
         }
+        Ok(())
     }
 
     fn told_by_home(&mut self, message: ToHost) {
@@ -130,7 +124,7 @@ impl Tracer {
                 self.frozen.retain(|body, _| body.pid != pid);
                 if let Some(process) = self.process(pid) {
                     process.silent.store(true, Ordering::SeqCst);
-                    let _ = ptrace::kill(process.outer, libc::SIGKILL);
+                    ptrace::kill_if_alive(process.outer);
                 }
             }
             ToHost::Freeze { body } => self.freeze(body),
@@ -177,7 +171,7 @@ impl Tracer {
         for thread in self.supervisor.threads.of(pid) {
             thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
-            let _ = ptrace::interrupt(thread.outer);
+            ptrace::interrupt_if_alive(thread.outer);
         }
     }
 }

@@ -4,8 +4,6 @@
 use std::sync::Arc;
 
 use image::ImageError;
-use image::capture::maps;
-use image::inject::Loan;
 use image::precopy::dirty_tracker;
 use protocol::messages::control::ToHome;
 use sys::ptrace;
@@ -13,6 +11,7 @@ use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use super::inbox::Order;
+use super::injection;
 use super::resume::Resume;
 use super::{Result, Tracer, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
@@ -83,9 +82,7 @@ fn watch(
     let step = || ImageError::step("watch its shared memory", process.pid);
     let areas = apart.list(outer).map_err(step())?;
     if !areas.is_empty() && !apart.is_watched() {
-        let mut loan = Loan::of(outer, &maps::read(outer).map_err(step())?)?;
-        // Workers know such calls, and let them pass.
-        loan.from_nowhere = true;
+        let loan = injection::loan(outer, true)?;
         let faults =
             Userfault::enable_shared(dirty_tracker::userfault(process.outer, outer, loan)?);
         faults

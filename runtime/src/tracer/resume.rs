@@ -55,8 +55,7 @@ impl Tracer {
     /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
     pub(crate) fn request_stop(&self, outer: i32) {
         if !self.births.contains_key(&outer) {
-            // ESRCH: it has ended.
-            let _ = ptrace::interrupt(outer);
+            ptrace::interrupt_if_alive(outer);
         }
     }
 

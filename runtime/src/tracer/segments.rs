@@ -5,14 +5,12 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use image::capture::maps;
-use image::inject::{Injector, Loan};
-use image::process_state::resend_signals::resend;
+use image::inject::Injector;
 use image::schema::PAGE_BYTES;
 use sys::limits;
-use sys::ptrace;
 use sys::thread::lock;
 
+use super::injection::{inject, set_result};
 use crate::guest::{Attachment, Thread};
 
 /// Descriptor of the copy in the body, for the time of one call. Programs that have so many files open and
@@ -22,17 +20,18 @@ const DESCRIPTOR_MAX: u64 = 1023;
 /// Does what thread `outer` has called shmat(2) or shmdt(2) for, and gives it the result. It is stopped behind
 /// that call.
 pub(crate) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io::Result<()> {
-    let process = &thread.process;
-    let lines = maps::read(process.outer)?;
-    let mut loan = Loan::of(process.outer, &lines).map_err(io::Error::other)?;
-    // Workers know such calls, and let them pass.
-    loan.from_nowhere = true;
-    let mut injector = Injector::begin(outer, loan)?;
-    let result = match attachment {
+    set_result(
+        outer,
+        inject(outer, true, |injector| change(injector, thread, attachment))?,
+    )
+}
+
+fn change(injector: &mut Injector, thread: &Thread, attachment: Attachment) -> io::Result<i64> {
+    Ok(match attachment {
         Attachment::Detach(ranges) => ranges.into_iter().try_fold(0, |_, (at, bytes)| {
             injector.call(libc::SYS_munmap, &[at, bytes])
         })?,
-        Attachment::Map(file, args) => map(&mut injector, thread, file, &args)?,
+        Attachment::Map(file, args) => map(injector, thread, file, &args)?,
         Attachment::Attach {
             segment,
             at,
@@ -41,10 +40,10 @@ pub(crate) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io:
         } => {
             let bytes = segment.metadata()?.len();
             let flags = (libc::MAP_SHARED | fixed) as u64;
-            let limit = limits::get(process.outer, limits::RLIMIT_NOFILE)?.soft;
+            let limit = limits::get(thread.process.outer, limits::RLIMIT_NOFILE)?.soft;
             let fd = limit.saturating_sub(1).min(DESCRIPTOR_MAX);
             let mapped = map(
-                &mut injector,
+                injector,
                 thread,
                 segment,
                 &[at, bytes, prot as u64, flags, fd, 0],
@@ -54,12 +53,7 @@ pub(crate) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io:
                 false => mapped,
             }
         }
-    };
-    let signals = injector.end()?;
-    resend(process.outer, &signals)?;
-    let mut regs = ptrace::registers(outer)?;
-    regs.rax = result as u64;
-    ptrace::set_registers(outer, &regs)
+    })
 }
 
 /// Has a thread map `file`, which it has at the descriptor in `args` for that call.

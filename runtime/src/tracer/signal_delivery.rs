@@ -12,6 +12,7 @@ use image::process_state::vdso;
 use protocol::messages::control::ToHome;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS};
 use sys::ptrace;
+use sys::ptrace::SignalFields;
 use sys::thread::lock;
 use syscalls::GuestMemory;
 use syscalls::row;
@@ -19,7 +20,6 @@ use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::resume::Resume;
-use super::signal_delivery::strangers;
 use super::{Result, Tracer};
 use crate::guest::phase::Phase;
 use crate::guest::{Disposition, Process, Received, Sent, Thread};
@@ -355,9 +355,8 @@ enum Origin {
 
 fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
     let (process, info) = (&thread.process, ptrace::signal_info(thread.outer)?);
-    let word = |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
-    let (code, sender) = (word(8), word(16));
-    if !(code == signals::SI_USER || code == signals::SI_TKILL) {
+    let (code, sender) = (info.code(), info.sender());
+    if !(code == libc::SI_USER || code == libc::SI_TKILL) {
         return Ok(Origin::Here);
     }
     // Signals of the runtime come from outside the namespace, which shows as pid 0.

@@ -54,8 +54,7 @@ impl Tracer {
                     self.take_back_signals(&old);
                 }
                 self.arrivals.insert(pid, arrival);
-                // ESRCH: it is ending already.
-                let _ = ptrace::kill(old.outer, libc::SIGKILL);
+                ptrace::kill_if_alive(old.outer);
             }
             None => self.settle(arrival),
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use sys::errno::{ERESTARTNOHAND, RESTARTS};
 use sys::proc_text::set_field;
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Registers};
 use sys::seccomp::NOWHERE;
 
@@ -262,9 +263,7 @@ impl Shortenings {
     /// Handles a stop of thread `tid` by SIGTRAP. Returns whether it belongs to a shortened call:
     /// then the thread is to be resumed without a signal.
     pub fn stopped(&mut self, tid: i32) -> io::Result<bool> {
-        let info = ptrace::signal_info(tid)?;
-        let code = i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
-        if code != libc::SIGTRAP {
+        if ptrace::signal_info(tid)?.code() != libc::SIGTRAP {
             return Ok(false);
         }
         let Some(running) = self.running.get_mut(&tid) else {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Breakpoint, Registers, Stop};
 
 use crate::ImageError;
@@ -74,7 +75,7 @@ pub(crate) fn step_out(
             // The fault occurs again when the thread resumes.
             Stop::Signal(signal) if is_fault(tid, signal) => break,
             Stop::Signal(signal) => taken.push(signal),
-            Stop::Event { event, .. } => stepped.is_told |= event == ptrace::EVENT_STOP,
+            other => stepped.is_told |= matches!(other, Stop::Trap(_)),
         }
     }
     if runs_until.is_some() {
@@ -101,7 +102,5 @@ fn run(tid: i32, until: Instant) -> io::Result<Stop> {
 
 /// Whether thread `tid` has itself caused `signal`, which it is about to receive: `si_code` is positive.
 fn is_fault(tid: i32, signal: i32) -> bool {
-    let code =
-        |info: ptrace::SignalInfo| i32::from_ne_bytes([info[8], info[9], info[10], info[11]]);
-    FAULTS.contains(&signal) && ptrace::signal_info(tid).is_ok_and(|info| code(info) > 0)
+    FAULTS.contains(&signal) && ptrace::signal_info(tid).is_ok_and(|info| info.code() > 0)
 }

@@ -195,7 +195,7 @@ pub(crate) fn give_birth(
     let mut child = 0;
     while child == 0 {
         match ptrace::poll_stop(parent).map_err(step("wait for the parent"))? {
-            Some(Stop::Event { event, .. }) if event != ptrace::EVENT_STOP => {
+            Some(Stop::Fork) => {
                 child = ptrace::event_message(parent).map_err(step("read the child's id"))? as i32;
                 ptrace::resume(parent, 0).map_err(step("resume the parent"))?;
             }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use sys::ptrace::{self, EVENT_STOP, Stop};
+use sys::ptrace::{self, Stop};
 
 use super::at_home::HELD_SIGNALS;
 use crate::ImageError;
@@ -55,17 +55,14 @@ fn stop_until(
 /// that it was about to receive to `stops`.
 pub(crate) fn stands(tid: i32, stop: Stop, stops: &mut Vec<i32>) -> Result<bool, ImageError> {
     match stop {
-        Stop::Event {
-            event: EVENT_STOP,
-            signal,
-        } => {
+        Stop::Trap(signal) => {
             if signal != libc::SIGTRAP {
                 stops.push(signal);
             }
             return Ok(true);
         }
         Stop::Signal(signal) => stops.push(signal),
-        Stop::Event { .. } => {}
+        _ => {}
     }
     ptrace::resume(tid, 0).map_err(ImageError::step("stop a thread", tid))?;
     Ok(false)
@@ -107,7 +104,7 @@ pub(crate) fn unmap_from_outside(
         match ptrace::await_stop(tid).map_err(step)? {
             Stop::Signal(libc::SIGTRAP) => break,
             Stop::Signal(signal) => stops.push(signal),
-            Stop::Event { .. } => {}
+            _ => {}
         }
     }
     // The call is not interruptible, so the thread stops behind it. Only from a stop of this kind

@@ -223,8 +223,7 @@ fn kill_all(arrival: &Arrival, why: String) -> Result<(), String> {
     for pid in pids.iter() {
         let text = format!("process {pid} ends: its memory has not arrived at home: {why}");
         user_message::write(*pid, &text);
-        // ESRCH: it has ended.
-        let _ = ptrace::kill(*pid, libc::SIGKILL);
+        ptrace::kill_if_alive(*pid);
     }
     tracing::debug!("{arrival:?}: {why}, lost {pids:?}");
     Err(why)

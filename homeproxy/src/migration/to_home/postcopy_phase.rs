@@ -39,7 +39,7 @@ impl Tracer {
             for pid in pids {
                 // ESRCH: it has ended. Only a child that was forked meanwhile has not been killed
                 // yet.
-                let _ = ptrace::kill(pid, libc::SIGKILL);
+                ptrace::kill_if_alive(pid);
             }
             return;
         }

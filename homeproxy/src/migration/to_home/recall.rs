@@ -98,8 +98,7 @@ impl Tracer {
                     thread.deputy.is_withheld.store(false, Ordering::SeqCst);
                 }
             }
-            // ESRCH: it has ended, which is seen next.
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
         Ok(())
     }
@@ -152,7 +151,7 @@ impl Tracer {
             if let Some(tracee) = self.tracees.get_mut(&tid) {
                 tracee.signals = Signals::Release;
             }
-            let _ = ptrace::interrupt(tid);
+            ptrace::interrupt_if_alive(tid);
         }
         resend(pid, stops)
     }

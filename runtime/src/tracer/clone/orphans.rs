@@ -28,8 +28,7 @@ impl Tracer {
             since.elapsed() >= EVENT_MAX && !prepared.values().any(|body| body.outer() == *outer)
         };
         for (outer, _) in self.early.extract_if(is_orphan) {
-            // ESRCH: it has ended.
-            let _ = ptrace::kill(outer, libc::SIGKILL);
+            ptrace::kill_if_alive(outer);
         }
     }
 }

@@ -1,20 +1,16 @@
 //! Signals that a process of the host sends to a body, as a shutdown does to all. They are not the program's.
 
 use sys::errno::ERESTARTNOHAND;
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
 use sys::thread::lock;
 
 use crate::guest::Thread;
-use crate::signals::{SI_TKILL, SI_USER};
 use crate::tracer::{Result, Tracer};
-
-/// `si_code` of sigqueue(3).
-const SI_QUEUE: i32 = -1;
 
 /// Whether a signal with these details was sent from outside the guests' namespace, which shows as pid 0.
 pub(crate) fn is_from_outside(info: &SignalInfo) -> bool {
-    let word = |at: usize| i32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
-    [SI_USER, SI_TKILL, SI_QUEUE].contains(&word(8)) && word(16) == 0
+    [libc::SI_USER, libc::SI_TKILL, libc::SI_QUEUE].contains(&info.code()) && info.sender() == 0
 }
 
 /// Whether the runtime has sent `signal` to `thread` or its process.

@@ -96,8 +96,7 @@ impl Tracer {
                 matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
             if lasts && is_late && stat::field(*outer, Field::State) == Some('S') {
                 *suspended = Suspended::InVain;
-                // ESRCH: it has ended.
-                let _ = ptrace::interrupt(*outer);
+                ptrace::interrupt_if_alive(*outer);
             }
             lasts
         });

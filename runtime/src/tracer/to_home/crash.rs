@@ -10,6 +10,7 @@ use image::process_state::fatal_signals;
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHome;
 use sys::ptrace;
+use sys::ptrace::SignalFields;
 
 use super::requests::Waiter;
 use crate::guest::{Incoming, Thread};
@@ -78,7 +79,7 @@ impl Tracer {
 
     /// Sends thread `outer` a signal again that it was to receive at home.
     pub(crate) fn send_again(&self, outer: i32, info: ptrace::SignalInfo) {
-        let signal = i32::from_ne_bytes([info[0], info[1], info[2], info[3]]);
+        let signal = info.signal();
         if let Some(thread) = self.supervisor.threads.get(outer) {
             let tid = thread.tid;
             lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });

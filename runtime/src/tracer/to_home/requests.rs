@@ -4,6 +4,7 @@ use std::sync::mpsc::Sender;
 
 use protocol::messages::control::ToHome;
 use protocol::messages::refusal::Refusal;
+use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
 use sys::refused_instruction::Code;
 
@@ -83,9 +84,7 @@ impl Tracer {
                 self.request(process, request.message, request.waiter)
             }
             Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.to_string()))),
-            Waiter::Signal(outer, [a, b, c, d, ..]) => {
-                drop(self.resume(outer, Resume::Signal(i32::from_ne_bytes([a, b, c, d]))))
-            }
+            Waiter::Signal(outer, info) => drop(self.resume(outer, Resume::Signal(info.signal()))),
             Waiter::Instruction(_, code) if *refusal == Refusal::NoProcessor => {
                 super::refused_instruction::remember(process, code);
                 self.grant(process.pid, request.waiter);

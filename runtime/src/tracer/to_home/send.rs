@@ -17,6 +17,7 @@ use image::{Image, ImageError};
 use protocol::LaneError;
 use protocol::messages::control::ToHome;
 use protocol::messages::refusal::Refusal;
+use sys::ptrace::SignalFields;
 use sys::thread::lock;
 
 use crate::forwarding::latency;
@@ -242,14 +243,13 @@ impl Tracer {
         // A copy: the process may stay.
         let mut incoming = lock(&process.incoming).clone();
         image.pending.retain_mut(|waiting| {
-            let word = |at: usize| {
-                let mut word = [0; 4];
-                word.copy_from_slice(&waiting.info[at..at + 4]);
-                i32::from_ne_bytes(word)
-            };
             // Signals of the runtime come from outside the namespace, which shows as pid 0.
-            let (signal, code, sender) = (word(0), word(8), word(16));
-            let is_plain = code == signals::SI_USER || code == signals::SI_TKILL;
+            let (signal, code, sender) = (
+                waiting.info.signal(),
+                waiting.info.code(),
+                waiting.info.sender(),
+            );
+            let is_plain = code == libc::SI_USER || code == libc::SI_TKILL;
             let is_ours = sender == 0 && is_plain;
             let sent = is_ours.then(|| signals::take_next(&mut incoming, waiting.tid, signal));
             match sent.flatten() {

@@ -184,7 +184,7 @@ impl Nursery {
         while let Ok(stop) = ptrace::await_stop(pid) {
             let signal = match stop {
                 Stop::Signal(signal) => signal,
-                Stop::Event { .. } => 0,
+                _ => 0,
             };
             ptrace::resume(pid, signal).map_err(step)?;
         }
