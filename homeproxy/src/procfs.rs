@@ -155,10 +155,8 @@ pub(crate) fn execute(
     }
     let open = Open::of(procfs, thread, fd)?;
     let result = match family {
-        Family::Reads => open.read(procfs, thread, slot, call)?,
-        Family::Writes if open.named.file == BodyFile::Memory => {
-            open.write(procfs, thread, slot, call)?
-        }
+        Family::Reads => open.read(slot, call)?,
+        Family::Writes if open.named.file == BodyFile::Memory => open.write(slot, call)?,
         Family::Moves(_) => -i64::from(libc::EINVAL),
         _ => return None,
     };
@@ -196,7 +194,7 @@ fn find_mapping(
         return None;
     }
     let text = match Open::of(procfs, thread, fd) {
-        Some(open) => open.text(procfs, thread)?,
+        Some(open) => open.text()?,
         // The process is at home.
         None => fs::read(link).ok()?,
     };
@@ -225,7 +223,10 @@ fn named(thread: &DeputyThread, fd: i32) -> Option<(File, String, Named)> {
 }
 
 /// An open file that describes a body.
-struct Open {
+struct Open<'a> {
+    procfs: &'a Procfs,
+    /// The thread that uses the file.
+    user: &'a DeputyThread,
     fd: i32,
     /// A duplicate of the deputy's descriptor, with the same position.
     file: File,
@@ -234,11 +235,13 @@ struct Open {
     subject: std::sync::Arc<DeputyThread>,
 }
 
-impl Open {
-    fn of(procfs: &Procfs, thread: &DeputyThread, fd: i32) -> Option<Open> {
-        let (file, link, named) = named(thread, fd)?;
+impl<'a> Open<'a> {
+    fn of(procfs: &'a Procfs, user: &'a DeputyThread, fd: i32) -> Option<Self> {
+        let (file, link, named) = named(user, fd)?;
         let subject = procfs.deputies.thread(named.tid)?;
         Some(Open {
+            procfs,
+            user,
             fd,
             file,
             link,
@@ -258,22 +261,16 @@ impl Open {
         }
     }
 
-    fn read(
-        &self,
-        procfs: &Procfs,
-        thread: &DeputyThread,
-        slot: &mut Slot,
-        call: &WireCall<'_>,
-    ) -> Option<i64> {
+    fn read(&self, slot: &mut Slot, call: &WireCall<'_>) -> Option<i64> {
         // EBADF if it is not open for reading.
         self.file.read_at(&mut [], 0).ok()?;
         // One reader at a time, as with the kernel's lock of the position.
-        let mut texts = lock(&thread.deputy.proc_files.texts);
-        let place = Place::of(call, thread, slot, &self.file)?;
+        let mut texts = lock(&self.user.deputy.proc_files.texts);
+        let place = Place::of(call, self.user, slot, &self.file)?;
         let wanted = place.bytes();
         let done = if self.named.file.is_positional() {
             let question = self.question(Doing::Read, place.position, wanted);
-            let (answer, bytes) = self.host(procfs)?.inspector.ask(&question, &[])?;
+            let (answer, bytes) = self.host()?.inspector.ask(&question, &[])?;
             if answer.errno != 0 {
                 return Some(-i64::from(answer.errno));
             }
@@ -285,7 +282,7 @@ impl Open {
             let known = known.map(|at| texts.swap_remove(at).2);
             let text = match known.filter(|_| place.position > 0) {
                 Some(text) => text,
-                None => self.text(procfs, thread)?,
+                None => self.text()?,
             };
             let rest = usize::try_from(place.position).ok();
             let rest = rest.and_then(|at| text.get(at..)).unwrap_or(&[]);
@@ -299,19 +296,13 @@ impl Open {
         Some(done as i64)
     }
 
-    fn write(
-        &self,
-        procfs: &Procfs,
-        thread: &DeputyThread,
-        slot: &mut Slot,
-        call: &WireCall<'_>,
-    ) -> Option<i64> {
+    fn write(&self, slot: &mut Slot, call: &WireCall<'_>) -> Option<i64> {
         // EBADF if it is not open for writing.
         self.file.write_at(&[], 0).ok()?;
-        let place = Place::of(call, thread, slot, &self.file)?;
+        let place = Place::of(call, self.user, slot, &self.file)?;
         let question = self.question(Doing::Write, place.position, place.bytes());
         let data = place.gather(slot);
-        let (answer, _) = self.host(procfs)?.inspector.ask(&question, &data)?;
+        let (answer, _) = self.host()?.inspector.ask(&question, &data)?;
         if answer.errno != 0 {
             return Some(-i64::from(answer.errno));
         }
@@ -320,15 +311,15 @@ impl Open {
     }
 
     /// Returns the host of the body that the file describes.
-    fn host(&self, procfs: &Procfs) -> Option<Arc<Host>> {
-        let thread = procfs.deputies.thread(self.subject.tid)?;
+    fn host(&self) -> Option<Arc<Host>> {
+        let thread = self.procfs.deputies.thread(self.subject.tid)?;
         Some(Arc::clone(&thread.deputy.host))
     }
 
     /// Returns the whole text as the guest is to see it.
-    fn text(&self, procfs: &Procfs, thread: &DeputyThread) -> Option<Vec<u8>> {
+    fn text(&self) -> Option<Vec<u8>> {
         let question = self.question(Doing::Text, 0, 0);
-        let host = self.host(procfs);
+        let host = self.host();
         let asked = host.and_then(|host| host.inspector.ask(&question, &[]));
         let merge = match self.named.file {
             BodyFile::Stat => status::stat,
@@ -348,7 +339,7 @@ impl Open {
         let at_home = &self.subject.place;
         let is_executed = at_home.window.is_busy(self.subject.slot_index);
         let circumstances = Circumstances {
-            is_reader: thread.tid == self.subject.tid,
+            is_reader: self.user.tid == self.subject.tid,
             is_stopped,
             waits_at_home: answer.waits_at_home,
             runs: match answer.waits_at_home {
@@ -358,7 +349,9 @@ impl Open {
             },
             elsewhere: {
                 let thread = self.named.of_thread.then_some(self.named.tid);
-                procfs.accounts.in_ticks(self.subject.deputy.pid, thread)
+                self.procfs
+                    .accounts
+                    .in_ticks(self.subject.deputy.pid, thread)
             },
         };
         let body = asked.filter(|(answer, _)| answer.errno == 0);

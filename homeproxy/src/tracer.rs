@@ -104,7 +104,7 @@ pub(crate) struct Tracer {
     pub(crate) apart_look: Option<Instant>,
 }
 
-pub(crate) type Result<T> = std::io::Result<T>;
+pub(crate) type Result<T, E = std::io::Error> = std::result::Result<T, E>;
 
 impl Tracer {
     /// Seizes the process that will become the command, or resume from `restart`.

@@ -46,7 +46,7 @@ use body::Body;
 use filters::Filters;
 use resume::Resume;
 
-type Result<T> = std::io::Result<T>;
+type Result<T, E = std::io::Error> = std::result::Result<T, E>;
 
 /// Limit of open files that the runtime asks for.
 const DESCRIPTORS: u64 = 1 << 17;

@@ -40,7 +40,7 @@ impl Tracer {
         pid: i32,
         mut restarted: Restarted,
         born: &mut Vec<i32>,
-    ) -> std::result::Result<(Checkpoint, Vec<Vec<i32>>), ImageError> {
+    ) -> Result<(Checkpoint, Vec<Vec<i32>>), ImageError> {
         let image = capture::after_exec(pid, &self.job.digests, false)?;
         // Without a stop at its end: nobody would resume a process that is killed half made.
         let options = home_options(&self.job) & !options::EXIT | options::EXITKILL;

@@ -13,6 +13,7 @@ use crate::checkpoint::guests::{Guest, is_self_contained};
 use crate::checkpoint::spool::Spool;
 use crate::migration::to_home::take_slots;
 use crate::process::inbox::Returned;
+use crate::process::phases::Purpose;
 use crate::recovery::snapshot::Snapshot;
 use crate::tracer::{Result, Tracer};
 
@@ -26,7 +27,7 @@ impl Tracer {
         let Some(deputy) = deputy.filter(|_| self.processes.recall(pid).is_none()) else {
             return Ok(());
         };
-        self.recall_to(pid, Refusal::Snapshot.to_string(), false, None)?;
+        self.recall_to(pid, Purpose::new(Refusal::Snapshot, None))?;
         if let Some(recall) = self.processes.recall_mut(pid) {
             let intake = spool.intake();
             *lock(&deputy.intake) = Arc::downgrade(&intake);
@@ -99,7 +100,7 @@ impl Tracer {
         if let Some(saving) = self.saving.as_mut().filter(|_| are_stored) {
             saving.come_home.extend(all.iter().map(|of| of.pid));
         }
-        let release = |returned| self.release_guest(returned);
+        let release = |returned| self.refuse_image(returned);
         all.into_iter().map(release).fold(Ok(()), Result::and)
     }
 
@@ -113,11 +114,7 @@ impl Tracer {
     ///
     /// # Errors
     /// In words, why it cannot be saved.
-    pub(crate) fn held_guest(
-        &self,
-        pid: i32,
-        spool: &Arc<Spool>,
-    ) -> std::result::Result<Guest, String> {
+    pub(crate) fn held_guest(&self, pid: i32, spool: &Arc<Spool>) -> Result<Guest, String> {
         let held = self.processes.recall(pid).and_then(|recall| {
             let pages = recall.intake.as_ref()?.stored_in(spool)?;
             Some((&recall.returned.as_ref()?.image, pages))
@@ -150,21 +147,8 @@ impl Tracer {
         for pid in self.processes.pids().collect::<Vec<_>>() {
             if let Some(returned) = take(self, pid) {
                 // ESRCH: it has ended.
-                let _ = self.release_guest(*returned);
+                let _ = self.refuse_image(*returned);
             }
         }
-    }
-
-    /// Refuses an image. A guest that has to leave its host by now is recalled again, for its pages.
-    fn release_guest(&mut self, returned: Returned) -> Result<()> {
-        let pid = returned.pid;
-        let leaves = self.processes.recall_mut(pid).and_then(|recall| {
-            let leaves = recall.snapshot.replace(Instant::now()).is_none();
-            leaves.then(|| (recall.reason.clone(), recall.binds, recall.to.clone()))
-        });
-        self.refuse(returned, Refusal::Snapshot)?;
-        leaves.map_or(Ok(()), |(reason, binds, to)| {
-            self.recall_to(pid, reason, binds, to)
-        })
     }
 }

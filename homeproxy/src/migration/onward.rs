@@ -165,7 +165,7 @@ impl Tracer {
         returned: &Returned,
         to: &Host,
         threads: &[Arc<DeputyThread>],
-    ) -> std::result::Result<OwnedFd, String> {
+    ) -> Result<OwnedFd, String> {
         to.check()?;
         let busy = |thread: &Arc<DeputyThread>| thread.place.window.is_busy(thread.slot_index);
         if threads.iter().any(busy) {

@@ -14,7 +14,7 @@ use sys::refused_instruction::{self, Code};
 
 use crate::hosts::Host;
 use crate::process::inbox::Destination;
-use crate::process::phases::Goal;
+use crate::process::phases::{Goal, Purpose};
 use crate::process::table::{Phase, Process};
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
@@ -97,7 +97,7 @@ impl Tracer {
         };
         let node = &host.name;
         let reason = format!("the processors of node {node} lack an instruction of its program");
-        self.recall_to(pid, reason, false, to)
+        self.recall_to(pid, Purpose::new(reason, to))
     }
 
     /// Returns where process `pid` may execute an instruction that `node` has refused: home, if it can, else
@@ -143,11 +143,7 @@ impl Tracer {
     ///
     /// # Errors
     /// In words, that they have.
-    pub(crate) fn check_processor(
-        &self,
-        pid: i32,
-        to: &Destination,
-    ) -> std::result::Result<(), String> {
+    pub(crate) fn check_processor(&self, pid: i32, to: &Destination) -> Result<(), String> {
         let node = match to {
             Destination::Home => HOME_NODE,
             Destination::Host(host) => host.node,

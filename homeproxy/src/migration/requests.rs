@@ -7,7 +7,7 @@ use node::api::job::Sharers;
 use protocol::messages::refusal::Refusal;
 
 use crate::process::inbox::{Destination, Done, Movers};
-use crate::process::phases::Goal;
+use crate::process::phases::{Goal, Purpose};
 use crate::process::table::{Phase, Process};
 use crate::tracer::Tracer;
 
@@ -75,7 +75,7 @@ impl Tracer {
             return Err(Refusal::Stopped);
         }
         let reason = ASKED.to_owned();
-        self.recall_to(pid, reason, false, to)
+        self.recall_to(pid, Purpose::new(reason, to))
             .map_err(|error| error.to_string())?;
         if let Some(recall) = self.processes.recall_mut(pid) {
             // Memory that is copied ahead goes by way of home, where paged objects would be closed.

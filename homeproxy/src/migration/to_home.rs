@@ -43,7 +43,7 @@ use crate::placement::bound::Bound;
 use crate::process::captured::Contents;
 use crate::process::deputy::DeputyThread;
 use crate::process::inbox::{Order, Returned};
-use crate::process::phases::{PostcopyIn, Recall};
+use crate::process::phases::{PostcopyIn, Purpose, Recall};
 use crate::process::table::Phase;
 use crate::process::tracee::Signals;
 use crate::recovery::snapshot::Snapshot;
@@ -115,7 +115,7 @@ impl Tracer {
             return self.retry(all);
         }
         let threads = all.iter().map(|r| self.image_threads(r.pid, &r.image));
-        let threads: Vec<_> = match threads.collect::<std::result::Result<_, _>>() {
+        let threads: Vec<_> = match threads.collect::<Result<_, _>>() {
             Ok(threads) => threads,
             Err(error) => return self.refuse_all(all, refusal(&error)),
         };
@@ -134,7 +134,7 @@ impl Tracer {
         }
         let to = all
             .iter()
-            .find_map(|r| self.processes.recall(r.pid)?.to.clone());
+            .find_map(|r| self.processes.recall(r.pid)?.purpose.to.clone());
         // Other shared memory than paged objects has to be mapped at home in between.
         if let (Some(to), [only]) = (to, &all[..])
             && only.image.before.is_empty()
@@ -347,8 +347,8 @@ impl Tracer {
         }
         if let Some(process) = self.processes.get_mut(pid) {
             process.left = threads.first().map(|thread| thread.deputy.host.number);
-            if recall.binds {
-                let bound = Bound::now(recall.reason.clone(), process.bound.as_ref());
+            if recall.purpose.binds {
+                let bound = Bound::now(recall.purpose.reason.clone(), process.bound.as_ref());
                 process.bound = Some(bound);
             }
         }
@@ -358,15 +358,15 @@ impl Tracer {
         self.job.mapped.shared.runs_at_home(pid);
         // A recovery has a message of its own.
         if !threads.iter().any(|of| of.deputy.recovery.is_frozen()) {
-            let forced = Some(recall.reason.as_str()).filter(|why| *why != ASKED);
+            let forced = Some(recall.purpose.reason.as_str()).filter(|why| *why != ASKED);
             self.job
                 .announce_move(pid, node::api::job::HOME_NODE, forced);
         }
         self.job
             .journal
-            .came_home(pid, &recall.reason, page_bytes, recall.asked);
+            .came_home(pid, &recall.purpose.reason, page_bytes, recall.asked);
         self.has_arrived(pid);
-        if recall.to.is_none() {
+        if recall.purpose.to.is_none() {
             self.moved(pid);
         }
         let mut signals = recall.stops;
@@ -374,7 +374,7 @@ impl Tracer {
         // ESRCH: killed meanwhile.
         let _ = resend(pid, &signals);
         let debuggers = &self.job.debuggers;
-        let is_traced = recall.to.is_none() && debuggers.checks_leaks(pid);
+        let is_traced = recall.purpose.to.is_none() && debuggers.checks_leaks(pid);
         let is_to_trace = is_traced || detach::is_to_trace(image, debuggers);
         if is_to_trace && self.detach_restored(pid, image) {
             return;
@@ -431,7 +431,7 @@ impl Tracer {
         let recall = Recall {
             asked: Some(Instant::now()),
             stops,
-            ..Recall::new(why, false, None)
+            ..Recall::new(Purpose::new(why, None))
         };
         self.processes.enter(pid, Phase::Recalled(recall), reason);
         Ok(())
@@ -513,7 +513,7 @@ impl Tracer {
         (memory, shared): (Memory<'_>, &[Arc<File>]),
         threads: &[Arc<DeputyThread>],
         mut slots: Vec<RankedGuard<'_, Slot>>,
-    ) -> std::result::Result<(Vec<i32>, Option<Userfault>), ImageError> {
+    ) -> Result<(Vec<i32>, Option<Userfault>), ImageError> {
         let mut deputy = returning(threads, &mut slots);
         let userfault = self.prepare(image, memory, shared, &mut deputy)?;
         Ok((self.enter(image, deputy, threads)?, userfault))
@@ -527,7 +527,7 @@ impl Tracer {
         memory: Memory<'_>,
         shared: &[Arc<File>],
         deputy: &mut Returning<'_>,
-    ) -> std::result::Result<Option<Userfault>, ImageError> {
+    ) -> Result<Option<Userfault>, ImageError> {
         let pid = image.pid;
         let userfault = match memory {
             Memory::Sent(pages, came) => {
@@ -566,7 +566,7 @@ impl Tracer {
         image: &Image,
         mut deputy: Returning<'_>,
         threads: &[Arc<DeputyThread>],
-    ) -> std::result::Result<Vec<i32>, ImageError> {
+    ) -> Result<Vec<i32>, ImageError> {
         let pid = image.pid;
         let stops = deputy
             .enter(image)
@@ -583,7 +583,7 @@ impl Tracer {
         &self,
         pid: i32,
         image: &Image,
-    ) -> std::result::Result<Vec<Arc<DeputyThread>>, ImageError> {
+    ) -> Result<Vec<Arc<DeputyThread>>, ImageError> {
         let known = |tid: i32| {
             let tracee = self.tracees.get(&tid).filter(|t| t.pid == pid)?;
             tracee.thread.clone()
@@ -598,7 +598,7 @@ impl Tracer {
     }
 
     /// Opens the mapped files of the image as they are at home.
-    fn image_files(&self, image: &Image) -> std::result::Result<Vec<Arc<File>>, ImageError> {
+    fn image_files(&self, image: &Image) -> Result<Vec<Arc<File>>, ImageError> {
         let find = |wanted: &image::process_state::mapped_files::FileIdentity| {
             let file = self.job.mapped.find(wanted);
             file.ok_or_else(|| ImageError::Stays {
@@ -638,9 +638,7 @@ pub(crate) fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuar
 }
 
 /// As [`take_slots`], for a process that is lost otherwise. A lane may hold one for a moment, without a call of the body.
-fn await_slots(
-    threads: &[Arc<DeputyThread>],
-) -> std::result::Result<Vec<RankedGuard<'_, Slot>>, ImageError> {
+fn await_slots(threads: &[Arc<DeputyThread>]) -> Result<Vec<RankedGuard<'_, Slot>>, ImageError> {
     let since = Instant::now();
     while since.elapsed() < LET_GO_MAX {
         match take_slots(threads) {

@@ -66,11 +66,7 @@ impl Tracer {
     ///
     /// # Errors
     /// In words, why it does not.
-    pub(crate) fn migrate_out(
-        &mut self,
-        pid: i32,
-        to: &Arc<Host>,
-    ) -> std::result::Result<(), String> {
+    pub(crate) fn migrate_out(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), String> {
         let is_leaving = match self.processes.get(pid).map(Process::phase) {
             Some(Phase::Stopping(stopping)) => match stopping.goal {
                 Goal::Save => return Err(BEING_SAVED.into()),
@@ -103,7 +99,7 @@ impl Tracer {
     ///
     /// # Errors
     /// In words, why not.
-    pub(crate) fn may_migrate_out(&self, pid: i32, to: &Host) -> std::result::Result<(), String> {
+    pub(crate) fn may_migrate_out(&self, pid: i32, to: &Host) -> Result<(), String> {
         to.check()?;
         let Some(leader) = self.tracees.get(&pid).filter(|t| t.pid == pid) else {
             return Err("there is no such process in the job".into());
@@ -235,10 +231,10 @@ impl Tracer {
                 Ok(()) => return self.resume_threads(&threads, &stopping.unfinished),
                 Err(why) => {
                     tracing::debug!("memory of process {pid} does not go ahead of it: {why}");
-                    self.leave_home(pid, &threads, &stopping, to)
+                    self.leave_home(pid, &stopping, to)
                 }
             },
-            Goal::Leave(to, _) => self.leave_home(pid, &threads, &stopping, to),
+            Goal::Leave(to, _) => self.leave_home(pid, &stopping, to),
             Goal::Relax | Goal::Save => {
                 self.processes
                     .settle(pid, "its tracing options can now be changed");
@@ -246,19 +242,13 @@ impl Tracer {
             }
         };
         if let Err(error) = left {
-            self.stay_at_home(pid, &threads, &stopping, error);
+            self.stay_at_home(pid, &stopping, error);
         }
         self.act_without(pid);
     }
 
     /// Resumes a process at home that could not leave, unless it has ended.
-    pub(crate) fn stay_at_home(
-        &mut self,
-        pid: i32,
-        threads: &[i32],
-        stopping: &Stopping,
-        error: ImageError,
-    ) {
+    pub(crate) fn stay_at_home(&mut self, pid: i32, stopping: &Stopping, error: ImageError) {
         self.cancel_precopy_out(pid);
         self.job.mapped.shared.withdraw(pid);
         self.job.mapped.release_of(pid);
@@ -268,7 +258,7 @@ impl Tracer {
                 tracing::info!("process {pid} stays at home: {reason}");
                 self.processes.settle(pid, &reason.to_string());
                 self.stayed(pid, reason);
-                self.resume_threads(threads, &stopping.unfinished);
+                self.resume_threads(&self.processes.threads_of(pid), &stopping.unfinished);
             }
             lost => self.lose(pid, "is lost while it left home", &lost),
         }
@@ -351,14 +341,13 @@ impl Tracer {
     fn leave_home(
         &mut self,
         pid: i32,
-        threads: &[i32],
         stopping: &Stopping,
         to: &Arc<Host>,
-    ) -> std::result::Result<(), ImageError> {
+    ) -> Result<(), ImageError> {
         to.check()
             .map_err(|reason| ImageError::Stays { pid, reason })?;
         capture::may_leave(pid, self.job.accounts.counts(pid))?;
-        let mut image = self.capture(pid, threads, stopping, None)?;
+        let mut image = self.capture(pid, stopping, None)?;
         let precopy = stopping.precopy();
         image.departure = match precopy {
             Some(copy) => copy.departure,
@@ -379,7 +368,7 @@ impl Tracer {
         since: Instant,
         to: &Arc<Host>,
         before_bytes: u64,
-    ) -> std::result::Result<(), ImageError> {
+    ) -> Result<(), ImageError> {
         let pid = image.pid;
         let untouched = |error| still_whole(pid, error);
         image.held = set::of_process(pid, true);
@@ -468,16 +457,15 @@ impl Tracer {
         }
     }
 
-    /// Captures a process, all `threads` of which are stopped, for a migration. `group`: the processes
+    /// Captures a process, all threads of which are stopped, for a migration. `group`: the processes
     /// that share its memory and migrate with it.
     pub(crate) fn capture(
         &mut self,
         pid: i32,
-        threads: &[i32],
         stopping: &Stopping,
         group: Option<(&[i32], &mut Group)>,
-    ) -> std::result::Result<Image, ImageError> {
-        let stopped = stopping.threads(pid, threads);
+    ) -> Result<Image, ImageError> {
+        let stopped = stopping.threads(pid, &self.processes.threads_of(pid));
         let others = self.processes.pids().filter(|own| *own != pid);
         // Those that are not adopted yet cannot come along.
         let others: Vec<i32> = others.chain(self.early.keys().copied()).collect();
@@ -546,7 +534,7 @@ impl Tracer {
         along: &[i32],
         line: &Line,
         stopping: &Stopping,
-    ) -> std::result::Result<Behind, Refusal> {
+    ) -> Result<Behind, Refusal> {
         if self.job.mapped.shared.is_gathering(line.mapped()) {
             return Err(Refusal::Busy(GATHERING.to_owned()));
         }

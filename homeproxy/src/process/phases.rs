@@ -1,5 +1,5 @@
 //! Data of the phases in which a process is being stopped, lacks memory, or has to leave its host.
-//! The phases themselves are in `process.rs`.
+//! The phases themselves are in `table.rs`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -91,20 +91,33 @@ impl PostcopyIn {
     }
 }
 
-/// A process that has to leave its host.
-pub(crate) struct Recall {
-    /// Why.
+/// Why a process is recalled, and where it is to run then.
+#[derive(Clone)]
+pub(crate) struct Purpose {
     pub(crate) reason: String,
     /// Whether it has to stay at home for a while at least.
     pub(crate) binds: bool,
+    /// Where it resumes; `None`: at home.
+    pub(crate) to: Option<Arc<Host>>,
+}
+
+impl Purpose {
+    /// The process goes to `to`, or home, and is free to leave again.
+    pub(crate) fn new(reason: impl ToString, to: Option<Arc<Host>>) -> Purpose {
+        let (reason, binds) = (reason.to_string(), false);
+        Purpose { reason, binds, to }
+    }
+}
+
+/// A process that has to leave its host.
+pub(crate) struct Recall {
+    pub(crate) purpose: Purpose,
     /// When home has asked for nothing but a snapshot, after which the process stays; `None`: it has to leave.
     pub(crate) snapshot: Option<Instant>,
     /// Most bytes of written pages for which such a snapshot is taken now.
     pub(crate) bytes_max: u64,
     /// Whether it may first run on until most of its memory has been copied.
     pub(crate) can_wait: bool,
-    /// Where it resumes; `None`: at home.
-    pub(crate) to: Option<Arc<Host>>,
     /// Threads whose signals are not deferred yet.
     pub(crate) open: HashSet<i32>,
     /// Its number in messages; 0 until the host is asked.
@@ -124,14 +137,12 @@ pub(crate) struct Recall {
 }
 
 impl Recall {
-    pub(crate) fn new(reason: String, binds: bool, to: Option<Arc<Host>>) -> Recall {
+    pub(crate) fn new(purpose: Purpose) -> Recall {
         Recall {
-            reason,
-            binds,
+            purpose,
             snapshot: None,
             bytes_max: u64::MAX,
             can_wait: false,
-            to,
             open: HashSet::new(),
             number: 0,
             asked: None,
@@ -143,19 +154,11 @@ impl Recall {
         }
     }
 
-    /// Has a process that is being stopped for a snapshot leave with that. Returns whether it is.
-    pub(crate) fn leave_instead(
-        &mut self,
-        reason: &str,
-        binds: bool,
-        to: Option<&Arc<Host>>,
-    ) -> bool {
-        let is_snapshot = self.snapshot.take().is_some();
-        if is_snapshot {
-            (self.reason, self.binds, self.to) = (reason.to_owned(), binds, to.cloned());
-            self.bytes_max = u64::MAX;
+    /// Has a process that is being stopped for a snapshot leave with that.
+    pub(crate) fn leave_instead(&mut self, purpose: Purpose) {
+        if self.snapshot.take().is_some() {
+            (self.purpose, self.bytes_max) = (purpose, u64::MAX);
         }
-        is_snapshot
     }
 
     /// Whether the host has been asked for its image: it takes no signals any more.

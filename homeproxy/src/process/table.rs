@@ -208,7 +208,9 @@ impl Process {
     /// Where it goes if it is leaving its host, or is about to; `Some(None)`: home.
     pub(crate) fn leaves_for(&self) -> Option<Option<&Arc<Host>>> {
         match &self.phase {
-            Phase::Recalled(recall) if recall.snapshot.is_none() => Some(recall.to.as_ref()),
+            Phase::Recalled(recall) if recall.snapshot.is_none() => {
+                Some(recall.purpose.to.as_ref())
+            }
             Phase::PrecopyIn(copy) => Some(copy.to.as_ref()),
             _ => None,
         }
@@ -410,7 +412,7 @@ mod tests {
     }
 
     fn recalled() -> Phase {
-        Phase::Recalled(Recall::new(WHY.to_owned(), false, None))
+        Phase::Recalled(Recall::new(crate::process::phases::Purpose::new(WHY, None)))
     }
 
     #[test]

@@ -10,6 +10,7 @@ use protocol::messages::refusal::Refusal;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
 use crate::process::inbox::{Order, Returned};
+use crate::process::phases::Purpose;
 use crate::recovery::snapshot::{NoSnapshot, Snapshot, Stored};
 use crate::tracer::{Result, Tracer};
 use crate::user_message;
@@ -82,7 +83,7 @@ impl Tracer {
     /// Recalls a guest for a snapshot of at most so many bytes, unless it is recalled already.
     pub(crate) fn begin_snapshot(&mut self, pid: i32, bytes_max: u64) -> Result<()> {
         if self.processes.recall(pid).is_none() {
-            self.recall_to(pid, Refusal::Snapshot.to_string(), false, None)?;
+            self.recall_to(pid, Purpose::new(Refusal::Snapshot, None))?;
             if let Some(recall) = self.processes.recall_mut(pid) {
                 (recall.snapshot, recall.bytes_max) = (Some(Instant::now()), bytes_max);
             }
@@ -155,13 +156,18 @@ impl Tracer {
         };
         if is_partial && !(is_stored && all.iter_mut().all(load)) {
             for returned in all {
-                self.repeat_whole(returned)?;
+                // Home cannot store the pages that have come, so the host has to send all.
+                drop(returned.deputy.recovery.take());
+                self.refuse_image(returned)?;
             }
             return Ok(Vec::new());
         }
         for returned in &all {
             if let Some(recall) = self.processes.recall_mut(returned.pid) {
-                recall.leave_instead("it shares memory with a process that leaves", false, None);
+                recall.leave_instead(Purpose::new(
+                    "it shares memory with a process that leaves",
+                    None,
+                ));
             }
             if !is_partial && self.has_other_threads(returned) {
                 // Its snapshot needs threads that have to end now.
@@ -170,22 +176,6 @@ impl Tracer {
             self.release_unneeded(&returned.deputy);
         }
         Ok(all)
-    }
-
-    /// Has the host send all pages of a process that is to leave: home cannot store those that have come.
-    fn repeat_whole(&mut self, returned: Returned) -> Result<()> {
-        let pid = returned.pid;
-        drop(returned.deputy.recovery.take());
-        let Some(recall) = self.processes.recall_mut(pid) else {
-            return Ok(());
-        };
-        let was_snapshot = recall.snapshot.replace(Instant::now()).is_some();
-        let (reason, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
-        self.refuse(returned, Refusal::Snapshot)?;
-        match was_snapshot {
-            true => Ok(()),
-            false => self.recall_to(pid, reason, binds, to),
-        }
     }
 
     /// Whether the deputy still has threads whose bodies have ended.
@@ -225,7 +215,7 @@ impl Job {
     pub(crate) fn keep_snapshot(
         &self,
         deputy: &Deputy,
-        stored: std::result::Result<Stored, NoSnapshot>,
+        stored: Result<Stored, NoSnapshot>,
     ) -> bool {
         let why = match stored {
             Ok(stored) => {

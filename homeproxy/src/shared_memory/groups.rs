@@ -22,7 +22,7 @@ use crate::hosts::Host;
 use crate::migration::to_host::{ALL_STOPPED, refusal_of, stays, twin};
 use crate::process::deputy::DeputyThread;
 use crate::process::inbox::Returned;
-use crate::process::phases::{Goal, Recall, Stopping};
+use crate::process::phases::{Goal, Purpose, Recall, Stopping};
 use crate::process::table::{Phase, Process};
 use crate::tracer::{Result, Tracer};
 
@@ -93,7 +93,7 @@ impl Tracer {
     }
 
     /// Stops a process, so that it leaves with another one whose memory it shares.
-    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> std::result::Result<(), Refusal> {
+    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), Refusal> {
         match self.processes.stopping(pid).map(|stopping| &stopping.goal) {
             Some(Goal::Leave(other, _) | Goal::Precopy(other)) if Arc::ptr_eq(other, to) => Ok(()),
             Some(Goal::Leave(..) | Goal::Precopy(_)) => {
@@ -142,12 +142,11 @@ impl Tracer {
         &mut self,
         group: &[i32],
         departing: &[(i32, Stopping)],
-    ) -> std::result::Result<Vec<Image>, (i32, ImageError)> {
+    ) -> Result<Vec<Image>, (i32, ImageError)> {
         let mut memory = Group::default();
         let capture = |(pid, stopping): &(i32, Stopping)| {
-            let threads = self.processes.threads_of(*pid);
             capture::may_leave(*pid, self.job.accounts.counts(*pid))
-                .and_then(|()| self.capture(*pid, &threads, stopping, Some((group, &mut memory))))
+                .and_then(|()| self.capture(*pid, stopping, Some((group, &mut memory))))
                 .map_err(|error| (*pid, error))
         };
         departing.iter().map(capture).collect()
@@ -164,7 +163,7 @@ impl Tracer {
         for (pid, stopping) in departing {
             let own = error.take_if(|_| *pid == of);
             let own = own.unwrap_or_else(|| stays(*pid, why.clone()));
-            self.stay_at_home(*pid, &self.processes.threads_of(*pid), stopping, own);
+            self.stay_at_home(*pid, stopping, own);
         }
     }
 
@@ -192,7 +191,7 @@ impl Tracer {
             if let Err(error) = sent {
                 lost = true;
                 to.tell(&ToHost::Withdraw { departure });
-                self.stay_at_home(pid, &self.processes.threads_of(pid), &departing, error);
+                self.stay_at_home(pid, &departing, error);
             }
         }
     }
@@ -214,7 +213,7 @@ impl Tracer {
         threads: &[Vec<Arc<DeputyThread>>],
         slots: Vec<Vec<RankedGuard<'_, Slot>>>,
     ) -> Result<()> {
-        let goes_on = |pid: i32| Some((pid, self.processes.recall(pid)?.to.clone()?));
+        let goes_on = |pid: i32| Some((pid, self.processes.recall(pid)?.purpose.to.clone()?));
         let pids = all.iter().map(|returned| returned.pid);
         let pids: Vec<_> = pids.filter_map(goes_on).collect();
         let done = self.restore_all(all, threads, slots);
@@ -237,7 +236,7 @@ impl Tracer {
         let Some(recall) = self.processes.recall(with) else {
             return Ok(());
         };
-        let (to, is_snapshot) = (recall.to.clone(), recall.snapshot.is_some());
+        let (to, is_snapshot) = (recall.purpose.to.clone(), recall.snapshot.is_some());
         let spool = recall.intake.as_ref().map(|of| Arc::clone(&of.spool));
         let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
         if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
@@ -257,7 +256,7 @@ impl Tracer {
         }
         let reason = format!("it shares memory with process {with}, which leaves");
         let to = self.split_on_host(with).or(to);
-        self.recall_to(pid, reason, false, to)
+        self.recall_to(pid, Purpose::new(reason, to))
     }
 
     /// Returns the whole group of a process as soon as all of its images are here. An image is

@@ -99,12 +99,12 @@ impl Tracer {
         let host = Arc::clone(&self.tracees.get(&pid)?.thread.as_ref()?.deputy.host);
         if !self.splits(pid, &[])
             || host.check_shares_pages().is_err()
-            || self.processes.recall(pid)?.binds
+            || self.processes.recall(pid)?.purpose.binds
         {
             return None;
         }
-        if self.processes.recall(pid)?.to.is_none() {
-            self.processes.recall_mut(pid)?.to = Some(self.near_host().ok()?);
+        if self.processes.recall(pid)?.purpose.to.is_none() {
+            self.processes.recall_mut(pid)?.purpose.to = Some(self.near_host().ok()?);
         }
         Some(host)
     }

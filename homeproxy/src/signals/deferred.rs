@@ -114,10 +114,10 @@ impl Tracer {
                 // trace, to be traced, or to watch its memory. If the next host fails, home needs
                 // the pages.
                 let is_saved = recall.intake.is_some();
-                let takes_later = match &recall.to {
+                let takes_later = match &recall.purpose.to {
                     _ if is_saved => false,
                     Some(host) => host.takes_pages_later(),
-                    None => !recall.binds && !self.job.debuggers.checks_leaks(pid),
+                    None => !recall.purpose.binds && !self.job.debuggers.checks_leaks(pid),
                 };
                 if let Some(leader) = self.tracees.get(&pid).and_then(|of| of.thread.as_ref()) {
                     let deputy = Arc::clone(&leader.deputy);

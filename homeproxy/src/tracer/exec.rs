@@ -173,11 +173,7 @@ impl Tracer {
     }
 
     /// Returns the host of a program that has just been executed. A guest stays where it is.
-    fn place(
-        &mut self,
-        pid: i32,
-        caller: Option<&DeputyThread>,
-    ) -> std::result::Result<Arc<Host>, String> {
+    fn place(&mut self, pid: i32, caller: Option<&DeputyThread>) -> Result<Arc<Host>, String> {
         if let Some(caller) = caller {
             return Ok(Arc::clone(&caller.deputy.host));
         }
@@ -204,8 +200,8 @@ impl Tracer {
         &mut self,
         pid: i32,
         caller: Option<&DeputyThread>,
-        placed: std::result::Result<Arc<Host>, String>,
-    ) -> std::result::Result<Arc<DeputyThread>, ImageError> {
+        placed: Result<Arc<Host>, String>,
+    ) -> Result<Arc<DeputyThread>, ImageError> {
         let host = placed.map_err(|reason| ImageError::Stays { pid, reason })?;
         let mut image = capture::after_exec(pid, &self.job.digests, self.job.accounts.counts(pid))?;
         // Timers end with an execve, signalfds need not.

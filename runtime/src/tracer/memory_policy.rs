@@ -115,7 +115,7 @@ impl Tracer {
         thread: &Thread,
         regs: &Registers,
         at: u64,
-    ) -> Result<std::result::Result<Option<Policy>, i64>> {
+    ) -> Result<Result<Option<Policy>, i64>> {
         let room = Room::take(thread, regs);
         let args = [room.at, room.at + 8, NODES_MAX, at, MPOL_F_ADDR, 0];
         let result = self.call_instead(thread, regs, libc::SYS_get_mempolicy, args)?;
@@ -210,7 +210,7 @@ fn nodes_bytes(capacity: u64) -> usize {
 }
 
 /// Reads the first 64 nodes of a set; `None`: it has others, too.
-fn read_nodes(thread: &Thread, at: u64, capacity: u64) -> std::result::Result<Option<u64>, i64> {
+fn read_nodes(thread: &Thread, at: u64, capacity: u64) -> Result<Option<u64>, i64> {
     let bytes = nodes_bytes(capacity);
     if at == 0 || bytes == 0 {
         return Ok(Some(0));

@@ -73,12 +73,7 @@ impl Tracer {
     }
 }
 
-fn watch(
-    outer: i32,
-    process: &Process,
-    apart: &Apart,
-    change: Change,
-) -> std::result::Result<(), ImageError> {
+fn watch(outer: i32, process: &Process, apart: &Apart, change: Change) -> Result<(), ImageError> {
     let step = || ImageError::step("watch its shared memory", process.pid);
     let areas = apart.list(outer).map_err(step())?;
     if !areas.is_empty() && !apart.is_watched() {

@@ -25,11 +25,7 @@ impl Tracer {
     }
 
     /// Handles the end of a post-copy: all memory is here, or the processes have been killed.
-    pub(crate) fn postcopy_in_over(
-        &mut self,
-        arrival: &Arc<Arrival>,
-        result: &std::result::Result<(), String>,
-    ) {
+    pub(crate) fn postcopy_in_over(&mut self, arrival: &Arc<Arrival>, result: &Result<(), String>) {
         let is_meant = |phase: &Phase| {
             let postcopy = phase.postcopy_in();
             postcopy.is_some_and(|postcopy| Arc::ptr_eq(&postcopy.arrival, arrival))

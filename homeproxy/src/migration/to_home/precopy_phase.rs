@@ -9,6 +9,7 @@ use protocol::messages::control::{Before, Follow};
 
 use super::precopy::Approach;
 use crate::process::deputy::Deputy;
+use crate::process::phases::Purpose;
 use crate::process::table::{Phase, Process};
 use crate::recovery::snapshot::Snapshot;
 use crate::tracer::{Result, Tracer};
@@ -38,7 +39,7 @@ impl Tracer {
             return Before::None;
         }
         let number = self.job.next_placement();
-        let (reason, to) = (recall.reason.clone(), recall.to.clone());
+        let (reason, to) = (recall.purpose.reason.clone(), recall.purpose.to.clone());
         let approach = Arc::new(Approach::new(number, reason, to, deputy));
         self.job.approaches.begin(pid, &approach);
         recall.precopy = Some(approach);
@@ -65,8 +66,8 @@ impl Tracer {
         if recall.can_wait {
             return Ok(());
         }
-        self.cancel(pid, &recall.reason);
-        self.recall_to(pid, recall.reason, recall.binds, None)
+        self.cancel(pid, &recall.purpose.reason);
+        self.recall_home(pid, recall.purpose.reason, recall.purpose.binds)
     }
 
     /// Recalls a process whose memory has been copied.
@@ -80,7 +81,7 @@ impl Tracer {
             self.stayed(pid, why);
             return Ok(());
         }
-        self.recall_now(pid, approach.reason.clone(), false, approach.to.clone())
+        self.recall_now(pid, Purpose::new(&approach.reason, approach.to.clone()))
     }
 
     /// Ends the pre-copy of a process whose image is here. Returns what has been copied.

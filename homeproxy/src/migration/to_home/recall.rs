@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use image::process_state::resend_signals::resend;
 use protocol::messages::refusal::Refusal;
 use sys::ptrace;
 
-use crate::hosts::Host;
-use crate::process::phases::Recall;
+use crate::process::inbox::Returned;
+use crate::process::phases::{Purpose, Recall};
 use crate::process::table::{Phase, Process};
 use crate::process::tracee::Signals;
 use crate::tracer::{Result, Tracer};
@@ -27,51 +28,41 @@ impl Tracer {
 
     /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
     pub(crate) fn recall_home(&mut self, pid: i32, reason: String, binds: bool) -> Result<()> {
-        if let Some(recall) = self.processes.recall_mut(pid) {
-            recall.leave_instead(&reason, binds, None);
-            recall.can_wait = false;
-            if recall.to.take().is_some() {
-                let diverted = format!("it has to migrate home: {reason}");
-                (recall.reason, recall.binds) = (reason, binds);
-                self.stayed(pid, diverted);
-            } else if binds && !recall.binds {
-                // Recalled for another reason before, it has to stay at home as well.
-                (recall.binds, recall.reason) = (true, reason);
-            }
-            return Ok(());
+        let to = None;
+        let purpose = Purpose { reason, binds, to };
+        let Some(recall) = self.processes.recall_mut(pid) else {
+            return self.recall_to(pid, purpose);
+        };
+        recall.leave_instead(purpose.clone());
+        recall.can_wait = false;
+        if recall.purpose.to.is_some() {
+            let diverted = format!("it has to migrate home: {}", purpose.reason);
+            recall.purpose = purpose;
+            self.stayed(pid, diverted);
+        } else if binds && !recall.purpose.binds {
+            // Recalled for another reason before, it has to stay at home as well.
+            recall.purpose = purpose;
         }
-        self.recall_to(pid, reason, binds, None)
+        Ok(())
     }
 
-    /// Recalls a process from its host, to resume at home or at `to`.
-    pub(crate) fn recall_to(
-        &mut self,
-        pid: i32,
-        reason: String,
-        binds: bool,
-        to: Option<Arc<Host>>,
-    ) -> Result<()> {
+    /// Recalls a process from its host, to resume at home or on another host.
+    pub(crate) fn recall_to(&mut self, pid: i32, purpose: Purpose) -> Result<()> {
         if let Some(Phase::PrecopyIn(copy)) = self.processes.get(pid).map(Process::phase) {
-            let copy = Arc::clone(copy);
-            self.processes.settle(pid, &reason);
-            if !copy.goes_to(to.as_ref()) {
+            let (copy, reason) = (Arc::clone(copy), &purpose.reason);
+            self.processes.settle(pid, reason);
+            if !copy.goes_to(purpose.to.as_ref()) {
                 self.stayed(pid, format!("it cannot go there now: {reason}"));
             }
             self.cancel_precopy_in(pid, copy);
         }
-        self.recall_now(pid, reason, binds, to)
+        self.recall_now(pid, purpose)
     }
 
-    /// The same with the memory that has been copied ahead, if any has.
-    pub(crate) fn recall_now(
-        &mut self,
-        pid: i32,
-        reason: String,
-        binds: bool,
-        to: Option<Arc<Host>>,
-    ) -> Result<()> {
+    /// Recalls a process, and keeps the memory that has been copied ahead, if any has.
+    pub(crate) fn recall_now(&mut self, pid: i32, purpose: Purpose) -> Result<()> {
         if let Some(recall) = self.processes.recall_mut(pid) {
-            recall.leave_instead(&reason, binds, to.as_ref());
+            recall.leave_instead(purpose);
             return Ok(());
         }
         if !self.is_deputy(pid) {
@@ -82,11 +73,11 @@ impl Tracer {
             Some(Phase::PrecopyIn(copy)) => Some(Arc::clone(copy)),
             _ => None,
         };
-        let why = reason.clone();
+        let why = purpose.reason.clone();
         let recall = Recall {
             open: threads.iter().copied().collect(),
             precopy,
-            ..Recall::new(reason, binds, to)
+            ..Recall::new(purpose)
         };
         self.processes.enter(pid, Phase::Recalled(recall), &why);
         for tid in threads {
@@ -121,16 +112,27 @@ impl Tracer {
         }
         if *reason == Refusal::TooLarge && self.job.setup.survive {
             // Its host was asked for a snapshot before it had to leave.
-            let (why, binds, to) = (recall.reason.clone(), recall.binds, recall.to.clone());
+            let purpose = recall.purpose.clone();
             let stops = self.cancel_recall(pid, recall, reason);
             self.resume_on_host(pid, &stops)?;
-            return self.recall_to(pid, why, binds, to);
+            return self.recall_to(pid, purpose);
         }
         tracing::info!("process {pid} stays where it is: {reason}");
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);
         self.stayed(pid, reason.clone());
         self.resume_on_host(pid, &stops)
+    }
+
+    /// Refuses an image that was a snapshot. A guest that has to leave its host by now is recalled again, for its pages.
+    pub(crate) fn refuse_image(&mut self, returned: Returned) -> Result<()> {
+        let pid = returned.pid;
+        let leaves = self.processes.recall_mut(pid).and_then(|recall| {
+            let leaves = recall.snapshot.replace(Instant::now()).is_none();
+            leaves.then(|| recall.purpose.clone())
+        });
+        self.refuse(returned, Refusal::Snapshot)?;
+        leaves.map_or(Ok(()), |purpose| self.recall_to(pid, purpose))
     }
 
     /// Releases what was prepared for a recalled process. Returns its deferred signals.
