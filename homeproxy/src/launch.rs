@@ -50,16 +50,9 @@ pub(crate) fn ready_within(
     node: u32,
     longest: Duration,
 ) -> Result<Arc<Host>, String> {
-    let entered = job.hosts.enter(node);
-    let (host, is_new) = entered.map_err(|error| format!("{error:#}"))?;
+    let (host, is_new) = enter(job, node)?;
     if is_new {
-        let (own, new) = (Arc::clone(job), Arc::clone(&host));
-        let started =
-            sys::thread::spawn("start-host", SMALL_STACK_BYTES, move || begin(&own, &new));
-        match started {
-            Ok(_) => host.await_start(longest),
-            Err(error) => host.lose(&format!("no thread to start node {}: {error}", host.name)),
-        }
+        host.await_start(longest);
     } else if job.parallelism.is_some() {
         // All hosts start with such a job. Its first programs would otherwise all begin at home.
         host.await_start((2 * longest).saturating_sub(job.began.elapsed()));
@@ -85,16 +78,25 @@ pub(crate) fn start_all(job: &Arc<Job>) {
 
 /// Starts the host on `node`, if there is none, without waiting for it.
 pub(crate) fn start_soon(job: &Arc<Job>, node: u32) {
-    let own = Arc::clone(job);
-    let started = sys::thread::spawn("start-host", SMALL_STACK_BYTES, move || {
-        if let Err(error) = reach(&own, node) {
-            tracing::warn!("{error:#}");
-        }
-    });
-    if let Err(error) = started {
-        let name = job.hosts.nodes.name(node);
-        tracing::warn!("no thread to start node {name}: {error}");
+    if let Err(why) = enter(job, node) {
+        tracing::warn!("{why}");
     }
+}
+
+/// Returns the host on `node`, and whether it is new. Then a thread has begun to start it.
+fn enter(job: &Arc<Job>, node: u32) -> Result<(Arc<Host>, bool), String> {
+    let (host, is_new) = job
+        .hosts
+        .enter(node)
+        .map_err(|error| format!("{error:#}"))?;
+    if is_new {
+        let (own, new) = (Arc::clone(job), Arc::clone(&host));
+        let begin = move || begin(&own, &new);
+        if let Err(error) = sys::thread::spawn("start-host", SMALL_STACK_BYTES, begin) {
+            host.lose(&format!("no thread to start node {}: {error}", host.name));
+        }
+    }
+    Ok((host, is_new))
 }
 
 /// Starts the supervisor of a host, and accepts its lanes. Returns when it is ready.

@@ -2,6 +2,7 @@
 
 pub(crate) mod ask_daemon;
 pub(crate) mod bound;
+pub(crate) mod new_programs;
 pub(crate) mod prefetch;
 pub(crate) mod program_files;
 pub(crate) mod program_usage;

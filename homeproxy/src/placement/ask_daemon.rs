@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use node::api::daemon::{Client, Reply, Request, StartContext};
@@ -10,62 +9,17 @@ use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 use sys::thread::lock;
 
-use crate::hosts::Host;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
-use crate::launch;
-use crate::placement::prefetch;
 
 /// Longest wait for the daemon: the job is stopped meanwhile.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
-/// Longest wait for the start of a node, for the first program of a job that goes there. A WAN needs most of it.
-/// The job's other programs continue meanwhile, unless they fork or execute.
-const START_TIMEOUT: Duration = Duration::from_millis(400);
-/// Executables that are remembered for each host.
-const EXECUTABLES_MAX: usize = 1024;
 /// Most arguments in a request, as many as the daemon reads.
 const ARGUMENTS_MAX: usize = 64;
 /// Most bytes of each argument, more than the daemon reads.
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-/// Node on which the program that process `pid` has executed runs best.
-///
-/// # Errors
-/// The program runs at home, for this reason.
-pub(crate) fn host(job: &Arc<Job>, pid: i32) -> Result<Arc<Host>, String> {
-    if let Some(refusal) = job.hosts.refusal() {
-        return Err(refusal.to_owned());
-    }
-    let (executable, arguments) = program(pid);
-    let context = StartContext {
-        pid: Some(pid),
-        has_peers: job
-            .parallelism
-            .as_ref()
-            .is_some_and(|all| all.has_peers(pid, &executable)),
-        ..context(job, &executable)
-    };
-    let (name, why) = ask(&executable, arguments, &job.setup, context).map_err(|stays| {
-        if let Some(node) = stays
-            .prefetch
-            .and_then(|name| job.hosts.nodes.find(&name).ok())
-        {
-            prefetch::start(job, node, &executable);
-        }
-        stays.why
-    })?;
-    let host = launch::ready_within(job, job.hosts.nodes.find(&name)?, START_TIMEOUT)?;
-    job.narrator
-        .say_of(pid, || format!("is placed on {name}: {why}"));
-    let mut executables = lock(&host.executables);
-    if executables.len() < EXECUTABLES_MAX {
-        executables.entry(executable).or_insert(pid);
-    }
-    drop(executables);
-    Ok(host)
-}
-
-fn context(job: &Job, executable: &Path) -> StartContext {
+pub(super) fn context(job: &Job, executable: &Path) -> StartContext {
     let hosts = job.hosts.others_started().into_iter();
     StartContext {
         pid: None,
@@ -146,14 +100,14 @@ fn executable(name: &str) -> PathBuf {
 }
 
 /// The decision for home.
-struct Stays {
-    why: String,
+pub(super) struct Stays {
+    pub(super) why: String,
     /// Name of a node to which the program's files are to be sent.
-    prefetch: Option<String>,
+    pub(super) prefetch: Option<String>,
 }
 
 /// Returns the name of the node and the reason for it.
-fn ask(
+pub(super) fn ask(
     executable: &Path,
     arguments: Vec<String>,
     setup: &Setup,

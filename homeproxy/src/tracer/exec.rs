@@ -20,7 +20,7 @@ use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::migration::to_host::beginning::BEGINS;
 use crate::parallelism::{DRIVES, Role};
-use crate::placement::ask_daemon;
+use crate::placement::new_programs;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
@@ -182,7 +182,7 @@ impl Tracer {
         let is_first = !std::mem::replace(&mut self.has_placed, true);
         match self.node {
             _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
-            _ if self.job.setup.best && !is_first => ask_daemon::host(&self.job, pid),
+            _ if self.job.setup.best && !is_first => new_programs::host(&self.job, pid),
             HOME_NODE => Err(self
                 .job
                 .hosts
