@@ -22,7 +22,7 @@ use syscalls::row::{Route, Row};
 use crate::forwarding::delegated::Miss;
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
 use crate::guest::{Task, Thread};
@@ -64,7 +64,10 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     worker.started = (worker.supervisor.observed && notified.is_native()).then(Instant::now);
 
     let verdict = match decode(worker, &thread, notified) {
-        Ok(row) => execute(worker, &thread, listener, row, notified),
+        Ok(row) => {
+            let (thread, args) = (&thread, &notified.args);
+            execute(worker, Syscall { thread, row, args }, listener, notified.id)
+        }
         Err(verdict) => verdict,
     };
 
@@ -206,19 +209,13 @@ fn decode(
 }
 
 /// Answers a call here, or has it executed.
-fn execute(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    listener: &Listener,
-    row: &'static Row,
-    notified: &Notification,
-) -> Verdict {
-    let args = &notified.args;
+fn execute(worker: &mut Worker, syscall: Syscall, listener: &Listener, id: u64) -> Verdict {
+    let Syscall { thread, row, args } = syscall;
     if i64::from(row.nr) != libc::SYS_mmap {
         worker.supervisor.report_unmapped(thread);
     }
     let (mut may_inform, mut missed) = (true, None);
-    let verdict = worker.through_pipe(thread, row, args).unwrap_or_else(|| {
+    let verdict = worker.through_pipe(syscall).unwrap_or_else(|| {
         let Miss { ask, done, call } = match worker.answer_here(thread, row, args) {
             Ok(result) => {
                 may_inform = false;
@@ -228,7 +225,7 @@ fn execute(
         };
         missed = call;
         worker.at_home(thread, (row, args), ask, |worker| match done {
-            0 => route(worker, thread, listener, row, notified),
+            0 => route(worker, syscall, listener, id),
             _ => worker.more_pieces(thread, row, args, done),
         })
     });
@@ -247,31 +244,24 @@ fn execute(
 }
 
 /// Executes a call where the table says.
-fn route(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    listener: &Listener,
-    row: &'static Row,
-    notified: &Notification,
-) -> Verdict {
+fn route(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+    let Syscall { thread, row, args } = call;
     let verdict = match row.route {
-        Route::Here if LOCK_CALLS.contains(&row.nr) => {
-            handlers::mlock::lock(worker, thread, row, &notified.args)
-        }
+        Route::Here if LOCK_CALLS.contains(&row.nr) => handlers::mlock::lock(worker, call),
         Route::Here if i64::from(row.nr) == libc::SYS_madvise => {
-            handlers::madvise::advise(worker, thread, row, &notified.args)
+            handlers::madvise::advise(worker, thread, row, args)
         }
         Route::Here if i64::from(row.nr) == libc::SYS_mremap => {
             worker.supervisor.objects.expect_duplicates();
             Verdict::Native
         }
         Route::Here => Verdict::Native,
-        Route::Home => worker.forward(thread, row, &notified.args),
-        Route::Both | Route::Special => handlers::handle(worker, thread, listener, row, notified),
+        Route::Home => worker.forward(thread, row, args),
+        Route::Both | Route::Special => handlers::handle(worker, call, listener, id),
         Route::GoHome => worker.migrate_home(thread, row.name),
     };
     match verdict {
-        Verdict::Native => handlers::paged_memory::check(worker, thread, row, &notified.args),
+        Verdict::Native => handlers::paged_memory::check(worker, call),
         verdict => verdict,
     }
 }

@@ -27,86 +27,72 @@ mod sigtimedwait;
 mod terminal;
 mod vmsplice;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use sys::seccomp::{Listener, Notification};
+use sys::seccomp::Listener;
 use sys::thread::lock;
-use syscalls::row::{Route, Row};
+use syscalls::row::Route;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 
-/// Handles a call of route Both or Special.
-pub(crate) fn handle(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    listener: &Listener,
-    row: &'static Row,
-    notified: &Notification,
-) -> Verdict {
-    let args = &notified.args;
+/// Handles a call of route Both or Special, whose notification has this `id`.
+pub(crate) fn handle(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+    let Syscall { thread, row, args } = call;
     match i64::from(row.nr) {
-        libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, thread, row, args),
+        libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, call),
         libc::SYS_mmap if args[3] as i32 & libc::MAP_ANONYMOUS != 0 => Verdict::Native,
-        libc::SYS_mmap => mmap::map(worker, thread, listener, notified),
+        libc::SYS_mmap => mmap::map(worker, call, listener, id),
         libc::SYS_exit => exit::exit(worker, thread),
-        libc::SYS_kcmp => kcmp::compare(worker, thread, row, args),
+        libc::SYS_kcmp => kcmp::compare(worker, call),
         libc::SYS_rt_sigaction => sigaction::set(worker, thread, args),
-        libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill => {
-            kill::kill(worker, thread, row, args)
-        }
+        libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill => kill::kill(worker, call),
         libc::SYS_setuid | libc::SYS_setreuid | libc::SYS_setresuid => {
             // Set this before the call: another thread may see the call's effect before this one
             // returns.
             worker.supervisor.ids_changed.store(true, Ordering::SeqCst);
-            rlimit::credentials(worker, thread, row, args)
+            rlimit::credentials(worker, call)
         }
-        libc::SYS_capset => rlimit::credentials(worker, thread, row, args),
-        libc::SYS_rt_sigqueueinfo | libc::SYS_rt_tgsigqueueinfo => {
-            kill::queue(worker, thread, row, args)
-        }
+        libc::SYS_capset => rlimit::credentials(worker, call),
+        libc::SYS_rt_sigqueueinfo | libc::SYS_rt_tgsigqueueinfo => kill::queue(worker, call),
         libc::SYS_ppoll | libc::SYS_pselect6 | libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 => {
-            poll::wait(worker, thread, row, args)
+            poll::wait(worker, call)
         }
         libc::SYS_timer_settime
         | libc::SYS_timerfd_settime
         | libc::SYS_mq_timedsend
-        | libc::SYS_mq_timedreceive => deadline::wait(worker, thread, row, args),
-        libc::SYS_getrusage => cpu_time::usage(worker, thread, row, args),
-        libc::SYS_times => cpu_time::times(worker, thread, row, args),
+        | libc::SYS_mq_timedreceive => deadline::wait(worker, call),
+        libc::SYS_getrusage => cpu_time::usage(worker, call),
+        libc::SYS_times => cpu_time::times(worker, call),
         libc::SYS_setitimer | libc::SYS_getitimer if args[0] != 0 => Verdict::Native,
-        libc::SYS_setrlimit | libc::SYS_prlimit64 => rlimit::limit(worker, thread, row, args),
-        libc::SYS_process_vm_readv | libc::SYS_process_vm_writev => {
-            process_vm::copy(worker, thread, row, args)
-        }
+        libc::SYS_setrlimit | libc::SYS_prlimit64 => rlimit::limit(worker, call),
+        libc::SYS_process_vm_readv | libc::SYS_process_vm_writev => process_vm::copy(worker, call),
         libc::SYS_pkey_alloc => {
             // The body has the key. Its capture asks for keys only if the program may have one.
             let common = &thread.process.memory_shared;
             common.has_keys.store(true, Ordering::SeqCst);
             Verdict::Native
         }
-        libc::SYS_move_pages => move_pages::move_pages(worker, thread, row, args),
-        libc::SYS_vmsplice => vmsplice::vmsplice(worker, thread, row, args),
-        libc::SYS_sendmmsg | libc::SYS_recvmmsg => mmsg::exchange(worker, thread, row, args),
-        libc::SYS_ioctl => ioctl::control(worker, thread, row, args),
+        libc::SYS_move_pages => move_pages::move_pages(worker, call),
+        libc::SYS_vmsplice => vmsplice::vmsplice(worker, call),
+        libc::SYS_sendmmsg | libc::SYS_recvmmsg => mmsg::exchange(worker, call),
+        libc::SYS_ioctl => ioctl::control(worker, call),
         libc::SYS_signalfd | libc::SYS_signalfd4 | libc::SYS_timer_create => {
-            signalfd::hold(worker, thread, row, args)
+            signalfd::hold(worker, call)
         }
         libc::SYS_rt_sigpending => signalfd::pending(worker, thread, args),
         libc::SYS_rt_sigtimedwait => sigtimedwait::wait(worker, thread, args),
-        libc::SYS_prctl => prctl(worker, thread, row, args),
-        libc::SYS_seccomp => seccomp::control(worker, thread, row, args),
-        libc::SYS_shmat => segments::attach(worker, thread, row, args),
+        libc::SYS_prctl => prctl(worker, call),
+        libc::SYS_seccomp => seccomp::control(worker, call),
+        libc::SYS_shmat => segments::attach(worker, call),
         libc::SYS_shmdt => segments::detach(worker, thread, args),
-        libc::SYS_shmctl => segments::control(worker, thread, row, args),
-        libc::SYS_semctl => semctl::control(worker, thread, row, args),
+        libc::SYS_shmctl => segments::control(worker, call),
+        libc::SYS_semctl => semctl::control(worker, call),
         _ => worker.forward(thread, row, args),
     }
 }
 
 /// prctl(2): by command.
-fn prctl(worker: &mut Worker, thread: &Arc<Thread>, row: &'static Row, args: &[u64; 6]) -> Verdict {
+fn prctl(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     const FILTER: u64 = libc::SECCOMP_MODE_FILTER as u64;
     const STRICT: u64 = libc::SECCOMP_MODE_STRICT as u64;
     if args[0] == sys::process::JOB_QUERY {

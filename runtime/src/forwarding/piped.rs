@@ -10,7 +10,7 @@ use syscalls::Row;
 use syscalls::descriptor_use::may_use;
 
 use super::own_calls::STATUS;
-use super::remote_call::{Verdict, Worker};
+use super::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::Scratch;
 use crate::pipes::keeper;
@@ -32,9 +32,7 @@ impl Worker {
     /// Makes a call through a shortcut. `None`: it is for others, and no shortcut is in its way.
     pub(crate) fn through_pipe(
         &mut self,
-        thread: &Thread,
-        row: &'static Row,
-        args: &[u64; 6],
+        Syscall { thread, row, args }: Syscall,
     ) -> Option<Verdict> {
         // Before the look at the shortcuts: one that is planned later waits for this call.
         lock(&thread.state).making = Some((row, *args));

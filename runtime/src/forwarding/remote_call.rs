@@ -26,6 +26,14 @@ const EINTR: i64 = -(libc::EINTR as i64);
 /// it.
 pub(crate) const REPEAT: i64 = i64::MIN + 8;
 
+/// A system call of a guest that waits for its [`Verdict`].
+#[derive(Clone, Copy)]
+pub(crate) struct Syscall<'a> {
+    pub(crate) thread: &'a Arc<Thread>,
+    pub(crate) row: &'static Row,
+    pub(crate) args: &'a [u64; 6],
+}
+
 /// Answer to a notification.
 pub(crate) enum Verdict {
     /// Return this result.

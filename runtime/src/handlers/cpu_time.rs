@@ -5,20 +5,13 @@ use std::sync::atomic::Ordering;
 
 use image::process_state::cpu_time::CpuTime;
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 
 /// Lowest result that is an error.
 const ERRORS: std::ops::Range<i64> = -4095..0;
 
-pub(crate) fn usage(
-    worker: &mut Worker,
-    thread: &Thread,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn usage(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
     match args[0] as i32 {
         libc::RUSAGE_CHILDREN => worker.forward(thread, row, args),
@@ -26,12 +19,7 @@ pub(crate) fn usage(
     }
 }
 
-pub(crate) fn times(
-    worker: &mut Worker,
-    thread: &Thread,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(result) = verdict else {

@@ -8,10 +8,9 @@ use std::time::{Duration, SystemTime};
 
 use protocol::Kind;
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::CLOCK;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::{BodyMemory, Scratch};
 
@@ -19,7 +18,7 @@ use crate::guest_memory::{BodyMemory, Scratch};
 /// other clock gets that far: those count from boot.
 const TIME_OF_DAY_MIN: Duration = Duration::from_secs(1_000_000_000);
 
-pub(crate) fn wait(worker: &mut Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
+pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let at = match i64::from(row.nr) {
         libc::SYS_mq_timedsend | libc::SYS_mq_timedreceive => args[4],
         // `it_value` of struct itimerspec. TFD_TIMER_ABSTIME is the same flag.

@@ -3,17 +3,16 @@
 //! stays there.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 
 use protocol::Kind;
 use protocol::messages::control::ToHome;
 use sys::thread::lock;
-use syscalls::row::Row;
 
 use crate::forwarding::client::{EXECUTED, STAYS};
 use crate::forwarding::latency::{self, Outcome};
 use crate::forwarding::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::forwarding::trace;
 use crate::guest::{Incoming, Thread};
 use crate::guest_memory::{ByPages, Literal};
@@ -24,13 +23,8 @@ use crate::tracer::inbox::Order;
 /// Address in the internal calls at which the signal set appears.
 const LITERAL: u64 = 0x1000;
 
-pub(crate) fn execute(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
-    let process = &thread.process;
+pub(crate) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, process) = (call.thread, &call.thread.process);
     // The new program inherits the signal mask, which the deputy does not have yet. From then on blocked signals
     // stay pending at home, and all earlier ones are in the body: so none overtakes another.
     let mask = signals::blocked(thread.outer);
@@ -39,7 +33,7 @@ pub(crate) fn execute(
         return Verdict::Gone;
     }
     lock(&process.executing).threads += 1;
-    let mut verdict = execute_at_home(worker, thread, row, args, mask & !held);
+    let mut verdict = execute_at_home(worker, call, mask & !held);
     if process.silent.load(Ordering::SeqCst) {
         // The deferred signals are for the new program.
         return verdict;
@@ -63,13 +57,8 @@ pub(crate) fn execute(
 }
 
 /// The new program inherits those signals of the set `blocked` that are pending in the body.
-fn execute_at_home(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-    blocked: u64,
-) -> Verdict {
+fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict {
+    let Syscall { thread, row, args } = call;
     let pending = signals::take_pending(worker.supervisor.uid, thread, blocked);
     for incoming in &pending {
         push_signal(worker, thread, incoming);

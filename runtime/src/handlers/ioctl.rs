@@ -2,32 +2,26 @@
 //! device can interpret such a command; other files return an error without following the pointer.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use protocol::Kind;
 use protocol::messages::map_query::PROCMAP_QUERY;
 use syscalls::memory::GuestMemory;
-use syscalls::row::{Route, Row};
+use syscalls::row::Route;
 
 use super::{map_query, terminal};
 use crate::forwarding::own_calls::{STATUS, UNKNOWN_CONTROL};
-use crate::forwarding::remote_call::{Verdict, Worker, with_gap};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker, with_gap};
 
 /// Address in the internal call to which home's answer goes.
 const LITERAL: u64 = 0x1000;
 
-pub(crate) fn control(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
+    let Syscall { thread, row, args } = call;
     if args[1] as u32 == PROCMAP_QUERY {
         return map_query::find(worker, thread, args);
     }
     if terminal::is_change(args[1]) {
-        return terminal::change(worker, thread, row, args);
+        return terminal::change(worker, call);
     }
     let resolved = row.resolve(args);
     if resolved.route != Route::GoHome || resolved.command.is_some() {

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use syscalls::row::Row;
-
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
 
 const KCMP_VM: i32 = 1;
 const KCMP_SIGHAND: i32 = 4;
 
-pub(crate) fn compare(worker: &mut Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
+pub(crate) fn compare(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     // Home checks the arguments and the permission.
     let verdict = worker.forward(thread, row, args);
     let kind = args[2] as i32;

@@ -1,7 +1,6 @@
 //! kill(2), tkill(2), tgkill(2): executed here for a thread of the caller's own process, else at
 //! home, where the kernel resolves the target and checks permissions.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -9,10 +8,9 @@ use libc::{SI_TKILL, SI_USER};
 use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::USER;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Sent, Thread};
 use crate::signals;
 
@@ -33,12 +31,7 @@ fn is_decided_at_home(signal: i32) -> bool {
     !(1..=64).contains(&signal) || ENDING_AND_STOPPING.contains(&signal)
 }
 
-pub(crate) fn kill(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let own = thread.process.pid;
     let (pid, tid, signal) = match i64::from(row.nr) {
         libc::SYS_kill => (args[0] as i32, 0, args[1] as i32),
@@ -80,12 +73,7 @@ pub(crate) fn kill(
 /// rt_sigqueueinfo(2), rt_tgsigqueueinfo(2) to the caller's own process or one of its threads. If
 /// home executed the latter, the signal would seem to be for the whole process, and the caller
 /// would continue for a moment.
-pub(crate) fn queue(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     /// Codes for which every kernel ignores the other details, SI_DETHREAD to SI_USER.
     const KNOWN: std::ops::RangeInclusive<i32> = -7..=0;
     let own = thread.process.pid;
@@ -127,13 +115,7 @@ fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict
     if signals::is_queue_full(process, &info) {
         return Verdict::Answer(-i64::from(libc::EAGAIN));
     }
-    if signals::inject(
-        &worker.supervisor.home,
-        &worker.supervisor.threads,
-        process,
-        tid,
-        &Sent::Signal(info),
-    ) {
+    if signals::inject(&worker.supervisor, process, tid, &Sent::Signal(info)) {
         // Natively no thread continues after a fatal signal. The wait is limited because another
         // thread may have set a handler.
         let deadline = Instant::now() + DEATH_TIMEOUT;

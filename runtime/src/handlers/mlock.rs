@@ -1,23 +1,15 @@
 //! mlock(2) and its relatives, where a body may lock less memory than its deputy: what the kernel here would refuse is done
 //! at home.
 
-use std::sync::Arc;
-
 use sys::errno::ERESTARTNOINTR;
 use sys::limits;
 use sys::proc_text::status_field;
 use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::tracer::inbox::Decision;
 
-pub(crate) fn lock(
-    worker: &Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn lock(worker: &Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let process = &thread.process;
     if process.unheld_locks.is_none() && is_within_limit(thread.outer, row, args) {
         return Verdict::Native;

@@ -12,14 +12,14 @@ use image::schema::is_paged;
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
-use sys::seccomp::{Listener, Notification};
+use sys::seccomp::Listener;
 use sys::thread::lock;
 use vfs::messages::{DATA_MAX, Digest};
 
 use crate::coherence::spaces::Change;
 use crate::files::contents;
 use crate::forwarding::client::CallLane;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
@@ -28,13 +28,9 @@ const PAGE_BYTES: u64 = 4096;
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;
 
-pub(crate) fn map(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    listener: &Listener,
-    notified: &Notification,
-) -> Verdict {
-    let [_, _, prot, flags, fd, offset] = notified.args;
+pub(crate) fn map(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+    let Syscall { thread, args, .. } = call;
+    let [_, _, prot, flags, fd, offset] = *args;
     let kind = flags as i32 & libc::MAP_TYPE;
     let prot = prot as i32;
     if offset % PAGE_BYTES != 0 || (fd as i32) < 0 {
@@ -42,7 +38,7 @@ pub(crate) fn map(
         // descriptor is invalid.
         return Verdict::Native;
     }
-    let wrong = found_before_file(&notified.args);
+    let wrong = found_before_file(args);
     let shared = kind != libc::MAP_PRIVATE;
     let _change = shared.then(|| begin_change(thread));
     let mut described = match describe(worker, thread, fd as i32, shared, prot, false) {
@@ -108,7 +104,7 @@ pub(crate) fn map(
     };
     if is_paged {
         // MAP_POPULATE would put zeros where this host has no page.
-        let mut args = notified.args;
+        let mut args = *args;
         args[3] &= !libc::MAP_POPULATE as u64;
         return segments::finish(worker, thread, Attachment::Map(file, args));
     }
@@ -118,7 +114,7 @@ pub(crate) fn map(
     let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
         && now.0 < syscalls::descriptors::HIGH as i32
         && thread.process.is_alone();
-    if !is_there && let Err(error) = listener.install(notified.id, file.as_fd(), fd as i32) {
+    if !is_there && let Err(error) = listener.install(id, file.as_fd(), fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
             thread.process.pid

@@ -1,22 +1,14 @@
 //! sendmmsg(2), recvmmsg(2): messages that do not fit into one call to home are forwarded in
 //! further calls.
 
-use std::sync::Arc;
-
 use image::interrupted_calls;
 use image::interrupted_calls::mmsg;
 use syscalls::GuestMemory;
-use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
 
-pub(crate) fn exchange(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn exchange(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let (mut rest, mut done) = (*args, 0);
     loop {
         match worker.forward(thread, row, &rest) {

@@ -8,21 +8,14 @@ use std::sync::Arc;
 use image::capture::maps;
 use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::migration::page_stage::Stage;
 use crate::tracer::memory_policy::node_of_home;
 
 const PAGE_BYTES: u64 = 4096;
 
-pub(crate) fn move_pages(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let [pid, count, pages_at, nodes_at, status_at, _] = *args;
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(0..) = verdict else {

@@ -11,7 +11,7 @@ use syscalls::row::{Arg, Row};
 use super::futex;
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Task, Thread};
 use crate::tracer::inbox::Decision;
 
@@ -19,7 +19,7 @@ use crate::tracer::inbox::Decision;
 const POINTED_BYTES: u64 = 256;
 
 /// Decides again about a call that the kernel here was to execute.
-pub(crate) fn check(worker: &mut Worker, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
+pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let Some(apart) = thread.process.apart() else {
         return Verdict::Native;
     };

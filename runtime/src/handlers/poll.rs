@@ -16,19 +16,14 @@ use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use super::paged_memory;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Task, TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::signals;
 
 const EINTR: i64 = -(libc::EINTR as i64);
 
-pub(crate) fn wait(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let memory = thread.memory();
     let mut args = *args;
     // Index of the argument with the mask's address. For pselect6 it points to the address and the

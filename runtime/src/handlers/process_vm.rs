@@ -1,15 +1,13 @@
 //! process_vm_readv(2), process_vm_writev(2): executed here between two bodies of this host, after
 //! home has checked the permission. With any other process, at home.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::PROBE_MEMORY;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Process, Thread, new_rights};
 
 /// Longest array of ranges.
@@ -24,12 +22,7 @@ const NOWHERE: u64 = 0x1000;
 const EFAULT: i64 = -(libc::EFAULT as i64);
 const EINVAL: i64 = -(libc::EINVAL as i64);
 
-pub(crate) fn copy(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let [pid, own_at, own_count, other_at, other_count, flags] = *args;
     let Some(other) = worker.supervisor.threads.at_home(pid as i32) else {
         return worker.migrate_home(thread, row.name);

@@ -1,25 +1,17 @@
 //! setrlimit(2), prlimit64(2): home decides and answers. Limits of memory and CPU time are then set
 //! on the body, too, where they take effect.
 
-use std::sync::Arc;
-
 use image::process_state::memory_locks::Right;
 use image::process_state::rlimits;
 use sys::limits::{self, Limit};
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{GET_CAPABILITIES, GET_LIMIT};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::Scratch;
 
-pub(crate) fn limit(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn limit(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let (pid, resource, new) = match i64::from(row.nr) {
         libc::SYS_prlimit64 => (args[0] as i32, args[1] as u32, args[2]),
         _ => (0, args[0] as u32, args[1]),
@@ -50,12 +42,7 @@ pub(crate) fn limit(
 }
 
 /// A call that changes credentials, and by them how much memory may be locked.
-pub(super) fn credentials(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(super) fn credentials(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let verdict = worker.forward(thread, row, args);
     if matches!(verdict, Verdict::Answer(0)) && thread.process.lock_right != Right::No {
         set_lockable(worker, thread);

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use image::process_state::own_filters::{FILTERS_MAX, Filter, KNOWN_FLAGS};
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{ACTION_KNOWN, GET_CAPABILITIES, LISTENER_SIZES, NOTE_FILTER};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Task, Thread};
 use crate::guest_memory::{Literal, Scratch};
 use sys::thread::lock;
@@ -23,12 +22,7 @@ const INSTRUCTIONS_MAX: usize = 4096;
 const INSTRUCTION_BYTES: usize = 8;
 
 /// seccomp(2).
-pub(crate) fn control(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let memory = thread.memory();
     match args[0] as u32 {
         libc::SECCOMP_SET_MODE_FILTER => install(worker, thread, args[1], args[2], row.name),

@@ -8,9 +8,8 @@ use image::capture::maps;
 use image::process_state::mapped_files::Mappable;
 use image::schema::segment_of;
 use syscalls::memory::GuestMemory;
-use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::migration::page_stage::Stage;
@@ -25,12 +24,7 @@ const SHM_STAT: i32 = 13;
 const SHM_STAT_ANY: i32 = 15;
 
 /// shmat(2).
-pub(crate) fn attach(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn attach(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let (id, at, flags) = (args[0] as i32, args[1], args[2] as i32);
     let has = |flag| flags & flag != 0;
     let at = match at % SHMLBA {
@@ -103,12 +97,7 @@ pub(crate) fn detach(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> 
 
 /// shmctl(2). How many times a segment is attached is counted here: at home it is attached for all guests at
 /// once, and by processes that have just left.
-pub(crate) fn control(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(result @ 0..) = verdict else {
         return verdict;

@@ -1,13 +1,9 @@
 //! semctl(2) for all semaphores of a set: how many there are is asked first.
 
-use std::sync::Arc;
-
 use protocol::Kind;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest_memory::Scratch;
 
 /// Address in the internal call at which the set's description appears.
@@ -19,12 +15,7 @@ const COUNT_AT: usize = 80;
 const GETALL: i32 = 13;
 const SETALL: i32 = 17;
 
-pub(crate) fn control(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let all = match args[2] as i32 {
         GETALL => &GET_SEMAPHORES,
         SETALL => &SET_SEMAPHORES,

@@ -13,7 +13,7 @@ use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL, QUEUE_SIGNAL};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Incoming, Thread};
 use crate::guest_memory::{Literal, Scratch};
 use crate::signals;
@@ -22,12 +22,7 @@ use crate::signals;
 const LITERAL: u64 = 0x1000;
 
 /// Forwards a call that may make further signals stay pending at home.
-pub(crate) fn hold(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn hold(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     if i64::from(row.nr) == libc::SYS_timer_create && is_cpu_clock(args[0] as i32) {
         // The deputy cannot have this timer: it would measure its own CPU time, not the body's.
         return worker.migrate_home(thread, "timer_create of CPU time");

@@ -2,13 +2,8 @@
 //! process by SIGTTOU, except if the caller blocks or ignores that signal: home knows which signals
 //! are ignored, but must be told for the call that it is blocked.
 
-use std::sync::Arc;
-
-use syscalls::row::Row;
-
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::forwarding::terminal_signals;
-use crate::guest::Thread;
 use crate::signals;
 
 /// Whether a terminal checks its caller before it carries out this command, tty_ioctl(4).
@@ -36,12 +31,7 @@ pub(crate) fn is_change(command: u64) -> bool {
         .contains(&(command as libc::Ioctl))
 }
 
-pub(crate) fn change(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn change(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     if signals::blocked(thread.outer) & 1 << (libc::SIGTTOU - 1) == 0 {
         return worker.forward(thread, row, args);
     }

@@ -1,20 +1,11 @@
 //! vmsplice(2): from memory into a pipe, or from a pipe to memory. The descriptor decides.
 
-use std::sync::Arc;
-
 use protocol::Kind;
-use syscalls::row::Row;
 
 use crate::forwarding::own_calls::{DESCRIPTOR_FLAGS, VMSPLICE_OUT};
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 
-pub(crate) fn vmsplice(
-    worker: &mut Worker,
-    thread: &Arc<Thread>,
-    row: &'static Row,
-    args: &[u64; 6],
-) -> Verdict {
+pub(crate) fn vmsplice(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let memory = thread.memory();
     let asked = [args[0], libc::F_GETFL as u64, 0, 0, 0, 0];
     match worker.internal_call(thread, &DESCRIPTOR_FLAGS, &asked, &memory) {
