@@ -29,6 +29,22 @@ pub trait GuestMemory {
         }
     }
 
+    /// Reads `N` words from address `at`, or fails.
+    fn read_words<const N: usize>(&self, at: u64) -> Result<[u64; N], Fault>
+    where
+        Self: Sized,
+    {
+        let mut words = [[0; 8]; N];
+        self.read(at, words.as_flattened_mut())?;
+        Ok(words.map(u64::from_ne_bytes))
+    }
+
+    /// Reads the word at address `at`, or fails.
+    fn read_word(&self, at: u64) -> Result<u64, Fault> {
+        let mut word = [0; 8];
+        self.read(at, &mut word).map(|()| u64::from_ne_bytes(word))
+    }
+
     /// Writes `from` to address `at`, or fails. After a failure a prefix may
     /// have been written.
     fn write(&self, at: u64, from: &[u8]) -> Result<(), Fault> {

@@ -214,12 +214,7 @@ impl Statistics {
         if process.hosts.last().is_some_and(|stay| stay.node == node) {
             return;
         }
-        process.leave(now_us);
-        process.hosts.push(Stay {
-            node,
-            from_us: now_us,
-            to_us: None,
-        });
+        process.arrive(node, now_us);
     }
 
     /// The process stopped at `stopped_us` in order to move, or runs again already.
@@ -253,12 +248,7 @@ impl Statistics {
             process.stays = stays;
             process.migrations += 1;
             process.bytes += bytes;
-            process.leave(now_us);
-            process.hosts.push(Stay {
-                node,
-                from_us: now_us,
-                to_us: None,
-            });
+            process.arrive(node, now_us);
         }
     }
 
@@ -358,6 +348,17 @@ impl Statistics {
 }
 
 impl Process {
+    /// Begins a stay on `node`.
+    fn arrive(&mut self, node: u32, from_us: u64) {
+        self.leave(from_us);
+        let to_us = None;
+        self.hosts.push(Stay {
+            node,
+            from_us,
+            to_us,
+        });
+    }
+
     fn leave(&mut self, now_us: u64) {
         if let Some(stay) = self.hosts.last_mut() {
             stay.to_us = Some(now_us);

@@ -12,7 +12,7 @@ pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
     let what = "exit in its main thread";
     if loses_leader && paged_memory::leaves_before(worker, thread, what)
-        || !signals::may_exit(&supervisor.home, &supervisor.threads, thread)
+        || !signals::may_exit(supervisor, thread)
     {
         return Verdict::Answer(ERESTARTNOINTR);
     }

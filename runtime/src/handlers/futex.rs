@@ -146,17 +146,12 @@ impl Call<'_> {
 
     /// Returns when the wait ends. Its limit is a time of `clock`, or with `None` a duration.
     fn deadline(&self, clock: Option<ClockId>) -> Result<Option<Instant>, i64> {
-        let mut time = [[0; 8]; 2];
-        match self.args[3] {
-            0 => return Ok(None),
-            at => self
-                .thread
-                .memory()
-                .read(at, time.as_flattened_mut())
-                .map_err(|_| error(libc::EFAULT))?,
+        if self.args[3] == 0 {
+            return Ok(None);
         }
-        let [seconds @ 0..=i64::MAX, nanos @ 0..1_000_000_000] = time.map(i64::from_ne_bytes)
-        else {
+        let time = self.thread.memory().read_words(self.args[3]);
+        let time = time.map_err(|_| error(libc::EFAULT))?;
+        let [seconds @ 0..=i64::MAX, nanos @ 0..1_000_000_000] = time.map(u64::cast_signed) else {
             return Err(error(libc::EINVAL));
         };
         let now = match clock {

@@ -59,13 +59,8 @@ pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         libc::SYS_sigaltstack if points_into(thread, row, args) => true,
         libc::SYS_sigaltstack => {
             // stack_t: address, flags, size.
-            let mut stack = [[0; 8]; 3];
-            let is_given = thread
-                .memory()
-                .read(args[0], stack.as_flattened_mut())
-                .is_ok();
-            let [at, _, bytes] = stack.map(u64::from_ne_bytes);
-            is_given && is_paged(at, bytes)
+            let stack = thread.memory().read_words(args[0]);
+            stack.is_ok_and(|[at, _, bytes]| is_paged(at, bytes))
         }
         _ if row.name == "futex_requeue" => true,
         _ => points_into(thread, row, args),

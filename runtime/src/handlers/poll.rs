@@ -33,12 +33,7 @@ pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         libc::SYS_pselect6 => 5,
         _ => 4,
     };
-    let word = |at: u64| {
-        let mut word = [0; 8];
-        memory
-            .read(at, &mut word)
-            .map(|()| u64::from_le_bytes(word))
-    };
+    let word = |at| memory.read_word(at);
     let mut at = args[index];
     let mut bytes = args[if index == 3 { 4 } else { 5 }];
     if row.nr == libc::SYS_pselect6 as u32 && at != 0 {

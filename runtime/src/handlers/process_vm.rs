@@ -8,7 +8,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::forwarding::own_calls::PROBE_MEMORY;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest::{Process, Thread, new_rights};
+use crate::guest::{Process, new_rights};
 
 /// Longest array of ranges.
 const RANGES_MAX: u64 = 1024;
@@ -119,15 +119,12 @@ impl Ranges {
         }
         let mut bytes = vec![0; count as usize * 16];
         memory.read(at, &mut bytes).map_err(|_| EFAULT)?;
-        let word = |bytes: &[u8]| {
-            let mut word = [0; 8];
-            word.copy_from_slice(bytes);
-            u64::from_ne_bytes(word)
-        };
-        let mut ranges: Vec<(u64, u64)> = bytes
-            .chunks_exact(16)
-            .map(|range| (word(&range[..8]), word(&range[8..])))
-            .collect();
+        let ranges = bytes
+            .as_chunks()
+            .0
+            .iter()
+            .map(|range| u128::from_le_bytes(*range));
+        let mut ranges = Vec::from_iter(ranges.map(|range| (range as u64, (range >> 64) as u64)));
         if ranges.iter().any(|(_, length)| *length > i64::MAX as u64) {
             return Err(EINVAL);
         }

@@ -21,12 +21,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
     let memory = thread.memory();
-    let word = |at: u64| {
-        let mut word = [0; 8];
-        memory
-            .read(at, &mut word)
-            .map(|()| u64::from_le_bytes(word))
-    };
+    let word = |at| memory.read_word(at);
     let [set_at, info_at, timeout_at, set_bytes, ..] = *args;
     let (8, Ok(set)) = (set_bytes, word(set_at)) else {
         // The kernel here returns the error.

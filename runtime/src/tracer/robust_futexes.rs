@@ -64,14 +64,7 @@ pub(crate) fn keep(thread: &Thread) {
 
 /// Returns the addresses of the futexes in a thread's list, and of the one that it is about to take or release.
 fn listed(thread: &Thread) -> Option<Vec<u64>> {
-    let read = |at: u64| {
-        let mut word = [0; 8];
-        thread
-            .memory()
-            .read(at, &mut word)
-            .ok()
-            .map(|()| u64::from_ne_bytes(word))
-    };
+    let read = |at| thread.memory().read_word(at).ok();
     // The lowest bit of a pointer marks priority inheritance.
     let next = |entry: &u64| read(*entry).map(|pointer| pointer & !1);
     let (head, _) = ptrace::robust_list(thread.outer).ok()?;

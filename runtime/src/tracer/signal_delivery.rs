@@ -210,13 +210,8 @@ impl Tracer {
         }
         if signal == -i64::from(libc::EFAULT) {
             // The kernel has taken a signal all the same, but could not write the details.
-            let mut set = [0; 8];
-            if thread.memory().read(regs.rdi, &mut set).is_ok() {
-                signals::forget_taken(
-                    &self.supervisor.threads,
-                    &thread.process,
-                    u64::from_ne_bytes(set),
-                );
+            if let Ok(set) = thread.memory().read_word(regs.rdi) {
+                signals::forget_taken(&self.supervisor.threads, &thread.process, set);
             }
         }
         let Some(signal) = i32::try_from(signal).ok().filter(|n| (1..=64).contains(n)) else {
@@ -322,13 +317,7 @@ impl Tracer {
     pub(crate) fn deliver_waiting(&mut self, process: &Arc<Process>) {
         for (tid, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
             if (1..=64).contains(&sent.signal()) {
-                signals::inject_from_home(
-                    &self.supervisor.home,
-                    &self.supervisor.threads,
-                    process,
-                    tid,
-                    &sent,
-                );
+                signals::inject_from_home(&self.supervisor, process, tid, &sent);
             }
         }
         if let Some(seq) = self.sent.get(&process.pid) {
