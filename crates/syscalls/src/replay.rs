@@ -42,6 +42,8 @@ impl Row {
         match self.nr {
             SYS_LSEEK if (args[1], args[2] as u32) == (0, SEEK_CUR) => Replay::Repeats,
             command::nr::GETSOCKOPT if sockopt::only_reads(args) => Replay::Repeats,
+            // What the row says holds for all its commands.
+            _ if self.replay != Replay::Never => self.replay,
             _ => command::command(self, args).map_or(self.replay, |command| command.replay),
         }
     }
