@@ -10,7 +10,8 @@ use serde::Serialize;
 
 use crate::cable::Shape;
 use crate::meter::{Meter, Sample};
-use crate::pair::{Pair, Setup, output};
+use crate::node::output;
+use crate::pair::{Pair, Setup};
 use crate::product::Product;
 use crate::raw::{REPLY_BYTES, REQUEST_BYTES};
 use crate::spread::Spread;

@@ -5,7 +5,8 @@
 //! each its yardstick: the raw TCP figure of the same core placement, or for a call that the host
 //! executes the same under a filter that allows everything. `homenode-bench-guest` is that guest: one
 //! operation in a loop, one JSON line. `homenode-bench-moves` and `homenode-bench-makespan` measure moves of one
-//! process, and a cluster that balances itself, and `homenode-bench-cable` whole jobs on two nodes that are apart;
+//! process, and a cluster that balances itself, and `homenode-bench-cable` whole jobs on two nodes that are apart,
+//! `homenode-bench-rack` a build on many nodes;
 //! they take from here where programs are and which core runs what.
 //!
 //! | file | concept |
@@ -20,6 +21,7 @@
 //! | `product` | where `mosexec` and the guest are, and the command line of each mode |
 //! | `child` | running a command with a time limit, leaving nothing behind |
 //! | `footprint` | memory of runtime and home proxy |
+//! | `node`, `rack` | a node in namespaces; many slow ones on a switch |
 //! | `cable`, `pair` | a link with latency and bandwidth; two nodes that it joins. The tests use them, too |
 //! | `cable_latency` | a forwarded call over such links |
 //! | `schedule` | the interleaved repetitions |
@@ -32,11 +34,13 @@ pub mod child;
 mod files;
 pub mod footprint;
 pub mod meter;
+pub mod node;
 pub mod pair;
 pub mod placement;
 mod processes;
 pub mod product;
 pub mod quota;
+pub mod rack;
 pub mod raw;
 mod raw_calls;
 pub mod report;

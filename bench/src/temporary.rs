@@ -1,4 +1,4 @@
-//! A temporary directory that is removed however this process ends, also by SIGKILL.
+//! Directories that are removed however this process ends, also by SIGKILL.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -7,14 +7,42 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-/// Removes `$0` when its input ends. Programs that are about to end may still be writing there.
-const REMOVES: &str = r#"read -r _; for _ in 1 2 3; do rm -rf -- "$0" && break; sleep 1; done"#;
+/// Removes `$0` by the command `$1` when its input ends. Programs that are about to end may still be using it.
+const REMOVES: &str =
+    r#"read -r _; for _ in 1 2 3; do [ -e "$0" ] && ! $1 -- "$0" || break; sleep 1; done"#;
 
-/// The directory, and the process that removes it.
+/// A process that removes a directory when this is dropped, or this process has ended.
+#[derive(Debug)]
+pub(crate) struct Remover(Child);
+
+impl Remover {
+    pub(crate) fn new(command: &str, directory: &Path) -> Result<Remover> {
+        let remover = Command::new("sh")
+            .args(["-c", REMOVES])
+            .arg(directory)
+            .arg(command)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            // Ctrl-C must not reach it.
+            .process_group(0)
+            .spawn();
+        remover.map(Remover).context("start sh")
+    }
+}
+
+impl Drop for Remover {
+    fn drop(&mut self) {
+        // Closes the pipe first.
+        let _ = self.0.wait();
+    }
+}
+
+/// A temporary directory.
 #[derive(Debug)]
 pub struct Temporary {
+    _remover: Remover,
     directory: TempDir,
-    remover: Child,
 }
 
 impl Temporary {
@@ -25,28 +53,14 @@ impl Temporary {
     pub fn new(prefix: &str) -> Result<Temporary> {
         let directory = tempfile::Builder::new().prefix(prefix).tempdir();
         let directory = directory.context("make a temporary directory")?;
-        let remover = Command::new("sh")
-            .args(["-c", REMOVES])
-            .arg(directory.path())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            // Ctrl-C must not reach it.
-            .process_group(0)
-            .spawn()
-            .context("start sh")?;
-        Ok(Temporary { directory, remover })
+        Ok(Temporary {
+            _remover: Remover::new("rm -rf", directory.path())?,
+            directory,
+        })
     }
 
     /// The directory.
     pub fn path(&self) -> &Path {
         self.directory.path()
-    }
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        // Closes the pipe first.
-        let _ = self.remover.wait();
     }
 }

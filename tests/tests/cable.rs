@@ -2,7 +2,8 @@
 //! programs run. Counts are stable where times are not.
 
 use bench::cable::Shape;
-use bench::pair::{Pair, Setup, output};
+use bench::node::output;
+use bench::pair::{Pair, Setup};
 use serde_json::Value;
 
 /// Starts the nodes; `None` without root, which is said.

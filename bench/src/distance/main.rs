@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bench::cable::Shape;
-use bench::pair::{Pair, Setup, output, outputs};
+use bench::node::{output, outputs};
+use bench::pair::{Pair, Setup};
 use bench::product::Product;
 use bench::spread::Spread;
 use clap::{Parser, ValueEnum};
@@ -351,7 +352,10 @@ fn run(
         Way::HomeConfined => command.env("RUN", format!("mosexec {report} --home --confine --")),
         Way::Plain => command.env("RUN", format!("mosexec {report} --")),
         Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
-        Way::Distcc => command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &distccd(pair)?)]),
+        Way::Distcc => {
+            let hosts = pair.far.distccd(&pair.near, 3)? + " localhost/1";
+            command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &hosts)])
+        }
     };
     if !matches!(
         way,
@@ -396,15 +400,6 @@ fn time(pair: &Pair, command: &mut Command, becomes: Option<Shape>) -> Result<(f
         drop(done);
         Ok((began.elapsed().as_secs_f64(), said?))
     })
-}
-
-/// Starts distcc's daemon on the far node. Returns the list of hosts for its client.
-fn distccd(pair: &Pair) -> Result<String> {
-    let (near, far) = (pair.near.address, pair.far.address);
-    pair.far.sh(&format!(
-        "distccd --daemon --allow {near} --listen {far} --jobs 3 --enable-tcp-insecure"
-    ))?;
-    Ok(format!("{far}/3 localhost/1"))
 }
 
 fn show(job: &str, what: &str, values: &[f64], note: &str) {

@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use anyhow::Result;
 use bench::meter::Sample;
-use bench::pair::{Pair, output};
+use bench::node::output;
+use bench::pair::Pair;
 use bench::product::Product;
 
 /// For `HOMENODE_SSH`: the host does not learn home's address, as behind a jump host, so all passes through ssh.
