@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use homenode_tests::cluster::wait_for;
 use homenode_tests::{
-    Case, InSuite, Running, Status, Way, check, guest, in_both_suites, migrate, mosexec,
+    Case, Holds, InSuite, Running, Status, Way, check, guest, in_both_suites, migrate, mosexec,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -59,6 +59,20 @@ fn a_lock_passes_to_its_waiter_when_its_owner_ends() {
     let case = guest("apart_owners").env("MIGRATE", &migrate.to_string_lossy());
     check(Way::AtHome, &guest("apart_owners"));
     ends_with(Running::start(&case, Way::AmongThree), "OK apart_owners\n");
+}
+
+#[test]
+fn a_robust_lock_waits_for_the_body_of_its_killed_owner() {
+    let migrate = mosexec().with_file_name("migrate");
+    let (case, holds) =
+        Holds::of(guest("apart_killed_owner").env("MIGRATE", &migrate.to_string_lossy()));
+    let running = Running::start(&case, Way::AmongThree);
+    running.await_output("ready");
+    let kill = || fs::write(running.work().join("kill"), "").expect("a file");
+    let held = holds.at(&["node3:", "obey", "Kill"], kill);
+    holds.await_events(&[&["home:", "futex ends with ESRCH"]]);
+    drop(held);
+    ends_with(running, "OK apart_killed_owner\n");
 }
 
 #[test]

@@ -31,6 +31,10 @@ const SIGNALS_LOOK: Duration = Duration::from_secs(1);
 /// Interval at which a thread that waits for a lock checks that its owner lives.
 const OWNER_LOOK: Duration = Duration::from_millis(100);
 
+/// Time for which a lock whose owner has ended at home may still be released. A kill ends the deputy first; the robust list is
+/// walked when the body ends.
+const OWNER_GRACE: Duration = Duration::from_secs(2);
+
 /// A count, or an errno or a restart code below zero.
 type Outcome = Result<i64, i64>;
 
@@ -297,6 +301,7 @@ impl Call<'_> {
         let own = self.thread.tid as u32;
         // The owners that home has last found alive and dead, and the one that it has just been asked about.
         let (mut alive, mut dead, mut checked) = (0, 0, 0);
+        let mut dead_since = Instant::now();
         loop {
             let mut unchecked = None;
             let asked =
@@ -314,22 +319,22 @@ impl Call<'_> {
                         *value = own | FUTEX_OWNER_DIED | FUTEX_WAITERS;
                         Then::Return(TAKEN)
                     }
-                    owner if owner == dead => {
+                    owner if owner == dead && dead_since.elapsed() >= OWNER_GRACE => {
                         *value |= FUTEX_WAITERS;
                         Then::Return(error(libc::ESRCH))
                     }
-                    _ if !waits => Then::Return(error(libc::EAGAIN)),
+                    owner if !waits && owner != dead => Then::Return(error(libc::EAGAIN)),
                     _ => {
                         *value |= FUTEX_WAITERS;
                         Then::Ask(Question::Wait(word, ALL))
                     }
                 })?;
             if let Some(owner) = unchecked {
-                *if self.has_ended(worker, owner) {
-                    &mut dead
-                } else {
-                    &mut alive
-                } = owner;
+                if !self.has_ended(worker, owner) {
+                    alive = owner;
+                } else if dead != owner {
+                    (dead, dead_since) = (owner, Instant::now());
+                }
                 checked = owner;
                 continue;
             }
