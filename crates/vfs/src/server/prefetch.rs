@@ -17,6 +17,8 @@ use crate::path;
 
 /// Half the time in which home examines one file.
 const COST: Duration = Duration::from_micros(12);
+/// CPU time of a miss at both ends, which even the shortest link takes.
+const MISS: Duration = Duration::from_micros(250);
 /// Files that each miss of a job adds to what the next may bring: a short program gets next to nothing.
 const FILES_PER_MISS: usize = 8;
 /// Content that a miss may bring for each file that it may examine, and in all.
@@ -91,6 +93,9 @@ impl<F: FileSystem> Server<F> {
         }
         let granted_before = self.last_id;
         self.revalidation.last = None;
+        if want.need == Need::Attrs {
+            self.expect_open(host, &want.path);
+        }
         let id = self.grant(host, &want.path, want.need);
         if let Some(last) = self
             .revalidation
@@ -125,13 +130,43 @@ impl<F: FileSystem> Server<F> {
             }
             learn(&mut prefetcher.directories, name(parent));
         }
-        let files = (rtt.div_duration_f64(COST) as usize).min(prefetcher.misses * FILES_PER_MISS);
+        // The hosts that hold a directory mostly need the same files of it, which are examined only once.
+        let directory = self.by_path.get(parent).and_then(|id| self.granted.get(id));
+        let hosts = directory.map_or(1, |directory| directory.holders.len().max(1));
+        let files = (hosts * (rtt + MISS).div_duration_f64(COST) as usize)
+            .min(prefetcher.misses * FILES_PER_MISS);
         prefetcher.misses += 1;
         let inside = (is_opened && is_directory).then(|| at.clone());
         // A plain directory is mostly on the way to a file; one with an ending is one of a kind.
         let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
         let queue = inside.into_iter().chain(beside).collect();
         self.spread(host, queue, files, is_opened);
+    }
+
+    /// Offers the content of a file that a guest only examines, if guests have opened others with its ending. A compiler
+    /// examines each header before it opens it, which would be a second miss.
+    fn expect_open(&mut self, host: HostId, at: &[u8]) {
+        let parent = path::split(at).and_then(|(parent, _)| self.by_path.get(parent).copied());
+        let is_searched = |id| {
+            self.is_held_by(host, id)
+                && self.inode(id).is_some_and(|inode| {
+                    inode.is_executable && matches!(inode.kind, Kind::Directory(_))
+                })
+        };
+        let is_likely = ending(at).len() > 1
+            && self
+                .prefetcher
+                .endings
+                .get(ending(at))
+                .is_some_and(|allowance| allowance.left > 0);
+        if is_likely && parent.is_some_and(is_searched) && self.revalidation.is_empty() {
+            self.offer(
+                host,
+                at,
+                &mut (FILES_PER_MISS as u64 * BYTES_PER_FILE),
+                &mut VecDeque::new(),
+            );
+        }
     }
 
     /// Returns the entries of a directory in which guests may look up names, and delegates them if they are settled. A build
