@@ -46,7 +46,7 @@ struct Options {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     files: u32,
     /// Options of mosexec
-    #[arg(long, default_value = "-j", allow_hyphen_values = true)]
+    #[arg(long, default_value = "-j16", allow_hyphen_values = true)]
     options: String,
     /// Repetitions, each in a new cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -108,6 +108,16 @@ const JOBS: &[[&str; 3]] = &[
         r#"$RUN sh -c 'for n in 1 2 3 4; do find /usr/include /usr/lib /usr/share -mmin +60 -size +1 | wc -l & done; wait'"#,
     ],
     [
+        "tiny",
+        "",
+        "$RUN sh -c 'for n in $(seq 1600); do /bin/true; done'",
+    ],
+    [
+        "configure",
+        "",
+        r#"$RUN sh -c 'for n in $(seq 100); do echo "int main() { return $n; }" | sed s/int// > try.c; gcc -w -o try try.c; ./try; echo $?; rm try; done'"#,
+    ],
+    [
         "pipeline",
         "",
         "$RUN sh -c 'seq 12000000 | tr 0-9 a-j | gzip -1 | gzip -d | sha256sum'",
@@ -125,8 +135,8 @@ const JOBS: &[[&str; 3]] = &[
     ],
     [
         "tree",
-        "",
-        "$RUN grep -rqF 'no module says this' --include '*.py*' /usr/lib/python3.* || test $? = 1",
+        "cp -r /usr/lib/python3.* .",
+        "$RUN grep -rqF 'no module says this' --include '*.py' . || test $? = 1",
     ],
     [
         "small-writes",

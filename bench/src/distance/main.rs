@@ -45,7 +45,7 @@ const TOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// make, pool, xz, two-builds, small-files, walks, pipeline; for the far node: imports, compiles, tree,
+    /// make, pool, xz, two-builds, small-files, walks, tiny, configure, pipeline; for the far node: imports, compiles, tree,
     /// small-writes, read, write; move: 256 MiB of random memory / the cable's rate;
     /// costs: measured times / what the balancer and the simulator charge;
     /// power-cut: seconds until a process of 256 MiB runs again;
@@ -127,6 +127,8 @@ enum Way {
     Home,
     /// distcc, for builds, if it is installed
     Distcc,
+    /// ssh to the far node, which has mounted the working directory with sshfs
+    Sshfs,
 }
 
 impl Way {
@@ -226,7 +228,9 @@ struct Run {
 fn compare(job: &Job, setup: Setup<'_>, lua: &Path, options: &Options) -> Result<()> {
     let has_distcc = output(Command::new("distccd").arg("--version")).is_ok();
     let is_possible = |way: &&Way| match way {
-        Way::Native | Way::BothCores | Way::Distcc if options.against_cpu_time => false,
+        Way::Native | Way::BothCores | Way::Distcc | Way::Sshfs if options.against_cpu_time => {
+            false
+        }
         Way::Distcc => job.compiles && has_distcc,
         _ => true,
     };
@@ -352,6 +356,7 @@ fn run(
         Way::HomeConfined => command.env("RUN", format!("mosexec {report} --home --confine --")),
         Way::Plain => command.env("RUN", format!("mosexec {report} --")),
         Way::Home => command.env("RUN", format!("mosexec {report} --home --")),
+        Way::Sshfs => command.env("RUN", ssh::sshfs(pair)?),
         Way::Distcc => {
             let hosts = pair.far.distccd(&pair.near, 3)? + " localhost/1";
             command.envs([("CC", "distcc gcc"), ("DISTCC_HOSTS", &hosts)])
@@ -359,7 +364,7 @@ fn run(
     };
     if !matches!(
         way,
-        Way::Native | Way::BothCores | Way::Home | Way::HomeConfined | Way::Distcc
+        Way::Native | Way::BothCores | Way::Home | Way::HomeConfined | Way::Distcc | Way::Sshfs
     ) {
         std::thread::sleep(SETTLE);
     }

@@ -30,6 +30,16 @@ pub(crate) fn prepare(pair: &Pair) -> Result<()> {
     pair.near.sh("mosexec --ssh far true").map(drop)
 }
 
+/// Mounts the working directory on the far node with sshfs. Returns a prefix that runs a command there, by ssh.
+pub(crate) fn sshfs(pair: &Pair) -> Result<String> {
+    prepare(pair)?;
+    pair.near.sh(r#"own=$(mktemp -dp "${PWD%/*}"); mkdir $own/work; mkfifo $own/requests
+        (/usr/lib/openssh/sftp-server < $own/requests | ssh far sshfs -o passive :$PWD $own/work > $own/requests) &> /dev/null &
+        ssh far "timeout 10 sh -c 'until mountpoint -q $own/work; do sleep 0.01; done'"
+        echo "exec ssh far cd $own/work '&&' "\${@@Q}"" > $own/run
+        printf 'bash %s' $own/run"#)
+}
+
 /// Returns the time of `mosexec --ssh far true`, through ssh `alone` or not, / that of `ssh far true`.
 pub(crate) fn start(pair: &Pair, alone: bool) -> Result<f64> {
     let time = |words: &[&str]| {
