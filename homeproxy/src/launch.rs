@@ -40,8 +40,7 @@ pub(crate) fn reach(job: &Arc<Job>, node: u32) -> anyhow::Result<Arc<Host>> {
     Ok(host)
 }
 
-/// Returns the host on `node`. If there is none it is started, and waited for, but not longer than
-/// `longest`.
+/// Returns the host on `node`, which is started if there is none. Waits for it until its start has taken `longest`.
 ///
 /// # Errors
 /// In words, why it takes no guests now.
@@ -50,13 +49,8 @@ pub(crate) fn ready_within(
     node: u32,
     longest: Duration,
 ) -> Result<Arc<Host>, String> {
-    let (host, is_new) = enter(job, node)?;
-    if is_new {
-        host.await_start(longest);
-    } else if job.parallelism.is_some() {
-        // All hosts start with such a job. Its first programs would otherwise all begin at home.
-        host.await_start((2 * longest).saturating_sub(job.began.elapsed()));
-    }
+    let host = enter(job, node)?;
+    host.await_start(longest.saturating_sub(host.began.elapsed()));
     host.check().map(|()| host)
 }
 
@@ -83,8 +77,8 @@ pub(crate) fn start_soon(job: &Arc<Job>, node: u32) {
     }
 }
 
-/// Returns the host on `node`, and whether it is new. Then a thread has begun to start it.
-fn enter(job: &Arc<Job>, node: u32) -> Result<(Arc<Host>, bool), String> {
+/// Returns the host on `node`. If it is new, a thread has begun to start it.
+fn enter(job: &Arc<Job>, node: u32) -> Result<Arc<Host>, String> {
     let (host, is_new) = job
         .hosts
         .enter(node)
@@ -96,7 +90,7 @@ fn enter(job: &Arc<Job>, node: u32) -> Result<(Arc<Host>, bool), String> {
             host.lose(&format!("no thread to start node {}: {error}", host.name));
         }
     }
-    Ok((host, is_new))
+    Ok(host)
 }
 
 /// Starts the supervisor of a host, and accepts its lanes. Returns when it is ready.

@@ -41,8 +41,8 @@ pub(crate) struct Parallelism {
 
 struct State {
     cores: Cores,
-    /// The executable of each process that has executed one, and its role if it is a known tool.
-    programs: HashMap<i32, (PathBuf, Option<Role>)>,
+    /// The processes that run a known tool, and its role.
+    tools: HashMap<i32, Role>,
     /// A tool has been killed, perhaps with tokens in hand.
     has_lost_tokens: bool,
     /// Stands for the cache of a user who has none.
@@ -82,7 +82,7 @@ impl Parallelism {
                 .and_then(|[processes, threads]| Some([serve(processes)?, serve(threads)?])),
             state: Mutex::new(State {
                 cores: Cores::alone(),
-                programs: HashMap::new(),
+                tools: HashMap::new(),
                 has_lost_tokens: false,
                 temporary,
             }),
@@ -119,9 +119,9 @@ impl Parallelism {
         };
         if std::mem::take(&mut state.has_lost_tokens) {
             let clients = state
-                .programs
+                .tools
                 .iter()
-                .filter(|(_, (_, role))| *role == Some(Role::Client));
+                .filter(|(_, role)| **role == Role::Client);
             // A client runs its first child without a token.
             let held =
                 clients.map(|(pid, _)| children(pid.cast_unsigned()).len().saturating_sub(1));
@@ -138,9 +138,11 @@ impl Parallelism {
         let executable = std::fs::read_link(format!("/proc/{pid}/exe")).ok()?;
         let name = sys::proc_text::read(format!("/proc/{pid}/comm")).ok()?;
         let tool = tools::find(name.trim_end(), &executable);
-        lock(&self.state)
-            .programs
-            .insert(pid, (executable, tool.map(|tool| tool.role)));
+        let tools = &mut lock(&self.state).tools;
+        match tool {
+            Some(tool) => tools.insert(pid, tool.role),
+            None => tools.remove(&pid),
+        };
         tool
     }
 
@@ -164,18 +166,10 @@ impl Parallelism {
         (tool.tell)(call, &offer);
     }
 
-    /// Whether another process runs the same executable as process `pid`.
-    pub(crate) fn has_peers(&self, pid: i32, executable: &Path) -> bool {
-        let programs = &lock(&self.state).programs;
-        programs
-            .iter()
-            .any(|(other, (same, _))| *other != pid && same == executable)
-    }
-
     /// Records the end of process `pid`, with `status` as of wait(2).
     pub(crate) fn ended(&self, pid: i32, status: i32) {
         let mut state = lock(&self.state);
-        let role = state.programs.remove(&pid).and_then(|(_, role)| role);
+        let role = state.tools.remove(&pid);
         state.has_lost_tokens |=
             libc::WIFSIGNALED(status) && matches!(role, Some(Role::Client | Role::Compiler));
     }

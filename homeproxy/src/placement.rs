@@ -3,6 +3,7 @@
 pub(crate) mod ask_daemon;
 pub(crate) mod bound;
 pub(crate) mod new_programs;
+mod peers;
 pub(crate) mod prefetch;
 pub(crate) mod program_files;
 pub(crate) mod program_usage;

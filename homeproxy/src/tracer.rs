@@ -41,6 +41,7 @@ use crate::checkpoint::reopen::Restarted;
 use crate::checkpoint::saving::state::Saving;
 use crate::job::Job;
 use crate::migration::to_host::beginning::state::Beginning;
+use crate::placement::new_programs::NewPrograms;
 use crate::placement::program_usage::Needs;
 use crate::process::deputy::DeputyThread;
 use crate::process::table::Processes;
@@ -72,6 +73,8 @@ pub(crate) struct Tracer {
     pub(crate) bodiless: HashMap<i32, Instant>,
     /// CPU time and memory that its programs have used.
     pub(crate) needs: Needs,
+    /// Programs that the node daemon places.
+    pub(crate) new_programs: NewPrograms,
     /// Interrupted calls that threads make again with a shorter timeout.
     pub(crate) shortenings: Shortenings,
     /// Interval at which all processes migrate, and the next time.
@@ -128,6 +131,7 @@ impl Tracer {
             early: HashMap::new(),
             bodiless: HashMap::new(),
             needs: Needs::new(setup.cluster.is_some()),
+            new_programs: NewPrograms::default(),
             shortenings: Shortenings::new(|_| true),
             shuffle: setup.shuffle_ms.map(|ms| {
                 let interval = Duration::from_millis(ms);
@@ -296,6 +300,7 @@ impl Tracer {
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);
             self.needs.forget(tid);
+            self.new_programs.forget(tid);
             self.job
                 .parallelism
                 .iter()
@@ -515,7 +520,12 @@ impl Tracer {
 
 /// Returns the tracing options of a process that runs at home.
 pub(crate) fn home_options(job: &Job) -> i32 {
-    if job.journal.keeps_statistics() || job.setup.best || job.confined.is_some() {
+    options_at_home(job, job.setup.best)
+}
+
+/// As [`home_options`]. `is_learned`: the node daemon is to learn from the process's end.
+fn options_at_home(job: &Job, is_learned: bool) -> i32 {
+    if job.journal.keeps_statistics() || is_learned || job.confined.is_some() {
         HOME_OPTIONS | options::EXIT
     } else {
         HOME_OPTIONS

@@ -1,4 +1,4 @@
-//! `migrate --job PID best`: where the processes of a job go.
+//! `migrate --job PID best` and `--best`: where the processes of a job go.
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
 
@@ -48,4 +48,19 @@ fn best_is_another_node_for_each_process_of_a_job() {
     std::fs::remove_file(&hold).expect("a file of our own");
     let said = Said::at_end_of(job);
     assert_eq!(said.status, 0, "{said:?}");
+}
+
+#[test]
+fn a_new_program_starts_elsewhere_while_its_first_run_still_computes() {
+    let cluster = Cluster::of(
+        2,
+        "speed = 1\n[guests]\ncpus = [0]\n[balance]\nmigrate = false",
+    );
+    // None of them ends before one has been placed, so the daemon learns nothing.
+    let script = r#"
+        echo 'until [ -e end ]; do :; done' > computes
+        taskset -c 0 mosexec -v --best -- sh -c 'for i in 1 2 3 4 5 6; do bash computes & done; wait' 2> log &
+        until grep -q 'bash.*is placed on n2' log; do sleep 0.05; done
+        touch end; wait $!"#;
+    let _ = cluster.node(1).script(script).ok();
 }

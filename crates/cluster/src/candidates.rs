@@ -32,7 +32,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    fn allow(&self, node: NodeId) -> bool {
+    pub(crate) fn allow(&self, node: NodeId) -> bool {
         self.allowed
             .as_ref()
             .is_none_or(|nodes| nodes.contains(&node))

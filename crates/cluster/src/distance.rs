@@ -8,8 +8,11 @@ use crate::load::Load;
 /// CPU time of a forwarded call at both ends, beyond that of the call itself, in seconds.
 const CALL: f64 = 100e-6;
 /// CPU time of starting a program on a host, in seconds.
-const START: f64 = 0.012;
-/// Share of both that is spent at home.
+pub const START: f64 = 0.012;
+/// CPU time that home spends on each program of a build that runs elsewhere, in seconds: on its start, its end and its files,
+/// and on the tiny programs around it.
+pub const SERVING: f64 = 0.02;
+/// Share of a call's and a start's CPU time that is spent at home.
 const AT_HOME: f64 = 0.5;
 /// CPU time of starting a job's runtime on a host, in seconds.
 const RUNTIME: f64 = 0.015;
@@ -97,6 +100,12 @@ impl Route {
     fn sending(&self, round_trips: f64, bytes: f64) -> f64 {
         round_trips * self.link.round_trip + bytes / self.link.outbound
     }
+}
+
+/// Share of a core of home that it takes to feed one core elsewhere with programs that run for `seconds` each, and make so many
+/// `round_trips` in that time.
+pub fn serving(seconds: f64, round_trips: f64) -> f64 {
+    (SERVING + round_trips * CALL * AT_HOME) / seconds
 }
 
 /// CPU time in seconds for starting a job's runtime on a host, and sending it so many bytes of mapped files.

@@ -14,7 +14,7 @@ use crate::cost::Scale;
 use crate::explanation::{Action, Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{Known, Load, NodeId};
-use crate::program::Need;
+use crate::program::{Basis, Need};
 use crate::settings::Settings;
 use crate::ushering::usher;
 
@@ -35,6 +35,8 @@ pub struct Running<'a> {
     pub came: Option<Duration>,
     /// Number of its moves so far.
     pub moves: u32,
+    /// Whether the node for its program was chosen when that started, rather than left to the first samples.
+    pub is_placed: bool,
     /// For a guest: the load of its home, as reported over the connection of its job.
     pub home_load: Option<Known>,
     /// Restrictions by the user.
@@ -83,6 +85,8 @@ pub struct Order {
 const BALANCED_MAX: usize = 16;
 /// Factor by which a guest must be done sooner at a home without a free core, to be fetched for its calls.
 const BUSY_HOME_GAIN: f64 = 2.0;
+/// CPU time in seconds up to which a program that has been placed is not moved to be done sooner.
+const SHORT_SECONDS: f64 = 0.5;
 /// Most triplings of the shortest stay: some four minutes.
 const TRIPLINGS_MAX: u32 = 5;
 
@@ -140,6 +144,16 @@ impl Running<'_> {
     fn just_came(&self, now: Duration, settings: &Settings) -> bool {
         let stay = settings.residency * 3_u32.pow(self.moves.saturating_sub(1).min(TRIPLINGS_MAX));
         self.came.is_some_and(|came| now < came + stay)
+    }
+
+    /// Whether the process is a short program that was placed on node `here`. A move would cost its home more than another
+    /// start, and by the time that it is done, later placements have evened out the load.
+    fn is_settled(&self, here: &Load) -> bool {
+        let expected = match self.need.basis {
+            Basis::Guess => self.used,
+            _ => self.need.cpu.max(self.used),
+        };
+        self.is_placed && self.used > 0.0 && expected < SHORT_SECONDS * f64::from(here.speed)
     }
 }
 
@@ -257,6 +271,9 @@ fn consider(
     }
     if process.just_came(step.now, settings) {
         return stay(Why::JustCame, figures);
+    }
+    if process.is_settled(step.here) {
+        return stay(Why::Short, figures);
     }
     if own && figures.load < settings.leave_above {
         return stay(Why::HomeIdle, figures);
@@ -481,6 +498,7 @@ pub(crate) mod tests {
             threads: 1.0,
             came: Some(Duration::ZERO),
             moves: 1,
+            is_placed: false,
             home_load: (home != ME.0).then(|| known(idle(home))),
             rules,
             leaving: false,
@@ -620,6 +638,29 @@ pub(crate) mod tests {
             three.iter().map(why).collect::<Vec<_>>(),
             [Why::Locked, Why::JustCame, Why::NoGain]
         );
+    }
+
+    #[test]
+    fn a_short_program_stays_where_it_was_placed() {
+        let rules = Rules::default();
+        let moves = |is_placed, basis, used| {
+            let mut process = Running {
+                is_placed,
+                used,
+                ..running(10, 1, &rules)
+            };
+            process.need = Need {
+                cpu: 0.3,
+                memory: MIB,
+                basis,
+                ..process.need
+            };
+            !decide(&here(8.0, 8.0), &[process], &[known(idle(2))], &[]).is_empty()
+        };
+        assert!(!moves(true, Basis::Measurement, 0.1));
+        assert!(moves(false, Basis::Measurement, 0.1));
+        assert!(!moves(true, Basis::Guess, 0.1));
+        assert!(moves(true, Basis::Measurement, 1.0));
     }
 
     #[test]

@@ -20,6 +20,9 @@ const EARLY_MEMORY: u64 = 32 << 20;
 /// Seconds by which a [parallel](Job::is_parallel) job counts as older when it invests in a host.
 const PARALLEL_AGE: f64 = 20.0;
 
+/// Assumed CPU time of an unknown program that has many peers, in seconds: that of a compiler.
+const PEER_SECONDS: f64 = 0.2;
+
 /// The job that a new program belongs to.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Job<'a> {
@@ -35,8 +38,8 @@ pub struct Job<'a> {
     pub lacking: &'a [(NodeId, f64)],
     /// Its user has said that it has work for all nodes, so preparing them pays.
     pub is_parallel: bool,
-    /// It is such a job, and runs this program in another process, too.
-    pub has_peers: bool,
+    /// Its other processes that compute with this executable, on any node.
+    pub peers: u32,
 }
 
 impl Job<'_> {
@@ -108,6 +111,28 @@ pub struct Start<'a> {
     pub now: Duration,
 }
 
+impl Start<'_> {
+    /// Returns the number of cores elsewhere that the job would starve if this program ran at home: they need the core that
+    /// it would take. `None`: home has a core to spare for it, or serving the program would cost about as much as running it.
+    fn starved_cores(&self) -> Option<f64> {
+        let seconds = match self.need.basis {
+            Basis::Guess => PEER_SECONDS,
+            _ => self.need.seconds_on(self.home),
+        };
+        let each = distance::serving(seconds, self.need.traffic.round_trips * self.need.cpu);
+        let hosts = self.known.iter().map(|known| &known.load);
+        let offered: f64 = hosts
+            .filter(|load| !load.closed && self.rules.allow(load.node))
+            .map(|load| f64::from(load.cores))
+            .sum();
+        let fed = offered.min(self.job.peers.into());
+        let reserved = (fed * each).round();
+        let is_scarce =
+            reserved >= 1.0 && self.job.at_home + reserved >= f64::from(self.home.cores);
+        (is_scarce && each < 0.5).then_some(fed)
+    }
+}
+
 /// Decides where the program starts. If the chosen node refuses, give the board the load that it
 /// answered with, and decide again.
 pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> Decision {
@@ -156,13 +181,25 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     if rules.home {
         return stay(Why::KeptHome, figures);
     }
-    if !crowded && figures.load < settings.leave_above {
+    let starved = start.starved_cores();
+    if !crowded && starved.is_none() && figures.load < settings.leave_above {
         return stay(Why::HomeIdle, figures);
     }
     // Most unknown programs are short and make many calls. A long one loses little by being sampled at home first.
-    let is_surplus = start.job.has_peers && start.job.at_home >= f64::from(home.cores);
-    let may_try = crowded || is_surplus || need.basis != Basis::Guess;
-    let is_open = |known: &&Known| may_try || known.load.speed >= MUCH_FASTER * home.speed;
+    let is_surplus =
+        starved.is_some() || start.job.peers > 0 && start.job.at_home >= f64::from(home.cores);
+    let is_open = |known: &&Known| {
+        // Behind a WAN a wrong guess costs more than the program can gain, unless its user has promised more work.
+        let is_near = || {
+            Route::new(start.links.between(home.node, known.load.node))
+                .cold_round_trips()
+                .is_some()
+        };
+        crowded
+            || need.basis != Basis::Guess
+            || is_surplus && (start.job.is_parallel || is_near())
+            || known.load.speed >= MUCH_FASTER * home.speed
+    };
     if !start.known.is_empty() && !start.known.iter().any(|known| is_open(&known)) {
         return stay(Why::Unknown, figures);
     }
@@ -183,8 +220,9 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     };
     let staying = Staying {
         seconds: here,
-        slack: start.job.slack(need, home, settings),
-        cost: if crowded {
+        slack: start.job.slack(need, home, settings)
+            + starved.unwrap_or(0.0) * need.seconds_on(home),
+        cost: if crowded || starved.is_some() {
             f64::INFINITY
         } else {
             figures.cost_here
@@ -200,10 +238,10 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
         Err(why) => stay(why, figures),
         Ok(best) => Decision {
             action: Action::Go(best.node),
-            why: if crowded {
-                Why::MemoryShort
-            } else {
-                Why::Sooner
+            why: match starved {
+                _ if crowded => Why::MemoryShort,
+                Some(_) => Why::HomeServes,
+                None => Why::Sooner,
             },
             figures: best.added_to(figures),
         },
@@ -297,6 +335,44 @@ mod tests {
         );
     }
 
+    /// Decides for a program with so many `peers`, on an idle home with `cores` and seven hosts that have two guests each.
+    fn in_a_rack(need: &Need, peers: u32, cores: u16) -> Why {
+        let host = |node| Load {
+            runnable: 2.0,
+            ..idle(node)
+        };
+        let start = Start {
+            need,
+            job: Job {
+                peers,
+                ..Job::default()
+            },
+            links: &Link::LOOPBACK,
+            rules: &Rules::default(),
+            home: &Load { cores, ..idle(1) },
+            lately: 0.0,
+            known: &Vec::from_iter((2..=8).map(host).map(known)),
+            nodes: 8,
+            now: NOW,
+        };
+        place(&start, &Settings::default(), &mut Random::new(1)).why
+    }
+
+    #[test]
+    fn a_home_that_feeds_many_cores_computes_nothing_itself() {
+        let [tiny, short, long] = [0.02, 0.2, 5.0].map(|cpu| Need { cpu, ..cc1() });
+        let new = Need {
+            basis: Basis::Guess,
+            ..long
+        };
+        assert_eq!(in_a_rack(&short, 14, 1), Why::HomeServes);
+        assert_eq!(in_a_rack(&new, 14, 1), Why::HomeServes);
+        assert_eq!(in_a_rack(&short, 3, 1), Why::HomeIdle);
+        assert_eq!(in_a_rack(&short, 14, 4), Why::HomeIdle);
+        assert_eq!(in_a_rack(&long, 14, 1), Why::HomeIdle);
+        assert_eq!(in_a_rack(&tiny, 14, 1), Why::HomeIdle);
+    }
+
     #[test]
     fn a_program_that_forwards_all_the_time_stays() {
         let chatty = Need {
@@ -366,9 +442,9 @@ mod tests {
                 ..cc1()
             },
         );
-        let parallel = |has_peers| Job {
+        let parallel = |has_peers: bool| Job {
             is_parallel: true,
-            has_peers,
+            peers: has_peers.into(),
             ..aged(0.0)
         };
         assert_eq!(over(lan, &new, parallel(false)), Why::Unknown);

@@ -6,8 +6,9 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::distance;
 use crate::link::Traffic;
-use crate::load::Features;
+use crate::load::{Features, Load};
 use crate::settings::Settings;
 
 /// Most programs that are remembered. Beyond that, programs not seen for longest are forgotten.
@@ -121,6 +122,16 @@ impl Need {
             Basis::Guess => 2.0 * used,
             _ => (self.cpu - used).abs().max(used / 4.0),
         }
+    }
+
+    /// Seconds for which the program needs a core of `node`.
+    pub fn seconds_on(&self, node: &Load) -> f64 {
+        self.cpu / f64::from(node.speed)
+    }
+
+    /// Whether the program ends at `home` before it could have started on another node.
+    pub fn is_tiny(&self, home: &Load) -> bool {
+        self.basis != Basis::Guess && self.seconds_on(home) < distance::START
     }
 
     /// Whether a run can have needed this.

@@ -21,7 +21,7 @@ use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
 use cluster::memory_in_transit::{Footprints, Seen};
 use cluster::migration::{self, Order, Running, Step};
-use cluster::program::{Need, Program};
+use cluster::program::{Basis, Need, Program};
 use cluster::settings::Settings;
 use node::api::job::{self, Client, HOME_NODE, Listing, Process};
 use rand::seq::SliceRandom;
@@ -213,6 +213,7 @@ impl Surroundings {
             threads: looked.threads,
             came: looked.came,
             moves: looked.moves,
+            is_placed: looked.is_placed,
             home_load: (!at_home).then_some(Known {
                 load: self.own,
                 taken: self.now,
@@ -255,9 +256,11 @@ impl Mover {
                 .map_or(process.here, |flight| flight.to);
             // Of one that has just come it is not known whether it wants a core.
             let is_fresh = process.came.is_some_and(|came| now < came + FRESH);
-            if process.is_sampled || process.moves > 0 {
+            let is_starting =
+                lock(&self.daemon.demand).is_starting(*pid, self.daemon.me.node_id(), now);
+            if process.is_sampled && !is_starting || process.moves > 0 {
                 let wants = process.need.cpu > 0.0 || is_fresh || process.leaving;
-                self.record_demand(*pid, process, node, wants, &surroundings.links);
+                self.record_demand(*pid, process, node, wants, &surroundings);
             }
         }
         if !self.daemon.config.balance.migrate {
@@ -278,7 +281,7 @@ impl Mover {
         for (node, mut pids) in by_node {
             pids.sort_unstable();
             for order in self.decide(node, &pids, &looked, &settings) {
-                self.carry_out(node, &order, &looked, &surroundings.links);
+                self.carry_out(node, &order, &looked, &surroundings);
             }
         }
         cost
@@ -291,9 +294,10 @@ impl Mover {
         process: &Looked,
         node: NodeId,
         wants: bool,
-        links: &SharedLinks,
+        surroundings: &Surroundings,
     ) {
-        let computing = placement::computing(&process.need, self.daemon.me.node_id(), node, links);
+        let computing =
+            placement::computing(&process.need, &surroundings.own, node, &surroundings.links);
         let demand = Demand {
             proxy: process.proxy,
             node,
@@ -439,15 +443,26 @@ impl Mover {
                 lock(&self.daemon.links).add_transfer(node, *rate);
             }
         }
+        let parents: HashSet<i32> = listing
+            .processes
+            .iter()
+            .map(|process| process.parent)
+            .collect();
         // A job can say anything: it has a say over its user's processes only.
         let may = |process: &&Process| uid == 0 || owner(process.pid) == Some(uid);
         for process in listing.processes.iter().filter(may) {
             let Some(here) = self.place(process, surroundings) else {
                 continue;
             };
+            let expected = self.expected(process, settings);
+            // A new program at home is there to be measured, unless it starts others: those would follow it to its host.
+            let is_on_trial = expected.basis == Basis::Guess
+                && here.node == me
+                && !parents.contains(&process.pid);
             let look = Look {
                 process,
                 kept: listing.kept,
+                is_placed: listing.places && !is_on_trial,
                 allowed: allowed.as_ref(),
                 here: &here,
                 traffic: match (process.node, process.traffic) {
@@ -458,7 +473,7 @@ impl Mover {
                 },
                 route: (here.node != me)
                     .then(|| Route::new(surroundings.links.between(me, here.node))),
-                expected: self.expected(process, settings),
+                expected,
                 now: self.daemon.began.elapsed(),
             };
             let leaves = self.flights.contains_key(&process.pid);
@@ -503,7 +518,7 @@ impl Mover {
         from: NodeId,
         order: &Order,
         looked: &HashMap<i32, Looked>,
-        links: &SharedLinks,
+        surroundings: &Surroundings,
     ) {
         let (Action::Go(to), Ok(pid)) = (order.decision.action, i32::try_from(order.process))
         else {
@@ -524,7 +539,7 @@ impl Mover {
         else {
             return;
         };
-        self.record_demand(pid, process, to, true, links);
+        self.record_demand(pid, process, to, true, surroundings);
         self.prints
             .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;

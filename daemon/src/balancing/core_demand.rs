@@ -13,6 +13,8 @@ const KEPT: usize = 64;
 const NONE: f64 = 0.01;
 /// Time after which a process that has not been sampled counts only as its node reports it.
 const EXPIRY: Duration = Duration::from_secs(20);
+/// Time in which a program that was placed on a host may still wait for that host, or for its files.
+const STARTING: Duration = Duration::from_secs(3);
 /// Most processes that are counted.
 const PROCESSES_MAX: usize = 16 * 1024;
 
@@ -57,6 +59,15 @@ impl CoreDemand {
         } else if self.processes.len() < PROCESSES_MAX || self.processes.contains_key(&pid) {
             self.processes.insert(pid, demand);
         }
+    }
+
+    /// Whether process `pid` has just been placed on another node than `home`. Samples would show it idle, or still at home, and
+    /// further programs would flock to its host.
+    pub(crate) fn is_starting(&self, pid: i32, home: NodeId, now: Duration) -> bool {
+        let demand = self.processes.get(&pid);
+        demand.is_some_and(|demand| {
+            !demand.is_sampled && demand.node != home && now < demand.at + STARTING
+        })
     }
 
     /// Evicts processes that have ended, and expired ones.
@@ -150,6 +161,14 @@ mod tests {
         assert_eq!(demand.of_others(&load(NODE, 3.5), seconds(2)), 0.0);
         (3..200).for_each(|at| demand.measure(seconds(at)));
         assert!(demand.history.is_empty() && demand.by_node().is_empty());
+    }
+
+    #[test]
+    fn a_program_is_starting_only_on_a_host_and_only_at_first() {
+        let (mut demand, home) = (CoreDemand::default(), NodeId(1));
+        demand.set(1, wanting(1.0));
+        assert!(demand.is_starting(1, home, seconds(5)));
+        assert!(!demand.is_starting(1, home, STARTING) && !demand.is_starting(1, NODE, seconds(5)));
     }
 
     #[test]

@@ -149,7 +149,8 @@ pub(crate) fn runs_and_parent(pid: i32) -> Option<(bool, i32)> {
         stat.get(Field::Threads)?,
     );
     Some((
-        state == 'R' || threads != 1 && !running_threads(&pid.to_string()).is_empty(),
+        // `t`: a program that has been placed stops for its tracer until that has taken the answer.
+        matches!(state, 'R' | 't') || threads != 1 && !running_threads(&pid.to_string()).is_empty(),
         parent,
     ))
 }

@@ -10,7 +10,7 @@ use cluster::link::Links;
 use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
 use cluster::placement::{Job, Start, place as decide, prefetch};
-use cluster::program::{Need, Program};
+use cluster::program::{Basis, Need, Program};
 use cluster::random::Random;
 use cluster::settings::Settings;
 use nix::errno::Errno;
@@ -145,7 +145,16 @@ pub(crate) fn place(
 ) -> Reply {
     let settings = settings(daemon);
     let program = Program::new(executable.as_bytes(), arguments);
-    let need = lock(&daemon.learned).expect_or_guess(program, &settings);
+    let mut need = lock(&daemon.learned).expect_or_guess(program, &settings);
+    let peers = match (need.basis, context.peer_files) {
+        // They may all be waiting, as the drivers of compilers do.
+        (Basis::Guess, None) => 0,
+        (Basis::Guess, Some(files)) => {
+            need.files = files;
+            context.peers
+        }
+        _ => context.peers,
+    };
     let known = known(daemon);
     let links = links(daemon, &known);
     let (own, wanting, nodes) = {
@@ -157,6 +166,8 @@ pub(crate) fn place(
             node: None,
             why: "this node's load has not been measured yet".to_owned(),
             prefetch: None,
+            is_unknown: false,
+            is_tiny: false,
         };
     };
     let at_home = at_home(daemon, context);
@@ -190,7 +201,7 @@ pub(crate) fn place(
             warm: &warm,
             lacking: &lacking,
             is_parallel: context.is_parallel,
-            has_peers: context.has_peers,
+            peers,
         },
         rules: &Rules {
             allowed,
@@ -215,7 +226,8 @@ pub(crate) fn place(
         let demand = Demand {
             proxy: context.proxy,
             node: place,
-            cores: (need.cpu / LONG_SECONDS).min(1.0) * computing(&need, own.node, place, &links),
+            cores: (need.seconds_on(&own) / LONG_SECONDS).min(1.0)
+                * computing(&need, &own, place, &links),
             traffic: need.traffic,
             is_sampled: false,
             at: start.now,
@@ -225,7 +237,7 @@ pub(crate) fn place(
     // Its memory counts there until that node's next vector.
     let mut view = lock(&daemon.view);
     let load = match place == own.node {
-        true => view.own.as_mut().filter(|_| context.has_peers),
+        true => view.own.as_mut().filter(|_| peers > 0),
         false => view.loads.get_mut(&place).map(|(load, _)| load),
     };
     if let Some(load) = load {
@@ -238,6 +250,8 @@ pub(crate) fn place(
         node: (place != own.node).then(|| name(daemon, place)).flatten(),
         why,
         prefetch: prefetch.and_then(|node| name(daemon, node)),
+        is_unknown: need.basis == Basis::Guess,
+        is_tiny: need.is_tiny(&own),
     }
 }
 
@@ -269,10 +283,12 @@ fn lacking(daemon: &Daemon, known: &[Known], context: &StartContext) -> Vec<(Nod
 }
 
 /// Returns the share of its time in which a process of `home` computes on `node`, rather than waits for home.
-pub(crate) fn computing(need: &Need, home: NodeId, node: NodeId, links: &SharedLinks) -> f64 {
-    match node == home {
+pub(crate) fn computing(need: &Need, home: &Load, node: NodeId, links: &SharedLinks) -> f64 {
+    let waiting = || Route::new(links.between(home.node, node)).waiting(&need.traffic);
+    match node == home.node {
         true => 1.0,
-        false => 1.0 / (1.0 + Route::new(links.between(home, node)).waiting(&need.traffic)),
+        // Traffic is counted for a second at reference speed, which takes longer on cores like home's if those are slow.
+        false => 1.0 / (1.0 + waiting() * f64::from(home.speed)),
     }
 }
 

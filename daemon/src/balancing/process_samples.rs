@@ -48,6 +48,8 @@ pub(crate) struct Looked {
     pub(crate) came: Option<Duration>,
     /// Number of its moves.
     pub(crate) moves: u32,
+    /// Whether the node for its program was chosen when that started.
+    pub(crate) is_placed: bool,
     /// Whether samples have shown if it wants a core.
     pub(crate) is_sampled: bool,
     /// Restrictions by the user.
@@ -65,6 +67,8 @@ pub(crate) struct Look<'a> {
     pub(crate) process: &'a Process,
     /// Restriction of its job by the user.
     pub(crate) kept: Kept,
+    /// Whether its job places each program.
+    pub(crate) is_placed: bool,
     /// Nodes on which the process may run; `None`: all.
     pub(crate) allowed: Option<&'a Arc<[NodeId]>>,
     /// Load of the node where it runs.
@@ -171,6 +175,7 @@ impl Looks {
             used: if wants { record.used } else { 0.0 },
             threads: record.threads.min(process.threads as f64).max(1.0),
             moves: process.moves,
+            is_placed: look.is_placed,
             is_sampled: record.wants.is_some(),
             came: has_moved.then(|| look.now.saturating_sub(seconds(process.stay))),
             rules: Rules {
@@ -360,6 +365,7 @@ pub(crate) mod tests {
         let look = Look {
             process,
             kept: Kept::Free,
+            is_placed: false,
             allowed: None,
             here,
             traffic: Traffic::of_round_trips(calls as f64),

@@ -105,7 +105,7 @@ impl Profile {
 
 /// Returns the CPU time of process `pid` on this node; 0 if it is gone. In ticks, as /proc has it, most
 /// programs of a script would use none.
-pub(super) fn cpu_time_us(pid: i32) -> u64 {
+pub(crate) fn cpu_time_us(pid: i32) -> u64 {
     let time = clock_getcpuclockid(Pid::from_raw(pid)).and_then(ClockId::now);
     time.map_or(0, |time| std::time::Duration::from(time).as_micros() as u64)
 }

@@ -49,6 +49,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .as_ref()
             .and_then(|own| own.daemon.clone()),
         confined: job.confined.is_some(),
+        places: job.setup.best,
         kept: job.setup.kept,
         nodes: job.setup.allowed.clone(),
         processes,

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nix::sys::socket::{Shutdown, shutdown};
@@ -76,6 +76,8 @@ pub(crate) struct Host {
     pub(crate) outbox: Arc<Outbox>,
     /// Whether one of its guests has had the rights of the home proxy, with which paths are resolved.
     pub(crate) may_resolve: AtomicBool,
+    /// When its start began.
+    pub(crate) began: Instant,
     state: Mutex<State>,
     changed: Condvar,
     /// What the host has said of itself when it was ready.
@@ -167,6 +169,7 @@ impl Host {
             objects: ObjectMessages::default(),
             outbox: Arc::default(),
             may_resolve: false.into(),
+            began: Instant::now(),
             state: Mutex::new(State::Starting),
             changed: Condvar::new(),
             control: Ranked::new(&CONTROL, None),

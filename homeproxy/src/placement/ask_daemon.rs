@@ -12,8 +12,8 @@ use sys::thread::lock;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
 
-/// Longest wait for the daemon: the job is stopped meanwhile.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
+/// Longest wait for the daemon: the program is stopped meanwhile.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// Most arguments in a request, as many as the daemon reads.
 const ARGUMENTS_MAX: usize = 64;
 /// Most bytes of each argument, more than the daemon reads.
@@ -24,7 +24,8 @@ pub(super) fn context(job: &Job, executable: &Path) -> StartContext {
     StartContext {
         pid: None,
         is_parallel: job.parallelism.is_some(),
-        has_peers: false,
+        peers: 0,
+        peer_files: None,
         proxy: std::process::id().cast_signed(),
         age: job.began.elapsed().as_secs_f64(),
         hosts: hosts
@@ -56,6 +57,7 @@ pub(crate) fn best(job: &Job, pid: i32) -> u32 {
         arguments,
         &job.setup,
         context(job, &executable),
+        ANSWER_TIMEOUT,
     );
     place
         .ok()
@@ -74,7 +76,13 @@ pub(crate) fn first(job_setup: &Setup, nodes: &Nodes) -> (u32, String) {
         proxy: std::process::id().cast_signed(),
         ..StartContext::default()
     };
-    let place = ask(&executable(name), arguments, job_setup, context);
+    let place = ask(
+        &executable(name),
+        arguments,
+        job_setup,
+        context,
+        ANSWER_TIMEOUT,
+    );
     let place = place.map_err(|stays| stays.why);
     let place = place.and_then(|(name, why)| Ok((nodes.find(&name)?, why)));
     place.unwrap_or_else(|why| (HOME_NODE, why))
@@ -83,7 +91,7 @@ pub(crate) fn first(job_setup: &Setup, nodes: &Nodes) -> (u32, String) {
 /// The program that process `pid` has executed, and its arguments without the first.
 pub(crate) fn program(pid: i32) -> (PathBuf, Vec<String>) {
     let executable = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let words = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words = words.strip_suffix(&[0]).unwrap_or(&words);
     let words = words.split(|byte| *byte == 0).skip(1).take(ARGUMENTS_MAX);
     let words = words.map(|word| &word[..word.len().min(ARGUMENT_BYTES_MAX)]);
@@ -100,10 +108,17 @@ fn executable(name: &str) -> PathBuf {
 }
 
 /// The decision for home.
+#[derive(Default)]
 pub(super) struct Stays {
     pub(super) why: String,
     /// Name of a node to which the program's files are to be sent.
     pub(super) prefetch: Option<String>,
+    /// Whether the daemon has answered.
+    pub(super) is_decided: bool,
+    /// Whether nothing like it has run before.
+    pub(super) is_unknown: bool,
+    /// Whether its runs are too short to gain on any node.
+    pub(super) is_tiny: bool,
 }
 
 /// Returns the name of the node and the reason for it.
@@ -112,6 +127,7 @@ pub(super) fn ask(
     arguments: Vec<String>,
     setup: &Setup,
     context: StartContext,
+    timeout: Duration,
 ) -> Result<(String, String), Stays> {
     let request = Request::Place {
         executable: executable.to_string_lossy().into_owned(),
@@ -120,18 +136,35 @@ pub(super) fn ask(
         confined: setup.confinement.is_some(),
         context,
     };
-    let reply = Client::connect().and_then(|client| client.within(ANSWER_TIMEOUT)?.ask(&request));
-    let (why, prefetch) = match reply {
+    let reply = Client::connect().and_then(|client| client.within(timeout)?.ask(&request));
+    let why = match reply {
         Ok(Reply::Place {
             node: Some(name),
             why,
             ..
         }) => return Ok((name, why)),
-        Ok(Reply::Place { why, prefetch, .. }) => (why, prefetch),
-        Ok(_) => ("unexpected reply from the node daemon".to_owned(), None),
-        Err(error) => (format!("{error:#}"), None),
+        Ok(Reply::Place {
+            node: None,
+            why,
+            prefetch,
+            is_unknown,
+            is_tiny,
+        }) => {
+            return Err(Stays {
+                why,
+                is_decided: true,
+                prefetch,
+                is_unknown,
+                is_tiny,
+            });
+        }
+        Ok(_) => "unexpected reply from the node daemon".to_owned(),
+        Err(error) => format!("{error:#}"),
     };
-    Err(Stays { why, prefetch })
+    Err(Stays {
+        why,
+        ..Stays::default()
+    })
 }
 
 #[cfg(test)]

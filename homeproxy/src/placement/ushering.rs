@@ -232,6 +232,7 @@ impl Usher {
                 used: 0.0,
                 came: None,
                 moves: 0,
+                is_placed: false,
                 home_load: home.copied().filter(|_| process.node != HOME_NODE),
                 rules,
                 leaving: process.moving || self.ordered.contains_key(&process.pid),

@@ -50,6 +50,12 @@ pub(crate) enum Order {
         to: Destination,
         done: Done,
     },
+    /// The answer to question `number`: the host of the program that a process has executed, or the reason for home.
+    Placed {
+        pid: i32,
+        number: u64,
+        placed: Result<Arc<Host>, String>,
+    },
     /// This call waits for a snapshot of its process.
     Snapshot { tid: i32, request: u64 },
     /// Write a checkpoint of a process and its descendants into an empty file.

@@ -128,6 +128,10 @@ impl Tracer {
 
 /// Returns the process of thread `tid`.
 pub(crate) fn process_of(tid: i32) -> i32 {
+    // Most are the first thread of their process, which this tells in a tenth of the time.
+    if ptrace::tgkill(tid, tid, 0).is_ok() {
+        return tid;
+    }
     let status = sys::proc_text::status(tid);
     status_field(&status, "Tgid:")
         .and_then(|pid| pid.parse().ok())

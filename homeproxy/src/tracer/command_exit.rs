@@ -35,10 +35,12 @@ impl Tracer {
     /// the command is stopped, so that a process that waits for the command finds them.
     pub(crate) fn exiting(&mut self, tid: i32) -> Result<()> {
         let status = ptrace::event_message(tid)? as i32;
+        self.new_programs.forget(tid);
         if self.job.setup.best
             && let Some(tracee) = self.tracees.get(&tid)
             && tracee.pid == tid
             && tracee.thread.is_none()
+            && !tracee.is_tiny
         {
             self.ends_here(tid);
         }

@@ -15,12 +15,12 @@ use sys::ptrace::{self, options};
 use sys::thread::lock;
 
 use super::resume::Resume;
-use super::{Result, Tracer, home_options};
+use super::{Result, Tracer, home_options, options_at_home};
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::migration::to_host::beginning::BEGINS;
 use crate::parallelism::{DRIVES, Role};
-use crate::placement::new_programs;
+use crate::placement::new_programs::TINY;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
@@ -31,6 +31,9 @@ use crate::signals::pending::set::{self, Waiting};
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
 
+/// Reason why the daemon is not asked for a program.
+const BY_THREAD: &str = "a second thread has executed it";
+
 impl Tracer {
     /// Handles a successful execve.
     pub(crate) fn executed(&mut self, pid: i32) -> Result<()> {
@@ -40,6 +43,41 @@ impl Tracer {
             return self.restart(pid, restart);
         }
         let role = self.complete_invocation(pid);
+        self.new_programs.forget(pid);
+        let is_guest = self
+            .processes
+            .get(pid)
+            .is_some_and(|process| process.is_away());
+        let why = match role {
+            Some(Role::Driver | Role::Client) if self.has_placed => DRIVES.to_owned(),
+            _ if !self.job.setup.best || !self.has_placed || is_guest => {
+                return self.start_program(pid, None);
+            }
+            // Its id has changed, which the tracer has to know before any other event.
+            _ if ptrace::event_message(pid)? as i32 != pid => BY_THREAD.to_owned(),
+            _ => return self.ask_daemon(pid),
+        };
+        self.start_program(pid, Some(Err(why)))
+    }
+
+    fn ask_daemon(&mut self, pid: i32) -> Result<()> {
+        let is_away = |pid| {
+            self.processes
+                .get(pid)
+                .is_some_and(|process| process.is_away())
+        };
+        self.new_programs
+            .ask(&self.job, pid, is_away)
+            .or_else(|why| self.start_program(pid, Some(Err(why))))
+    }
+
+    /// Starts the program of a process that is stopped at its execve. `chosen` is its host, or the reason for home, if that has
+    /// been decided for this program.
+    pub(crate) fn start_program(
+        &mut self,
+        pid: i32,
+        chosen: Option<Result<Arc<Host>, String>>,
+    ) -> Result<()> {
         let former = ptrace::event_message(pid)? as i32;
         let caller = self.tracees.get(&former);
         if let Some(mask) = caller.and_then(|t| t.program_mask.or(t.own_mask)) {
@@ -59,10 +97,8 @@ impl Tracer {
         self.needs.executed(pid);
         // Stop signals that were deferred while it was recalled. ESRCH: killed meanwhile.
         let _ = resend(pid, &stops.unwrap_or_default());
-        let placed = match role {
-            Some(Role::Driver | Role::Client) if self.has_placed => Err(DRIVES.to_owned()),
-            _ => self.place(pid, caller.as_deref()),
-        };
+        let is_tiny = matches!(&chosen, Some(Err(why)) if why == TINY);
+        let placed = self.place(caller.as_deref(), chosen);
         let better = match &placed {
             Ok(host) if host.begins_at_home() => Some(Arc::clone(host)),
             _ => None,
@@ -125,7 +161,13 @@ impl Tracer {
                     self.forget(pid);
                     return ptrace::detach(pid, 0);
                 }
-                ptrace::set_options(pid, home_options(&self.job))?;
+                ptrace::set_options(
+                    pid,
+                    options_at_home(&self.job, self.job.setup.best && !is_tiny),
+                )?;
+                if let Some(tracee) = self.tracees.get_mut(&pid) {
+                    tracee.is_tiny = is_tiny;
+                }
                 if let Some(host) = better {
                     self.begins(pid, host);
                 }
@@ -173,24 +215,29 @@ impl Tracer {
     }
 
     /// Returns the host of a program that has just been executed. A guest stays where it is.
-    fn place(&mut self, pid: i32, caller: Option<&DeputyThread>) -> Result<Arc<Host>, String> {
+    fn place(
+        &mut self,
+        caller: Option<&DeputyThread>,
+        chosen: Option<Result<Arc<Host>, String>>,
+    ) -> Result<Arc<Host>, String> {
+        let chosen = chosen.transpose()?;
         if let Some(caller) = caller {
             return Ok(Arc::clone(&caller.deputy.host));
         }
         self.job.deputies.check_room(1)?;
         // The command was placed before it started.
         let is_first = !std::mem::replace(&mut self.has_placed, true);
-        match self.node {
+        match (chosen, self.node) {
             _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
-            _ if self.job.setup.best && !is_first => new_programs::host(&self.job, pid),
-            HOME_NODE => Err(self
+            (Some(host), _) => host.check().map(|()| host),
+            (None, HOME_NODE) => Err(self
                 .job
                 .hosts
                 .refusal()
                 .or(self.job.setup.first_reason.as_deref())
                 .unwrap_or(HOME_REASON)
                 .to_owned()),
-            node => self.job.hosts.ready(node),
+            (None, node) => self.job.hosts.ready(node),
         }
     }
 

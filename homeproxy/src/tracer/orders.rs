@@ -30,6 +30,16 @@ impl Tracer {
             }
             Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
+            Order::Placed {
+                pid,
+                number,
+                placed,
+            } if self.new_programs.answered(pid, number) => {
+                self.start_program(pid, Some(placed))?
+            }
+            Order::Placed { pid, .. } => {
+                tracing::debug!("process {pid} has ended before it was placed")
+            }
             Order::Snapshot { tid, request } => self.snapshot_for(tid, request)?,
             Order::Save {
                 pid,

@@ -230,6 +230,7 @@ impl World {
                     home: NodeId(u64::from(p.job.home)),
                     need: p.expected(),
                     moves: p.moves,
+                    is_placed: false,
                     used: p.got,
                     threads: 1.0,
                     came: (p.moves > 0 || p.job.home != node)

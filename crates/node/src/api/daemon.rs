@@ -161,9 +161,12 @@ pub struct StartContext {
     /// Whether the job has `--jobs`.
     #[serde(default)]
     pub is_parallel: bool,
-    /// Whether such a job runs this executable in another process, too.
+    /// Other processes of the job that run this executable.
     #[serde(default)]
-    pub has_peers: bool,
+    pub peers: u32,
+    /// If they have been seen to compute: the size of the files that one has mapped, in bytes.
+    #[serde(default)]
+    pub peer_files: Option<u64>,
 }
 
 /// A run of a program, which has ended.
@@ -210,6 +213,12 @@ pub enum Reply {
         /// Name of a node to which the program's files are to be sent, for its next runs.
         #[serde(default)]
         prefetch: Option<String>,
+        /// Whether nothing like the program has run before.
+        #[serde(default)]
+        is_unknown: bool,
+        /// Whether its runs are too short to gain on any node.
+        #[serde(default)]
+        is_tiny: bool,
     },
     /// To [`Request::Cores`].
     Cores(Cores),

@@ -160,6 +160,9 @@ pub struct Listing {
     /// Whether the job is confined.
     #[serde(default)]
     pub confined: bool,
+    /// Whether each of its programs is placed when it starts (`--best`).
+    #[serde(default)]
+    pub places: bool,
     /// Restriction of where they run, by the user.
     pub kept: Kept,
     /// The nodes that it names for them (`--nodes`), besides home; `None`: all.
