@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod ages;
+pub mod build;
 pub mod lease;
 pub mod members;
 mod messages;

@@ -8,6 +8,7 @@ use clap::Parser;
 use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
 use cluster::settings::Settings;
 use cluster::sim::ages;
+use cluster::sim::build::{Build, Resource};
 use cluster::sim::members::{Members, Network, Spread};
 use cluster::sim::policy::Policy;
 use cluster::sim::report::table;
@@ -19,7 +20,7 @@ use cluster::sim::world::run;
 /// Largest cluster that is simulated: what is needed then still fits 64 GiB.
 const NODES_MAX: u64 = 100_000;
 
-/// Simulates a cluster and compares policies, or measures gossip or membership.
+/// Simulates a cluster and compares policies, or measures gossip, membership or builds.
 #[derive(Debug, Parser)]
 #[command(name = "simulate", version)]
 struct Args {
@@ -59,6 +60,9 @@ struct Args {
     /// Measures how long it takes until all know of a death and of a join instead.
     #[arg(long)]
     members: bool,
+    /// Predicts the speed-up of parallel builds on 8, 32 and 256 nodes instead.
+    #[arg(long, conflicts_with_all = ["ages", "members"])]
+    builds: bool,
 }
 
 fn main() -> ExitCode {
@@ -68,6 +72,9 @@ fn main() -> ExitCode {
         Ok(())
     } else if args.members {
         compare_members(&args);
+        Ok(())
+    } else if args.builds {
+        compare_builds(args.seed);
         Ok(())
     } else {
         compare_policies(&args)
@@ -121,6 +128,38 @@ fn compare_policies(args: &Args) -> Result<(), String> {
             .map_err(|error| format!("cannot write the picture to {}: {error}", path.display()))?;
     }
     Ok(())
+}
+
+fn compare_builds(seed: u64) {
+    println!(
+        "| nodes | cores | of them at home | a compiler takes | build | speed-up over one core | busiest |"
+    );
+    println!("|---|---|---|---|---|---|---|");
+    let mut builds = vec![Build::rack(true), Build::rack(false)];
+    for seconds in [0.22, 2.0] {
+        let sizes = [(32, 4), (32, 16), (256, 4), (256, 16)];
+        builds.extend(sizes.map(|(nodes, cores)| Build::large(nodes, cores, seconds)));
+    }
+    for build in builds {
+        let outcome = build.run(seed);
+        let limit = match outcome.limit {
+            Resource::Make => "make",
+            Resource::Daemon => "the daemon's decisions",
+            Resource::Tracer => "the tracer",
+            Resource::Home => "home's cores, by serving",
+            Resource::Cluster => "all cores, by compilers",
+        };
+        println!(
+            "| {} | {} | {} | {} s | {} | {:.1} | {limit}, {:.0} % |",
+            build.nodes,
+            build.cores(Resource::Cluster),
+            build.home_cores,
+            build.seconds,
+            if build.is_first { "first" } else { "again" },
+            outcome.speed_up,
+            100.0 * outcome.busy
+        );
+    }
 }
 
 fn compare_ages(args: &Args) {
