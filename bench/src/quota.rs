@@ -16,11 +16,10 @@ const QUOTA_US_MIN: f64 = 1000.0;
 /// Goes into the group `$0`, and becomes what follows.
 const ENTER: &str = r#"echo $$ > "$0/cgroup.procs" && exec "$@""#;
 
-/// A control group (cgroups(7)) whose processes have a part of a core's time together. It is removed
-/// when they have ended, however this process ends.
+/// A control group (cgroups(7)) whose processes have a part of a core's time together. Gone with this, when they are.
 pub struct Quota {
     directory: PathBuf,
-    _remover: Remover,
+    remover: Option<Remover>,
 }
 
 impl Quota {
@@ -29,9 +28,12 @@ impl Quota {
         Quota::with_period(share, PERIOD_US)
     }
 
-    /// As [`Quota::new`], with the shortest period: its processes stand still more often, and more briefly.
+    /// As [`Quota::new`], with the shortest period: its processes stand still more often, and more briefly. A child
+    /// process removes the group however this one ends.
     pub fn fine(share: f64) -> Result<Quota> {
-        Quota::with_period(share, (QUOTA_US_MIN / share).ceil() as u32)
+        let mut quota = Quota::with_period(share, (QUOTA_US_MIN / share).ceil() as u32)?;
+        quota.remover = Some(Remover::new("rmdir", &quota.directory)?);
+        Ok(quota)
     }
 
     fn with_period(share: f64, period_us: u32) -> Result<Quota> {
@@ -44,10 +46,9 @@ impl Quota {
             true => root.to_owned(),
             false => root.join("cpu"),
         };
-        let directory = parent.join(name);
         let quota = Quota {
-            _remover: Remover::new("rmdir", &directory)?,
-            directory,
+            directory: parent.join(name),
+            remover: None,
         };
         let shown = quota.directory.display().to_string();
         let quota_us = (f64::from(period_us) * share) as u32;
@@ -84,5 +85,12 @@ impl Quota {
             .arg(&self.directory)
             .arg(program);
         command
+    }
+}
+
+impl Drop for Quota {
+    fn drop(&mut self) {
+        // Fails while a process is in it.
+        let _ = fs::remove_dir(&self.directory);
     }
 }

@@ -1,6 +1,6 @@
 //! One parallel build on an otherwise idle cluster: how much sooner it ends, and what limits it.
 //!
-//! Each file passes through a list of [`Stage`]s. The stages on a node share its cores equally, and those of one thread share
+//! Each file passes through a list of stages. The stages on a node share its cores equally, and those of one thread share
 //! that thread. Compilers are placed by [`place`], as in a real cluster.
 
 use std::collections::VecDeque;
