@@ -55,6 +55,15 @@ pub struct Product {
 }
 
 impl Product {
+    /// Returns the directory of `mosexec` and the other programs.
+    ///
+    /// # Errors
+    /// They have not been built.
+    pub fn programs(&self) -> Result<&Path> {
+        let directory = self.mosexec().and_then(Path::parent);
+        directory.context("there is no mosexec: run `cargo build --release --workspace`")
+    }
+
     /// Finds the programs; the guest is built first if cargo runs the bench, for cargo builds no
     /// binary but the one it runs.
     pub fn find() -> Result<Self> {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bench::node::{Node, output, outputs};
 use bench::product::Product;
 use bench::rack::Rack;
@@ -65,9 +65,7 @@ fn main() -> ExitCode {
 
 fn bench(options: &Options) -> Result<()> {
     let product = Product::find()?;
-    let programs = product.mosexec().and_then(Path::parent);
-    let programs =
-        programs.context("there is no mosexec: run `cargo build --release --workspace`")?;
+    let programs = product.programs()?;
     let rounds = (0..options.runs).map(|_| round(programs, options));
     let rounds = rounds.collect::<Result<Vec<_>>>()?;
     println!(

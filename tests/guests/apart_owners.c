@@ -34,6 +34,8 @@ int main(void)
         FAILS(futex(FUTEX_LOCK_PI), ESRCH);
         FAILS(futex(FUTEX_TRYLOCK_PI), ESRCH);
     }
+    struct timespec past = {0};
+    FAILS(syscall(SYS_futex, word, FUTEX_LOCK_PI, 0, &past, NULL, 0), ESRCH);
     is_still_on(2);
     return ok("apart_owners");
 }

@@ -150,9 +150,7 @@ fn main() -> ExitCode {
 
 fn bench(options: &Options) -> Result<()> {
     let product = Product::find()?;
-    let programs = product.mosexec().and_then(Path::parent);
-    let programs =
-        programs.context("there is no mosexec: run `cargo build --release --workspace`")?;
+    let programs = product.programs()?;
     let jobs = match (&options.command, &options.scripts) {
         (Some(command), _) => vec![Job::of_command(command)],
         (_, Some(directory)) => Job::of_scripts(directory)?,

@@ -157,7 +157,7 @@ impl Question {
     fn host(&self) -> Result<Arc<Host>, String> {
         let job = &self.job;
         let answer = match self.ask(None) {
-            Err(stays) if stays.is_unknown => match self.peers.await_evidence() {
+            Err(stays) if stays.is_unknown => match self.peers.await_evidence(self.peer_count()) {
                 None => Err(stays),
                 files => self.ask(files),
             },
@@ -177,12 +177,16 @@ impl Question {
         Ok(host)
     }
 
+    fn peer_count(&self) -> usize {
+        self.users.strong_count().saturating_sub(1)
+    }
+
     /// Asks the daemon. `peer_files`: a peer computes, and has mapped so many bytes.
     fn ask(&self, peer_files: Option<u64>) -> Result<(String, String), Stays> {
         let mut is_silent = lock(&self.shared.is_silent);
         let context = StartContext {
             pid: Some(self.pid),
-            peers: self.users.strong_count().saturating_sub(1) as u32,
+            peers: self.peer_count() as u32,
             peer_files,
             ..context(&self.job, &self.executable)
         };

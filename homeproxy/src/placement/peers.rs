@@ -23,7 +23,6 @@ static CORES: LazyLock<usize> =
 
 /// The other processes of a job that run some executable.
 pub(super) struct Peers {
-    count: usize,
     /// The one that began first at home.
     oldest: Option<i32>,
     /// Whether one runs on a host.
@@ -37,14 +36,14 @@ impl Peers {
         all.sort_unstable();
         let at_home = all.iter().find(|(_, _, is_away)| !is_away);
         Peers {
-            count: all.len(),
             oldest: at_home.map(|(_, pid, _)| *pid),
             is_any_away: all.iter().any(|(_, _, is_away)| *is_away),
         }
     }
 
-    /// Waits until it is clear whether they compute. If so, returns the size of the files that one has mapped.
-    pub(super) fn await_evidence(&self) -> Option<u64> {
+    /// Waits until it is clear whether they compute. If so, returns the size of the files that one has mapped. There is no
+    /// wait while their `count` leaves a core free.
+    pub(super) fn await_evidence(&self, count: usize) -> Option<u64> {
         if self.is_any_away {
             // The job has accepted the cost of copying them.
             return Some(0);
@@ -53,7 +52,7 @@ impl Peers {
         while cpu_time_us(oldest) < COMPUTES_US {
             // `D`: it pages its code in. `t`: it stops for the tracer, as at its own execve.
             let is_active = matches!(stat::field(oldest, Field::State), Some('R' | 'D' | 't'));
-            if !is_active || self.count < *CORES || since.elapsed() > EVIDENCE_TIMEOUT {
+            if !is_active || count < *CORES || since.elapsed() > EVIDENCE_TIMEOUT {
                 return None;
             }
             std::thread::sleep(CHECK_EVERY);
@@ -76,7 +75,7 @@ mod tests {
         while cpu_time_us(pid) < least_us {
             std::thread::sleep(CHECK_EVERY);
         }
-        let found = Peers::of((0..4096).map(|order| (order, pid, false))).await_evidence();
+        let found = Peers::of([(0, pid, false)].into_iter()).await_evidence(usize::MAX);
         child.kill().and_then(|()| child.wait()).unwrap();
         found
     }
@@ -85,6 +84,6 @@ mod tests {
     fn only_a_peer_that_computes_is_evidence() {
         assert!(evidence("while :; do :; done", COMPUTES_US).unwrap() > 0);
         assert_eq!(evidence("exec sleep 100", 0), None);
-        assert_eq!(Peers::of([].into_iter()).await_evidence(), None);
+        assert_eq!(Peers::of([].into_iter()).await_evidence(0), None);
     }
 }

@@ -339,7 +339,10 @@ impl Call<'_> {
                 continue;
             }
             let look = Instant::now() + OWNER_LOOK;
-            let until = deadline.map_or(look, |end| end.min(look));
+            // Natively an owner that has ended makes nobody wait, so no time runs out.
+            let until = deadline
+                .filter(|_| checked != dead)
+                .map_or(look, |end| end.min(look));
             match self.await_wake(&asked, Some(until), ERESTARTNOINTR) {
                 Ok(TAKEN) => return Ok(0),
                 Err(errno) if errno != error(libc::ETIMEDOUT) || until < look => return Err(errno),
