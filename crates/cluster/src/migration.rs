@@ -86,7 +86,7 @@ const BALANCED_MAX: usize = 16;
 /// Factor by which a guest must be done sooner at a home without a free core, to be fetched for its calls.
 const BUSY_HOME_GAIN: f64 = 2.0;
 /// CPU time in seconds up to which a program that has been placed is not moved to be done sooner.
-const SHORT_SECONDS: f64 = 0.5;
+pub(crate) const SHORT_SECONDS: f64 = 0.5;
 /// Most triplings of the shortest stay: some four minutes.
 const TRIPLINGS_MAX: u32 = 5;
 

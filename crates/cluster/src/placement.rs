@@ -10,6 +10,7 @@ use crate::distance::{self, Route};
 use crate::explanation::{Action, Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{Known, Load, NodeId};
+use crate::migration::SHORT_SECONDS;
 use crate::program::{Basis, Need};
 use crate::settings::Settings;
 
@@ -62,17 +63,22 @@ impl Job<'_> {
         }
         // Where caches fill too slowly, a program that needs them is fetched home. Once it has run on a host, home has its
         // history, and fills them in one go.
-        let trial = match route.cold_round_trips() {
-            None if need.basis != Basis::Measurement => {
+                let trial = match (route.cold_round_trips(), need.basis) {
+            (Some(_), _) | (_, Basis::Measurement) => 0.0,
+            // A short program ends where it was placed.
+            (None, Basis::Estimate) if need.cpu < SHORT_SECONDS => settings.trial,
+            (None, _) => {
                 // Pages of files do not move.
                 let memory = need.memory.saturating_sub(need.files).min(EARLY_MEMORY);
                 settings.trial + distance::moving(memory, Some(*route), None)
             }
-            _ => 0.0,
         };
-        let age = self.age + if self.is_parallel { PARALLEL_AGE } else { 0.0 };
-        let granted = (settings.risk * age).max(settings.investment * need.untried);
-        (invested - settings.investment * age).max(0.0) + (trial - granted).max(0.0)
+                let age = |has_more_work| self.age + if has_more_work { PARALLEL_AGE } else { 0.0 };
+        // The peers of a program work on during its trial. A later trial is more likely to be the last thing that the job does.
+        let risked = settings.risk * age(self.is_parallel || self.peers > 0);
+        let granted = risked.max(settings.investment * need.untried);
+        (invested - settings.investment * age(self.is_parallel)).max(0.0)
+            + (trial - granted).max(0.0)
     }
 
     /// Seconds by which a program may be done later elsewhere. While the job keeps home's cores busy without it, its
@@ -471,8 +477,8 @@ mod tests {
             traffic: Traffic::of_round_trips(130.0),
             ..cc1()
         };
-        assert_eq!(over(wan, &compiler, aged(15.0)), Why::TooFar);
-        assert_eq!(over(wan, &compiler, aged(60.0)), Why::Sooner);
+        assert_eq!(over(wan, &compiler, aged(2.0)), Why::TooFar);
+        assert_eq!(over(wan, &compiler, aged(15.0)), Why::Sooner);
         assert_eq!(
             over(
                 wan,
@@ -480,7 +486,7 @@ mod tests {
                 Job {
                     hosts: node,
                     warm: node,
-                    ..aged(15.0)
+                    ..aged(2.0)
                 }
             ),
             Why::Sooner
@@ -519,7 +525,7 @@ mod tests {
         let mut need = Need {
             cpu: 0.2,
             traffic: Traffic::of_round_trips(50.0),
-            memory: 46 * MIB,
+            memory: 70 * MIB,
             files: 45 * MIB,
             ..cc1()
         };
@@ -531,6 +537,11 @@ mod tests {
             ..aged(1.0)
         };
         assert_eq!(both(wan, &need, prepared), (Why::TooFar, None));
+                let with_peers = Job {
+            peers: 3,
+            ..prepared
+        };
+        assert_eq!(over(wan, &need, with_peers), Why::Sooner);
         need.untried = 6.0;
         assert_eq!(over(wan, &need, prepared), Why::Sooner);
         (need.untried, need.basis) = (0.0, Basis::Measurement);
