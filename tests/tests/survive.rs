@@ -574,6 +574,23 @@ print(first)";
     assert_eq!(continued(&case, |_, cut| cut()), "b'012'\n");
 }
 
+#[test]
+fn a_process_that_watches_a_directory_hears_once_of_its_new_file() {
+    const IN_CREATE_AND_DELETE: u32 = 0x300;
+    let before = format!(
+        "import ctypes, struct\nlibc = ctypes.CDLL(None)\nos.mkdir('watched')\nevents = libc.inotify_init()\n\
+         libc.inotify_add_watch(events, b'watched', {IN_CREATE_AND_DELETE})\n\
+         os.chdir('.')\nnew = os.open('watched/new', os.O_WRONLY | os.O_CREAT | os.O_EXCL)\n\
+         os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL)"
+    );
+    let program = format!(
+        "import os, time\n{before}\nwhile not os.path.exists('over'): time.sleep(0.01)\n\
+         print([hex(mask) for (mask,) in struct.iter_unpack('4xI24x', os.read(events, 999))])"
+    );
+    let case = surviving(["python3", "-BS", "-c", &program]);
+    assert_eq!(continued(&case, |_, cut| cut()), "['0x100']\n");
+}
+
 /// Python has relocated megabytes of its files, whose writes the kernel does not track.
 #[test]
 fn a_snapshot_has_only_what_has_changed() {

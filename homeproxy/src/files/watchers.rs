@@ -1,6 +1,4 @@
-//! Processes at home that wait for a written file to be closed: inotify(7), fanotify(7).
-//!
-//! Natively a mapping keeps its open file, so they hear of it when the mapping has gone. A host's mapping cannot do that.
+//! Processes at home that watch files: inotify(7), fanotify(7).
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,26 +10,41 @@ use super::writers::processes;
 const CLOSE_WRITE: u64 = 8;
 
 /// Returns another process that would hear that the file at `path` is closed. Those of other users cannot be checked without privilege.
+///
+/// Natively a mapping keeps its open file, so they hear of it when the mapping has gone. A host's mapping cannot do that.
 pub(crate) fn of_close(path: &Path) -> Option<i32> {
     let watched = [Some(path), path.parent()].into_iter().flatten();
     let inodes = Vec::from_iter(watched.filter_map(|path| Some(fs::metadata(path).ok()?.ino())));
-    let watches = |pid: &i32| {
-        let links = fs::read_dir(format!("/proc/{pid}/fd"));
-        links.into_iter().flatten().flatten().any(|link| {
-            let target = fs::read_link(link.path()).unwrap_or_default();
-            let marks = || format!("/proc/{pid}/fdinfo/{}", link.file_name().display());
-            matches!(
-                target.to_str(),
-                Some("anon_inode:inotify" | "anon_inode:[fanotify]")
-            ) && sys::proc_text::read(marks()).is_ok_and(|marks| has_mark(&marks, &inodes))
-        })
-    };
+    let watches = |pid: &i32| marks(*pid).any(|marks| has_mark(&marks, &inodes));
     // Home proxies watch for writers, and find them by other means as well.
     let is_proxy = |pid: &i32| {
         let name = sys::proc_text::read(format!("/proc/{pid}/comm"));
         name.is_ok_and(|name| name == "homenode-homepr\n")
     };
     processes().find(|pid| watches(pid) && !is_proxy(pid))
+}
+
+/// Whether process `pid` has a descriptor for such events.
+pub(crate) fn is_watcher(pid: i32) -> bool {
+    marks(pid).next().is_some()
+}
+
+/// Returns proc_pid_fdinfo(5) of each such descriptor of process `pid`.
+fn marks(pid: i32) -> impl Iterator<Item = String> {
+    let links = fs::read_dir(format!("/proc/{pid}/fd"));
+    links
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(move |link| {
+            let target = fs::read_link(link.path()).ok()?;
+            matches!(
+                target.to_str()?,
+                "anon_inode:inotify" | "anon_inode:[fanotify]"
+            )
+            .then_some(())?;
+            sys::proc_text::read(format!("/proc/{pid}/fdinfo/{}", link.file_name().display())).ok()
+        })
 }
 
 /// Whether a text of proc_pid_fdinfo(5) has such a watch on one of `inodes`. Its devices are not those of stat(2) on every file system, so

@@ -22,6 +22,7 @@ pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
 use super::subject::Subject;
 use super::{Admission, Pending};
+use crate::files::watchers;
 
 /// Most descriptors, files or signals in a journal.
 const ENTRIES_MAX: usize = 256;
@@ -37,6 +38,8 @@ pub(crate) struct Journal {
     pub(super) held: HeldOutput,
     /// It has mapped a shared file.
     shares_memory: bool,
+    /// Whether it watches files, and would hear that one is taken back. `None`: not checked since the last receipt.
+    is_watcher: Option<bool>,
     /// Limits as they were before it set them.
     limits: BTreeMap<Resource, Limit>,
     signals: Vec<PendingSignal>,
@@ -105,8 +108,12 @@ impl Journal {
             }
             Effect::Writes(fd) => self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd),
             Effect::OpensOutput { path } => {
+                let is_watcher = *self
+                    .is_watcher
+                    .get_or_insert_with(|| watchers::is_watcher(deputy.pid));
                 before = call
                     .path(path)
+                    .filter(|_| !is_watcher)
                     .and_then(|path| Before::at(deputy.pid, path));
                 before.is_some()
             }
@@ -285,6 +292,7 @@ impl Journal {
     pub(super) fn keep_receipt(&mut self, tid: i32, call: &WireCall<'_>, receipt: Receipt) -> bool {
         self.attempts.remove(&tid);
         self.held.forget_descriptors();
+        self.is_watcher = None;
         self.allows_receipt(tid, call) && self.receipts.insert(tid, receipt).is_none()
     }
 
