@@ -63,7 +63,7 @@ impl Job<'_> {
         }
         // Where caches fill too slowly, a program that needs them is fetched home. Once it has run on a host, home has its
         // history, and fills them in one go.
-                let trial = match (route.cold_round_trips(), need.basis) {
+        let trial = match (route.cold_round_trips(), need.basis) {
             (Some(_), _) | (_, Basis::Measurement) => 0.0,
             // A short program ends where it was placed.
             (None, Basis::Estimate) if need.cpu < SHORT_SECONDS => settings.trial,
@@ -73,7 +73,7 @@ impl Job<'_> {
                 settings.trial + distance::moving(memory, Some(*route), None)
             }
         };
-                let age = |has_more_work| self.age + if has_more_work { PARALLEL_AGE } else { 0.0 };
+        let age = |has_more_work| self.age + if has_more_work { PARALLEL_AGE } else { 0.0 };
         // The peers of a program work on during its trial. A later trial is more likely to be the last thing that the job does.
         let risked = settings.risk * age(self.is_parallel || self.peers > 0);
         let granted = risked.max(settings.investment * need.untried);
@@ -537,7 +537,7 @@ mod tests {
             ..aged(1.0)
         };
         assert_eq!(both(wan, &need, prepared), (Why::TooFar, None));
-                let with_peers = Job {
+        let with_peers = Job {
             peers: 3,
             ..prepared
         };

@@ -1,11 +1,13 @@
 //! The daemon on a host of a job with `--ssh`. It starts runtimes for home, and ends with the job, or when home stays away.
 //!
-//! After a lost connection home starts another `mosd` here, which hands its standard input and output to this one.
+//! After a lost connection home starts another `mosd` here, which hands its standard streams to this one.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{self, UnixListener, UnixStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use cluster::load::MEASURE_EVERY;
 use cluster::load_gossip::Aged;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use protocol::messages::supervisor_setup;
@@ -130,10 +133,11 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
         ends.notify_one();
     })?;
     say(home, "ready")?;
-    let (input, output) = (
+    let streams = [
         io::stdin().as_fd().try_clone_to_owned()?,
         io::stdout().as_fd().try_clone_to_owned()?,
-    );
+        io::stderr().as_fd().try_clone_to_owned()?,
+    ];
     sys::process::discard(0..3)?;
     let (arrive, arrived) = mpsc::channel(1);
     daemon.spawn("resume", move |_| {
@@ -148,7 +152,7 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     let is_over = block_on(async {
         tunnel.open(entrance, 1)?;
         tokio::select! {
-            is_over = keep(&tunnel, Pipes::new(input, output)?, arrived) => is_over,
+            is_over = keep(&tunnel, streams, arrived) => is_over,
             () = tunnel.silence(keep_time(&daemon.config)) => Ok(false),
             () = end.notified() => Ok(false),
         }
@@ -191,39 +195,53 @@ fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> 
     })
 }
 
-/// Input and output of a later connection, and the socket for whose end its process waits.
-type Handed = ([std::os::fd::OwnedFd; 2], UnixStream);
+/// Standard input, output and error of a connection.
+type Streams = [OwnedFd; 3];
+/// A later connection, and the socket for whose end its process waits.
+type Handed = (Streams, UnixStream);
 
 /// Carries the tunnel over one connection after another. Returns whether home has said that the job is over.
 async fn keep(
     tunnel: &Arc<Tunnel>,
-    mut pipes: Pipes,
+    mut streams: Streams,
     mut arrived: mpsc::Receiver<Handed>,
 ) -> anyhow::Result<bool> {
     let (bye, mut _waiting) = (Notify::new(), None);
     loop {
+        let [input, output, errors] = streams;
+        let mut pipes = Pipes::new(input, output)?;
         let carry = async {
             let hear = |heard| {
                 if matches!(heard, Heard::Message(Message::Bye)) {
                     bye.notify_one();
                 }
-                Ok(())
             };
             tunnel.carry(&mut pipes, hear).await?;
             sleep(CLOSED_WITHIN).await;
-            // Only the input has ended: the connection is there, and home's daemon was killed.
-            if pipes.output.write_all(&[0]).await.is_err() {
+            // If the connection is still there, home's daemon was killed. ssh may have had our output closed then: it could
+            // not deliver it.
+            if pipes.output.write_all(&[0]).await.is_err() && !has_reader(errors) {
                 std::future::pending::<()>().await;
             }
             Ok(false)
         };
-        let ([input, output], waiting) = tokio::select! {
+        let (next, waiting) = tokio::select! {
             ended = carry => return ended,
             () = bye.notified() => return Ok(true),
             next = arrived.recv() => next.context("no further connections are taken")?,
         };
-        (pipes, _waiting) = (Pipes::new(input, output)?, Some(waiting));
+        (streams, _waiting) = (next, Some(waiting));
     }
+}
+
+/// Whether `stream` is a pipe or a socket whose other end is open.
+fn has_reader(stream: OwnedFd) -> bool {
+    let stream = File::from(stream);
+    let kind = stream.metadata().map(|meta| meta.file_type());
+    // POLLERR and POLLHUP are reported without being asked for.
+    let mut polled = [PollFd::new(stream.as_fd(), PollFlags::empty())];
+    kind.is_ok_and(|kind| kind.is_fifo() || kind.is_socket())
+        && poll(&mut polled, PollTimeout::ZERO) == Ok(0)
 }
 
 fn is_own(stream: &UnixStream) -> bool {
@@ -233,8 +251,8 @@ fn is_own(stream: &UnixStream) -> bool {
 fn take_over(stream: UnixStream) -> anyhow::Result<Handed> {
     ensure!(is_own(&stream), "it is another user's");
     stream.set_read_timeout(Some(CLOSED_WITHIN * 4))?;
-    let (_, both) = sys::fdpass::receive(stream.as_fd(), &mut [0])?;
-    Ok((both.try_into().ok().context("no descriptors")?, stream))
+    let (_, streams) = sys::fdpass::receive(stream.as_fd(), &mut [0])?;
+    Ok((streams.try_into().ok().context("no descriptors")?, stream))
 }
 
 /// Hands this connection to the daemon that runs for `home`. Stays as long as that uses it: sshd would close it.
@@ -249,7 +267,11 @@ pub(super) fn resume(home: PublicKey, number: &str) -> anyhow::Result<()> {
     sys::fdpass::send(
         daemon.as_fd(),
         &[0],
-        &[io::stdin().as_fd(), io::stdout().as_fd()],
+        &[
+            io::stdin().as_fd(),
+            io::stdout().as_fd(),
+            io::stderr().as_fd(),
+        ],
     )?;
     sys::process::discard(0..3)?;
     Ok(daemon.read(&mut [0]).map(drop)?)
@@ -271,7 +293,7 @@ fn end_runtimes(daemon: &Daemon) {
 
 /// Marks this `bundle` as used, and removes others that have not been for long. A failure costs only room.
 fn remove_unused_beside(bundle: &std::path::Path) {
-    let _ = std::fs::File::open(bundle)
+    let _ = File::open(bundle)
         .and_then(|directory| directory.set_modified(std::time::SystemTime::now()));
     let is_bundle = |entry: &std::fs::DirEntry| {
         let name = entry.file_name();

@@ -246,7 +246,7 @@ impl Tunnel {
     pub(super) async fn carry(
         self: &Arc<Self>,
         pipes: &mut Pipes,
-        hear: impl FnMut(Heard) -> anyhow::Result<()>,
+        hear: impl FnMut(Heard),
     ) -> anyhow::Result<()> {
         {
             let mut state = lock(&self.state);
@@ -298,7 +298,7 @@ impl Tunnel {
     async fn read(
         self: &Arc<Self>,
         input: &mut BufReader<pipe::Receiver>,
-        mut hear: impl FnMut(Heard) -> anyhow::Result<()>,
+        mut hear: impl FnMut(Heard),
     ) -> anyhow::Result<()> {
         let mut room = vec![0; u16::MAX.into()];
         while let Ok(length) = input.read_u16_le().await {
@@ -342,8 +342,8 @@ impl Tunnel {
                     self.add_stream(id, TcpStream::connect(self.exit)),
                     "it opens too many streams"
                 ),
-                Some(Frame::Message(message)) => hear(Heard::Message(message))?,
-                _ if is_pong => hear(Heard::RoundTrip(self.round_trip()))?,
+                Some(Frame::Message(message)) => hear(Heard::Message(message)),
+                _ if is_pong => hear(Heard::RoundTrip(self.round_trip())),
                 _ => self.has_room.notify_waiters(),
             }
         }

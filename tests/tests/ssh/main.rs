@@ -142,6 +142,27 @@ fn nothing_is_left_whichever_process_is_killed() {
     }
 }
 
+/// ssh cannot deliver what the host has sent meanwhile, so it has sshd close that direction, too.
+#[test]
+fn nothing_is_left_if_the_daemon_at_home_is_killed_while_the_host_sends() {
+    let Some(site) = Site::of(1) else { return };
+    site.network.firewall(1, "");
+    let job = site.spawn(1, "exec mosexec --lock --ssh h2 -- cat");
+    site.await_guest(2, "cat");
+    site.sh(
+        1,
+        "pid() { grep -lx $1 /proc/*/comm | cut -d / -f 3; }
+         kill -STOP $(pid ssh)
+         until ss -Htn dport = :22 | awk '$2 > 0' | grep -q .; do sleep 0.01; done
+         kill -9 $(pid mosd)
+         while [ -n \"$(pid mosd)\" ]; do sleep 0.01; done
+         kill -CONT $(pid ssh)",
+    );
+    site.await_nothing_left(&[2]);
+    let _ = Said::at_end_of(job);
+    site.await_nothing_left(&[1]);
+}
+
 #[test]
 fn a_host_that_cannot_be_used_costs_one_line_with_cause_and_remedy() {
     let Some(site) = Site::of(1) else { return };

@@ -1,6 +1,6 @@
 //! Home's connection with one host: made, kept up, and ended. What the host says stands in for gossip.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -48,6 +48,8 @@ struct Link<'a> {
     node: Cell<Option<NodeId>>,
     route: Cell<Route>,
     is_ending: Cell<bool>,
+    /// Why home refuses a host whose daemon runs.
+    refusal: OnceCell<anyhow::Error>,
     /// The last attempt to connect again has found this machine without a network.
     is_offline: Cell<bool>,
 }
@@ -65,6 +67,7 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
         node: Cell::default(),
         route: Cell::default(),
         is_ending: false.into(),
+        refusal: OnceCell::new(),
         is_offline: false.into(),
     };
     let served = block_on(async {
@@ -89,7 +92,7 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
     lock(&daemon.view)
         .alive
         .retain(|node| Some(*node) != link.node.get());
-    served
+    link.refusal.into_inner().map_or(served, Err)
 }
 
 impl Link<'_> {
@@ -172,9 +175,8 @@ impl Link<'_> {
         loop {
             let closed = Notify::new();
             let carry = async {
-                self.tunnel
-                    .carry(&mut connection.1, |heard| self.hear(heard))
-                    .await?;
+                let hear = |heard| self.hear(heard).unwrap_or_else(|why| self.refuse(why));
+                self.tunnel.carry(&mut connection.1, hear).await?;
                 closed.notify_one();
                 if !self.is_ending.get() {
                     std::future::pending::<()>().await;
@@ -247,6 +249,12 @@ impl Link<'_> {
                 }
             }
         }
+    }
+
+    /// Ends the link as at the end of the job. Without a `Bye` the host would wait for home to come back.
+    fn refuse(&self, why: anyhow::Error) {
+        self.refusal.get_or_init(|| why);
+        self.host.end.notify_one();
     }
 
     fn hear(&self, heard: Heard) -> anyhow::Result<()> {
