@@ -263,7 +263,9 @@ def expect(text):
     seen = b""
     while text not in seen:
         seen += os.read(terminal, 1)
-pid, terminal = start("--ssh", "asks2,asks3", "--on", "asks3", "sh", "-c", "trap 'echo caught' INT; echo ready; until read line; do :; done; echo got $line")
+# dash would not run a trap whose signal arrives just before its read.
+job = "trap 'caught=1' INT; echo ready; until [ $caught ]; do :; done; echo caught; read line; echo got $line"
+pid, terminal = start("--ssh", "asks2,asks3", "--on", "asks3", "sh", "-c", job)
 for host in b"2", b"3":
     expect(host + b"'s password: ")
     os.write(terminal, b"secret\n")
