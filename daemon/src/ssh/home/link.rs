@@ -175,7 +175,7 @@ impl Link<'_> {
         loop {
             let closed = Notify::new();
             let carry = async {
-                let hear = |heard| self.hear(heard).unwrap_or_else(|why| self.refuse(why));
+                let hear = |heard| self.hear_or_refuse(heard);
                 self.tunnel.carry(&mut connection.1, hear).await?;
                 closed.notify_one();
                 if !self.is_ending.get() {
@@ -251,10 +251,14 @@ impl Link<'_> {
         }
     }
 
-    /// Ends the link as at the end of the job. Without a `Bye` the host would wait for home to come back.
-    fn refuse(&self, why: anyhow::Error) {
-        self.refusal.get_or_init(|| why);
-        self.host.end.notify_one();
+    /// A refusal is final, and ends the link as the end of the job does: without a `Bye` the host would wait for home.
+    fn hear_or_refuse(&self, heard: Heard) {
+        if self.refusal.get().is_none()
+            && let Err(why) = self.hear(heard)
+        {
+            self.refusal.get_or_init(|| why);
+            self.host.end.notify_one();
+        }
     }
 
     fn hear(&self, heard: Heard) -> anyhow::Result<()> {
