@@ -80,7 +80,7 @@ struct Options {
     /// Hide this directory from the far node, which has to copy its files (may be repeated)
     #[arg(long, value_name = "DIR")]
     hide: Vec<String>,
-    /// Run the jobs as an ordinary user, who must be able to reach this workspace
+    /// Run the jobs as an ordinary user, who must be able to reach this workspace. The way sshfs runs as root
     #[arg(long)]
     unprivileged: bool,
     /// Print the report of each run, which costs some time
@@ -312,17 +312,11 @@ fn run(
     pair.near
         .sh("chmod -R u+rwx .; find . -mindepth 1 -delete")?;
     output(&mut script(&[], &job.prepare))?;
-    if options.unprivileged {
+    let is_unprivileged = options.unprivileged && way != Way::Sshfs;
+    if is_unprivileged {
         pair.near.sh(r#"chmod a+x .. ../near; mkdir -p "$HOMENODE_CACHE"; chown -R nobody . "$HOMENODE_CACHE""#)?;
     }
-    let mut command = script(
-        if options.unprivileged {
-            &AS_NOBODY
-        } else {
-            &[]
-        },
-        &job.run,
-    );
+    let mut command = script(if is_unprivileged { &AS_NOBODY } else { &[] }, &job.run);
     let report = if options.against_cpu_time || options.report {
         "--report"
     } else {

@@ -8,8 +8,8 @@ use bench::node::output;
 use bench::pair::Pair;
 use bench::product::Product;
 
-/// For `HOMENODE_SSH`: the host does not learn home's address, as behind a jump host, so all passes through ssh.
-pub(crate) const ALONE: &str = "ssh far 'unset SSH_CONNECTION; exec sh' #";
+/// For `HOMENODE_SSH`: at this port the host does not learn home's address, as behind a jump host, so all passes through ssh.
+pub(crate) const ALONE: &str = "ssh -p 2022";
 /// Alternations of the two commands in one run.
 const STARTS: u32 = 5;
 
@@ -23,8 +23,11 @@ pub(crate) fn prepare(pair: &Pair) -> Result<()> {
     ))?;
     pair.far.sh(
         "! ss -Htln | grep -q :22 || exit 0; cd ..; mount -t tmpfs none /run; mkdir /run/sshd; mount -t tmpfs none ~root
-         /usr/sbin/sshd -f /dev/null -h $PWD/key -oAuthorizedKeysFile=$PWD/key.pub -oStrictModes=no -oPidFile=none
-         until ss -Htln | grep -q :22; do sleep 0.01; done",
+         serve() {
+             /usr/sbin/sshd -f /dev/null -h $PWD/key -oAuthorizedKeysFile=$PWD/key.pub -oStrictModes=no -oPidFile=none -p \"$@\"
+             until ss -Htln | grep -q :$1; do sleep 0.01; done
+         }
+         serve 22; serve 2022 -oForceCommand='unset SSH_CONNECTION; exec sh'",
     )?;
     // The programs are sent once.
     pair.near.sh("mosexec --ssh far true").map(drop)
