@@ -24,9 +24,9 @@ const ASSEMBLER: f64 = 0.005;
 /// Of the node daemon for one decision, and more for each node that it weighs.
 const DECISION: f64 = 0.0005;
 const DECISION_PER_NODE: f64 = 5e-6;
-/// Of the tracer, for a compiler at home and for one on a host.
-const TRACER_NEAR: f64 = 0.001;
-const TRACER_FAR: f64 = 0.002;
+/// Of the tracer, with its stops of driver and assembler, if the compiler runs at home and on a host.
+const TRACER_NEAR: f64 = 0.002;
+const TRACER_FAR: f64 = 0.003;
 /// Of the deputy and the home proxy's other threads.
 const SERVING: f64 = 0.008;
 /// Of the runtime, and of the guest for its stops.
@@ -106,6 +106,10 @@ enum Stage {
     Wait(f64),
     /// The compiler is placed.
     Place,
+    /// This host now has its runtime and the headers.
+    Ready(usize),
+    /// Waits for that.
+    AwaitReady(usize),
     /// The compiler has ended.
     Compiled,
 }
@@ -124,6 +128,8 @@ struct Simulation {
     compilers: Vec<u32>,
     /// The hosts that have had one.
     warm: Vec<NodeId>,
+    /// Whether each node has passed [`Stage::Ready`].
+    is_ready: Vec<bool>,
     /// What the daemon expects of a compiler.
     need: Need,
     /// CPU time that each resource has given.
@@ -195,6 +201,7 @@ impl Build {
             tasks: Vec::new(),
             compilers: vec![0; self.nodes],
             warm: Vec::new(),
+            is_ready: vec![false; self.nodes],
             need: if self.is_first {
                 guess
             } else {
@@ -287,6 +294,7 @@ impl Simulation {
         let rates = self.rates();
         let until_end = |(task, rate): (&Task, &f64)| match task.stages.front() {
             Some(Stage::Use(_, left) | Stage::Wait(left)) => left / rate,
+            Some(Stage::AwaitReady(node)) if !self.is_ready[*node] => f64::INFINITY,
             _ => 0.0,
         };
         let passed = self
@@ -319,6 +327,13 @@ impl Simulation {
                     stages: self.compile_on(node),
                     node: Some(node),
                 };
+            }
+            Some(&Stage::Ready(node)) => {
+                self.is_ready[node] = true;
+                self.tasks[index].stages.pop_front();
+            }
+            Some(&Stage::AwaitReady(node)) if self.is_ready[node] => {
+                self.tasks[index].stages.pop_front();
             }
             Some(Stage::Compiled) => {
                 let task = &mut self.tasks[index];
@@ -353,9 +368,11 @@ impl Simulation {
                 Stage::Use(Resource::Home, FIRST + misses * COLD_CALL),
                 Stage::Use(Resource::Cluster, FIRST),
                 Stage::Wait(misses * build.round_trip),
+                Stage::Ready(node),
             ]);
         }
         stages.extend([
+            Stage::AwaitReady(node),
             Stage::Use(Resource::Home, SERVING),
             Stage::Wait(ROUND_TRIPS * build.round_trip),
             Stage::Use(Resource::Cluster, cpu + HOSTING),
@@ -454,14 +471,15 @@ mod tests {
     }
 
     #[test]
-    fn eight_nodes_are_kept_busy_from_the_first_build_on() {
+    fn the_measured_speed_ups_of_eight_nodes_are_predicted_within_a_fifth() {
+        let is_near = |predicted: f64, measured: f64| (predicted / measured - 1.0).abs() < 0.2;
         let [first, again] = [true, false].map(|is_first| Build::rack(is_first).run(1));
         assert!(
-            4.5 < first.speed_up && first.speed_up < again.speed_up,
-            "{first:?}"
+            is_near(first.speed_up, 4.4) && is_near(again.speed_up, 6.2),
+            "{first:?} {again:?}"
         );
         assert!(
-            again.speed_up < 8.0 && again.limit == Resource::Cluster,
+            first.speed_up < again.speed_up && again.limit == Resource::Cluster,
             "{again:?}"
         );
     }
