@@ -93,3 +93,25 @@ fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
         assert_eq!(followed(case()), [true; 2]);
     }
 }
+
+/// No hold can stop the kernel, so the file is large enough for the request to arrive while it is written.
+#[test]
+fn a_core_file_is_whole_if_its_process_is_to_migrate_meanwhile() {
+    let script = "import os, resource, subprocess\n\
+        def migrate(pid, node): subprocess.run([os.environ['MIGRATE'], str(pid), node], stderr=subprocess.DEVNULL)\n\
+        is_file = not set('|@/') & set(open('/proc/sys/kernel/core_pattern').read())\n\
+        limit = resource.getrlimit(resource.RLIMIT_CORE)[1] if is_file else 0\n\
+        resource.setrlimit(resource.RLIMIT_CORE, (limit, limit))\n\
+        migrate(os.getpid(), 'home')\n\
+        child = os.fork()\n\
+        if not child:\n    \
+            memory = b'x' * (256 << 20 if limit else 0)\n    \
+            os.abort()\n\
+        while not os.listdir() and not os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT): pass\n\
+        migrate(child, '2')\n\
+        print(os.waitpid(child, 0)[1], [os.path.getsize(core) >> 28 for core in os.listdir()])\n\
+        for core in os.listdir(): os.remove(core)";
+    let program = mosexec().with_file_name("migrate");
+    let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
+    check(Way::Elsewhere, &case);
+}

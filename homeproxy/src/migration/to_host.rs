@@ -156,7 +156,7 @@ impl Tracer {
         };
         self.processes.enter(pid, Phase::Stopping(stopping), why);
         for tid in threads {
-            ptrace::interrupt_if_alive(tid);
+            self.ask_to_stop(tid);
         }
     }
 

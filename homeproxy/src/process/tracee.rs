@@ -20,6 +20,8 @@ pub(crate) struct Tracee {
     pub(crate) ending: Option<Ending>,
     /// Whether it is to receive a signal before it stops for a migration. An interruption would come before that signal, for ever.
     pub(crate) has_signal_first: bool,
+    /// Whether the kernel writes its core file. An interruption would cut that short.
+    pub(crate) dumps_core: bool,
     /// Whether its first stop has not been reported yet.
     pub(crate) newborn: bool,
     /// Whether it is in a group-stop.

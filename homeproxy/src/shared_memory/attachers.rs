@@ -36,7 +36,10 @@ impl Tracer {
                 .processes
                 .get(tracee.pid)
                 .map(|process| process.phase());
-            if !tracee.stopped && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped)) {
+            if !tracee.stopped
+                && !tracee.dumps_core
+                && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped))
+            {
                 tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(*tid)));
                 ptrace::interrupt_if_alive(*tid);
             }

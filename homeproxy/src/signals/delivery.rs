@@ -123,10 +123,8 @@ impl Tracer {
             if signal == libc::SIGCHLD {
                 self.child_details(tid)?;
             }
-            if let Some(postcopy) = self.processes.postcopy_in_mut(pid)
-                && fatal_signals::dumps_core(tid, signal)
-                && core_file::is_left_by(pid)
-            {
+            let dumps_core = fatal_signals::dumps_core(tid, signal) && core_file::is_left_by(pid);
+            if dumps_core && let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
                 // The core file would lack what has not arrived yet.
                 postcopy.postponed.push((tid, Stop::Signal(signal)));
                 return Ok(());
@@ -135,7 +133,10 @@ impl Tracer {
             interrupted_calls::keep_endless(tid)?;
             let place = || vdso::place_at_home(pid);
             vdso::leave_before_signal(pid, tid, signal, place)?;
-            return self.resume(tid, Resume::Signal(signal));
+            return match dumps_core {
+                true => self.resume(tid, Resume::DumpCore(signal)),
+                false => self.resume(tid, Resume::Signal(signal)),
+            };
         };
         // If the signal is due in the body, the host interrupts the call.
         cut_calls::resume(tid, thread)?;

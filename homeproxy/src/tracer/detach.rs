@@ -109,7 +109,7 @@ impl Tracer {
         self.job.journal.released(pid);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {
-            ptrace::interrupt_if_alive(tid);
+            self.ask_to_stop(tid);
         }
     }
 

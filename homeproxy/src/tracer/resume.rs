@@ -16,6 +16,8 @@ pub(crate) enum Resume {
     Run,
     /// With the signal that it was about to receive.
     Signal(i32),
+    /// With such a signal that ends it with a core file.
+    DumpCore(i32),
     /// It stays in its group-stop.
     Listen,
 }
@@ -25,12 +27,14 @@ impl Tracer {
     pub(crate) fn resume(&mut self, tid: i32, how: Resume) -> Result<()> {
         let signal = match how {
             Resume::Run => 0,
-            Resume::Signal(signal) => signal,
+            Resume::Signal(signal) | Resume::DumpCore(signal) => signal,
             Resume::Listen => return ptrace::listen(tid),
         };
         let tracee = self.tracees.get_mut(&tid);
-        let has_signal_first =
-            tracee.is_some_and(|tracee| std::mem::take(&mut tracee.has_signal_first));
+        let has_signal_first = tracee.is_some_and(|tracee| {
+            tracee.dumps_core = matches!(how, Resume::DumpCore(_));
+            std::mem::take(&mut tracee.has_signal_first) || tracee.dumps_core
+        });
         let tracee = self.tracees.get(&tid);
         if !has_signal_first && tracee.is_some_and(|tracee| self.owes_stop(tid, tracee)) {
             ptrace::interrupt(tid)?;
@@ -39,6 +43,17 @@ impl Tracer {
         match asks_cpu_time || self.is_watched(tid) || self.shortenings.is_running(tid) {
             true => ptrace::resume_to_call_end(tid, signal),
             false => ptrace::resume(tid, signal),
+        }
+    }
+
+    /// Interrupts a thread that may run user code at home, unless it is ending.
+    pub(crate) fn ask_to_stop(&self, tid: i32) {
+        if self
+            .tracees
+            .get(&tid)
+            .is_none_or(|tracee| !tracee.dumps_core)
+        {
+            ptrace::interrupt_if_alive(tid);
         }
     }
 
