@@ -80,6 +80,27 @@ pub struct Load {
 }
 
 impl Load {
+    /// An idle node for simulations and tests: one core of reference speed, and room for one guest in this much `memory`.
+    pub fn idle(node: NodeId, memory: u64) -> Load {
+        Load {
+            node,
+            seq: 0,
+            speed: 1.0,
+            cores: 1,
+            runnable: 0.0,
+            runnable_own: 0.0,
+            memory,
+            memory_free: memory,
+            memory_growth: 0.0,
+            memory_pressure: 0.0,
+            guests: 0,
+            guests_max: 1,
+            features: Features::default(),
+            version: JOBS_VERSION,
+            closed: false,
+        }
+    }
+
     /// Load of one core of reference speed: runnable processes ÷ (speed × cores).
     pub fn normalised(&self) -> f64 {
         f64::from(self.runnable) / self.power()
@@ -247,21 +268,10 @@ pub(crate) mod tests {
     /// An idle node: one core of reference speed, 8 GiB.
     pub(crate) fn idle(node: u64) -> Load {
         Load {
-            node: NodeId(node),
             seq: 1,
-            speed: 1.0,
-            cores: 1,
-            runnable: 0.0,
-            runnable_own: 0.0,
-            memory: 8 * GIB,
-            memory_free: 8 * GIB,
-            memory_growth: 0.0,
-            memory_pressure: 0.0,
-            guests: 0,
             guests_max: 1000,
             features: Features(0b11),
-            version: JOBS_VERSION,
-            closed: false,
+            ..Load::idle(NodeId(node), 8 * GIB)
         }
     }
 

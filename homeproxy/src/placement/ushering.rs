@@ -321,21 +321,8 @@ mod tests {
 
     fn known(number: u32, memory_free: u64) -> Known {
         let load = Load {
-            node: node(number),
-            seq: 0,
-            speed: 1.0,
-            cores: 1,
-            runnable: 0.0,
-            runnable_own: 0.0,
-            memory: 1000 * MIB,
             memory_free,
-            memory_growth: 0.0,
-            memory_pressure: 0.0,
-            guests: 0,
-            guests_max: 1,
-            features: Features::default(),
-            version: JOBS_VERSION,
-            closed: false,
+            ..Load::idle(node(number), 1000 * MIB)
         };
         let taken = Duration::from_secs(1);
         Known { load, taken }

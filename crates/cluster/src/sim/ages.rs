@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 
-use crate::load::{Features, JOBS_VERSION, Load, NodeId};
+use crate::load::{Load, NodeId};
 use crate::load_gossip::{Aged, Board, partner};
 use crate::random::Random;
 
@@ -85,21 +85,8 @@ pub fn measure(nodes: usize, width: usize, seed: u64, warm: usize, steps: usize)
 
 fn vector(node: NodeId, seq: u64) -> Load {
     Load {
-        node,
         seq,
-        speed: 1.0,
-        cores: 1,
-        runnable: 0.0,
-        runnable_own: 0.0,
-        memory: 1,
-        memory_free: 1,
-        memory_growth: 0.0,
-        memory_pressure: 0.0,
-        guests: 0,
-        guests_max: 0,
-        features: Features(0),
-        version: JOBS_VERSION,
-        closed: false,
+        ..Load::idle(node, 1)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::candidates::Rules;
 use crate::explanation::Action;
 use crate::link::{Link, Traffic};
-use crate::load::{Features, JOBS_VERSION, Known, Load, NodeId};
+use crate::load::{Known, Load, NodeId};
 use crate::placement::{Job, Start, place};
 use crate::program::{Basis, Learned, Need, Program};
 use crate::random::Random;
@@ -384,21 +384,11 @@ impl Simulation {
     fn load(&self, node: usize) -> Load {
         let runnable = self.compilers[node] as f32;
         Load {
-            node: NodeId(node as u64),
-            seq: 0,
             speed: self.build.speed as f32,
             cores: self.cores_of(node),
             runnable,
             runnable_own: if node == HOME { runnable } else { 0.0 },
-            memory: 1 << 40,
-            memory_free: 1 << 40,
-            memory_growth: 0.0,
-            memory_pressure: 0.0,
-            guests: 0,
-            guests_max: 1,
-            features: Features::default(),
-            version: JOBS_VERSION,
-            closed: false,
+            ..Load::idle(NodeId(node as u64), 1 << 40)
         }
     }
 
