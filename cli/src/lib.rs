@@ -1,7 +1,8 @@
-//! Jobs and their processes as tools show them.
+//! The tools that show and move the processes of jobs, and manage the cluster.
 //!
 //! | file | concept |
 //! |---|---|
+//! | `mosctl.rs`, `mosmigrate.rs`, `mosps.rs`, `mostop.rs` | the programs and their command lines |
 //! | `processes.rs` | processes of jobs: listed, put in rows and columns, explained |
 //! | `why_word.rs` | the word in the column `WHY` |
 //! | `guests.rs` | processes of other nodes that run here |
@@ -10,6 +11,10 @@
 #![forbid(unsafe_code)]
 
 pub mod guests;
+pub mod mosctl;
+pub mod mosmigrate;
+pub mod mosps;
+pub mod mostop;
 pub mod processes;
 pub mod table;
 pub mod top;

@@ -1,5 +1,4 @@
 //! `mosmigrate`: moves a running process of a mosexec job.
-#![forbid(unsafe_code)]
 
 use std::os::fd::AsFd;
 use std::path::{self, PathBuf};
@@ -19,7 +18,7 @@ use node::api::job::{self, Client};
 #[command(
     after_help = "Exit status: 0 if it moved; 1 if not, with the reason on standard error;\n2 for wrong usage.\n\nmigrate and mosmigrate are the same command."
 )]
-pub(crate) struct Args {
+struct Args {
     /// Move all processes of the job that PID belongs to
     #[arg(long)]
     job: bool,
@@ -58,7 +57,13 @@ struct Saving {
 /// Second word of a command that moves nothing.
 const CHECKPOINT: &str = "checkpoint";
 
-pub(crate) fn main() -> ExitCode {
+/// The command line, for the manual and the completions.
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
     let is_saving = std::env::args_os()
         .nth(2)
         .is_some_and(|word| word == CHECKPOINT);

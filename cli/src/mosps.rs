@@ -1,15 +1,15 @@
 //! `mosps`: shows the processes of mosexec jobs, where they run and why they stay.
-#![forbid(unsafe_code)]
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Parser, ValueEnum};
-use cli::guests;
-use cli::processes::{Column, Names, Row, explain, listings, rows};
-use cli::table::aligned;
 use node::api::daemon::Guest;
+
+use crate::guests;
+use crate::processes::{Column, Names, Row, explain, listings, rows};
+use crate::table::aligned;
 
 /// Lists your mosexec processes (root: everybody's) and the guests of this node.
 #[derive(Debug, Parser)]
@@ -19,7 +19,7 @@ Columns:
   MIGR   >NODE if it runs there, - at home       NMIGS  number of moves
   WHY    why it does not move, - if it may       FWD/S  forwarded calls a second
 Exit status: 0; 1 if a job did not answer; 2 for wrong usage.")]
-pub(crate) struct Args {
+struct Args {
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -37,7 +37,13 @@ pub(crate) struct Args {
     why: Option<i32>,
 }
 
-fn main() -> ExitCode {
+/// The command line, for the manual and the completions.
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
     let args = Args::parse();
     let done = match args.why {
         Some(pid) => explain(pid)

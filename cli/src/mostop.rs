@@ -1,5 +1,4 @@
 //! `mostop`: nodes and processes of jobs, as they are now.
-#![forbid(unsafe_code)]
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -7,7 +6,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use cli::top::{Options, column_names};
+
+use crate::top::{Options, column_names};
 
 /// Shows nodes, mosexec processes and guests live, like htop.
 #[derive(Debug, Parser)]
@@ -16,7 +16,7 @@ use cli::top::{Options, column_names};
     after_help = "Keys are those of htop; G moves a process, F1 lists all keys. Columns are those\n\
                   of mosps, but %CPU and FWD/S cover the last refresh interval."
 )]
-pub(crate) struct Args {
+struct Args {
     /// Refresh interval
     #[arg(short, long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]
     delay: f64,
@@ -58,7 +58,13 @@ fn seconds(text: &str) -> Result<f64, String> {
     allowed.ok_or_else(|| "a number from 0.1 to 3600".to_owned())
 }
 
-fn main() -> ExitCode {
+/// The command line, for the manual and the completions.
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
     let args = Args::parse();
     let options = Options {
         interval: Duration::from_secs_f64(args.delay),
@@ -73,7 +79,7 @@ fn main() -> ExitCode {
         sort: args.sort.map(|key| key.to_ascii_lowercase()),
         read_only: args.readonly,
     };
-    match cli::top::run(options) {
+    match crate::top::run(options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Fails if the terminal is gone: eprintln! would panic.

@@ -3,6 +3,7 @@
 //!
 //! | module | concept |
 //! |---|---|
+//! | `mosd` | the command line |
 //! | `config`, `state` | the configuration file; everything that survives a restart |
 //! | `api` | requests of this node's tools and jobs |
 //! | `membership` | keys, invitations, the list of members; letting nodes in, and shutting them out |
@@ -25,6 +26,7 @@ mod holders;
 mod hosting;
 pub mod init;
 pub mod membership;
+pub mod mosd;
 mod network;
 mod observability;
 pub mod slurm;

@@ -1,6 +1,5 @@
 //! `homenode-homeproxy`: started by `mosexec`, never by hand.
-#![forbid(unsafe_code)]
 
-fn main() -> anyhow::Result<()> {
+fn main() -> impl std::process::Termination {
     homeproxy::run()
 }

@@ -48,6 +48,7 @@ mod tracer;
 
 use std::io::BufRead;
 use std::os::fd::AsFd;
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -57,12 +58,23 @@ use sys::process::Ids;
 /// Descriptors that a job with many libraries needs.
 const DESCRIPTORS: u64 = 2048;
 
+/// Runs the program. Whoever has started it passes an error on to the user.
+pub fn main() -> ExitCode {
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 /// Serves one job's guests on this node: reads the setup from standard input, and returns when home
 /// is lost or ends the job.
 ///
 /// # Errors
 /// Before the first guest: what this node lacks, in words for the user.
-pub fn run() -> anyhow::Result<()> {
+fn run() -> anyhow::Result<()> {
     closing::hold_signals().context("block signals")?;
     if std::env::args_os()
         .nth(1)

@@ -12,8 +12,8 @@ use daemon::state::State;
 use node::api::daemon::{Client, Link, Reply, Request, Status};
 use serde::Serialize;
 
-use crate::args::Cli;
-use crate::{client, print_json};
+use super::args::Cli;
+use super::{client, print_json};
 
 /// Most nodes on which a program is tried.
 const TRIED_MAX: usize = 16;

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use node::api::job::{Client, DUMP_TIMEOUT};
 use recorder::Recording;
 
-use crate::args::Cli;
+use super::args::Cli;
 
 /// Prints the `last` events of the job of process `pid`, or of the recordings in `directory`.
 pub(crate) fn run(

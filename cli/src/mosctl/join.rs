@@ -13,8 +13,8 @@ use daemon::membership::token::Token;
 use daemon::state::State;
 use node::api::daemon::{Client, Reply, Request, Status};
 
-use crate::args::{Cli, INVITATION_MINUTES, New};
-use crate::{doctor, own_addresses, print_json, service};
+use super::args::{Cli, INVITATION_MINUTES, New};
+use super::{doctor, own_addresses, print_json, service};
 
 /// Longest time that the first other node may take to be seen after joining.
 const PEER_TIMEOUT: Duration = Duration::from_secs(6);

@@ -11,8 +11,8 @@ use daemon::config::Config;
 use daemon::state::State;
 use node::api::daemon::{Client, Request, Status};
 
-use crate::args::Cli;
-use crate::client;
+use super::args::Cli;
+use super::client;
 
 /// Longest time that a daemon may take to start, or to end.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,13 +4,13 @@ use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 use anyhow::bail;
-use cli::table::aligned;
 use daemon::config::Config;
 use node::api::daemon::{Client, Event, Node, Reply, Request, Status};
 use node::api::reason;
 
-use crate::args::Cli;
-use crate::{client, print_json};
+use super::args::Cli;
+use super::{client, print_json};
+use crate::table::aligned;
 
 /// Interval at which new events are asked for.
 const FOLLOW_EVERY: Duration = Duration::from_millis(300);

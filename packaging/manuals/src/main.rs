@@ -1,38 +1,21 @@
 //! Writes the man pages and shell completions of all programs, from their command lines.
-//!
-//! The programs' own files are modules here: so a command line is written once.
 #![forbid(unsafe_code)]
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
-use clap::{Command, CommandFactory};
+use clap::Command;
 use clap_complete::Shell;
 
-/// Modules of programs, of which only the command line is used.
-macro_rules! programs {
-    ($($program:ident: $file:literal, $arguments:ident;)*) => {
-        $(
-            #[path = $file]
-            #[allow(dead_code, unreachable_pub, reason = "only the command line is used")]
-            mod $program;
-        )*
-
-        fn commands() -> Vec<Command> {
-            vec![$($program::$arguments::command()),*]
-        }
-    };
-}
-
-programs! {
-    mosexec: "../../../loader/src/args.rs", Args;
-    mosmigrate: "../../../cli/src/mosmigrate.rs", Args;
-    mosps: "../../../cli/src/mosps.rs", Args;
-    mostop: "../../../cli/src/mostop.rs", Args;
-    mosctl: "../../../cli/src/mosctl/args.rs", Cli;
-    mosd: "../../../daemon/src/main.rs", Args;
-}
+const COMMANDS: [fn() -> Command; 6] = [
+    loader::command,
+    cli::mosmigrate::command,
+    cli::mosps::command,
+    cli::mostop::command,
+    cli::mosctl::command,
+    daemon::mosd::command,
+];
 
 /// Writes to `man/man1` and the folders of three shells below the folder that is named.
 fn main() -> anyhow::Result<()> {
@@ -51,7 +34,7 @@ fn main() -> anyhow::Result<()> {
         folder("zsh/vendor-completions")?,
     );
     let fish = folder("fish/vendor_completions.d")?;
-    for mut command in commands() {
+    for mut command in COMMANDS.map(|make| make()) {
         let name = command.get_name().to_owned();
         clap_mangen::generate_to(command.clone().display_name(&name), &manuals)?;
         for (shell, folder) in [

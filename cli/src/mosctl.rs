@@ -10,7 +10,6 @@
 //! | `show.rs` | nodes, status and events as text |
 //! | `dump.rs` | the flight recorders of a job |
 //! | `doctor.rs` | trying all that a cluster needs |
-#![forbid(unsafe_code)]
 
 mod args;
 mod doctor;
@@ -33,7 +32,13 @@ use node::api::daemon::{Client, Cores, Reply, Request};
 
 use args::{Cli, Verb};
 
-fn main() -> ExitCode {
+/// The command line, for the manual and the completions.
+pub fn command() -> clap::Command {
+    <Cli as clap::CommandFactory>::command()
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
     let cli = Cli::parse();
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,0 +1,5 @@
+//! The program `mosctl`.
+
+fn main() -> std::process::ExitCode {
+    cli::mosctl::main()
+}

@@ -1,0 +1,5 @@
+//! The program `mosmigrate`.
+
+fn main() -> std::process::ExitCode {
+    cli::mosmigrate::main()
+}

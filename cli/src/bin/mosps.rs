@@ -1,0 +1,5 @@
+//! The program `mosps`.
+
+fn main() -> std::process::ExitCode {
+    cli::mosps::main()
+}

@@ -1,0 +1,5 @@
+//! The program `mostop`.
+
+fn main() -> std::process::ExitCode {
+    cli::mostop::main()
+}

@@ -1,0 +1,117 @@
+//! `mosexec`: starts an unmodified program, to run on another node.
+//!
+//! Forks the home proxy, which detaches, and becomes the command: the pid the
+//! shell knows is the command's own. Exit status as of env(1): 125 when
+//! Homenode itself failed, 126 when the command cannot be executed, 127 when
+//! it is not found.
+#![forbid(unsafe_code)]
+
+mod args;
+mod confinement;
+mod guard;
+mod job_daemon;
+mod jobs;
+mod namespaces;
+mod orphan;
+mod proxy;
+mod stand_in;
+
+use std::ffi::CString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::process::exit;
+
+use args::Args;
+use clap::Parser;
+use node::resources::baseline::{self, Features};
+
+/// Homenode itself failed.
+const FAILED: i32 = 125;
+/// The command was found and cannot be executed.
+const CANNOT_EXECUTE: i32 = 126;
+/// There is no such command.
+const NOT_FOUND: i32 = 127;
+
+/// The command line, for the manual and the completions.
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
+}
+
+/// Runs the program.
+pub fn main() -> ! {
+    let mut args = Args::try_parse_from(jobs::respell(std::env::args_os().collect()))
+        .unwrap_or_else(|error| {
+            // Help and version are no failure.
+            let _ = error.print();
+            exit(if error.use_stderr() { FAILED } else { 0 })
+        });
+    let started = match args.restart.clone() {
+        Some(path) => restart(&mut args, &path),
+        None => proxy::start(&args, false, None),
+    };
+    // If descriptors, processes or memory are exhausted, run the command without Homenode; a
+    // checkpoint or a confined job cannot run that way.
+    let started = match args.restart.is_some() || args.confine {
+        true => started,
+        false => started.or_else(unless_exhausted),
+    };
+    let withheld = started.unwrap_or_else(|error| {
+        eprintln!("mosexec: {error:#}");
+        exit(FAILED);
+    });
+    let variables = baseline::variables(withheld, |name| std::env::var(name).ok());
+    sys::exec::set_variables(&variables);
+    let name = args.command[0].to_string_lossy().into_owned();
+    let command: Vec<CString> = args
+        .command
+        .into_iter()
+        .filter_map(|arg| CString::new(arg.into_vec()).ok())
+        .collect();
+    sys::inherited::restore();
+    let error = sys::exec::replace(&command);
+    eprintln!("mosexec: {name}: {}", message(&error));
+    let missing = error.raw_os_error() == Some(libc::ENOENT);
+    exit(if missing { NOT_FOUND } else { CANNOT_EXECUTE });
+}
+
+/// As [`proxy::start`], for the checkpoint at `path`. Where its ids can be kept, this returns in a new process.
+fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
+    let (checkpoint, _) = image::checkpoint::read::read(path).map_err(anyhow::Error::msg)?;
+    args.command = vec![checkpoint.processes[0].program.clone().into()];
+    if proxy::is_traced() {
+        // To be refused. From a pid namespace the tracer would not show.
+        return proxy::start(args, false, None);
+    }
+    // The daemon serves other jobs, too: it must not be in the namespaces.
+    let held = job_daemon::join(args)?;
+    let entered = namespaces::enter(&checkpoint);
+    if let Err(why) = &entered {
+        let path = path.display();
+        anyhow::ensure!(
+            checkpoint.processes.len() == 1 && checkpoint.zombies.is_empty(),
+            "restart from {path}: its processes need their pids, and so a pid namespace: {why:#}"
+        );
+        eprintln!(
+            "mosexec: restart from {path} with new ids and the clocks of this machine: {why:#}"
+        );
+    }
+    proxy::start(args, entered.is_ok(), held)
+}
+
+/// Keeps an error, unless it is that descriptors, processes or memory are used up.
+fn unless_exhausted(error: anyhow::Error) -> anyhow::Result<Features> {
+    const EXHAUSTED: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::EAGAIN, libc::ENOMEM];
+    let errno = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::raw_os_error);
+    match errno {
+        Some(errno) if EXHAUSTED.contains(&errno) => Ok(Features::default()),
+        _ => Err(error),
+    }
+}
+
+/// The kernel's words without Rust's "(os error N)".
+fn message(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    text.split(" (os error").next().unwrap_or(&text).to_owned()
+}
