@@ -1,10 +1,8 @@
 //! What the command inherits from who started `mosexec`, and nothing else.
 
-mod job;
-
 use std::process::Command;
 
-use job::{ELSEWHERE, mosexec, run, stderr};
+use crate::job::{ELSEWHERE, mosexec, run, stderr};
 
 /// `mosexec` with these options, started by `python3` after `prepare`.
 fn prepared(prepare: &str, options: &[&str], command: &[&str]) -> Command {

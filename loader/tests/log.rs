@@ -1,8 +1,6 @@
 //! `HOMENODE_LOG=call=debug`: every forwarded call, in the manner of strace.
 
-mod job;
-
-use job::{ELSEWHERE, mosexec, run, shell, stderr};
+use crate::job::{ELSEWHERE, mosexec, run, shell, stderr};
 
 /// Lines of the log for `script`, run with these options.
 fn log(options: &[&str], script: &str) -> Vec<String> {

@@ -1,14 +1,12 @@
 //! `mosexec --report` and `--timeline`.
 
-mod job;
-
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use job::{ELSEWHERE, mosexec, run, shell, stderr};
+use crate::job::{ELSEWHERE, mosexec, run, shell, stderr};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -1,13 +1,11 @@
 //! `mosexec --stats`: what is written, when, and what happens if it cannot be.
 
-mod job;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Output;
 
-use job::{ELSEWHERE, foreign_program, mosexec, run, shell, stderr};
+use crate::job::{ELSEWHERE, foreign_program, mosexec, run, shell, stderr};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,6 +3,7 @@ import contextlib
 import io
 import os
 import pathlib
+import re
 import socket
 import subprocess
 import tempfile
@@ -31,6 +32,11 @@ class Suites(unittest.TestCase):
 
     def test_each_ignored_test_is_listed_with_its_reason(self):
         self.assertEqual(self.of(suites.BY_HAND), {test for test in self.tests if test.is_ignored})
+
+    def test_each_file_of_tests_is_a_module_of_its_binary(self):
+        for main in [*suites.ROOT.glob("*/tests/main.rs"), *suites.ROOT.glob("crates/*/tests/main.rs")]:
+            files = {file.stem for file in main.parent.glob("*.rs")} | {file.parent.name for file in main.parent.glob("*/mod.rs")}
+            self.assertEqual(files - {"main"}, set(re.findall(r"^mod (\w+);", main.read_text(), re.MULTILINE)), main)
 
     def test_each_rule_names_a_test(self):
         self.assertEqual([rule for rule in self.rules if not any(map(rule.matches, self.tests))], [])
@@ -82,6 +88,11 @@ class Runners(unittest.TestCase):
         self.run_until(first, lambda: first.counts["passed"] == 3)
         following = list(self.soak_of(*tests).waiting)
         self.assertEqual((set(following[:2]), following[2:]), (set(order[3:]), order[:3]))
+
+    def test_a_fresh_soak_begins_with_what_the_gate_lacks_most(self):
+        sections = {self.fake_test(section, ":"): section for section in sorted(suites.SOAK)}
+        order = soak.Soak(sections, self.directory, "abc123", slots=2).waiting
+        self.assertEqual([test.name for test in order], ["first", "alone", "together", "campaigns"])
 
     def test_the_end_of_a_soak_ends_its_tests_without_failing_them(self):
         os.mkfifo(self.directory / "held")

@@ -26,7 +26,7 @@ def name_of(case):
 def show_longest(cases):
     seconds = collections.Counter()
     for case in cases:
-        seconds[case.get("classname")] += float(case.get("time", 0))
+        seconds[case.get("classname") + " " + case.get("name").partition("::")[0]] += float(case.get("time", 0))
     for name, took in seconds.most_common(8):
         print(f"{took:6.0f} s  {name}")
 

@@ -20,6 +20,8 @@ import suites
 
 # The harness ends a run that hangs; this is for a test that hangs outside a run. Campaigns have no timeout.
 TIMEOUT_SECONDS = 1200
+# Sections whose tests run one at a time, and without delays.
+UNDISTURBED = (suites.FIRST, suites.ALONE, suites.CAMPAIGNS)
 
 
 class Run:
@@ -32,7 +34,7 @@ class Run:
         # Campaigns need the speed of a release build; the others gain more from assertions.
         programs = target / ("release" if section == suites.CAMPAIGNS else "debug")
         environment = dict(os.environ, SEED=self.seed, HOMENODE_BIN_DIR=str(programs))
-        if section not in (suites.ALONE, suites.CAMPAIGNS):
+        if section not in UNDISTURBED:
             environment["HOMENODE_DELAYS"] = self.seed
         self.process = subprocess.Popen(
             [suites.ISOLATED, test.program, "--exact", "--nocapture", test.name],
@@ -88,7 +90,7 @@ class Soak:
         return sorted(tests, key=lambda test: (self.last_run.get(str(test), 0), rank.get(self.sections[test], 0)))
 
     def weight(self, section):
-        return self.slots if section in (suites.ALONE, suites.CAMPAIGNS) else 1
+        return self.slots if section in UNDISTURBED else 1
 
     def start_what_fits(self):
         while self.waiting:

@@ -8,8 +8,8 @@ import subprocess
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 ISOLATED = ROOT / "tests/runner/isolated"
 GATE, BY_HAND = "gate", "by hand"
-# The sections of soak.txt that the soak runs, in the order of its first run.
-TOGETHER, ALONE, CAMPAIGNS = SOAK = ("together", "alone", "campaigns")
+# The sections of soak.txt that the soak runs, in the order of its first run: the gate has the least of the first.
+FIRST, ALONE, TOGETHER, CAMPAIGNS = SOAK = ("first", "alone", "together", "campaigns")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -47,7 +47,8 @@ def read_rules():
             section = line[1:-1]
         elif section and len(line.split()) > 1:
             binary, *tests = line.split()
-            binary = "homenode-tests" + binary if binary.startswith("::") else binary
+            if binary.startswith("::"):
+                binary, tests = "homenode-tests::all", [f"{binary[2:]}::{test}" for test in tests]
             rules += [Rule(section, binary, test) for test in tests]
         elif line:
             raise SystemExit(f"tests/soak.txt, line {number}: expected a known [section], or a binary and its tests")

@@ -16,7 +16,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::pages;
+use super::pages;
 
 /// Begins the line with which the shell ends the output of a command.
 const END: char = '\u{1e}';

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use homenode_tests::cluster::{Cluster, Node, Said};
 use homenode_tests::{PATH, Random};
 
-use crate::{COUNTS, KILLED, await_nothing_left};
+use super::{COUNTS, KILLED, await_nothing_left};
 
 const NODES: u64 = 5;
 /// Longest time that things happen.

@@ -6,7 +6,7 @@ use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
 use homenode_tests::guest_program;
 use homenode_tests::hosts::Network;
 
-use crate::{GOES_ON, await_nothing_left, stop};
+use super::{GOES_ON, await_nothing_left, stop};
 
 /// Looks at the clocks without end, by the vDSO and by system calls, while other threads wait: for a
 /// time, until a point in time, and for a lock. Writes `moved` when asked to by the file `ask`.

@@ -6,7 +6,7 @@ use std::process::Child;
 
 use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
 
-use crate::{GOES_ON, await_nothing_left, await_on, pause, start, stop};
+use super::{GOES_ON, await_nothing_left, await_on, pause, start, stop};
 
 /// Waits at home for a line.
 const WAITS: &str = "read -r line <fifo; echo $line";

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use homenode_tests::cluster::{Cluster, Said};
 
-use crate::{GOES_ON, KILLED, await_nothing_left, await_on, ends_right, pause, start, stop};
+use super::{GOES_ON, KILLED, await_nothing_left, await_on, ends_right, pause, start, stop};
 
 /// Longer than the silence after which a host is lost.
 const AWAY_S: f64 = 20.0;

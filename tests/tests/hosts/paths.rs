@@ -5,7 +5,7 @@ use std::time::Duration;
 use bench::cable::{Cable, Shape};
 use homenode_tests::cluster::{Cluster, Said};
 
-use crate::{await_nothing_left, stop};
+use super::{await_nothing_left, stop};
 
 /// Remembers a MiB of random bytes, and reads a file of home again and again.
 const REMEMBERS: &str = r#"

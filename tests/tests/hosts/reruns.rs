@@ -2,7 +2,7 @@
 
 use homenode_tests::cluster::{Cluster, wait_for};
 
-use crate::{await_nothing_left, ends_right, start, stop};
+use super::{await_nothing_left, ends_right, start, stop};
 
 #[test]
 fn a_program_without_effects_outlives_a_power_cut() {

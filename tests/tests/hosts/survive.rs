@@ -2,7 +2,7 @@
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
 
-use crate::{await_nothing_left, await_on, lines, start, stop};
+use super::{await_nothing_left, await_on, lines, start, stop};
 
 /// Has a job on n2 outlive what `lose` does to that node, and continue on n3 while `restore` brings n2 back.
 fn outlive(lose: impl Fn(&mut Cluster), restore: impl Fn(&mut Cluster)) {

@@ -5,7 +5,7 @@ use std::process::Child;
 
 use homenode_tests::cluster::{Cluster, Said, wait_for};
 
-use crate::{KILLED, await_nothing_left, await_on, ends_right, pause, stop};
+use super::{KILLED, await_nothing_left, await_on, ends_right, pause, stop};
 
 /// Has 16 MiB of random bytes, which take half a minute on a slow link.
 const HOLDS: &str = "import os\n\

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 
 use homenode_tests::cluster::{Said, wait_for};
 
-use crate::site::Site;
+use super::site::Site;
 
 /// Adds `lines` to the configuration of all hosts.
 fn configure(site: &Site, lines: &str) {

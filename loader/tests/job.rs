@@ -1,5 +1,4 @@
 //! Running `mosexec` and looking at what it leaves.
-#![allow(dead_code, reason = "each test program uses a part")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
