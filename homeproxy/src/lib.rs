@@ -143,6 +143,9 @@ pub fn run() -> anyhow::Result<()> {
             answers.finish();
             // A command that something else traces has not ended here.
             job.finish_profile();
+            if let Err(why) = job.journal.write_statistics() {
+                user_message::write(job.setup.target, &why);
+            }
             job.narrator.finish();
             // A checkpoint that is being written is whole, or gone.
             drop(sys::thread::lock(&job.saving));

@@ -407,6 +407,14 @@ impl Journal {
     /// In words for the user.
     pub(crate) fn finish(&self, pid: i32, status: i32) -> Result<(), String> {
         self.note(|statistics, now_us| statistics.ended(pid, status, now_us));
+        self.write_statistics()
+    }
+
+    /// Writes the statistics, if they were asked for and have not been written.
+    ///
+    /// # Errors
+    /// In words for the user.
+    pub(crate) fn write_statistics(&self) -> Result<(), String> {
         let (Some(file), Some(statistics)) = (&self.file, lock(&self.statistics).take()) else {
             return Ok(());
         };
