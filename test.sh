@@ -98,6 +98,8 @@ if [ -n "$minutes" ]; then
     say 'cargo build --release'
     cargo build --release --workspace
     if [ $# = 0 ]; then
+        say 'the last release'
+        tests/last-release "$target" || echo 'the upgrade cannot be tested'
         say 'the fuzzer of the decoders'
         tests/decoders/run --build
         say 'packaging/tarball'
@@ -123,16 +125,17 @@ python3 tests/runner/checks.py
 lint() {
     export CARGO_TARGET_DIR=$target/lints
     chrt --idle 0 cargo clippy --workspace --all-targets -- -D warnings &&
-        RUSTDOCFLAGS='-D warnings' chrt --idle 0 cargo doc --workspace --no-deps
+        RUSTDOCFLAGS='-D warnings' chrt --idle 0 cargo doc --workspace --no-deps &&
+        chrt --idle 0 packaging/homenode/check
 }
 
-say 'the tests, beside cargo clippy and cargo doc'
+say 'the tests, beside cargo clippy, cargo doc and the check of the package'
 status=(0 0)
 # As a pipeline, so that Ctrl-C ends both.
 lint > "$target/lints.log" 2>&1 | python3 tests/runner/gate.py || status=("${PIPESTATUS[@]}")
 if [ "${status[0]}" != 0 ]; then
     grep -v '^ *\(Compiling\|Checking\|Documenting\) ' "$target/lints.log" >&2 || true
-    fail 'cargo clippy or cargo doc has failed'
+    fail 'cargo clippy, cargo doc or packaging/homenode/check has failed'
 fi
 [ "${status[1]}" = 0 ] || exit "${status[1]}"
 say 'the gate has passed'

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Measures all figures of docs/performance.md, three times each. Needs root, two cores, an idle machine and half an hour.
+# Measures all figures of docs/performance.md. Needs root, two cores, an idle machine and over an hour.
 #
-#   all.sh [SECTION]...    eight two home guest options moves
+#   all.sh [SECTION]...    real two home guest options moves calls
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
-sections=(eight two home guest options moves)
+sections=(real two home guest options moves calls)
 [ $# -gt 0 ] || set -- "${sections[@]}"
 for section; do
     [[ " ${sections[*]} " = *" $section "* ]] || fail "there is no section $section; sections: ${sections[*]}"
 done
 [ "$(id -u)" = 0 ] || fail 'the emulated nodes need network namespaces and cgroups: run this as root'
 missing=
-for package in distcc gcc iproute2 make openssh-server python3-pandas python3-sklearn sshfs xz-utils; do
+for package in distcc distcc-pump gcc iproute2 make nftables openssh-server python3-pandas python3-sklearn sshfs xz-utils; do
     [[ $(dpkg-query -Wf '${db:Status-Status}' "$package" 2> /dev/null) = installed* ]] || missing+=" $package"
 done
 [ -z "$missing" ] || fail "missing packages: apt-get install$missing"
@@ -32,10 +32,9 @@ run() {
 over() { run homenode-bench-cable "$@"; }
 rack=--cable=0.3,1000 lan=--cable=2,1000 wan=--cable=20,100
 
-section_eight() { run homenode-bench-rack; }
+section_real() { run homenode-bench-real; }
 section_two() {
     over make --unprivileged $rack $lan $wan
-    over pool xz --ways first --against-cpu-time $lan $wan
 }
 section_home() { over tiny configure --ways first $lan; }
 section_guest() {
@@ -45,12 +44,13 @@ section_guest() {
     over --scripts "$work/corpus-jobs" --ways far,far-survive $lan
 }
 section_options() {
-    over make ssh power-cut --ways first,confined,ssh,again,survive --against-cpu-time $lan
+    over make ssh power-cut --ways first,confined,ssh,again,survive $lan
 }
 section_moves() {
     run homenode-bench-moves --runs 3 --mib 16 --mib 1024
     over move $lan
 }
+section_calls() { run homenode-bench --quick; }
 
 echo "$(sed -n '/^model name/{s/.*: //p;q}' /proc/cpuinfo), $(nproc) cores, $(uname -sr)"
 for section; do "section_$section"; done

@@ -2,16 +2,16 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use testbed::cable::{Shape, in_namespace};
+use testbed::programs::output;
+use testbed::rack::{FAR, HOME, Rack};
 
-use crate::cable::Shape;
 use crate::meter::{Meter, Sample};
-use crate::node::output;
-use crate::pair::{Pair, Setup};
+use crate::placement::inherited;
 use crate::product::Product;
 use crate::raw::{REPLY_BYTES, REQUEST_BYTES};
 use crate::spread::Spread;
@@ -36,16 +36,10 @@ pub struct Row {
 /// # Errors
 /// There is no `mosexec`, or no cable can be made.
 pub fn measure(product: &Product, runs: u32) -> Result<Vec<Row>> {
-    let programs = product.mosexec().and_then(Path::parent);
-    let programs = programs.context("there is no mosexec")?;
+    product.programs()?;
     let row = |(milliseconds, mbits, aim)| {
         let shape = Shape::new(milliseconds, mbits);
-        let pair = Pair::start(Setup {
-            programs,
-            shape,
-            is_pinned: true,
-            lacks_compiler: false,
-        })?;
+        let pair = Rack::pair(shape)?;
         let turn = |_| Ok((raw_tcp(&pair)?.ns_per_op, call(&pair, product)?.ns_per_op));
         let turns: Vec<(f64, f64)> = (0..runs).map(turn).collect::<Result<_>>()?;
         Ok(Row {
@@ -71,33 +65,40 @@ pub fn table(rows: &[Row]) -> String {
     rows.iter().map(line).chain(end).collect()
 }
 
-fn call(pair: &Pair, product: &Product) -> Result<Sample> {
-    let mut guest = pair
-        .near
-        .command(&["mosexec", "--on", "far", "--lock", "--"]);
+fn call(pair: &Rack, product: &Product) -> Result<Sample> {
+    let mut guest = pair.command(HOME, &["mosexec", "--on", "n2", "--lock", "--"]);
     guest.arg(product.guest());
     guest.args(["umask", ".", &BUDGET.as_millis().to_string()]);
     Ok(serde_json::from_str(&output(&mut guest)?)?)
 }
 
-fn raw_tcp(pair: &Pair) -> Result<Sample> {
-    let (near, far) = (&pair.near, &pair.far);
-    let listener = near.within(|| Ok(TcpListener::bind((near.address, 0))?))?;
+/// Runs `work` in a node's network and on its core.
+fn within<T: Send>(pair: &Rack, node: usize, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    let core = pair.cpus[node - 1].core;
+    in_namespace(pair.cluster.hosts().first_process(node), || {
+        inherited(core, work)?
+    })
+}
+
+fn raw_tcp(pair: &Rack) -> Result<Sample> {
+    let listener = within(pair, HOME, || {
+        Ok(TcpListener::bind((pair.home().address, 0))?)
+    })?;
     let address = listener.local_addr()?;
-    let mut client = far.within(|| Ok(TcpStream::connect(address)?))?;
+    let mut client = within(pair, FAR, || Ok(TcpStream::connect(address)?))?;
     let (mut server, _) = listener.accept()?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            near.within(move || {
+            within(pair, HOME, move || {
                 while server.read_exact(&mut [0; REQUEST_BYTES]).is_ok() {
                     server.write_all(&[0; REPLY_BYTES])?;
                 }
                 Ok(())
             })
         });
-        far.within(move || {
+        within(pair, FAR, move || {
             Meter { budget: BUDGET }.repeat(|| {
                 client.write_all(&[0; REQUEST_BYTES])?;
                 Ok(client.read_exact(&mut [0; REPLY_BYTES])?)

@@ -69,7 +69,7 @@ fn bench(options: &Options) -> Result<()> {
              native and raw TCP figures only"
         );
     }
-    let directory = bench::temporary::Temporary::new("homenode-bench-")?;
+    let directory = testbed::temporary::Temporary::new("homenode-bench-")?;
     // From here on ^C is a value that unwinds to `main`, past every destructor.
     let nursery = Nursery::new(directory.path())?;
     let scratch = Scratch::at(directory.path());

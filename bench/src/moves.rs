@@ -99,7 +99,7 @@ fn measure(mosexec: &Path, mib: usize, options: &Options) -> Result<[Vec<f64>; 6
 
 /// One process, moved away, on and home once.
 fn one_run(mosexec: &Path, mib: usize, options: &Options) -> Result<[Option<f64>; 5]> {
-    let directory = bench::temporary::Temporary::new("homenode-moves-")?;
+    let directory = testbed::temporary::Temporary::new("homenode-moves-")?;
     let statistics = directory.path().join("statistics");
     let mut job = Command::new(mosexec)
         .args(["--embedded", "3", "--on", "2", "--stats"])

@@ -43,7 +43,7 @@ def read_rules():
     rules, section = [], None
     for number, line in enumerate((ROOT / "tests/soak.txt").read_text().splitlines(), 1):
         line = line.partition("#")[0].strip()
-        if line.startswith("[") and line[1:-1] in (*SOAK, BY_HAND):
+        if line.startswith("[") and line[1:-1] in (*SOAK, BY_HAND, GATE):
             section = line[1:-1]
         elif section and len(line.split()) > 1:
             binary, *tests = line.split()
@@ -61,7 +61,8 @@ def section_of(test, rules):
 
 
 def gate_filterset(rules):
-    return "not (" + " or ".join(rule.filterset() for rule in rules) + ")"
+    exceptions = [rule.filterset() for rule in rules if rule.section == GATE]
+    return " or ".join([*exceptions, "not (" + " or ".join(rule.filterset() for rule in rules) + ")"])
 
 
 def list_tests(*selection):

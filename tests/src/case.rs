@@ -65,6 +65,7 @@ pub struct Case {
     pub(crate) around: Option<String>,
     pub(crate) options: Vec<OsString>,
     pub(crate) on_terminal: bool,
+    pub(crate) must_move: bool,
     pub(crate) time_limit: Duration,
     pub(crate) ignored_files: Vec<&'static str>,
     pub(crate) status: Status,
@@ -82,6 +83,7 @@ impl Case {
             around: None,
             options: Vec::new(),
             on_terminal: false,
+            must_move: true,
             time_limit: crate::PATIENCE,
             ignored_files: Vec::new(),
             status: Status::Exited(0),
@@ -164,6 +166,13 @@ impl Case {
         self
     }
 
+    /// All moves may be refused: the test is about that.
+    #[must_use]
+    pub fn may_stay(mut self) -> Self {
+        self.must_move = false;
+        self
+    }
+
     /// A longer timeout, for a run that takes minutes.
     #[must_use]
     pub fn time_limit(mut self, seconds: u64) -> Self {
@@ -192,11 +201,11 @@ impl Case {
         self
     }
 
-    /// The whole command line in this way.
-    pub(crate) fn command_line(&self, way: crate::Way) -> Vec<OsString> {
+    /// The whole command line in this way, with one `more` option of mosexec.
+    pub(crate) fn command_line(&self, way: crate::Way, more: Option<OsString>) -> Vec<OsString> {
         let mut line = way.wrap(&self.command);
         if way != crate::Way::Native {
-            line.splice(1..1, self.options.iter().cloned());
+            line.splice(1..1, self.options.iter().cloned().chain(more));
         }
         if line
             .iter()

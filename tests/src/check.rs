@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use crate::moves::Moves;
 use crate::{Case, Outcome, Running, Way};
 
 /// How many bytes of an output are shown.
@@ -24,8 +25,10 @@ pub fn check(way: Way, case: &Case) {
 /// # Errors
 /// The runs differ.
 pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
+    let must_move = case.must_move && matches!(way, Way::Stepped | Way::SteppedAhead);
+    let moves = must_move.then(Moves::new);
     // First what may fail for want of `mosexec`.
-    let line = case.command_line(way);
+    let line = case.command_line(way, moves.as_ref().map(Moves::option));
     let native = Running::start(case, Way::Native).finish();
     let mut problems = unexpected(case, &native);
     if !problems.is_empty() {
@@ -34,7 +37,7 @@ pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
     if way == Way::Native {
         return Ok(());
     }
-    let outcome = Running::start(case, way).finish();
+    let outcome = Running::start_line(case, way, &line).finish();
     let said = String::from_utf8_lossy(&outcome.stderr);
     if way == Way::Dying && said.contains("since it was exposed") {
         // What the other processes make of such an end is up to them.
@@ -42,6 +45,9 @@ pub(crate) fn compare(way: Way, case: &Case) -> Result<(), String> {
         return Ok(());
     }
     problems = differences(&native, &outcome);
+    if moves.is_some_and(|moves| moves.to_hosts() == 0) {
+        problems.push("no process has moved to a host".to_owned());
+    }
     if !problems.is_empty() {
         return Err(format!("{way:?}, {}", report(&line, &problems, &outcome)));
     }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Case, way};
+use crate::Case;
 
 /// The case of the guest program `guests/NAME.c`: it prints `OK NAME` and exits with 0.
 ///
@@ -54,7 +54,7 @@ fn sources() -> PathBuf {
 /// Compiles a guest program if it is older than its sources. Test processes that want the same one
 /// wait for each other. A line ` * gcc: FLAGS` in the source adds flags.
 fn build(sources: &Path, name: &str) -> PathBuf {
-    let dir = way::target_profile_dir().join("guests");
+    let dir = testbed::programs::target_profile_dir().join("guests");
     fs::create_dir_all(&dir).expect("a directory for the guest programs");
     let dir = dir.canonicalize().expect("a directory just made");
     let (program, source) = (dir.join(name), sources.join(format!("{name}.c")));

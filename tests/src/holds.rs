@@ -6,7 +6,7 @@ use recorder::Recording;
 use recorder::schedule::{HOLDS, Hold};
 
 use crate::Case;
-use crate::cluster::wait_for;
+use testbed::cluster::wait_for;
 
 /// The holds of one test.
 pub struct Holds {

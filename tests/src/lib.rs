@@ -7,8 +7,7 @@
 //! * [`guest`]: the case of a C program of `guests/`, which is built on demand.
 //! * [`Holds`]: holds a thread of Homenode at one of its events, to force a race.
 //! * [`corpus`]: third-party programs, likewise.
-//! * [`cluster`]: node daemons on this machine.
-//! * [`hosts`]: network namespaces for them, with links that can be cut.
+//! * [`testbed`]: clusters of node daemons on this machine.
 //! * [`http`]: requests to what the daemons serve.
 //! * [`fuzz`]: random sequences of system calls, compared in the same way.
 //!
@@ -17,13 +16,12 @@
 
 mod case;
 mod check;
-pub mod cluster;
 pub mod corpus;
 pub mod fuzz;
 mod guest;
 mod holds;
-pub mod hosts;
 pub mod http;
+mod moves;
 mod power_cuts;
 mod processes;
 mod random;
@@ -38,39 +36,7 @@ pub use holds::Holds;
 pub use processes::Process;
 pub use random::{Random, seed};
 pub use run::{Outcome, Running, migrate};
+pub use testbed::PATIENCE;
+pub use testbed::programs::{CleanEnvironment, PATH, mosexec, tool};
 pub use tree::files;
-pub use way::{InSuite, Way, can_confine, has_post_copy, mosexec};
-
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
-
-/// How long a test waits for an event. Only a hang may take this long, also on a slow and busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(180);
-
-/// The `PATH` of every run, and where the tests look for tools: Debian's own, so that no shim of a
-/// developer's machine gets in between.
-pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin";
-
-/// The environment in which tests run commands.
-pub trait CleanEnvironment {
-    /// Leaves only [`PATH`], and what the test's runner has said about recordings and delays.
-    fn clean_env(&mut self) -> &mut Self;
-}
-
-impl CleanEnvironment for Command {
-    fn clean_env(&mut self) -> &mut Self {
-        let kept = [recorder::DIRECTORY, recorder::schedule::DELAYS];
-        let kept = kept.map(|name| Some((name, std::env::var_os(name)?)));
-        let cleared = self.env_clear().env("PATH", PATH);
-        cleared.envs(kept.into_iter().flatten())
-    }
-}
-
-/// Where this tool is, if it is installed.
-#[must_use]
-pub fn tool(name: &str) -> Option<PathBuf> {
-    PATH.split(':')
-        .map(|dir| Path::new(dir).join(name))
-        .find(|file| file.is_file())
-}
+pub use way::{InSuite, Way, can_confine, has_post_copy};

@@ -131,7 +131,11 @@ impl Running {
     /// If it cannot be started.
     #[must_use]
     pub fn start(case: &Case, way: Way) -> Running {
-        let line = case.command_line(way);
+        Running::start_line(case, way, &case.command_line(way, None))
+    }
+
+    /// As [`Running::start`], with the whole command `line`.
+    pub(crate) fn start_line(case: &Case, way: Way, line: &[std::ffi::OsString]) -> Running {
         let turn = turn();
         set_child_subreaper(true).expect("a subreaper: Linux 3.4 or newer");
         let directory = make_directory();

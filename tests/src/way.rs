@@ -1,10 +1,11 @@
 //! How a program is run.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
-/// The first calls are the dynamic loader's. The distances grow, so that a program with few calls moves as well as one with many.
-const STEPS: &str = "--move-at=7,12,18,26,38,55,80,120,200,400,1000,4000";
+use crate::mosexec;
+
+/// Some programs forward only one call. The distances grow, so that a program with few calls moves as well as one with many.
+const STEPS: &str = "--move-at=1,4,7,12,18,26,38,55,80,120,200,400,1000,4000";
 
 /// How a program is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,37 +165,6 @@ macro_rules! in_both_suites {
         mod stepped { $(#[test] fn $name() { super::$name($crate::Way::stepped) })* }
         mod shuffled { $(#[test] fn $name() { super::$name(|way| way) })* }
     };
-}
-
-/// The `mosexec` under test: in `$HOMENODE_BIN_DIR`, else beside the test programs, else in the
-/// release or debug directory of the same target directory.
-///
-/// # Panics
-/// If there is none; with what to do.
-#[must_use]
-pub fn mosexec() -> PathBuf {
-    let mut looked_in = Vec::new();
-    if let Some(dir) = std::env::var_os("HOMENODE_BIN_DIR") {
-        looked_in.push(PathBuf::from(dir));
-    } else {
-        let profile = target_profile_dir();
-        let target = profile.join("..");
-        looked_in.extend([profile, target.join("release"), target.join("debug")]);
-    }
-    looked_in.iter().map(|dir| dir.join("mosexec")).find(|file| file.is_file()).unwrap_or_else(|| {
-        panic!("no mosexec in {looked_in:?}: build it with `cargo build --release`, or set HOMENODE_BIN_DIR")
-    })
-}
-
-/// `target/debug` or `target/release`, from where this test program lies (`…/deps/NAME`).
-pub(crate) fn target_profile_dir() -> PathBuf {
-    let program = std::env::current_exe().expect("a program knows its own path");
-    let dir = program.parent().expect("a program lies in a directory");
-    if dir.ends_with("deps") {
-        dir.join("..")
-    } else {
-        dir.to_path_buf()
-    }
 }
 
 /// Whether the kernel has what `--confine` needs. If not, the test is reported as not run.

@@ -3,13 +3,13 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use homenode_tests::cluster::wait_for;
 use homenode_tests::{
     Case, Holds, InSuite, Running, Status, Way, check, guest, in_both_suites, migrate, mosexec,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::api::job::{self, Client};
+use testbed::cluster::wait_for;
 
 /// Runs a guest that places its own processes, and checks that they stay there.
 fn placed(name: &str) {

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use homenode_tests::cluster::Said;
-use homenode_tests::hosts::Network;
 use homenode_tests::{PATH, tool};
 use tempfile::TempDir;
+use testbed::cluster::Said;
+use testbed::hosts::Network;
 
 /// Replaces all files of a host by busybox (`$2`), the archive (`$3`), and what users and names need.
 const REPLACE: &str = r#"

@@ -1,6 +1,6 @@
 //! `migrate --job PID best` and `--best`: where the processes of a job go.
 
-use homenode_tests::cluster::{Cluster, Said, wait_for};
+use testbed::cluster::{Cluster, Said, wait_for};
 
 /// One that is known to need more memory than the better node has stays at home, without the others.
 #[test]

@@ -6,13 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use homenode_tests::PATIENCE;
-use homenode_tests::cluster::Cluster;
 use homenode_tests::http::free_address;
 use homenode_tests::tool;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testbed::cluster::Cluster;
 
 /// A Chromium without a window, and one page in it. It is told what to do by the DevTools protocol, whose messages
 /// end with a zero.

@@ -1,36 +1,32 @@
 //! Two nodes with a cable between them: what the daemon measures, how many round trips typical work takes, and where
 //! programs run. Counts are stable where times are not.
 
-use bench::cable::Shape;
-use bench::node::output;
-use bench::pair::{Pair, Setup};
 use serde_json::Value;
+use testbed::cable::Shape;
+use testbed::rack::{HOME, Rack};
 
 /// Starts the nodes; `None` without root, which is said.
-fn pair(shape: Shape, lacks_compiler: bool) -> Option<Pair> {
+fn pair(shape: Shape, lacks_compiler: bool) -> Option<Rack> {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("NOT RUN: a cable needs root, to make network namespaces");
         return None;
     }
-    let mosexec = homenode_tests::mosexec();
-    let setup = Setup {
-        programs: mosexec.parent().expect("a directory"),
-        shape,
-        is_pinned: true,
-        lacks_compiler,
-    };
-    Some(Pair::start(setup).expect("two nodes"))
+    let pair = Rack::pair(shape).expect("two nodes");
+    if lacks_compiler {
+        pair.hide("/usr/lib/gcc".as_ref()).expect("a mount");
+    }
+    Some(pair)
 }
 
-fn sh(pair: &Pair, script: &str) -> String {
-    pair.near.sh(script).expect("a script that succeeds")
+fn sh(pair: &Rack, script: &str) -> String {
+    pair.sh(HOME, script).expect("a script that succeeds")
 }
 
 /// Returns the round trips of a command on the far node, by its report.
-fn round_trips(pair: &Pair, command: &str) -> u64 {
+fn round_trips(pair: &Rack, command: &str) -> u64 {
     counted(&sh(
         pair,
-        &format!("mosexec --on far --lock --report -- {command} 2>&1 > /dev/null"),
+        &format!("mosexec --on n2 --lock --report -- {command} 2>&1 > /dev/null"),
     ))
 }
 
@@ -47,7 +43,7 @@ fn the_link_is_measured_in_both_directions_and_shown() {
     let Some(pair) = pair("20,40,4".parse().expect("a shape"), false) else {
         return;
     };
-    let ask = |words: &[&str]| output(&mut pair.near.mosctl(words)).expect("an answer");
+    let ask = |words: &[&str]| pair.home().mosctl(words).ok();
     let nodes: Value = serde_json::from_str(&ask(&["nodes", "--json"])).expect("JSON");
     let [round_trip, outbound, inbound] = ["round_trip", "outbound", "inbound"]
         .map(|key| nodes[1]["link"][key].as_f64().expect("a figure"));
@@ -58,11 +54,10 @@ fn the_link_is_measured_in_both_directions_and_shown() {
     assert!(
         ask(&["nodes"])
             .lines()
-            .any(|line| line.starts_with("far ") && line.contains("ms "))
+            .any(|line| line.starts_with("n2 ") && line.contains("ms "))
     );
-    let doctor = pair.near.mosctl(&["doctor"]).output().expect("mosctl");
-    let doctor = String::from_utf8_lossy(&doctor.stdout);
-    assert!(doctor.contains("ok    link to far: RTT "), "{doctor}");
+    let doctor = pair.home().mosctl(&["doctor"]).stdout;
+    assert!(doctor.contains("ok    link to n2: RTT "), "{doctor}");
 }
 
 #[test]
@@ -75,9 +70,9 @@ fn typical_work_takes_few_round_trips() {
         "head -c 32M /dev/urandom > large; echo '#include <stdio.h>' > small.c",
     );
     for (command, most) in [
-        ("true", 20),
-        ("sha256sum large", 60),
-        ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 250),
+        ("true", 12),
+        ("sha256sum large", 30),
+        ("sh -c 'for n in 1 2 3 4 5 6 7 8; do /bin/true; done'", 80),
         ("gcc -c small.c", 200),
     ] {
         let count = round_trips(&pair, command);
@@ -93,7 +88,7 @@ fn a_file_that_was_open_before_a_move_is_read_ahead() {
     };
     let script = r#"head -c 8M /dev/urandom > large
         coproc mosexec --lock --report -- perl -e '$| = 1; open F, "large"; print "$$\n"; <STDIN>; 1 while sysread F, $_, 8192' 2> report
-        read -r pid <&"${COPROC[0]}"; migrate $pid far; echo >&"${COPROC[1]}"; wait; cat report"#;
+        read -r pid <&"${COPROC[0]}"; migrate $pid n2; echo >&"${COPROC[1]}"; wait; cat report"#;
     let count = counted(&sh(&pair, script));
     assert!(
         (1..200).contains(&count),
@@ -110,7 +105,7 @@ fn the_report_counts_the_waits_of_children() {
     let job = r#"perl -e 'fork ? wait : map { umask 0 } 1 .. 60'"#;
     let report = sh(
         &pair,
-        &format!("mosexec --on far --lock --report -- {job} 2>&1"),
+        &format!("mosexec --on n2 --lock --report -- {job} 2>&1"),
     );
     let seconds = report
         .split_once(" umask ")
@@ -126,10 +121,10 @@ fn a_build_finds_out_that_a_host_behind_a_narrow_link_has_its_compiler() {
     };
     let script = r#"for n in $(seq 300); do echo "int f$n(int x) { while (x > $n) x = x * x % 97; return x; }"; done > a.c
         round='for n in 1 2 3 4; do gcc -O2 -S -o $n.s a.c & done; wait'
-        mosexec --best -v -- sh -c "for r in \$(seq 10); do $round; ! grep -q 'placed on far' said || break; done" 2> said
+        mosexec --best -v -- sh -c "for r in \$(seq 10); do $round; ! grep -q 'placed on n2' said || break; done" 2> said
         cat said"#;
     let said = sh(&pair, script);
-    assert!(said.contains("is placed on far"), "{said}");
+    assert!(said.contains("is placed on n2"), "{said}");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use homenode_tests::cluster::{Cluster, Node};
 use serde_json::Value;
+use testbed::cluster::{Cluster, Node};
 
 const FILES: usize = 24;
 const FILE_BYTES: usize = 100_000;
@@ -64,7 +64,7 @@ fn fill(cluster: &Cluster) -> Vec<PathBuf> {
         });
         Vec::from_iter(ours.map(|entry| entry.path()))
     };
-    homenode_tests::cluster::wait_for(|| entries().len() == FILES, || format!("{:?}", entries()));
+    testbed::cluster::wait_for(|| entries().len() == FILES, || format!("{:?}", entries()));
     entries()
 }
 
@@ -101,7 +101,7 @@ fn a_long_file_that_was_read_is_not_sent_again() {
             ),
         )
     };
-    homenode_tests::cluster::wait_for(|| !stored().is_empty(), cached);
+    testbed::cluster::wait_for(|| !stored().is_empty(), cached);
     let sent = read_all(&cluster);
     assert!(sent < BYTES / 4, "{sent}");
     in_work(

@@ -2,7 +2,7 @@
 
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Node, wait_for};
+use testbed::cluster::{Cluster, Node, wait_for};
 
 #[test]
 fn nodes_join_and_know_each_other() {

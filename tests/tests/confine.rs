@@ -8,12 +8,12 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use homenode_tests::cluster::{Cluster, Said, wait_for};
 use homenode_tests::{
     Case, CleanEnvironment, InSuite, Running, Way, can_confine, check, guest, in_both_suites,
     mosexec,
 };
 use tempfile::TempDir;
+use testbed::cluster::{Cluster, Said, wait_for};
 
 const AT_HOME: &[&str] = &["--home"];
 const ELSEWHERE: &[&str] = &["--embedded", "2", "--on", "2"];

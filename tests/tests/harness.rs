@@ -1,7 +1,7 @@
 //! The harness sees what it is there to see: each of these runs is wrong on purpose.
 
-use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Outcome, Process, Running, Status, Way, check};
+use testbed::cluster::wait_for;
 
 fn native(case: &Case) -> Outcome {
     Running::start(case, Way::Native).finish()
@@ -155,5 +155,17 @@ fn input_and_terminal_reach_the_program() {
     assert_eq!(
         String::from_utf8_lossy(&outcome.stdout),
         "typed\r\ngot typed\r\n"
+    );
+}
+
+#[test]
+#[should_panic(expected = "no process has moved to a host")]
+fn a_stepped_run_without_a_move_fails() {
+    // Without the option that has the moves.
+    let script =
+        r#"for word; do shift; [[ $word = --move-at* ]] || set -- "$@" "$word"; done; exec "$@""#;
+    check(
+        Way::Stepped,
+        &Case::script("sh", "/bin/true; :").around(script),
     );
 }

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use homenode_tests::cluster::Cluster;
 use homenode_tests::{PATH, mosexec};
+use testbed::cluster::Cluster;
 
 /// One rule for everything.
 const OPEN: &str = "meta l4proto { tcp, udp } th dport 7746 accept";

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use homenode_tests::cluster::{Cluster, Node};
 use serde_json::Value;
+use testbed::cluster::{Cluster, Node};
 
 /// Waits until the node has kept of so many programs what they needed, and what is right of one.
 fn await_kept(node: &Node, programs: usize, is_right: impl Fn(&Value) -> bool) -> Vec<Value> {

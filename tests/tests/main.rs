@@ -60,6 +60,7 @@ mod ssh;
 mod stopping;
 mod survive;
 mod unprivileged;
+mod upgrade;
 mod ushering;
 mod web;
 mod write_back;

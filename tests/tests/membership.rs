@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
+use testbed::cluster::{Cluster, Node, Said, wait_for};
 
 /// Lets one more node join by an invitation of node `inviter`.
 fn admit(cluster: &mut Cluster, inviter: usize, options: &[&str]) {

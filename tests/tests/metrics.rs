@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use homenode_tests::PATIENCE;
-use homenode_tests::cluster::Cluster;
 use homenode_tests::http::{exchange, free_address as address};
+use testbed::cluster::Cluster;
 
 fn read(address: &str) -> String {
     exchange(

@@ -10,13 +10,13 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use homenode_tests::PATIENCE;
-use homenode_tests::cluster::{Cluster, wait_for};
 use homenode_tests::mosexec;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::pty::{OpenptyResult, Winsize, openpty};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::termios::{LocalFlags, tcgetattr};
 use nix::unistd::Pid;
+use testbed::cluster::{Cluster, wait_for};
 
 /// Size of the terminal.
 const LINES: usize = 30;

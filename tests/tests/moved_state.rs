@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Running, Way, can_confine, guest, migrate};
+use testbed::cluster::wait_for;
 
 /// A file is cached when it has not changed for a second.
 const SETTLED: Duration = Duration::from_millis(1100);

@@ -237,15 +237,11 @@ fn another_user_may_not() {
 
 /// With a fault at this point a program runs as natively: where it was, or at home.
 fn fault(point: &str, way: Way) {
-    let case = guest("moving_target").env("HOMENODE_FAULT", point);
-    check(way, &case);
     let script = "i=0; while [ $i -lt 20 ]; do echo $i | cat; i=$((i + 1)); done";
-    check(
-        way,
-        &Case::script("sh", script).env("HOMENODE_FAULT", point),
-    );
     let group = guest("shared_group").env("STAYS", "1");
-    check(way, &group.env("HOMENODE_FAULT", point));
+    for case in [guest("moving_target"), Case::script("sh", script), group] {
+        check(way, &case.env("HOMENODE_FAULT", point).may_stay());
+    }
 }
 
 /// A process that runs already when its pages fail to come is lost: nobody else has

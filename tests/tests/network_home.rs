@@ -1,7 +1,7 @@
 //! A home whose files are on a network file system: sshfs over a pipe. Writing into its server's directory stands for another
 //! machine.
 
-use homenode_tests::cluster::Cluster;
+use testbed::cluster::Cluster;
 
 const MOUNT: &str = r#"set -e
 mkdir -p server/sub mounted

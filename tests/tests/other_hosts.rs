@@ -4,10 +4,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use homenode_tests::cluster::Cluster;
 use homenode_tests::{
     Case, InSuite, Running, Way, check, guest, guest_program, in_both_suites, mosexec,
 };
+use testbed::cluster::Cluster;
 
 /// A process has its guard pages there as well, and needs home only to change them.
 fn guard_pages_go_where_there_are_none(suite: InSuite) {

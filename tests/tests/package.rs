@@ -1,12 +1,15 @@
 //! The Debian package: built, installed in a copy of this machine's file system, used and removed.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use homenode_tests::hosts::Network;
 use homenode_tests::{PATH, mosexec, tool};
+use serde_json::Value;
 use tempfile::TempDir;
+use testbed::hosts::Network;
+use testbed::programs::output;
 
 /// Runs `inside` in namespaces of its own, in a copy of the file system that exists in memory only. What
 /// has changed in the copy is below `/mnt`; the package is in `/tmp`, and `/srv` is the folder in which it was
@@ -344,4 +347,46 @@ fn the_package_for_cargo_has_the_versions_of_the_workspace() {
     for line in own.lines().filter_map(number) {
         assert!(known.contains(&line), "the workspace has another {line:?}");
     }
+}
+
+/// Names and sources of the programs in those packages of a workspace that are `wanted`.
+fn programs(manifest: &str, wanted: &[&str]) -> BTreeSet<(String, PathBuf)> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args([
+        "metadata",
+        "--offline",
+        "--no-deps",
+        "--format-version=1",
+        "--manifest-path",
+        manifest,
+    ]);
+    let metadata: Value = serde_json::from_str(&output(&mut cargo).expect("cargo")).expect("JSON");
+    let packages = metadata["packages"].as_array().expect("packages").iter();
+    let packages = packages.filter(|package| wanted.iter().any(|name| package["name"] == *name));
+    let targets = packages.flat_map(|package| package["targets"].as_array().expect("targets"));
+    let program = |target: &Value| {
+        let source = Path::new(target["src_path"].as_str().expect("a path"));
+        (
+            target["name"].to_string(),
+            source.canonicalize().expect("a source"),
+        )
+    };
+    targets
+        .filter(|target| target["kind"][0] == "bin")
+        .map(program)
+        .collect()
+}
+
+#[test]
+fn the_package_for_cargo_has_the_programs_of_the_workspace() {
+    let product = [
+        "homenode-cli",
+        "homenode-daemon",
+        "homenode-homeproxy",
+        "homenode-loader",
+        "homenode-runtime",
+    ];
+    let installed = programs("../packaging/homenode/Cargo.toml", &["homenode"]);
+    assert!(!installed.is_empty());
+    assert_eq!(installed, programs("../Cargo.toml", &product));
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use homenode_tests::cluster::{Cluster, Said};
+use testbed::cluster::{Cluster, Said};
 
 /// `all` has `N` recipes that wait for each other, so it ends only if so many run at once.
 const MAKEFILE: &str = "\

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use homenode_tests::cluster::{Cluster, Node, wait_for};
+use testbed::cluster::{Cluster, Node, wait_for};
 
 /// A file with a secret.
 fn secret(cluster: &Cluster, name: &str, letter: &str) -> PathBuf {

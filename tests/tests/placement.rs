@@ -1,6 +1,6 @@
 //! `--best`: a new program waits for its node, and nothing else of the job does.
 
-use homenode_tests::cluster::Cluster;
+use testbed::cluster::Cluster;
 
 /// Runs `script` under `--best`, with its log in the file `log` and its holds in `holds`.
 fn placed(script: &str) -> String {

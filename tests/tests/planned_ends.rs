@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
 use homenode_tests::{Case, Running, Way, guest_program};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node::supervisor_process;
+use testbed::cluster::{Cluster, Node, Said, wait_for};
 
 /// Has had an effect, and has a thread, a child that executes programs, and much memory.
 const WORKS: &str = "\

@@ -36,6 +36,14 @@ programs! {
     server_as_guest client_as_guest guest_reads_pipeline stdin_large stdout_large
 }
 
+/// Compilers, git and Python, moved at counted calls.
+mod stepped {
+    macro_rules! stepped {
+        ($($name:ident)*) => { $(#[test] fn $name() { super::run(super::Way::Stepped, super::$name()) })* };
+    }
+    stepped! { gcc_alone gcc_pipeline git_alone git_history python_threads python_sockets }
+}
+
 /// A case, or the name of the optional program that is not installed.
 type Program = Result<Case, &'static str>;
 
@@ -316,6 +324,24 @@ fn gcc_pipeline() -> Program {
         Case::script("bash", script)
             .file("hello.c", source)
             .says("hello\n"),
+    )
+}
+
+/// Without a shell, which would take most of the counted moves.
+fn gcc_alone() -> Program {
+    required(
+        "gcc",
+        Case::new(["gcc", "-O1", "-c", "lzio.c", "lmem.c"]).prepare(lua_sources),
+    )
+}
+
+/// As [`gcc_alone`].
+fn git_alone() -> Program {
+    let case = Case::new(["git", "add", "--verbose", "."])
+        .around(r#"git init -q -b main && "$@" && git write-tree"#);
+    required(
+        "git",
+        case.prepare(lua_sources).says("lvm.c").ignore(".git/index"),
     )
 }
 

@@ -2,13 +2,13 @@
 
 use std::thread;
 
-use bench::quota::Quota;
 use homenode_tests::{
     Case, Holds, Running, Status, Way, check, guest, has_post_copy, migrate, mosexec,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use recorder::Recording;
+use testbed::cgroup::Cgroup;
 
 /// Runs `case`, which must give the native result. Returns the events of all nodes.
 fn events(way: Way, case: Case) -> Vec<String> {
@@ -66,7 +66,7 @@ fn is_killed_on_its_way(case: Case) {
 /// A thread that waits in the kernel for a page spins if a signal is pending, and would use up the quota of the thread that brings it.
 #[test]
 fn no_page_follows_a_process_into_a_cgroup_with_a_cpu_quota() {
-    let quota = match Quota::new(0.6) {
+    let quota = match Cgroup::limited(0.6, std::time::Duration::from_millis(6)) {
         Ok(quota) => quota,
         Err(error) => return eprintln!("NOT RUN: no cgroup can be made: {error:#}"),
     };

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use homenode_tests::cluster::{Said, wait_for};
 use homenode_tests::{Case, Holds, Running, Way, migrate, mosexec};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use testbed::cluster::{Said, wait_for};
 
 /// Has a secret in its arguments, paths, name and output, and then waits in a call at home.
 const WAITS: &str = "import ctypes, os\n\

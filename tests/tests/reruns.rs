@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Outcome, Running, Way};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use testbed::cluster::wait_for;
 
 /// Kills the runtime of `case` when the file `ready` is there, and then makes the file `over`.
 fn lose_host(case: &Case) -> Outcome {

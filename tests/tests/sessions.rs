@@ -6,9 +6,9 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::Command;
 
-use homenode_tests::cluster::{Cluster, Said};
 use homenode_tests::{PATH, mosexec};
 use nix::unistd::geteuid;
+use testbed::cluster::{Cluster, Said};
 
 /// A user without a name on most machines.
 const USER: u32 = 64_999;

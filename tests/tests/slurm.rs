@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use homenode_tests::cluster::wait_for;
-use homenode_tests::hosts::Network;
 use homenode_tests::{PATH, mosexec, tool};
 use tempfile::TempDir;
+use testbed::cluster::wait_for;
+use testbed::hosts::Network;
 
 /// Required programs, and where Debian has them.
 const TOOLS: [&str; 5] = ["slurmctld", "slurmd", "srun", "munged", "setpriv"];

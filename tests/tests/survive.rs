@@ -4,11 +4,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-use homenode_tests::cluster::wait_for;
 use homenode_tests::{Case, Outcome, Running, Way, guest};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use protocol::fault_injection::CRASHES;
+use testbed::cluster::wait_for;
 
 /// What runs of chains have outlived.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use homenode_tests::cluster::Cluster;
 use homenode_tests::{guest_program, mosexec};
+use testbed::cluster::Cluster;
 
 const MIB: u64 = 1 << 20;
 /// Memory of each node.

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use homenode_tests::PATIENCE;
-use homenode_tests::cluster::Cluster;
 use homenode_tests::http::{exchange, free_address};
 use serde_json::Value;
+use testbed::cluster::Cluster;
 
 /// The page of a node, as a browser knows it.
 struct Page {

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::Duration;
 
-use homenode_tests::cluster::{Cluster, Node, Said};
+use testbed::cluster::{Cluster, Node, Said};
 
 /// What a user has done, what that says, and the parts of one line that name cause and remedy.
 type Row = (&'static str, fn(&mut Cluster) -> Said, [&'static str; 2]);

@@ -2,10 +2,10 @@
 
 use std::fs::{self, File};
 
-use homenode_tests::cluster::Cluster;
 use homenode_tests::{Case, Running, Way, guest_program, mosexec};
 use image::checkpoint::file::{PREFIX_BYTES, Writer};
 use image::checkpoint::schema::Checkpoint;
+use testbed::cluster::Cluster;
 
 /// Functions for all scripts. The timeout of the case ends a wait.
 const PRELUDE: &str = r#"

@@ -222,7 +222,7 @@ const PROGRAMS: &[&str] = &["mosexec", "migrate", "mosps", "mostop", "mosctl", "
 const TOOLS: &[&str] = &[
     "fuzz",
     "homenode-bench",
-    "homenode-bench-makespan",
+    "homenode-bench-real",
     "homenode-bench-moves",
     "simulate",
 ];

@@ -10,11 +10,11 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use homenode_tests::cluster::{Cluster, Node};
 use homenode_tests::{PATH, PATIENCE, mosexec};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+use testbed::cluster::{Cluster, Node};
 
 use super::pages;
 

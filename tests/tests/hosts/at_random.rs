@@ -6,8 +6,8 @@ use std::fs;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use homenode_tests::cluster::{Cluster, Node, Said};
 use homenode_tests::{PATH, Random};
+use testbed::cluster::{Cluster, Node, Said};
 
 use super::{COUNTS, KILLED, await_nothing_left};
 

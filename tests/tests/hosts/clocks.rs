@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
 use homenode_tests::guest_program;
-use homenode_tests::hosts::Network;
+use testbed::cluster::{Cluster, Node, Said, wait_for};
+use testbed::hosts::Network;
 
 use super::{GOES_ON, await_nothing_left, stop};
 

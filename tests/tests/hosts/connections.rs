@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
+use testbed::cluster::{Cluster, Node, Said, wait_for};
 
 use super::{GOES_ON, await_nothing_left, await_on, pause, start, stop};
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use homenode_tests::cluster::{Cluster, Said};
+use testbed::cluster::{Cluster, Said};
 
 use super::{GOES_ON, KILLED, await_nothing_left, await_on, ends_right, pause, start, stop};
 

@@ -18,7 +18,7 @@ use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
-use homenode_tests::cluster::{Cluster, Node, Said, wait_for};
+use testbed::cluster::{Cluster, Node, Said, wait_for};
 
 /// Exit status of what was killed by SIGKILL.
 pub(crate) const KILLED: i32 = 137;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bench::cable::{Cable, Shape};
-use homenode_tests::cluster::{Cluster, Said};
+use testbed::cable::{Cable, Shape};
+use testbed::cluster::{Cluster, Said};
 
 use super::{await_nothing_left, stop};
 

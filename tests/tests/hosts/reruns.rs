@@ -1,6 +1,6 @@
 //! A power cut under a program that has had no effect yet.
 
-use homenode_tests::cluster::{Cluster, wait_for};
+use testbed::cluster::{Cluster, wait_for};
 
 use super::{await_nothing_left, ends_right, start, stop};
 

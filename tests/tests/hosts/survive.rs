@@ -1,6 +1,6 @@
 //! A power cut and a dead link under a job that survives by its node's configuration.
 
-use homenode_tests::cluster::{Cluster, Said, wait_for};
+use testbed::cluster::{Cluster, Said, wait_for};
 
 use super::{await_nothing_left, await_on, lines, start, stop};
 

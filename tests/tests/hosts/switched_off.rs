@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Child;
 
-use homenode_tests::cluster::{Cluster, Said, wait_for};
+use testbed::cluster::{Cluster, Said, wait_for};
 
 use super::{KILLED, await_nothing_left, await_on, ends_right, pause, stop};
 

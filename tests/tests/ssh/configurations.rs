@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use homenode_tests::cluster::{Said, wait_for};
+use testbed::cluster::{Said, wait_for};
 
 use super::site::Site;
 

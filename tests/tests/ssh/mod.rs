@@ -6,8 +6,8 @@ mod site;
 
 use std::io::{BufRead, BufReader, Write};
 
-use homenode_tests::cluster::Said;
 use site::Site;
+use testbed::cluster::Said;
 
 const ONLY_SSH: &str = "tcp dport 22 accept";
 /// Counts the connections of a host that are not to its sshd or on loopback.

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use homenode_tests::cluster::{Said, wait_for};
-use homenode_tests::hosts::Network;
 use homenode_tests::{CleanEnvironment, PATH, mosexec};
 use tempfile::TempDir;
+use testbed::cluster::{Said, wait_for};
+use testbed::hosts::Network;
 
 /// Hash of the user's password, `secret`.
 const PASSWORD: &str = "$5$homenode$LyWxeoQu.00OmpvafOYy2ktLU5j/oO/cvavO2M.ZJI9";

@@ -15,7 +15,7 @@ use crate::program::{Basis, Learned, Need, Program};
 use crate::random::Random;
 use crate::settings::Settings;
 
-// CPU times for one file in seconds, from a profile of `homenode-bench-rack`.
+// CPU times for one file in seconds, from a profile of a C build on eight emulated nodes.
 /// Of make.
 const MAKE: f64 = 0.0006;
 /// Of the compiler's driver, and of the assembler.
@@ -139,7 +139,7 @@ struct Simulation {
 }
 
 impl Build {
-    /// The default cluster and build of `homenode-bench-rack`. Its nodes stand still when their share is used up, which makes
+    /// 64 small C files on eight nodes with a fifth of a core each. These stand still when their share is used up, which makes
     /// round trips long.
     pub fn rack(is_first: bool) -> Build {
         Build {

@@ -1,0 +1,61 @@
+# What the jobs of homenode-bench-real share. A job is a script that defines these functions, which run in its directory:
+#
+#   prepare                downloads and configures; it runs again only when its text has changed
+#   toolchain              prints further directories that the hosts must lack
+#   clean                  removes what a run has made
+#   run [PREFIX...]        does the work as a user would type it, behind that prefix
+#   ideal                  does it with $NODES compilers or workers, each started by the program $PLACE
+#   with_distcc [PREFIX]   does it with distcc; optional
+#   result                 prints what must be the same after each run
+set -o pipefail
+work=$STORE/work
+mkdir -p "$work"
+cd "$work"
+
+prepare_once() {
+    [ "$(declare -f prepare)" != "$(cat ../prepared 2> /dev/null)" ] || return 0
+    rm -f ../prepared ../runs/*
+    find "$work" -mindepth 1 -delete
+    (prepare)
+    declare -f prepare > ../prepared
+}
+
+toolchain() { :; }
+hidden() { printf '%s\n' "$work" /usr/include /usr/lib/gcc; toolchain; }
+
+# Installs the Debian packages that are missing.
+packages() {
+    dpkg -s "$@" &> /dev/null ||
+        { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; }
+}
+
+# crate NAME VERSION: unpacks a crate here.
+crate() {
+    cargo info -q "$1@$2"
+    local archives=("${CARGO_HOME:-$HOME/.cargo}"/registry/cache/*/"$1-$2.crate")
+    tar -xf "${archives[0]}" --strip-components=1
+}
+
+# Makes the virtual environment venv with these packages.
+venv() {
+    packages python3-venv
+    /usr/bin/python3 -m venv venv
+    venv/bin/pip -q install "$@"
+}
+
+# Has each Python whose command line contains this text take a free node.
+place_python() {
+    cat > "$TMPDIR/sitecustomize.py" << END
+import os, sys
+if "PLACE" in os.environ and "$1" in " ".join(sys.orig_argv):
+    os.execl(os.environ["PLACE"], os.environ["PLACE"], *sys.orig_argv)
+END
+    export PYTHONPATH=$TMPDIR
+}
+
+# wrap COMPILER LAUNCHER: puts a launcher before a compiler. Its name stays: builds begin anew when that changes.
+wrap() {
+    printf '#!/bin/sh\nPATH=%q exec %q %q "$@"\n' "$PATH" "$2" "$1" > "$TMPDIR/$1"
+    chmod +x "$TMPDIR/$1"
+    PATH=$TMPDIR:$PATH
+}

@@ -1,0 +1,83 @@
+//! The rolling upgrade of docs/cluster.md, from the last release to this build.
+
+use std::fs;
+use std::path::Path;
+
+use homenode_tests::mosexec;
+use testbed::cluster::{Cluster, Said, wait_for};
+
+/// Counts until the file `stop` is there.
+const COUNTS: &str =
+    "n=0; until [ -e stop ]; do n=$((n + 1)); echo $n >> numbers; sleep 0.05; done; echo $n";
+
+/// Each node runs a guest on the other, unless it shows that one as of another release; then it says what to do.
+fn exchange_guests(cluster: &Cluster) {
+    for (home, host) in [("n1", "n2"), ("n2", "n1")] {
+        let home = cluster.named(home);
+        home.await_nodes(|nodes| nodes.lines().filter(|line| line.contains(" MiB")).count() == 2);
+        let nodes = home.mosctl(&["nodes"]).ok();
+        let said = home.run("mosexec", &["--on", host, "--lock", "cat", "mosd.toml"]);
+        if nodes.contains("older") || nodes.contains("newer") {
+            assert!(
+                said.status == 125 && said.stderr.contains("pgrade"),
+                "{said:?}"
+            );
+        } else {
+            assert!(said.ok().contains(&home.name));
+        }
+        assert_eq!(home.run("mosexec", &["-j", "echo", "runs"]).ok(), "runs\n");
+    }
+}
+
+/// Upgrades the nodes in this order, while a job of the first runs on the second.
+fn upgrade(order: [usize; 2]) {
+    let last = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("last-release/target/debug");
+    if !last.join("mosd").exists() {
+        return eprintln!("NOT RUN: the last release is not built: tests/last-release does that");
+    }
+    let mut cluster = Cluster::empty();
+    for number in [1, 2] {
+        cluster.prepare("").programs.clone_from(&last);
+        cluster.join(number);
+    }
+    cluster.await_up(2);
+    let directory = cluster.node(1).directory().to_owned();
+    let numbers = || fs::read_to_string(directory.join("numbers")).unwrap_or_default();
+    let jobs = [cluster
+        .node(1)
+        .spawn("mosexec", &["--on", "n2", "--lock", "sh", "-c", COUNTS])];
+    cluster
+        .node(1)
+        .await_places(&jobs, |places| places == [">n2"]);
+    for number in order {
+        let node = cluster.node_mut(number);
+        node.programs = mosexec().with_file_name("");
+        let _ = node.mosctl(&["stop"]).ok();
+        node.await_end();
+        node.start();
+        exchange_guests(&cluster);
+        let before = numbers();
+        wait_for(|| numbers() != before, || "the job has stopped".to_owned());
+    }
+    cluster.await_up(2);
+    cluster
+        .node(1)
+        .await_places(&jobs, |places| places == [">n2"]);
+    fs::write(directory.join("stop"), "").expect("a file of our own");
+    let [job] = jobs;
+    let count: u32 = Said::at_end_of(job).ok().trim().parse().expect("a number");
+    assert_eq!(
+        numbers(),
+        String::from_iter((1..=count).map(|number| format!("{number}\n")))
+    );
+}
+
+#[test]
+fn home_first() {
+    upgrade([1, 2]);
+}
+
+#[test]
+fn host_first() {
+    upgrade([2, 1]);
+}
