@@ -164,3 +164,18 @@ torn(33 << 20, 2, os.O_APPEND, os.write)
         &Case::script("python3", script).says("0 0 0 0 0"),
     );
 }
+
+/// Other guests map the same copy, and would see what this one writes into it.
+#[test]
+fn a_copy_of_a_file_that_is_open_for_reading_cannot_be_written() {
+    let script = "import ctypes, mmap, os
+libc = ctypes.CDLL(None, use_errno=True)
+libc.mmap.restype = ctypes.c_void_p
+for name in 'small', 'large':
+    at = libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, os.open(name, os.O_RDONLY), 0)
+    print(libc.mprotect(ctypes.c_void_p(at), 4096, mmap.PROT_WRITE), ctypes.get_errno())";
+    let case = Case::script("python3", script)
+        .around(r#"seq 2000 > small; seq 500000 > large; exec "$@""#)
+        .env("HOMENODE_FAULT", "local-file");
+    check(Way::Elsewhere, &case.says("-1 13\n-1 13\n"));
+}

@@ -298,7 +298,12 @@ impl LocalFiles {
                 wanted.path
             )));
         }
-        self.insert(wanted, file, true)
+        // For reading only: otherwise mprotect(2) would let a guest write the copy that all of them map.
+        self.insert(
+            wanted,
+            File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?,
+            true,
+        )
     }
 
     fn insert(&self, wanted: &FileIdentity, file: File, is_copy: bool) -> io::Result<Arc<File>> {
