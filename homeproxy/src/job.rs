@@ -30,7 +30,6 @@ use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
 use crate::parallelism::Parallelism;
-use crate::placement::program_files::ProgramFiles;
 use crate::process::deputies::Deputies;
 use crate::process::inbox::Inbox;
 use crate::procfs::Procfs;
@@ -45,7 +44,7 @@ pub(crate) struct Job {
     /// `None`: it is not confined.
     pub(crate) confined: Option<Confined>,
     /// `None`: it does not have `--jobs`.
-    pub(crate) parallelism: Option<Arc<Parallelism>>,
+    pub(crate) parallelism: Option<Parallelism>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
@@ -85,8 +84,6 @@ pub(crate) struct Job {
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
     /// Mapped files that are copied to a host before their process.
     pub(crate) files_ahead: FilesAhead,
-    /// Files that its programs have mapped, for hosts on which they are yet to start.
-    pub(crate) program_files: ProgramFiles,
 
     /// Number of the last migration to a host.
     placements: AtomicU64,
@@ -163,7 +160,6 @@ impl Job {
             cache,
             confined,
             files_ahead: FilesAhead::default(),
-            program_files: ProgramFiles::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
             inherited: Inherited::of(setup.target),

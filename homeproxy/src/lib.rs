@@ -61,6 +61,7 @@ pub fn run() -> anyhow::Result<()> {
     let mut setup = channel.receive().context("read what mosexec wants")?;
     protocol::log::start(setup.log.as_deref());
     recorder::start("home");
+    sys::thread::prefer_latency();
     if let Err(why) = sys::features::check(sys::features::Where::Home) {
         let _ = write!(channel.stream, "{}{why}", job_setup::UNABLE);
         bail!(why);
@@ -122,6 +123,7 @@ pub fn run() -> anyhow::Result<()> {
                 let line = accounting::narrator::shown(&line, job.setup.figures);
                 user_message::write(job.setup.target, &line);
             }
+            placement::offers::start(&job);
             channel
                 .stream
                 .write_all(b"ready\n")
@@ -132,10 +134,6 @@ pub fn run() -> anyhow::Result<()> {
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {
                 launch::start_all(&job);
-            }
-            let hosts = job.parallelism.iter().flat_map(|all| all.hosts());
-            for node in hosts.filter_map(|name| job.hosts.nodes.find(&name).ok()) {
-                launch::start_soon(&job, node);
             }
             tracer.run()?;
             job.parallelism.iter().for_each(|all| all.finish());

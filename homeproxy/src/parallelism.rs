@@ -8,30 +8,27 @@ mod tools;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Mutex;
 
-use node::api::daemon::{Client, Cores};
+use node::api::daemon::Cores;
 use node::api::job_setup::{JOBS_MAX, JOBS_VARIABLE, Setup};
 use node::supervisor_process::children;
 use sys::invocation::Invocation;
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::lock;
 use tempfile::TempDir;
 
 use jobserver::Jobserver;
 use tools::Offer;
 
-/// Reason why a tool runs at home: the children of a guest would all start on its host.
+/// Reason why a tool runs at home.
 pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 pub(crate) use tools::{Role, Tool};
-
-/// Interval at which the daemon is asked for the cores, and the longest wait for its answer.
-const COUNT_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of `--jobs`.
 pub(crate) struct Parallelism {
     /// The user's number.
     number: Option<u32>,
+    spares_home: bool,
     /// For the files that tools are given.
     directory: Option<PathBuf>,
     /// The jobservers for processes, and for the threads of compilers.
@@ -49,17 +46,9 @@ struct State {
     temporary: Option<TempDir>,
 }
 
-fn count(setup: &Setup) -> Option<Cores> {
-    setup.cluster.as_ref()?;
-    let daemon = Client::connect().ok()?.within(COUNT_EVERY).ok()?;
-    daemon
-        .cores(setup.allowed.clone(), setup.confinement.is_some())
-        .ok()
-}
-
 impl Parallelism {
-    /// Begins to follow the cores, if the job has the option. mosexec has not become the command yet.
-    pub(crate) fn start(setup: &Setup, cache: Option<&Path>) -> Option<Arc<Parallelism>> {
+    /// Makes the jobservers, if the job has the option. mosexec has not become the command yet.
+    pub(crate) fn start(setup: &Setup, cache: Option<&Path>) -> Option<Parallelism> {
         let jobs = setup.jobs?;
         // A confined job may not read the cache.
         let lasting = setup
@@ -73,8 +62,9 @@ impl Parallelism {
             .flatten();
         let directory = lasting.or(temporary.as_ref().map(TempDir::path));
         let serve = |ends| Jobserver::new(setup.target, ends).ok();
-        let new = Arc::new(Parallelism {
+        Some(Parallelism {
             number: jobs.number,
+            spares_home: setup.spares_home,
             directory: directory
                 .and_then(|directory| node::cache::private_directory(directory.join("jobs"))),
             servers: jobs
@@ -86,30 +76,34 @@ impl Parallelism {
                 has_lost_tokens: false,
                 temporary,
             }),
-        });
-        new.update(count(setup));
-        let (own, setup) = (Arc::clone(&new), setup.clone());
-        // Without a thread the number stays as it is.
-        let _ = sys::thread::spawn("jobserver", SMALL_STACK_BYTES, move || {
-            loop {
-                std::thread::sleep(COUNT_EVERY);
-                own.update(count(&setup));
-            }
-        });
-        Some(new)
+        })
     }
 
-    /// Returns the names of the nodes that take the job's guests.
-    pub(crate) fn hosts(&self) -> Vec<String> {
-        lock(&self.state).cores.hosts.keys().cloned().collect()
+    /// Returns the number of workers for a pool: one for each core.
+    fn workers(&self, cores: &Cores) -> u32 {
+        let spared = if self.spares_home && !cores.hosts.is_empty() {
+            cores.home
+        } else {
+            0
+        };
+        self.number
+            .unwrap_or(cores.total() - spared)
+            .clamp(1, JOBS_MAX)
     }
 
+    /// Returns the number of processes for a build, whose hosts get spare work.
     fn processes(&self, cores: &Cores) -> u32 {
-        self.number.unwrap_or(cores.total()).clamp(1, JOBS_MAX)
+        let spare = cores
+            .hosts
+            .values()
+            .map(|cores| cluster::slots::spare_work(*cores));
+        self.number
+            .unwrap_or(spare.fold(self.workers(cores), u32::saturating_add))
+            .clamp(1, JOBS_MAX)
     }
 
     /// Takes in the present `cores`, if they are known, and issues or withdraws tokens.
-    fn update(&self, cores: Option<Cores>) {
+    pub(crate) fn update(&self, cores: Option<Cores>) {
         let state = &mut *lock(&self.state);
         if let Some(cores) = cores {
             state.cores = cores;
@@ -156,7 +150,10 @@ impl Parallelism {
         let inner = given.filter(|number| given != self.number && (1..=JOBS_MAX).contains(number));
         let servers = self.servers.as_ref().filter(|_| inner.is_none());
         let offer = Offer {
-            number: inner.unwrap_or_else(|| self.processes(&lock(&self.state).cores)),
+            number: inner.unwrap_or_else(|| match tool.role {
+                Role::Counter => self.workers(&lock(&self.state).cores),
+                _ => self.processes(&lock(&self.state).cores),
+            }),
             jobservers: servers.and_then(|[processes, threads]| {
                 Some([processes.option_for(pid)?, threads.option_for(pid)?])
             }),

@@ -2,11 +2,11 @@
 
 pub(crate) mod ask_daemon;
 pub(crate) mod bound;
-pub(crate) mod new_programs;
-mod peers;
-pub(crate) mod prefetch;
-pub(crate) mod program_files;
+pub(crate) mod offers;
+pub(crate) mod placer;
+mod prefetch;
 pub(crate) mod program_usage;
 pub(crate) mod send_back;
+mod steps;
 pub(crate) mod traffic;
 pub(crate) mod ushering;

@@ -6,5 +6,6 @@ pub(crate) mod gathering;
 pub(crate) mod groups;
 pub(crate) mod mapping_source;
 pub(crate) mod shared_files;
+pub(crate) mod spawned_pools;
 pub(crate) mod splitting;
 pub(crate) mod trial;

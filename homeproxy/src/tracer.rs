@@ -41,7 +41,7 @@ use crate::checkpoint::reopen::Restarted;
 use crate::checkpoint::saving::state::Saving;
 use crate::job::Job;
 use crate::migration::to_host::beginning::state::Beginning;
-use crate::placement::new_programs::NewPrograms;
+use crate::placement::placer::Placer;
 use crate::placement::program_usage::Needs;
 use crate::process::deputy::DeputyThread;
 use crate::process::table::Processes;
@@ -73,8 +73,8 @@ pub(crate) struct Tracer {
     pub(crate) bodiless: HashMap<i32, Instant>,
     /// CPU time and memory that its programs have used.
     pub(crate) needs: Needs,
-    /// Programs that the node daemon places.
-    pub(crate) new_programs: NewPrograms,
+    /// Gives processes their slots; `None`: they start where their job or their parent runs.
+    pub(crate) placer: Option<Placer>,
     /// Interrupted calls that threads make again with a shorter timeout.
     pub(crate) shortenings: Shortenings,
     /// Interval at which all processes migrate, and the next time.
@@ -103,6 +103,8 @@ pub(crate) struct Tracer {
     pub(crate) lost_nodes: BTreeSet<u32>,
     /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
     pub(crate) snapshots_until: Option<Instant>,
+    /// When the processes that have come home for a call are next checked.
+    pub(crate) bound_until: Option<Instant>,
     /// When the processes that run apart were last looked at; `None`: there are none.
     pub(crate) apart_look: Option<Instant>,
 }
@@ -131,7 +133,7 @@ impl Tracer {
             early: HashMap::new(),
             bodiless: HashMap::new(),
             needs: Needs::new(setup.cluster.is_some()),
-            new_programs: NewPrograms::default(),
+            placer: Placer::of(job),
             shortenings: Shortenings::new(|_| true),
             shuffle: setup.shuffle_ms.map(|ms| {
                 let interval = Duration::from_millis(ms);
@@ -150,6 +152,7 @@ impl Tracer {
             lost_nodes: BTreeSet::new(),
             snapshots_until: setup.survive.then(Instant::now),
             apart_look: None,
+            bound_until: None,
         };
         if setup.shuffle_ms.is_some() {
             tracing::info!("shuffled with --seed {}", setup.seed);
@@ -164,6 +167,7 @@ impl Tracer {
         let tracee = self.tracees.remove(&tid);
         let pid = tracee.as_ref().map_or(tid, |tracee| tracee.pid);
         self.processes.detach_thread(pid, tid);
+        self.tell_placer(|placer| placer.ended(tid));
     }
 
     pub(crate) fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
@@ -192,6 +196,7 @@ impl Tracer {
             for order in self.job.inbox.take() {
                 self.handle_order(order);
             }
+            self.continue_placing();
             self.let_attach();
             self.continue_saving();
             if self.tracees.is_empty() {
@@ -214,6 +219,7 @@ impl Tracer {
         self.look_after_orphans();
         self.send_back();
         self.send_begun();
+        self.sample_for_slots();
         self.look_at_sharers();
         self.continue_evacuations();
         self.continue_losses();
@@ -241,9 +247,10 @@ impl Tracer {
             self.stops_until(),
             self.precopies_until(),
             self.orphans_until(),
-            self.bound_until(),
+            self.bound_until,
             self.beginnings_until(),
             self.attachers.until(),
+            self.placer.as_ref().and_then(Placer::until),
             self.sharers_until(),
             self.evacuations_until(),
             self.losses_until(),
@@ -300,7 +307,7 @@ impl Tracer {
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);
             self.needs.forget(tid);
-            self.new_programs.forget(tid);
+            self.tell_placer(|placer| placer.ended(tid));
             self.job
                 .parallelism
                 .iter()

@@ -54,6 +54,9 @@ pub(crate) struct Args {
     /// Start each program where it finishes soonest
     #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
+    /// The same, but compute only on other nodes; also with -j
+    #[arg(long, conflicts_with_all = ["on", "home"], help_heading = WHERE, hide_short_help = true)]
+    pub(crate) spare_home: bool,
     /// Start on this node
     #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"], help_heading = WHERE)]
     on: Option<String>,
@@ -226,7 +229,10 @@ impl Args {
 
     /// Whether each program begins where it is best.
     pub(crate) fn best(&self) -> bool {
-        self.best || self.jobs.is_some() || (self.slurm && !self.home && self.on.is_none())
+        self.best
+            || self.spare_home
+            || self.jobs.is_some()
+            || (self.slurm && !self.home && self.on.is_none())
     }
 
     /// Whether the user wants other nodes, and has not said which.

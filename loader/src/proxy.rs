@@ -97,6 +97,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         memory_per_node: args.memory_per_node,
         cluster,
         best: args.best(),
+        spares_home: args.spare_home,
         first_reason: None,
         jobs: args.jobs.map(jobs::begin),
         kept: args.kept(),

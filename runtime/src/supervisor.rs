@@ -12,7 +12,7 @@ use image::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
 use image::process_state::vdso::HomeVdso;
 use node::cache::{self, Store};
 use node::resources::cpu_quota;
-use protocol::messages::control::{HIGH_DESCRIPTORS, ToHome};
+use protocol::messages::control::{HIGH_DESCRIPTORS, RUNS_APART, ToHome};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{LaneError, Receiver};
 use sys::process::Ids;
@@ -205,7 +205,7 @@ impl Supervisor {
         for thread in &image.threads[1..] {
             links.push(self.link(thread.tid)?);
         }
-        let is_apart = image.paged_objects().next().is_some();
+        let is_apart = signals & RUNS_APART != 0 || image.paged_objects().next().is_some();
         if is_apart {
             self.start_coherence()?.prepare(image.paged_objects());
         }
@@ -213,7 +213,7 @@ impl Supervisor {
             granted,
             program: u32::try_from(program).ok(),
             is_apart,
-            signals: signals & !HIGH_DESCRIPTORS,
+            signals: signals & !(HIGH_DESCRIPTORS | RUNS_APART),
             has_high: signals & HIGH_DESCRIPTORS != 0,
             image,
             pages,

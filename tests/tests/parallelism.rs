@@ -118,8 +118,8 @@ fn tokens_follow_the_nodes_and_outlast_their_holder() {
         cluster.node(3).directory().display()
     );
     let steps = format!(
-        "python3 tokens.py 2; {third} drain; python3 tokens.py 1; nproc; {third} undrain; python3 tokens.py 2; \
-         make killed N=0; python3 tokens.py 2; nproc"
+        "python3 tokens.py 4; {third} drain; python3 tokens.py 2; nproc; {third} undrain; python3 tokens.py 4; \
+         make killed N=0; python3 tokens.py 4; nproc"
     );
     assert_eq!(
         run(&cluster, &format!("mosexec -j sh -c '{steps}'")).ok(),

@@ -1,34 +1,121 @@
-//! `--best`: a new program waits for its node, and nothing else of the job does.
+//! Slots: which processes of a job leave home, and that each does so once.
+//!
+//! With `--spare-home` the outcome does not depend on the machine's load.
 
 use testbed::cluster::Cluster;
 
-/// Runs `script` under `--best`, with its log in the file `log` and its holds in `holds`.
-fn placed(script: &str) -> String {
-    let cluster = Cluster::of(2, "");
+/// Computes until the file `end` exists, with few calls.
+const SPIN: &str = "until [ -e end ]; do for ((i = 0; i < 20000; i++)); do :; done; done";
+/// A pool whose three workers compute until the file `end` exists. The argument is the start method.
+const POOL: &str = "\
+import multiprocessing, os, sys
+def work(number):
+    open(f'{number}.works', 'w').close()
+    while not os.path.exists('end'): sum(range(1000000))
+    return number * number
+if __name__ == '__main__':
+    with multiprocessing.get_context(sys.argv[1]).Pool(3) as pool: print(pool.map(work, range(3), 1))
+else: sum(range(20000000))";
+/// `says N TEXT` waits until the log has so many such lines.
+const SAYS: &str = r#"says() { until [ "$(grep -c "$2" log)" -ge $1 ]; do sleep 0.05; done; }"#;
+
+/// Runs `script` as a job on so many `nodes`, with its holds in `holds`. Returns its output and its log.
+fn placed(nodes: u8, options: &str, script: &str) -> (String, String) {
+    let cluster = Cluster::of(nodes, "speed = 1\n[guests]\ncpus = [0]");
     let home = cluster.node(1);
-    std::fs::write(home.directory().join("job"), script).expect("a file of our own");
-    let job = "mkdir holds; HOMENODE_HOLDS=$PWD/holds HOMENODE_LOG=call=info mosexec --best -- bash job 2> log";
-    home.script(job).ok()
+    for (name, content) in [
+        ("job", &*format!("{SAYS}\n{script}")),
+        ("spin", SPIN),
+        ("pool.py", POOL),
+    ] {
+        std::fs::write(home.directory().join(name), content).expect("a file of our own");
+    }
+    let job = format!(
+        "until [ $(mosctl cores) = {nodes} ]; do sleep 0.05; done; mkdir holds
+        HOMENODE_HOLDS=$PWD/holds mosexec -j -v --spare-home {options} -- bash job 2> log"
+    );
+    (home.script(&job).ok(), home.script("cat log").ok())
+}
+
+/// Has a second `spin` wait for its host.
+const WAITS: &str = r#"
+    printf 'order\nPrepared' > hold; mv hold holds/1.armed
+    bash spin &
+    waits() {
+        bash spin &
+        until [ -e holds/1.reached ] && grep -qa spin /proc/$!/cmdline; do sleep 0.02; done
+    }"#;
+
+#[test]
+fn the_job_and_its_signals_go_on_while_a_program_waits_for_its_slot() {
+    let script = "for signal in KILL TERM; do waits; /bin/echo meanwhile; kill -$signal $!; wait $!; echo $?; done
+        rm holds/1.reached; touch end; wait";
+    let (output, _) = placed(2, "--lock", &format!("{WAITS}\n{script}"));
+    assert_eq!(output, "meanwhile\n137\nmeanwhile\n143\n");
 }
 
 #[test]
-fn the_job_and_its_signals_go_on_while_a_program_is_being_placed() {
+fn a_program_that_waits_for_its_slot_can_be_moved() {
+    let script = "waits; migrate $! n2 && echo moved; rm holds/1.reached; touch end; wait";
+    assert_eq!(
+        placed(2, "--lock", &format!("{WAITS}\n{script}")).0,
+        "moved\n"
+    );
+}
+
+#[test]
+fn helpers_stay_at_home_whose_cores_pools_do_not_count() {
+    let (output, log) = placed(
+        3,
+        "",
+        "for i in {1..30}; do /bin/true & sleep 0.1 & done; wait; nproc",
+    );
+    assert_eq!((&*output, log.lines().count()), ("2\n", 1), "{log}");
+}
+
+#[test]
+fn the_children_of_a_guest_start_on_other_hosts_and_its_helpers_at_home() {
     let script = r#"
-        for signal in KILL TERM; do
-            printf 'order\nPlaced' > hold; mv hold holds/1.armed
-            sleep 1000 &
-            until [ -e holds/1.reached ]; do :; done
-            /bin/echo meanwhile
-            kill -$signal $!
-            [ $signal = TERM ] || wait $!
-            rm holds/1.reached
-            wait $!; echo $?
-        done"#;
-    assert_eq!(placed(script), "meanwhile\n137\nmeanwhile\n143\n");
+        migrate $$ n2
+        until grep -q 'placed on n3' log; do bash spin & all+=" $!"; sleep 0.3; done
+        sleep 1000 &
+        until mosps -o migr,command | grep -q '^- *sleep 1000'; do sleep 0.05; done
+        kill $!; touch end
+        for pid in $all; do wait $pid || echo failed; done"#;
+    assert_eq!(placed(3, "--lock", script).0, "");
 }
 
 #[test]
-fn the_daemon_is_not_asked_about_a_tiny_program() {
-    let script = "until grep -q 'true.*at home, it ends sooner' log; do /bin/true; done; echo done";
-    assert_eq!(placed(script), "done\n");
+fn forked_workers_leave_without_their_parent() {
+    let (output, log) = placed(
+        3,
+        "--apart",
+        "/usr/bin/python3 pool.py fork & says 3 'moved n1 → .*it computes'; touch end; wait",
+    );
+    assert_eq!(output, "[0, 1, 4]\n");
+    assert!(!log.contains("moved home"), "{log}");
+}
+
+#[test]
+fn spawned_workers_open_the_semaphores_of_their_parent_without_coming_home() {
+    let script = "/usr/bin/python3 pool.py spawn & until [ -e 0.works -a -e 1.works -a -e 2.works ]; do sleep 0.05; done; touch end; wait";
+    let (output, log) = placed(3, "--apart --lock", script);
+    assert_eq!(output, "[0, 1, 4]\n");
+    assert!(
+        log.matches("is placed on").count() >= 2 && !log.contains("moved"),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_pool_that_outgrows_its_host_comes_home_once_and_goes_on() {
+    let pool =
+        "import multiprocessing as m, time; print(len(m.Pool(64).map(time.sleep, [1.5] * 64, 1)))";
+    let job = format!("ulimit -n 512; mosexec -v --embedded 2 --on 2 /usr/bin/python3 -c '{pool}'");
+    let said = Cluster::of(1, "").node(1).script(&job);
+    assert!(
+        said.stderr.contains("moved home") && !said.stderr.contains("moved 1 → 2"),
+        "{said:?}"
+    );
+    assert_eq!(said.ok(), "64\n");
 }

@@ -12,7 +12,6 @@ use crate::distance::{self, Route};
 use crate::explanation::{Figures, Why};
 use crate::link::Links;
 use crate::load::{JOBS_VERSION, Known, Load, NodeId, shares};
-use crate::placement::Job;
 use crate::program::{Basis, Need};
 use crate::random::below;
 use crate::settings::Settings;
@@ -54,7 +53,7 @@ pub(crate) struct Query<'a> {
     pub(crate) links: &'a dyn Links,
     /// Nodes that are barred because a process is in transit to them.
     pub(crate) in_flight: &'a [NodeId],
-    pub(crate) origin: Origin<'a>,
+    pub(crate) origin: Origin,
     pub(crate) now: Duration,
     pub(crate) settings: &'a Settings,
     pub(crate) scale: Scale,
@@ -65,9 +64,9 @@ pub(crate) struct Query<'a> {
 
 /// Where a process comes from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Origin<'a> {
-    /// It is a program of this job that is about to start.
-    Start(&'a Job<'a>),
+pub(crate) enum Origin {
+    /// It is a command that is about to start.
+    Start,
     /// It runs on this node.
     Node(NodeId),
 }
@@ -103,8 +102,6 @@ impl Candidate {
 pub(crate) struct Staying {
     /// Seconds until the process is done.
     pub(crate) seconds: f64,
-    /// Seconds by which it may be done later elsewhere.
-    pub(crate) slack: f64,
     /// Cost to other processes.
     pub(crate) cost: f64,
 }
@@ -216,8 +213,16 @@ impl Query<'_> {
     pub(crate) fn moving(&self, node: NodeId) -> f64 {
         let (to, memory) = (self.route(node), self.need.memory);
         match self.origin {
-            Origin::Start(job) => to.map_or(0.0, |route| {
-                route.starting() + job.preparing(node, &route, self.need, self.settings)
+            Origin::Start => to.map_or(0.0, |route| {
+                // Where caches fill too slowly, a program that needs them is fetched home. Once it has run on a host, home has
+                // its history, and fills them in one go.
+                let is_trial =
+                    route.cold_round_trips().is_none() && self.need.basis != Basis::Measurement;
+                let trial = if is_trial { self.settings.trial } else { 0.0 };
+                route.starting_runtime()
+                    + route.copying(self.need.files as f64)
+                    + route.starting()
+                    + trial
             }),
             Origin::Node(from) => {
                 let may_return = to.is_some() && self.need.basis != Basis::Measurement;
@@ -247,9 +252,8 @@ impl Query<'_> {
             self.moving(load.node),
         );
         let seconds = moving + seconds(self.cpu, share, self.waiting(load.node));
-        let start = matches!(self.origin, Origin::Start(_));
-        let loses =
-            |there, s: Staying| !is_sooner(s.seconds + s.slack, there, start, self.settings);
+        let start = matches!(self.origin, Origin::Start);
+        let loses = |there, s: Staying| !is_sooner(s.seconds, there, start, self.settings);
         if let Some(staying) = staying.filter(|staying| loses(seconds, *staying)) {
             let is_busy = loses(self.cpu / share, staying) || load.node == self.home;
             return Err(if is_busy { Why::NoGain } else { Why::TooFar });

@@ -9,13 +9,12 @@ use crate::load::Load;
 const CALL: f64 = 100e-6;
 /// CPU time of starting a program on a host, in seconds.
 pub const START: f64 = 0.012;
-/// CPU time that home spends on each program of a build that runs elsewhere, in seconds: on its start, its end and its files,
-/// and on the tiny programs around it.
-pub const SERVING: f64 = 0.02;
-/// Share of a call's and a start's CPU time that is spent at home.
+/// CPU time that home spends on a process that runs elsewhere, in seconds: on its start, its end and its files.
+const SERVING: f64 = 0.02;
+/// Share of a call's CPU time that is spent at home.
 const AT_HOME: f64 = 0.5;
 /// CPU time of starting a job's runtime on a host, in seconds.
-const RUNTIME: f64 = 0.015;
+pub(crate) const RUNTIME: f64 = 0.015;
 /// CPU time of a move without its memory, in seconds.
 const MOVE: f64 = 0.01;
 /// Most bytes a second that two cores encrypt, copy and put in place.
@@ -34,34 +33,32 @@ const COLD_SECONDS_MAX: f64 = 1.5;
 /// Bytes of the image of a program that has just been executed.
 const START_BYTES: f64 = 50e3;
 
-/// The way between a guest and its deputy: a link, and a core at home that others may want.
+/// The way between a guest and its deputy. Home's load is no part of it: a guest that a busy home makes wait would be
+/// worse off there.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Route {
     link: Link,
-    /// Factor on CPU time, for the part that waits for a core at home.
-    crowding: f64,
 }
 
 impl Route {
-    /// The route over `link` to an idle home.
+    /// The route over `link`.
     pub fn new(link: Link) -> Route {
-        let link = Link {
-            outbound: link.outbound.min(THROUGHPUT_MAX),
-            inbound: link.inbound.min(THROUGHPUT_MAX),
-            ..link
-        };
-        Route {
-            link,
-            crowding: 1.0,
-        }
+        Route::limited(link, THROUGHPUT_MAX)
     }
 
-    /// The route over `link` to a home with this load, where proxy and deputy compete for the cores.
+    /// The same to `home`, whose cores may be too slow to fill the link.
     pub fn to(home: &Load, link: Link) -> Route {
-        let rivals = (f64::from(home.runnable) + 1.0) / f64::from(home.cores);
+        Route::limited(link, THROUGHPUT_MAX * f64::from(home.speed).min(1.0))
+    }
+
+    fn limited(link: Link, rate: f64) -> Route {
+        let (outbound, inbound) = (link.outbound.min(rate), link.inbound.min(rate));
         Route {
-            crowding: 1.0 + AT_HOME * (rivals - 1.0).max(0.0),
-            ..Route::new(link)
+            link: Link {
+                outbound,
+                inbound,
+                ..link
+            },
         }
     }
 
@@ -72,14 +69,14 @@ impl Route {
 
     /// Seconds for which a guest waits for this traffic.
     pub fn waiting(&self, traffic: &Traffic) -> f64 {
-        traffic.round_trips * (self.link.round_trip + CALL * self.crowding)
+        traffic.round_trips * (self.link.round_trip + CALL)
             + traffic.outbound / self.link.outbound
             + traffic.inbound / self.link.inbound
     }
 
     /// Seconds that it takes to start a program on the host.
     pub fn starting(&self) -> f64 {
-        START * self.crowding + self.sending(START_ROUND_TRIPS, START_BYTES)
+        START + self.sending(START_ROUND_TRIPS, START_BYTES)
     }
 
     /// Seconds that it takes to start a job's runtime on the host.
@@ -102,15 +99,11 @@ impl Route {
     }
 }
 
-/// Share of a core of home that it takes to feed one core elsewhere with programs that run for `seconds` each, and make so many
-/// `round_trips` in that time.
-pub fn serving(seconds: f64, round_trips: f64) -> f64 {
-    (SERVING + round_trips * CALL * AT_HOME) / seconds
-}
-
-/// CPU time in seconds for starting a job's runtime on a host, and sending it so many bytes of mapped files.
-pub fn prefetching(bytes: u64) -> f64 {
-    RUNTIME + bytes as f64 / THROUGHPUT_MAX
+/// CPU time in seconds that home spends on so many `processes` that run elsewhere, and on their `traffic`.
+pub fn serving(processes: f64, traffic: &Traffic) -> f64 {
+    SERVING * processes
+        + traffic.round_trips * CALL * AT_HOME
+        + (traffic.outbound + traffic.inbound) / THROUGHPUT_MAX
 }
 
 /// Seconds that it takes to move a process with `memory` bytes between two hosts; `None` is home. Memory passes through
@@ -149,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_take_longer_where_home_has_no_free_core() {
+    fn the_load_of_home_makes_no_guest_look_slow() {
         let call = |runnable, cores| {
             let home = Load {
                 runnable,
@@ -158,9 +151,6 @@ mod tests {
             };
             Route::to(&home, Link::new(0.0, 1000.0)).waiting(&Traffic::of_round_trips(1.0))
         };
-        assert_eq!(
-            [call(0.0, 1), call(3.0, 4), call(2.0, 1)],
-            [CALL, CALL, 2.0 * CALL]
-        );
+        assert_eq!([call(0.0, 1), call(3.0, 4), call(2.0, 1)], [CALL; 3]);
     }
 }

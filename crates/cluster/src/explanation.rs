@@ -60,9 +60,9 @@ pub enum Why {
     Draining,
     /// The process goes home, or stays there, because home drains.
     HomeDrains,
-    /// The program starts elsewhere because home's cores are needed to serve the job's guests.
-    HomeServes,
-    /// The program has been placed, and ends too soon for a move to pay.
+    /// Its job places its processes, and has no much better slot for this one.
+    HasSlot,
+    /// The program has been placed, and has not computed for long enough to be worth a move.
     Short,
 }
 
@@ -117,7 +117,6 @@ impl Decision {
         let fixed = match self.why {
             Why::Sooner => return self.figures.gain(here),
             Why::HomeIdle => return format!("{here} has idle cores"),
-            Why::HomeServes => return format!("{here} needs its cores to serve the other nodes"),
             Why::MemoryShort => return format!("{here} is running out of memory"),
             Why::Draining => return format!("{here} is draining"),
             Why::Locked => "it is locked (--lock)",
@@ -132,6 +131,7 @@ impl Decision {
             Why::NoMemory => "no other node has enough free memory",
             Why::NoGuests => "no other node accepts guests",
             Why::Version => "the other nodes run another version of Homenode",
+            Why::HasSlot => "its job has no much better slot for it",
             Why::Short => "it is a short program, which stays where it was placed",
             Why::JustCame => "it moved a moment ago",
             Why::OneInFlight => "another process is in transit to each better node",

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::load::NodeId;
 
 /// Path from a home node to a host.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Link {
     /// Round-trip time in seconds.
     pub round_trip: f64,
@@ -29,6 +29,25 @@ impl Link {
             inbound: mbits * 1e6 / 8.0,
         }
     }
+
+    /// Returns the better figures of this measurement and an `earlier` one, unless the link has changed since.
+    pub(crate) fn or_better(self, earlier: Link) -> Link {
+        if has_changed(self.round_trip, earlier.round_trip) {
+            return self;
+        }
+        Link {
+            round_trip: self.round_trip.min(earlier.round_trip),
+            outbound: self.outbound.max(earlier.outbound),
+            inbound: self.inbound.max(earlier.inbound),
+        }
+    }
+}
+
+/// Whether two round-trip times in seconds differ by more than busy nodes explain.
+pub(crate) fn has_changed(one: f64, other: f64) -> bool {
+    const FACTOR: f64 = 4.0;
+    const SECONDS: f64 = 0.005;
+    one.max(other) > FACTOR * one.min(other) + SECONDS
 }
 
 /// The links of a cluster, as a decision sees them.

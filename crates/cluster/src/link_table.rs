@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::link::{Link, Links, Measurement, Traffic};
+use crate::link::{Link, Links, Measurement, Traffic, has_changed};
 use crate::load::NodeId;
 
 /// Samples of the round-trip time of which the smallest counts: a busy core delays single ones.
 const SAMPLES: usize = 3;
+/// The same while this node is overloaded, and delays most of them.
+const SAMPLES_UNDER_LOAD: usize = 60;
 /// Assumed of a link while none has been measured.
 const UNMEASURED: Link = Link::new(1.0, 500.0);
 /// Links whose throughput is probed before any job uses them.
@@ -21,21 +23,22 @@ const PROBE_AGAIN: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: u32 = 3;
 /// Age at which the throughput of a link in use is probed again.
 const STALE: Duration = Duration::from_secs(60);
-/// The throughput is probed again when the round-trip time has changed by this factor, and by [`CHANGE_MIN`].
-const CHANGE_FACTOR: f64 = 4.0;
-const CHANGE_MIN: f64 = 0.005;
-/// It is also probed again after a transfer that was slower by this factor.
+/// It is also probed again when the round-trip time has changed, and after a transfer that was slower by this factor.
 const SLOW_TRANSFER: f64 = 8.0;
 /// Plausible throughputs in bytes a second.
 const RATES: std::ops::RangeInclusive<f64> = 1e2..=1e12;
 
 /// Measurements of one node's links.
 #[derive(Debug, Clone, Default)]
-pub struct LinkTable(BTreeMap<NodeId, Entry>);
+pub struct LinkTable {
+    entries: BTreeMap<NodeId, Entry>,
+    /// Whether this node has more work than cores. Measurements then show its load rather than the links.
+    pub is_overloaded: bool,
+}
 
 #[derive(Debug, Clone, Default)]
 struct Entry {
-    /// Latest round-trip times in seconds, at most [`SAMPLES`].
+    /// Latest round-trip times in seconds.
     samples: Vec<f64>,
     outbound: Option<f64>,
     inbound: Option<f64>,
@@ -47,8 +50,6 @@ struct Entry {
     was_slow: bool,
     /// Number of probes of throughput.
     attempts: u32,
-    /// Share of its mapped files that the node had to copy for the last new program.
-    lacked: Option<f64>,
 }
 
 impl Entry {
@@ -67,9 +68,9 @@ impl Entry {
         let Some((at, then)) = self.probed else {
             return true;
         };
-        let has_changed = round_trip.max(then) > CHANGE_FACTOR * round_trip.min(then) + CHANGE_MIN;
-        let is_doubtful =
-            has_changed || self.was_slow || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
+        let is_doubtful = has_changed(round_trip, then)
+            || self.was_slow
+            || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
         now >= at + PROBE_AGAIN && is_doubtful || is_used && now >= at + STALE
     }
 }
@@ -77,7 +78,7 @@ impl Entry {
 impl LinkTable {
     /// Returns what is known of the link to `node`.
     pub fn measurement(&self, node: NodeId) -> Measurement {
-        self.0
+        self.entries
             .get(&node)
             .map(Entry::measurement)
             .unwrap_or_default()
@@ -85,14 +86,18 @@ impl LinkTable {
 
     /// Records one round-trip time.
     pub fn add_round_trip(&mut self, node: NodeId, time: Duration) {
-        let samples = &mut self.0.entry(node).or_default().samples;
+        let samples = &mut self.entries.entry(node).or_default().samples;
         samples.insert(0, time.as_secs_f64());
-        samples.truncate(SAMPLES);
+        samples.truncate(if self.is_overloaded {
+            SAMPLES_UNDER_LOAD
+        } else {
+            SAMPLES
+        });
     }
 
     /// Records the result of a probe. Implausible figures are ignored.
     pub fn add_probe(&mut self, node: NodeId, outbound: f64, inbound: f64) {
-        let entry = self.0.entry(node).or_default();
+        let entry = self.entries.entry(node).or_default();
         let sane = |rate| RATES.contains(&rate).then_some(rate);
         entry.outbound = sane(outbound).or(entry.outbound);
         entry.inbound = sane(inbound).or(entry.inbound);
@@ -102,38 +107,23 @@ impl LinkTable {
     /// the link.
     pub fn add_transfer(&mut self, node: NodeId, rate: f64) {
         if RATES.contains(&rate) {
-            let entry = self.0.entry(node).or_default();
+            let entry = self.entries.entry(node).or_default();
             let known = entry.outbound.unwrap_or(0.0);
             entry.outbound = Some(known.max(rate));
             entry.was_slow |= rate * SLOW_TRANSFER < known;
         }
     }
 
-    /// Records which share of a new program's mapped files `node` had to copy.
-    pub fn add_lacked(&mut self, node: NodeId, share: f64) {
-        if share >= 0.0 {
-            self.0.entry(node).or_default().lacked = Some(share.min(1.0));
-        }
-    }
-
-    /// Returns the share of mapped files that `node` probably lacks.
-    pub fn lacks(&self, node: NodeId) -> f64 {
-        self.0
-            .get(&node)
-            .and_then(|entry| entry.lacked)
-            .unwrap_or(1.0)
-    }
-
     /// Evicts the links to all other nodes than these.
     pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        self.0.retain(|node, _| is_member(*node));
+        self.entries.retain(|node, _| is_member(*node));
     }
 
     /// Chooses the one of `nodes` whose last echo request is oldest.
     pub fn next_echo(&mut self, nodes: &[NodeId], now: Duration) -> Option<NodeId> {
-        let echoed = |node: &&NodeId| self.0.get(node).and_then(|entry| entry.echoed);
+        let echoed = |node: &&NodeId| self.entries.get(node).and_then(|entry| entry.echoed);
         let node = *nodes.iter().min_by_key(echoed)?;
-        self.0.entry(node).or_default().echoed = Some(now);
+        self.entries.entry(node).or_default().echoed = Some(now);
         Some(node)
     }
 
@@ -144,17 +134,17 @@ impl LinkTable {
         alive: &[NodeId],
         now: Duration,
     ) -> Option<NodeId> {
-        let was_probed = |node: &NodeId| self.0.get(node).is_some_and(|e| e.probed.is_some());
+        let was_probed = |node: &NodeId| self.entries.get(node).is_some_and(|e| e.probed.is_some());
         let has_room = alive.iter().filter(|node| was_probed(node)).count() < UNUSED_PROBED_MAX;
         let unused = alive.iter().filter(|node| has_room || was_probed(node));
         let used = used.iter().map(|node| (*node, true));
         let mut all = used.chain(unused.map(|node| (*node, false)));
         let (node, _) = all.find(|(node, is_used)| {
-            self.0
-                .get(node)
-                .is_some_and(|entry| entry.wants_probe(*is_used, now))
+            self.entries.get(node).is_some_and(|entry| {
+                entry.wants_probe(*is_used, now) && !(self.is_overloaded && entry.inbound.is_some())
+            })
         })?;
-        let entry = self.0.get_mut(&node)?;
+        let entry = self.entries.get_mut(&node)?;
         entry.attempts = entry.attempts.saturating_add(1);
         entry.was_slow = false;
         entry.probed = Some((now, entry.measurement().round_trip?));
@@ -196,7 +186,7 @@ impl LinkTable {
     fn unmeasured(&self) -> Link {
         let worst_tenth = |figure: fn(Measurement) -> Option<f64>, sign: f64| {
             let all = self
-                .0
+                .entries
                 .values()
                 .filter_map(|entry| figure(entry.measurement()));
             let mut all: Vec<f64> = all.collect();

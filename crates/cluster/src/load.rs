@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Version of the datagrams between nodes.
 pub const VERSION: u16 = 2;
 /// Version of a runtime's setup and of images: nodes that differ in it exchange no processes.
-pub const JOBS_VERSION: u16 = 20;
+pub const JOBS_VERSION: u16 = 21;
 
 /// Largest number of cores and guests that a load vector may claim.
 const COUNT_MAX: u32 = 1 << 20;
@@ -54,7 +54,7 @@ pub struct Load {
     pub cores: u16,
     /// Processes that want a core, damped for export (see [`Damped`]), guests included.
     pub runnable: f32,
-    /// Part of `runnable` that is the node's own, not damped.
+    /// Part of `runnable` that is the node's own, and has lasted for a moment.
     pub runnable_own: f32,
     /// Memory for programs, in bytes.
     pub memory: u64,

@@ -14,7 +14,7 @@ use crate::cost::Scale;
 use crate::explanation::{Action, Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{Known, Load, NodeId};
-use crate::program::{Basis, Need};
+use crate::program::Need;
 use crate::settings::Settings;
 use crate::ushering::usher;
 
@@ -35,8 +35,10 @@ pub struct Running<'a> {
     pub came: Option<Duration>,
     /// Number of its moves so far.
     pub moves: u32,
-    /// Whether the node for its program was chosen when that started, rather than left to the first samples.
+    /// Whether its job gives its processes [slots](crate::slots).
     pub is_placed: bool,
+    /// The only node to which that job lets it move for speed.
+    pub better: Option<NodeId>,
     /// For a guest: the load of its home, as reported over the connection of its job.
     pub home_load: Option<Known>,
     /// Restrictions by the user.
@@ -76,17 +78,18 @@ pub struct Order {
     pub process: u64,
     /// New node, and the reason.
     pub decision: Decision,
-    /// Whether this node cannot keep the process: the new node must not weigh whether it is done
-    /// sooner.
-    pub must: bool,
+    /// Seconds to be charged to home's [budget](crate::move_budget). A move that is necessary, or relieves home, costs nothing.
+    pub charge: f64,
 }
 
 /// Most processes that leave in one step only to be done sooner.
 const BALANCED_MAX: usize = 16;
 /// Factor by which a guest must be done sooner at a home without a free core, to be fetched for its calls.
 const BUSY_HOME_GAIN: f64 = 2.0;
-/// CPU time in seconds up to which a program that has been placed is not moved to be done sooner.
-pub(crate) const SHORT_SECONDS: f64 = 0.5;
+/// A process that has been placed is moved for a better core only after so many seconds of CPU time, and this multiple of what
+/// the move takes.
+const SHORT_SECONDS: f64 = 0.5;
+const MOVES_COMPUTED: f64 = 2.0;
 /// Most triplings of the shortest stay: some four minutes.
 const TRIPLINGS_MAX: u32 = 5;
 
@@ -146,14 +149,14 @@ impl Running<'_> {
         self.came.is_some_and(|came| now < came + stay)
     }
 
-    /// Whether the process is a short program that was placed on node `here`. A move would cost its home more than another
-    /// start, and by the time that it is done, later placements have evened out the load.
-    fn is_settled(&self, here: &Load) -> bool {
-        let expected = match self.need.basis {
-            Basis::Guess => self.used,
-            _ => self.need.cpu.max(self.used),
-        };
-        self.is_placed && self.used > 0.0 && expected < SHORT_SECONDS * f64::from(here.speed)
+    fn may_gain_on(&self, node: NodeId) -> bool {
+        !self.is_placed || self.better == Some(node)
+    }
+
+    /// Whether the process was placed on node `here`, and is too short for a move of so many `seconds`.
+    fn is_short(&self, here: &Load, seconds: f64) -> bool {
+        self.is_placed
+            && self.used / f64::from(here.speed) < SHORT_SECONDS.max(MOVES_COMPUTED * seconds)
     }
 }
 
@@ -272,25 +275,27 @@ fn consider(
     if process.just_came(step.now, settings) {
         return stay(Why::JustCame, figures);
     }
-    if process.is_settled(step.here) {
-        return stay(Why::Short, figures);
+    if process.is_placed && process.better.is_none() {
+        return stay(Why::HasSlot, figures);
     }
     if own && figures.load < settings.leave_above {
         return stay(Why::HomeIdle, figures);
     }
     let staying = Staying {
         seconds: figures.here,
-        slack: 0.0,
         cost: figures.cost_here,
     };
     let query = Query {
         growth: Some(process.growth),
         ..step.query(process, in_flight, settings)
     };
-    let places = step.places(process);
+    let places = step
+        .places(process)
+        .filter(|known| process.may_gain_on(known.load.node));
     let found = query.best(places, Some(staying), &mut figures, random);
     match found {
         Err(why) => stay(why, figures),
+        Ok(best) if process.is_short(step.here, best.moving) => stay(Why::Short, figures),
         Ok(best) => Decision {
             action: Action::Go(best.node),
             why: Why::Sooner,
@@ -360,10 +365,15 @@ fn gains_most(
         if decision.action != Action::Stay
             && best.is_none_or(|(_, b)| gain(&b.decision) < gain(&decision))
         {
+            let relieves_home = process.home == step.here.node && process.moves <= 1;
             let order = Order {
                 process: process.process,
                 decision,
-                must: false,
+                charge: if relieves_home {
+                    0.0
+                } else {
+                    decision.figures.moving
+                },
             };
             best = Some((at, order));
         }
@@ -393,7 +403,7 @@ pub(crate) fn to_best<'k>(
             why,
             figures,
         },
-        must: true,
+        charge: 0.0,
     };
     Some((best.node, order))
 }
@@ -424,6 +434,7 @@ fn too_many_calls(
 ) -> Option<Order> {
     let home_load = process.home_load.as_ref()?;
     if process.home == step.here.node
+|| !process.may_gain_on(process.home)
         || taken.contains(&process.home)
         // Its first stay is the shortest after any number of moves: it may have left home by mistake.
         || process.came.is_some_and(|came| step.now < came + settings.residency)
@@ -453,7 +464,13 @@ fn too_many_calls(
         return None;
     }
     taken.push(process.home);
-    Some(order)
+    // Undoing a wrong placement takes nothing from anybody at an idle home.
+    let charge = if is_busy || process.moves > 1 {
+        there.moving
+    } else {
+        0.0
+    };
+    Some(Order { charge, ..order })
 }
 
 fn home(step: &Step<'_>, guest: &Running<'_>, why: Why, settings: &Settings) -> Order {
@@ -467,7 +484,7 @@ fn home(step: &Step<'_>, guest: &Running<'_>, why: Why, settings: &Settings) -> 
                 ..step.figures(guest, settings)
             },
         },
-        must: true,
+        charge: 0.0,
     }
 }
 
@@ -477,6 +494,7 @@ pub(crate) mod tests {
     use crate::link::{Link, Traffic};
     use crate::load::Features;
     use crate::load::tests::idle;
+    use crate::program::Basis;
     use crate::random::Random;
 
     pub(crate) const MIB: u64 = 1 << 20;
@@ -499,6 +517,7 @@ pub(crate) mod tests {
             came: Some(Duration::ZERO),
             moves: 1,
             is_placed: false,
+            better: Some(NodeId(2)),
             home_load: (home != ME.0).then(|| known(idle(home))),
             rules,
             leaving: false,

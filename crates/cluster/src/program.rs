@@ -6,7 +6,6 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::distance;
 use crate::link::Traffic;
 use crate::load::{Features, Load};
 use crate::settings::Settings;
@@ -29,7 +28,16 @@ pub struct Program {
     shape: u64,
 }
 
+/// The file of a [`Program`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Executable(u64);
+
 impl Program {
+    /// Its file.
+    pub fn executable(self) -> Executable {
+        Executable(self.executable)
+    }
+
     /// The program of this executable (a path, or a digest of the content) when called with these
     /// arguments, `argv[0]` not included.
     ///
@@ -108,8 +116,6 @@ pub struct Need {
     pub features: Features,
     /// Source of these figures.
     pub basis: Basis,
-    /// CPU time in seconds that its runs have used at home since one was on a host. It is not stored.
-    pub untried: f64,
 }
 
 impl Need {
@@ -127,11 +133,6 @@ impl Need {
     /// Seconds for which the program needs a core of `node`.
     pub fn seconds_on(&self, node: &Load) -> f64 {
         self.cpu / f64::from(node.speed)
-    }
-
-    /// Whether the program ends at `home` before it could have started on another node.
-    pub fn is_tiny(&self, home: &Load) -> bool {
-        self.basis != Basis::Guess && self.seconds_on(home) < distance::START
     }
 
     /// Whether a run can have needed this.
@@ -160,10 +161,6 @@ impl Need {
                 .max(self.memory - self.memory / 8 + run.memory / 8),
             traffic,
             basis: self.basis.max(run.basis),
-            untried: match run.untried > 0.0 {
-                true => self.untried + run.untried,
-                false => 0.0,
-            },
             ..run
         }
     }

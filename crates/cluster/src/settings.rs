@@ -13,12 +13,6 @@ pub struct Settings {
     pub gain: f64,
     /// … and earlier by at least this many seconds.
     pub gain_seconds: f64,
-    /// Share of the time for which a job has run that may be put at risk: by a program whose host has cold caches, or by
-    /// one that ends later there but lets the job's others end sooner.
-    pub risk: f64,
-    /// Share of that time that may be invested in a host: in starting the job's runtime, and in copying a program's
-    /// files. Later programs gain by it. The same share of a program's CPU time at home may go into its first trial.
-    pub investment: f64,
     /// Seconds that a program loses before a wrong placement is noticed and undone.
     pub trial: f64,
     /// Seconds of a move that may be staked on a guessed lifetime. What it takes longer counts twice.
@@ -65,8 +59,6 @@ impl Default for Settings {
             leave_above: 0.05,
             gain: 0.1,
             gain_seconds: 0.05,
-            risk: 0.1,
-            investment: 0.25,
             trial: 1.0,
             stake: 2.0,
             way_back: 0.2,

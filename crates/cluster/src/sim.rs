@@ -1,11 +1,8 @@
 //! The simulator: many nodes, one seed.
 
-pub mod admission;
 pub mod ages;
 pub mod build;
-pub mod lease;
 pub mod members;
-mod messages;
 mod node;
 mod omniscient;
 pub mod policy;
@@ -14,4 +11,5 @@ pub mod report;
 pub mod scenario;
 pub mod svg;
 pub mod topology;
+mod transfer;
 pub mod world;

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::io;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::{Builder, JoinHandle};
 
@@ -12,6 +13,11 @@ use std::thread::{Builder, JoinHandle};
 pub const STACK_BYTES: usize = 2 << 20;
 /// Stack of a thread that has its buffers on the heap, in bytes.
 pub const SMALL_STACK_BYTES: usize = 128 * 1024;
+
+/// Time slice of threads that [prefer latency](prefer_latency). The usual one is 0.7 ms or more.
+const SHORT_SLICE_NS: u64 = 300_000;
+
+static PREFERS_LATENCY: AtomicBool = AtomicBool::new(false);
 
 /// Locks `mutex`. A panic of another holder does not matter: all shared state is consistent between statements.
 pub fn lock<L: Lock + ?Sized>(mutex: &L) -> L::Guard<'_> {
@@ -29,7 +35,44 @@ pub fn spawn<T: Send + 'static>(
 ) -> io::Result<JoinHandle<T>> {
     debug_assert!(name.len() <= 15, "{name}");
     let thread = Builder::new().name(name.to_owned());
-    thread.stack_size(stack_bytes).spawn(work)
+    thread.stack_size(stack_bytes).spawn(|| {
+        shorten_slice();
+        work()
+    })
+}
+
+/// Lets this thread, and those that [`spawn`] starts later, preempt computing threads when they wake up. That needs no
+/// privilege, and gives them no larger share of a core. Linux before 6.12 ignores it.
+pub fn prefer_latency() {
+    PREFERS_LATENCY.store(true, Ordering::Relaxed);
+    shorten_slice();
+}
+
+/// The scheduler runs the thread with the earliest deadline, which follows from its time slice: sched_setattr(2).
+#[allow(unsafe_code, reason = "no crate wraps these two calls")]
+fn shorten_slice() {
+    if !PREFERS_LATENCY.load(Ordering::Relaxed) {
+        return;
+    }
+    // SAFETY: the structure consists of integers.
+    let mut own: libc::sched_attr = unsafe { std::mem::zeroed() };
+    // SAFETY: the kernel writes at most the given size.
+    let is_read = unsafe {
+        libc::syscall(
+            libc::SYS_sched_getattr,
+            0,
+            &raw mut own,
+            size_of_val(&own),
+            0,
+        )
+    } == 0;
+    // Children must not inherit the slice, but the flag for that would also take a higher priority from them.
+    if is_read && own.sched_policy == libc::SCHED_OTHER as u32 && own.sched_nice >= 0 {
+        (own.sched_runtime, own.sched_flags) =
+            (SHORT_SLICE_NS, libc::SCHED_FLAG_RESET_ON_FORK as u64);
+        // SAFETY: the kernel only reads the structure. After a failure the thread has the usual slice.
+        unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const own, 0) };
+    }
 }
 
 /// Locks that [`lock`] accepts.

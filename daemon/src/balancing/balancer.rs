@@ -21,7 +21,8 @@ use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
 use cluster::memory_in_transit::{Footprints, Seen};
 use cluster::migration::{self, Order, Running, Step};
-use cluster::program::{Basis, Need, Program};
+use cluster::move_budget::MoveBudget;
+use cluster::program::{Need, Program};
 use cluster::settings::Settings;
 use node::api::job::{self, Client, HOME_NODE, Listing, Process};
 use rand::seq::SliceRandom;
@@ -65,12 +66,15 @@ struct Flight {
     proxy: i32,
     from: NodeId,
     to: NodeId,
+    /// Until when the budget has paid for it; `None`: it is free.
+    paid_until: Option<Duration>,
 }
 
 /// Looks after this node's processes.
 struct Mover {
     daemon: Arc<Daemon>,
     looks: Looks,
+    budget: MoveBudget,
     /// Memory of processes, at rest and in transit.
     prints: Footprints,
     /// Start of the latest sample.
@@ -85,9 +89,9 @@ struct Mover {
     answered: HashSet<i32>,
     /// Calls that jobs have forwarded.
     calls: Forwarded,
-    /// Receives the outcome of each move: the pid, and whether the process has moved.
-    done: mpsc::Sender<(i32, bool)>,
-    landed: mpsc::Receiver<(i32, bool)>,
+    /// Receives the outcome of each move: the pid, whether the process has moved, and when.
+    done: mpsc::Sender<(i32, bool, Duration)>,
+    landed: mpsc::Receiver<(i32, bool, Duration)>,
 }
 
 /// Runs until the daemon ends.
@@ -96,6 +100,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let mut mover = Mover {
         daemon: Arc::clone(daemon),
         looks: Looks::default(),
+        budget: MoveBudget::default(),
         prints: Footprints::default(),
         began: Duration::ZERO,
         flights: HashMap::new(),
@@ -214,6 +219,7 @@ impl Surroundings {
             came: looked.came,
             moves: looked.moves,
             is_placed: looked.is_placed,
+            better: looked.better,
             home_load: (!at_home).then_some(Known {
                 load: self.own,
                 taken: self.now,
@@ -229,8 +235,12 @@ impl Mover {
     /// Looks, and orders what is right. Returns what the look has cost.
     fn step(&mut self) -> Duration {
         let now = self.daemon.began.elapsed();
-        while let Ok((pid, has_moved)) = self.landed.try_recv() {
+        while let Ok((pid, has_moved, at)) = self.landed.try_recv() {
             let flight = self.flights.remove(&pid);
+            if let Some(paid_until) = flight.as_ref().and_then(|flight| flight.paid_until) {
+                self.budget
+                    .spend(at.saturating_sub(paid_until).as_secs_f64(), now);
+            }
             if has_moved && flight.is_some_and(|flight| flight.from == self.daemon.me.node_id()) {
                 self.left.push(now);
             }
@@ -258,7 +268,7 @@ impl Mover {
             let is_fresh = process.came.is_some_and(|came| now < came + FRESH);
             let is_starting =
                 lock(&self.daemon.demand).is_starting(*pid, self.daemon.me.node_id(), now);
-            if process.is_sampled && !is_starting || process.moves > 0 {
+            if (process.is_sampled || is_fresh) && !is_starting || process.moves > 0 {
                 let wants = process.need.cpu > 0.0 || is_fresh || process.leaving;
                 self.record_demand(*pid, process, node, wants, &surroundings);
             }
@@ -299,7 +309,6 @@ impl Mover {
         let computing =
             placement::computing(&process.need, &surroundings.own, node, &surroundings.links);
         let demand = Demand {
-            proxy: process.proxy,
             node,
             // Some demand is left of any active guest, so that its link is watched.
             cores: if wants {
@@ -443,11 +452,6 @@ impl Mover {
                 lock(&self.daemon.links).add_transfer(node, *rate);
             }
         }
-        let parents: HashSet<i32> = listing
-            .processes
-            .iter()
-            .map(|process| process.parent)
-            .collect();
         // A job can say anything: it has a say over its user's processes only.
         let may = |process: &&Process| uid == 0 || owner(process.pid) == Some(uid);
         for process in listing.processes.iter().filter(may) {
@@ -455,14 +459,14 @@ impl Mover {
                 continue;
             };
             let expected = self.expected(process, settings);
-            // A new program at home is there to be measured, unless it starts others: those would follow it to its host.
-            let is_on_trial = expected.basis == Basis::Guess
-                && here.node == me
-                && !parents.contains(&process.pid);
             let look = Look {
                 process,
                 kept: listing.kept,
-                is_placed: listing.places && !is_on_trial,
+                is_placed: listing.places,
+                better: process
+                    .better
+                    .as_ref()
+                    .and_then(|name| Some(lock(&self.daemon.members).by_name(name)?.key.node_id())),
                 allowed: allowed.as_ref(),
                 here: &here,
                 traffic: match (process.node, process.traffic) {
@@ -529,7 +533,10 @@ impl Mover {
         };
         let proxy = process.proxy;
         let of_job = self.flights.values().filter(|f| f.proxy == proxy).count();
-        if self.flights.len() >= MOVES_MAX || of_job >= MOVES_OF_JOB_MAX {
+        if self.flights.len() >= MOVES_MAX
+            || of_job >= MOVES_OF_JOB_MAX
+            || !self.budget.try_spend(order.charge, surroundings.now)
+        {
             // Ordered again in the next step, if that is right then.
             return;
         }
@@ -560,10 +567,20 @@ impl Mover {
                 },
             );
             // Fails if the daemon ends.
-            let _ = done.send((pid, moved.is_ok()));
+            let _ = done.send((pid, moved.is_ok(), daemon.began.elapsed()));
         });
+        let paid_until = (order.charge > 0.0)
+            .then(|| self.daemon.began.elapsed() + process_samples::seconds(order.charge));
         match started {
-            Ok(_) => drop(self.flights.insert(pid, Flight { proxy, from, to })),
+            Ok(_) => drop(self.flights.insert(
+                pid,
+                Flight {
+                    proxy,
+                    from,
+                    to,
+                    paid_until,
+                },
+            )),
             Err(error) => {
                 self.prints.stays(order.process);
                 tracing::warn!("no thread to move process {pid}: {error}");

@@ -21,8 +21,6 @@ const PROCESSES_MAX: usize = 16 * 1024;
 /// Demand of one process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Demand {
-    /// Pid of its home proxy.
-    pub(crate) proxy: i32,
     /// Node on which it runs, or is about to.
     pub(crate) node: NodeId,
     /// Share of its time in which it wants a core rather than waits for home.
@@ -137,7 +135,6 @@ mod tests {
 
     fn wanting(cores: f64) -> Demand {
         Demand {
-            proxy: 1,
             node: NODE,
             cores,
             traffic: Traffic::default(),

@@ -66,9 +66,16 @@ impl OwnLoad {
         let at = self.daemon.began.elapsed();
         placement::demand(&self.daemon).measure(at);
         self.damped.measure(wanting.all);
-        let own = self.vector(wanting.all - wanting.guests);
         self.recent.push_front(wanting);
         self.recent.truncate(SUSTAINED);
+        // The two figures of a sample are not taken at the same moment, so a guest may look like one of the node's own.
+        let own = self
+            .recent
+            .iter()
+            .map(|of| of.all - of.guests)
+            .fold(f64::INFINITY, f64::min);
+        let own = self.vector(own);
+        lock(&self.daemon.links).is_overloaded = own.runnable > f32::from(own.cores) + 1.0;
         let least = self.recent.iter().min_by(|a, b| a.all.total_cmp(&b.all));
         let mut view = lock(&self.daemon.view);
         (view.own, view.wanting) = (Some(own), *least.unwrap_or(&wanting));

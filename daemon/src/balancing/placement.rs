@@ -1,6 +1,7 @@
-//! Chooses where a program of this node starts: the cluster's policy applied to this node's
+//! Says what the nodes offer a job, and chooses where its command starts: the cluster's policy applied to this node's
 //! knowledge.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 
 use cluster::candidates::Rules;
@@ -9,10 +10,11 @@ use cluster::explanation::{Action, Decision};
 use cluster::link::Links;
 use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
-use cluster::placement::{Job, Start, place as decide, prefetch};
-use cluster::program::{Basis, Need, Program};
+use cluster::placement::{Start, place as decide};
+use cluster::program::{Need, Program};
 use cluster::random::Random;
 use cluster::settings::Settings;
+use cluster::slots::{Offer, Terms};
 use nix::errno::Errno;
 use nix::unistd::Pid;
 use node::api::daemon::{Cores, Reply, StartContext};
@@ -20,7 +22,7 @@ use node::api::reason;
 use sys::thread::lock;
 
 use super::core_demand::{CoreDemand, Demand};
-use super::{measure, process_samples};
+use super::measure;
 use crate::Daemon;
 
 /// CPU time in seconds from which a program counts fully: shorter ones are over before they could be in another's way.
@@ -77,15 +79,42 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
             && load.version == own.version
             && allowed.is_none_or(|allowed| allowed.contains(&load.node))
     };
-    let open = known(daemon)
-        .into_iter()
-        .map(|known| known.load)
-        .filter(is_open);
+    let known = known(daemon);
+    let links = lock(&daemon.links).shared(known.iter().map(|known| known.load.node), &[]);
+    // As the nodes have reported them: the job knows its own part better than the samples do.
+    let loads = {
+        let view = lock(&daemon.view);
+        let hosts = known
+            .iter()
+            .filter_map(|known| Some(view.loads.get(&known.load.node)?.0));
+        Vec::from_iter(hosts.filter(is_open).chain([Load {
+            runnable: view.wanting.all as f32,
+            ..own
+        }]))
+    };
+    let offer = |load: Load| {
+        Some((
+            name(daemon, load.node)?,
+            Offer {
+                load,
+                link: links.between(own.node, load.node),
+            },
+        ))
+    };
+    let offers: BTreeMap<_, _> = loads.into_iter().filter_map(offer).collect();
+    let hosts = offers
+        .iter()
+        .filter(|(_, offer)| offer.load.node != own.node);
     Cores {
         home: own.cores.into(),
-        hosts: open
-            .filter_map(|load| Some((name(daemon, load.node)?, load.cores.into())))
+        hosts: hosts
+            .map(|(name, offer)| (name.clone(), offer.load.cores.into()))
             .collect(),
+        offers,
+        terms: Terms {
+            may_move: daemon.config.balance.migrate,
+            leave_above: daemon.config.balance.leave_above,
+        },
     }
 }
 
@@ -97,16 +126,8 @@ pub(crate) fn links(daemon: &Daemon, known: &[Known]) -> SharedLinks {
     lock(&daemon.links).shared(known.iter().map(|known| known.load.node), &guests)
 }
 
-/// Demand for home's cores at this moment, without the program that starts.
-#[derive(Debug, Default)]
-struct AtHome {
-    /// Of the program's own job.
-    of_job: f64,
-    /// Of all jobs.
-    of_jobs: f64,
-}
-
-fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
+/// Returns the demand of this node's jobs for its cores at this moment, without the program that starts.
+fn at_home(daemon: &Daemon, context: &StartContext) -> f64 {
     let parent = context
         .pid
         .and_then(measure::runs_and_parent)
@@ -117,22 +138,17 @@ fn at_home(daemon: &Daemon, context: &StartContext) -> AtHome {
         let here = demand.all().filter(|(_, demand)| demand.node == me);
         here.map(|(pid, demand)| (pid, *demand)).collect()
     };
-    let mut sums = AtHome::default();
+    let mut sum = 0.0;
     for (index, (pid, demand)) in here.into_iter().enumerate() {
         // A parent that has just forked mostly is about to wait.
         let is_passing = Some(pid) == context.pid || Some(pid) == parent && !demand.is_sampled;
         let runs =
             || index >= EXAMINED_MAX || measure::runs_and_parent(pid).is_some_and(|(runs, _)| runs);
         if !is_passing && runs() {
-            sums.of_jobs += demand.cores;
-            sums.of_job += if demand.proxy == context.proxy {
-                demand.cores
-            } else {
-                0.0
-            };
+            sum += demand.cores;
         }
     }
-    sums
+    sum
 }
 
 /// Answers [`Request::Place`](node::api::daemon::Request::Place); the program may run on the nodes `allowed`, all if `None`.
@@ -145,16 +161,7 @@ pub(crate) fn place(
 ) -> Reply {
     let settings = settings(daemon);
     let program = Program::new(executable.as_bytes(), arguments);
-    let mut need = lock(&daemon.learned).expect_or_guess(program, &settings);
-    let peers = match (need.basis, context.peer_files) {
-        // They may all be waiting, as the drivers of compilers do.
-        (Basis::Guess, None) => 0,
-        (Basis::Guess, Some(files)) => {
-            need.files = files;
-            context.peers
-        }
-        _ => context.peers,
-    };
+    let need = lock(&daemon.learned).expect_or_guess(program, &settings);
     let known = known(daemon);
     let links = links(daemon, &known);
     let (own, wanting, nodes) = {
@@ -165,9 +172,6 @@ pub(crate) fn place(
         return Reply::Place {
             node: None,
             why: "this node's load has not been measured yet".to_owned(),
-            prefetch: None,
-            is_unknown: false,
-            is_tiny: false,
         };
     };
     let at_home = at_home(daemon, context);
@@ -177,32 +181,14 @@ pub(crate) fn place(
         ..own
     };
     let others = demand(daemon).of_others(&measured, daemon.began.elapsed());
-    let runnable = at_home.of_jobs as f32 + others;
+    let runnable = at_home as f32 + others;
     let home = Load {
         runnable,
         runnable_own: runnable - others.min(wanting.guests as f32),
         ..own
     };
-    let hosts = hosts(daemon, context, known.len());
-    let warm = Vec::from_iter(
-        hosts
-            .iter()
-            .filter(|(_, has_run)| *has_run)
-            .map(|(node, _)| *node),
-    );
-    let hosts = Vec::from_iter(hosts.iter().map(|(node, _)| *node));
-    let lacking = lacking(daemon, &known, context);
     let start = Start {
         need: &need,
-        job: Job {
-            age: process_samples::seconds(context.age).as_secs_f64(),
-            at_home: at_home.of_job,
-            hosts: &hosts,
-            warm: &warm,
-            lacking: &lacking,
-            is_parallel: context.is_parallel,
-            peers,
-        },
         rules: &Rules {
             allowed,
             ..Rules::default()
@@ -215,16 +201,12 @@ pub(crate) fn place(
         now: daemon.began.elapsed(),
     };
     let decision = decide(&start, &settings, &mut *lock(&daemon.random));
-    let (place, prefetch) = match decision.action {
-        Action::Stay => (
-            own.node,
-            prefetch(&start, &settings, &mut *lock(&daemon.random)),
-        ),
-        Action::Go(id) => (id, None),
+    let place = match decision.action {
+        Action::Stay => own.node,
+        Action::Go(id) => id,
     };
     if let Some(pid) = context.pid.filter(|pid| *pid > 0) {
         let demand = Demand {
-            proxy: context.proxy,
             node: place,
             cores: (need.seconds_on(&own) / LONG_SECONDS).min(1.0)
                 * computing(&need, &own, place, &links),
@@ -235,51 +217,15 @@ pub(crate) fn place(
         lock(&daemon.demand).set(pid, demand);
     }
     // Its memory counts there until that node's next vector.
-    let mut view = lock(&daemon.view);
-    let load = match place == own.node {
-        true => view.own.as_mut().filter(|_| peers > 0),
-        false => view.loads.get_mut(&place).map(|(load, _)| load),
-    };
-    if let Some(load) = load {
+    if let Some((load, _)) = lock(&daemon.view).loads.get_mut(&place) {
         load.memory_free = load.memory_free.saturating_sub(need.memory);
     }
-    drop(view);
     let why = words(daemon, own.node, &decision);
     tracing::debug!("{executable} starts on node {place}: {why}");
     Reply::Place {
         node: (place != own.node).then(|| name(daemon, place)).flatten(),
         why,
-        prefetch: prefetch.and_then(|node| name(daemon, node)),
-        is_unknown: need.basis == Basis::Guess,
-        is_tiny: need.is_tiny(&own),
     }
-}
-
-/// Returns at most `count` nodes on which a job has a runtime, and whether it has run the program there.
-fn hosts(daemon: &Daemon, context: &StartContext, count: usize) -> Vec<(NodeId, bool)> {
-    let members = lock(&daemon.members);
-    let named = context.hosts.iter().take(count);
-    named
-        .filter_map(|(name, has_run)| Some((members.by_name(name)?.key.node_id(), *has_run)))
-        .collect()
-}
-
-/// Returns the nodes that lack only a share of a program's files, with that share.
-fn lacking(daemon: &Daemon, known: &[Known], context: &StartContext) -> Vec<(NodeId, f64)> {
-    let prefetched: Vec<NodeId> = {
-        let members = lock(&daemon.members);
-        let named = context.prefetched.iter().take(known.len());
-        named
-            .filter_map(|name| Some(members.by_name(name)?.key.node_id()))
-            .collect()
-    };
-    let links = lock(&daemon.links);
-    let share = |node| match prefetched.contains(&node) {
-        true => (node, 0.0),
-        false => (node, links.lacks(node)),
-    };
-    let shares = known.iter().map(|known| share(known.load.node));
-    shares.filter(|(_, share)| *share < 1.0).collect()
 }
 
 /// Returns the share of its time in which a process of `home` computes on `node`, rather than waits for home.

@@ -48,8 +48,9 @@ pub(crate) struct Looked {
     pub(crate) came: Option<Duration>,
     /// Number of its moves.
     pub(crate) moves: u32,
-    /// Whether the node for its program was chosen when that started.
+    /// Whether its job gives its processes slots, and where it has a much better one.
     pub(crate) is_placed: bool,
+    pub(crate) better: Option<NodeId>,
     /// Whether samples have shown if it wants a core.
     pub(crate) is_sampled: bool,
     /// Restrictions by the user.
@@ -67,8 +68,9 @@ pub(crate) struct Look<'a> {
     pub(crate) process: &'a Process,
     /// Restriction of its job by the user.
     pub(crate) kept: Kept,
-    /// Whether its job places each program.
+    /// Whether its job places each program, and where it has a much better slot for this one.
     pub(crate) is_placed: bool,
+    pub(crate) better: Option<NodeId>,
     /// Nodes on which the process may run; `None`: all.
     pub(crate) allowed: Option<&'a Arc<[NodeId]>>,
     /// Load of the node where it runs.
@@ -176,11 +178,13 @@ impl Looks {
             threads: record.threads.min(process.threads as f64).max(1.0),
             moves: process.moves,
             is_placed: look.is_placed,
+            better: look.better,
             is_sampled: record.wants.is_some(),
             came: has_moved.then(|| look.now.saturating_sub(seconds(process.stay))),
             rules: Rules {
                 locked: look.kept == Kept::Locked || process.bound || look.now < record.not_before,
                 home: look.kept == Kept::Home,
+
                 allowed: look.allowed.cloned(),
             },
             leaving: leaving || process.moving,
@@ -366,6 +370,7 @@ pub(crate) mod tests {
             process,
             kept: Kept::Free,
             is_placed: false,
+            better: None,
             allowed: None,
             here,
             traffic: Traffic::of_round_trips(calls as f64),

@@ -91,15 +91,6 @@ pub(crate) fn learn(daemon: &Daemon, runs: &[Run]) {
         .own
         .map_or(1.0, |own| f64::from(own.speed));
     let speed = |name: &str| speeds.get(name).copied().unwrap_or(own);
-    for run in runs {
-        let node = run
-            .ended_at
-            .as_ref()
-            .and_then(|name| Some(lock(&daemon.members).by_name(name)?.key.node_id()));
-        if let (Some(node), Some(copied)) = (node, run.copied) {
-            lock(&daemon.links).add_lacked(node, copied as f64 / run.files as f64);
-        }
-    }
     let mut learned = lock(&daemon.learned);
     for run in runs {
         let program = Program::new(run.executable.as_bytes(), &run.arguments);
@@ -116,13 +107,11 @@ fn need(run: &Run, own: f64, speed: impl Fn(&str) -> f64) -> Need {
         memory: run.memory,
         traffic: run.traffic.per(cpu.max(CPU_MIN)),
         files: run.files,
-        // The first run on a host has filled its caches for the later ones.
-        basis: match run.away.is_empty() || run.copied.is_some() {
+        basis: match run.away.is_empty() {
             true => Basis::Estimate,
             false => Basis::Measurement,
         },
         features: Features::default(),
-        untried: if run.away.is_empty() { cpu } else { 0.0 },
     }
 }
 
@@ -324,8 +313,6 @@ mod tests {
             memory: 5,
             traffic: Traffic::of_round_trips(30.0),
             files: 0,
-            copied: None,
-            ended_at: None,
         };
         let speed = |name: &str| if name == "fast" { 4.0 } else { 2.0 };
         let need = need(&run, 2.0, speed);

@@ -50,6 +50,7 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .and_then(|own| own.daemon.clone()),
         confined: job.confined.is_some(),
         places: job.setup.best,
+
         kept: job.setup.kept,
         nodes: job.setup.allowed.clone(),
         processes,
@@ -156,6 +157,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         bound: seen.bound.is_some(),
         rests: seen.rests,
         tied: seen.is_tied,
+        better: seen.better.map(|node| job.hosts.nodes.name(node)),
         sharing: seen.sharing.clone(),
         exposed: exposed.map(|why| cut(&why)),
         why: why.map(|why| cut(&why)),

@@ -11,6 +11,11 @@ use crate::tracer::Tracer;
 impl Tracer {
     /// Returns all processes of the job, by pid.
     pub(crate) fn seen(&self) -> Vec<Seen> {
+        let better = self
+            .placer
+            .as_ref()
+            .map(|placer| placer.slots().better_nodes(self.job.began.elapsed()))
+            .unwrap_or_default();
         let processes = self.processes.pids();
         let mut seen: Vec<Seen> = processes
             .filter_map(|pid| {
@@ -26,6 +31,7 @@ impl Tracer {
                     bound: bound.map(|bound| bound.reason.clone()),
                     sharing: process.sharing.in_words(),
                     is_tied: process.sharing.time_together(Instant::now()).is_some(),
+                    better: better.get(&pid).map(|node| node.0 as u32),
                     rests: bound.and_then(Bound::rests),
                     refused: self.refusing_nodes(process),
                     is_stopped: leader.stopped,

@@ -40,18 +40,13 @@ struct Ahead {
 enum Progress {
     /// The host has asked for a part.
     Part,
-    /// It has all files, of which it has copied so many bytes.
-    Done(u64),
+    /// It has all files.
+    Done,
 }
 
 impl FilesAhead {
-    /// Sends `files` to `to`, and waits until it has them. Returns the bytes that it has lacked; `None` after a failure.
-    pub(crate) fn send(
-        &self,
-        number: u64,
-        files: Vec<(FileIdentity, Arc<File>)>,
-        to: &Arc<Host>,
-    ) -> Option<u64> {
+    /// Sends `files` to `to`, and waits until it has them. After a failure, the first program that needs a file fetches it.
+    pub(crate) fn send(&self, number: u64, files: Vec<(FileIdentity, Arc<File>)>, to: &Arc<Host>) {
         let (news, heard) = mpsc::channel();
         let ahead = Ahead {
             to: Arc::clone(to),
@@ -61,17 +56,15 @@ impl FilesAhead {
         lock(&self.0).insert(number, ahead);
         to.tell(&ToHost::Files { number });
         let mut last = Instant::now();
-        let copied = loop {
+        loop {
             match heard.recv_timeout(LOOK_INTERVAL) {
                 Ok(Progress::Part) => last = Instant::now(),
-                Ok(Progress::Done(bytes)) => break Some(bytes),
                 Err(RecvTimeoutError::Timeout)
                     if last.elapsed() < SILENCE_MAX && to.check().is_ok() => {}
-                Err(_) => break None,
+                Ok(Progress::Done) | Err(_) => break,
             }
-        };
+        }
         lock(&self.0).remove(&number);
-        copied
     }
 
     /// Serves the lane that `host` has opened by `request` for the files with this number, until it
@@ -112,7 +105,7 @@ impl FilesAhead {
                         "{count} files have gone ahead to node {}, {fetched} parts of them copied",
                         host.name
                     );
-                    let _ = news.send(Progress::Done(fetched * u64::from(PART_BYTES_MAX)));
+                    let _ = news.send(Progress::Done);
                     return Ok(());
                 }
                 frame => frame?,

@@ -15,6 +15,7 @@ use crate::files::mapped_files::Wish;
 use crate::job::Job;
 use crate::process::deputy::DeputyThread;
 use crate::shared_memory::shared_files::{Mapper, Wanted};
+use crate::shared_memory::spawned_pools;
 
 /// Decides what a mapping of descriptor or segment `fd` becomes. `flags`: those of [`Wish`] from bit 0 on,
 /// [`DESCRIBES_SEGMENT`] and [`DESCRIBES_APART`].
@@ -47,7 +48,11 @@ pub(super) fn describe(
         anyway: flags & 4 != 0,
         executed: flags & 8 != 0,
     };
-    job.mapped.describe(&by, &File::from(file), wish)
+    let file = File::from(file);
+    if wish.shared {
+        spawned_pools::await_parent(job, &thread.deputy, &file);
+    }
+    job.mapped.describe(&by, &file, wish)
 }
 
 /// Has the deputy attach System V segment `id` and detach it again: so it is clear whether the guest may,

@@ -26,6 +26,8 @@ struct State {
     is_asking: bool,
     /// Figures by pid at home.
     known: HashMap<i32, Usage>,
+    /// Those that [`Bodies::take_new`] has not returned.
+    new: HashMap<i32, Usage>,
 }
 
 impl Bodies {
@@ -39,6 +41,11 @@ impl Bodies {
             .wait_timeout_while(state, left, |state| state.is_asking);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.known.clone()
+    }
+
+    /// Returns the figures of a body, if they have arrived since the last call.
+    pub(crate) fn take_new(&self, pid: i32) -> Option<Usage> {
+        lock(&self.state).new.remove(&pid)
     }
 
     /// Starts to ask the host behind `inspector` about these bodies, given in order, unless it is
@@ -71,7 +78,8 @@ impl Bodies {
     }
 
     fn finish(&self) {
-        lock(&self.state).is_asking = false;
+        let mut state = lock(&self.state);
+        (state.is_asking, state.new) = (false, state.known.clone());
         self.changed.notify_all();
     }
 }

@@ -1,11 +1,10 @@
 //! One host of a job: its state at home, and messages to it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -58,8 +57,6 @@ pub(crate) struct Host {
     pub(crate) tunnel: OnceLock<Duration>,
     /// Open lanes.
     pub(crate) lanes: Lanes,
-    /// Executables that were placed there, each with its first process.
-    pub(crate) executables: Mutex<HashMap<PathBuf, i32>>,
     /// Inodes of the pipes that have had a shortcut there. Beyond [`PIPES_MAX`] every pipe counts as one.
     buffered_pipes: Mutex<HashSet<u64>>,
     /// Whether it is lost because its node was revoked.
@@ -160,7 +157,6 @@ impl Host {
             runtime: OnceLock::new(),
             tunnel: OnceLock::new(),
             lanes: Lanes::default(),
-            executables: Mutex::default(),
             buffered_pipes: Mutex::default(),
             is_revoked: false.into(),
             sent: Sent::default(),

@@ -352,6 +352,7 @@ impl Tracer {
                 process.bound = Some(bound);
             }
         }
+        self.check_bound_soon();
         self.job.mapped.release_of(pid);
         self.job.delegations.end_credit(pid);
         let joined = self.job.mapped.shared.joined(&image.shared);

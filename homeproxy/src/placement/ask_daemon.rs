@@ -1,4 +1,4 @@
-//! Programs that run where it is best: the node daemon is asked.
+//! Asks the node daemon where the command of `--best` begins, and where `migrate PID best` leads.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,6 @@ use std::time::Duration;
 use node::api::daemon::{Client, Reply, Request, StartContext};
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
-use sys::thread::lock;
 
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
@@ -19,32 +18,6 @@ const ARGUMENTS_MAX: usize = 64;
 /// Most bytes of each argument, more than the daemon reads.
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-pub(super) fn context(job: &Job, executable: &Path) -> StartContext {
-    let hosts = job.hosts.others_started().into_iter();
-    StartContext {
-        pid: None,
-        is_parallel: job.parallelism.is_some(),
-        peers: 0,
-        peer_files: None,
-        proxy: std::process::id().cast_signed(),
-        age: job.began.elapsed().as_secs_f64(),
-        hosts: hosts
-            .map(|host| {
-                (
-                    host.name.clone(),
-                    lock(&host.executables).contains_key(executable),
-                )
-            })
-            .collect(),
-        prefetched: Vec::from_iter(
-            job.program_files
-                .done(executable)
-                .into_iter()
-                .map(|node| job.hosts.nodes.name(node)),
-        ),
-    }
-}
-
 /// Number of the node where process `pid` is done soonest: home, too, if there is no daemon to ask.
 pub(crate) fn best(job: &Job, pid: i32) -> u32 {
     if job.setup.cluster.is_none() {
@@ -52,13 +25,7 @@ pub(crate) fn best(job: &Job, pid: i32) -> u32 {
         return HOME_NODE;
     }
     let (executable, arguments) = program(pid);
-    let place = ask(
-        &executable,
-        arguments,
-        &job.setup,
-        context(job, &executable),
-        ANSWER_TIMEOUT,
-    );
+    let place = ask(&executable, arguments, &job.setup, None);
     place
         .ok()
         .and_then(|(name, _)| job.hosts.nodes.find(&name).ok())
@@ -71,19 +38,12 @@ pub(crate) fn first(job_setup: &Setup, nodes: &Nodes) -> (u32, String) {
         return (HOME_NODE, "there is no command".to_owned());
     };
     let arguments = arguments.iter().take(ARGUMENTS_MAX).cloned().collect();
-    let context = StartContext {
-        pid: Some(job_setup.target),
-        proxy: std::process::id().cast_signed(),
-        ..StartContext::default()
-    };
     let place = ask(
         &executable(name),
         arguments,
         job_setup,
-        context,
-        ANSWER_TIMEOUT,
+        Some(job_setup.target),
     );
-    let place = place.map_err(|stays| stays.why);
     let place = place.and_then(|(name, why)| Ok((nodes.find(&name)?, why)));
     place.unwrap_or_else(|why| (HOME_NODE, why))
 }
@@ -107,64 +67,30 @@ fn executable(name: &str) -> PathBuf {
     fs::canonicalize(&file).unwrap_or(file)
 }
 
-/// The decision for home.
-#[derive(Default)]
-pub(super) struct Stays {
-    pub(super) why: String,
-    /// Name of a node to which the program's files are to be sent.
-    pub(super) prefetch: Option<String>,
-    /// Whether the daemon has answered.
-    pub(super) is_decided: bool,
-    /// Whether nothing like it has run before.
-    pub(super) is_unknown: bool,
-    /// Whether its runs are too short to gain on any node.
-    pub(super) is_tiny: bool,
-}
-
-/// Returns the name of the node and the reason for it.
-pub(super) fn ask(
+/// Returns the name of the node and the reason for it, or else the reason for home. `pid` is about to execute the program.
+fn ask(
     executable: &Path,
     arguments: Vec<String>,
     setup: &Setup,
-    context: StartContext,
-    timeout: Duration,
-) -> Result<(String, String), Stays> {
+    pid: Option<i32>,
+) -> Result<(String, String), String> {
     let request = Request::Place {
         executable: executable.to_string_lossy().into_owned(),
         arguments,
         nodes: setup.allowed.clone(),
         confined: setup.confinement.is_some(),
-        context,
+        context: StartContext { pid },
     };
-    let reply = Client::connect().and_then(|client| client.within(timeout)?.ask(&request));
-    let why = match reply {
+    let reply = Client::connect().and_then(|client| client.within(ANSWER_TIMEOUT)?.ask(&request));
+    match reply {
         Ok(Reply::Place {
             node: Some(name),
             why,
-            ..
-        }) => return Ok((name, why)),
-        Ok(Reply::Place {
-            node: None,
-            why,
-            prefetch,
-            is_unknown,
-            is_tiny,
-        }) => {
-            return Err(Stays {
-                why,
-                is_decided: true,
-                prefetch,
-                is_unknown,
-                is_tiny,
-            });
-        }
-        Ok(_) => "unexpected reply from the node daemon".to_owned(),
-        Err(error) => format!("{error:#}"),
-    };
-    Err(Stays {
-        why,
-        ..Stays::default()
-    })
+        }) => Ok((name, why)),
+        Ok(Reply::Place { node: None, why }) => Err(why),
+        Ok(_) => Err("unexpected reply from the node daemon".to_owned()),
+        Err(error) => Err(format!("{error:#}")),
+    }
 }
 
 #[cfg(test)]

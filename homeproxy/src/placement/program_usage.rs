@@ -9,14 +9,14 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TrySendError
 use std::time::{Duration, Instant};
 
 use cluster::link::Traffic;
+use cluster::slots::Usage;
 use image::process_state::cpu_time::CpuTime;
 use node::api::daemon::{self, Client, Request};
 use node::resources::io_calls;
 use sys::proc_text::status_field;
-use sys::thread::{SMALL_STACK_BYTES, lock};
+use sys::thread::SMALL_STACK_BYTES;
 
 use crate::placement::ask_daemon;
-use crate::placement::program_files::ProgramFiles;
 use crate::process::deputy::Deputy;
 
 /// Most runs that wait to be reported. Further ones are dropped, and the daemon does not learn of
@@ -61,8 +61,6 @@ pub(crate) struct End<'a> {
     pub(crate) deputy: Option<&'a Deputy>,
     /// Size of its mapped files in bytes.
     pub(crate) files: u64,
-    /// Files that were sent to hosts before their programs.
-    pub(crate) program_files: &'a ProgramFiles,
     /// Names of nodes.
     pub(crate) name: &'a dyn Fn(u32) -> String,
 }
@@ -121,28 +119,30 @@ impl Needs {
         self.left(pid, node, used, Traffic::default());
     }
 
-    /// A process has ended on a host, which has reported everything.
-    pub(crate) fn ended_away(&mut self, end: &End<'_>) {
-        if self.is_learned() {
-            let run = self.of.remove(&end.pid).unwrap_or_default();
-            self.tell(end, run, 0.0, 0);
-        }
+    /// A process has ended on a host, which has reported everything. Returns what its program has used.
+    pub(crate) fn ended_away(&mut self, end: &End<'_>) -> Option<Usage> {
+        self.is_learned().then_some(())?;
+        let run = self.of.remove(&end.pid).unwrap_or_default();
+        Some(self.tell(end, run, 0.0, 0))
     }
 
-    /// A process is about to end at home, with the time used there.
-    pub(crate) fn ends_here(&mut self, end: &End<'_>, cpu: f64, peak_bytes: u64) {
-        if self.is_learned() {
-            let run = self.of.remove(&end.pid).unwrap_or_default();
-            // The kernel's counts include the calls that the process has forwarded.
-            let estimate =
-                io_calls::at_home(end.pid).zip(run.traffic, |all, away| (all - away).max(0.0));
-            let run = Run {
+    /// The same for one that is about to end at home, with the time used there.
+    pub(crate) fn ends_here(&mut self, end: &End<'_>, cpu: f64, peak_bytes: u64) -> Option<Usage> {
+        self.is_learned().then_some(())?;
+        let run = self.of.remove(&end.pid).unwrap_or_default();
+        // The kernel's counts include the calls that the process has forwarded.
+        let estimate =
+            io_calls::at_home(end.pid).zip(run.traffic, |all, away| (all - away).max(0.0));
+        Some(self.tell(
+            end,
+            Run {
                 at_home_ns: 0,
                 estimate,
                 ..run
-            };
-            self.tell(end, run, cpu, peak_bytes);
-        }
+            },
+            cpu,
+            peak_bytes,
+        ))
     }
 
     /// A process is gone.
@@ -164,7 +164,7 @@ impl Needs {
     }
 
     /// Reports a run.
-    fn tell(&mut self, end: &End<'_>, run: Run, cpu: f64, peak_bytes: u64) {
+    fn tell(&mut self, end: &End<'_>, run: Run, cpu: f64, peak_bytes: u64) -> Usage {
         let (executable, arguments) = ask_daemon::program(end.pid);
         let seconds = |ns: u64| ns as f64 / 1e9;
         let away = run.away_ns.iter();
@@ -172,9 +172,7 @@ impl Needs {
             .deputy
             .map(|deputy| deputy.traffic.totals())
             .unwrap_or_default();
-        let is_first =
-            |deputy: &Deputy| lock(&deputy.host.executables).get(&executable) == Some(&end.pid);
-        self.teller.tell(daemon::Run {
+        let run = daemon::Run {
             executable: executable.to_string_lossy().into_owned(),
             arguments,
             cpu: cpu + seconds(run.at_home_ns),
@@ -184,11 +182,16 @@ impl Needs {
             memory: peak_bytes.max(run.peak_bytes),
             traffic: run.estimate + run.traffic + last.recurring(),
             files: end.files,
-            copied: end.deputy.filter(|deputy| is_first(deputy)).map(|deputy| {
-                last.copied + end.program_files.lacked(&executable, deputy.host.node)
-            }),
-            ended_at: end.deputy.map(|deputy| (end.name)(deputy.host.node)),
-        });
+        };
+        let cpu = run.away.iter().fold(run.cpu, |sum, (_, away)| sum + away);
+        let usage = Usage {
+            cpu,
+            memory: run.memory,
+            traffic: run.traffic,
+            children: 0.0,
+        };
+        self.teller.tell(run);
+        usage
     }
 }
 

@@ -1,12 +1,18 @@
 //! Processes that have come home for a call, or from a lost host, are sent back to the node of their job.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use node::api::job::{HOME_NODE, Kept};
 
 use super::bound::{Bound, STAY_MAX};
+use crate::accounting::profile::cpu_time_us;
 use crate::process::inbox::Destination;
 use crate::tracer::Tracer;
+
+/// Time in which changes are collected for one check.
+const CHECK_AFTER: Duration = Duration::from_millis(20);
+/// CPU time in microseconds from which a process that was born at home is worth a move.
+const WORKS_US: u64 = 10_000;
 
 impl Tracer {
     /// Returns whether the job sends processes back. In a cluster the policy decides, which moves nothing under `--lock`; but
@@ -23,17 +29,17 @@ impl Tracer {
         at_home.filter_map(|(pid, process)| Some((pid, process.bound.as_ref()?)))
     }
 
-    /// Returns when the next of them is sent back.
-    pub(crate) fn bound_until(&self) -> Option<Instant> {
-        if !self.sends_back() {
-            return None;
-        }
-        let free = self.bound().filter(|(_, bound)| bound.until.is_some());
-        free.map(|(_, bound)| bound.retry).min()
+    /// Has them checked soon, because they have changed. Checking at each event would cost more with each process.
+    pub(crate) fn check_bound_soon(&mut self) {
+        let soon = Instant::now() + CHECK_AFTER;
+        self.bound_until = self
+            .sends_back()
+            .then(|| self.bound_until.map_or(soon, |until| until.min(soon)));
     }
 
     /// Has process `pid`, which has just come home because of the `loss` of its host, sent to the node of the job.
     pub(crate) fn send_on(&mut self, pid: i32, loss: &str) {
+        self.check_bound_soon();
         let is_wanted = self.job.setup.survive && self.sends_back();
         if let Some(process) = self.processes.get_mut(pid).filter(|_| is_wanted) {
             process
@@ -45,6 +51,7 @@ impl Tracer {
 
     /// Does not wait any longer with those for which the job had no node.
     pub(crate) fn send_back_soon(&mut self) {
+        self.check_bound_soon();
         for pid in Vec::from_iter(self.bound().map(|(pid, _)| pid)) {
             if let Some(bound) = self.processes.get_mut(pid).and_then(|p| p.bound.as_mut()) {
                 bound.retry_now();
@@ -54,10 +61,10 @@ impl Tracer {
 
     /// Sends processes that may leave again to the node of the job.
     pub(crate) fn send_back(&mut self) {
-        if !self.sends_back() {
+        let now = Instant::now();
+        if self.bound_until.is_none_or(|until| now < until) {
             return;
         }
-        let now = Instant::now();
         let is_due = |bound: &Bound| !bound.holds() && bound.retry <= now;
         let due = self.bound().filter(|(_, bound)| is_due(bound));
         let due: Vec<i32> = due.map(|(pid, _)| pid).collect();
@@ -67,6 +74,14 @@ impl Tracer {
                 bound.pause = (bound.pause * 2).min(STAY_MAX);
                 bound.retry = now + bound.pause;
             }
+            let has_never_left = self
+                .job
+                .journal
+                .stay(pid)
+                .is_some_and(|stay| stay.moves == 0);
+            if has_never_left && cpu_time_us(pid) < WORKS_US {
+                continue;
+            }
             let host = self.job.hosts.ready(self.node);
             let sent = host
                 .map_err(Into::into)
@@ -75,5 +90,7 @@ impl Tracer {
                 self.job.journal.refused(pid, &why.to_string());
             }
         }
+        let free = self.bound().filter(|(_, bound)| bound.until.is_some());
+        self.bound_until = free.map(|(_, bound)| bound.retry).min();
     }
 }

@@ -21,8 +21,6 @@ pub(crate) struct GuestTraffic(Mutex<Totals>);
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 pub(crate) struct Totals {
     pub(crate) traffic: Traffic,
-    /// Bytes of mapped files that the host has copied.
-    pub(crate) copied: u64,
     /// Round trips for lookups that the host's cache has missed.
     misses: u32,
 }
@@ -74,9 +72,6 @@ impl LaneCounter {
         stream: impl FnOnce() -> S,
     ) {
         let mut totals = lock(&guest.0);
-        if kind == Kind::FetchFile {
-            totals.copied += u64::from(protocol::messages::file_parts::PART_BYTES_MAX);
-        }
         // Files, images and memory are charged when a program starts or moves.
         if matches!(
             kind,

@@ -233,6 +233,7 @@ impl Usher {
                 came: None,
                 moves: 0,
                 is_placed: false,
+                better: None,
                 home_load: home.copied().filter(|_| process.node != HOME_NODE),
                 rules,
                 leaving: process.moving || self.ordered.contains_key(&process.pid),

@@ -120,6 +120,8 @@ pub(crate) struct Deputy {
     pub(crate) write_errors: Arc<WriteErrors>,
     /// Whether another process had the same descriptor table when it left.
     pub(crate) shares_descriptors: bool,
+    /// Its parent, if that had memory which its program may map by name.
+    pub(crate) sharing_parent: Option<i32>,
     /// What may be delegated for it. Its children inherit that.
     pub(crate) delegable: Delegable,
     /// Signals that stay pending at home until the body takes them.
@@ -206,6 +208,7 @@ impl Deputy {
             replay: Replay::default(),
             write_errors: Arc::default(),
             shares_descriptors: false,
+            sharing_parent: None,
             delegable: Delegable::All,
             waiting: Waiting::new(0),
             has_high: false.into(),

@@ -6,6 +6,8 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use cluster::program::Executable;
+use cluster::slots::{Offer, Terms};
 use image::Image;
 use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
@@ -50,12 +52,12 @@ pub(crate) enum Order {
         to: Destination,
         done: Done,
     },
-    /// The answer to question `number`: the host of the program that a process has executed, or the reason for home.
-    Placed {
-        pid: i32,
-        number: u64,
-        placed: Result<Arc<Host>, String>,
-    },
+    /// What the nodes offer the job now.
+    Offers { offers: Vec<Offer>, terms: Terms },
+    /// A node has been prepared for an executable, unless its host has failed to start.
+    Prepared { node: u32, executable: Executable },
+    /// A guest is about to map memory that its parent has mapped at home.
+    SplitPool { worker: i32, done: Done },
     /// This call waits for a snapshot of its process.
     Snapshot { tid: i32, request: u64 },
     /// Write a checkpoint of a process and its descendants into an empty file.
@@ -94,6 +96,13 @@ pub(crate) enum Order {
     HostLost { host: Arc<Host>, reason: String },
     /// This host takes the place of the job's node, which is lost.
     Replacement { host: Arc<Host> },
+}
+
+impl Order {
+    /// Whether it comes every second, and would fill the flight recorder.
+    pub(crate) fn is_routine(&self) -> bool {
+        matches!(self, Order::List { .. } | Order::Offers { .. })
+    }
 }
 
 /// A process that has left its host, as the host has sent it.
@@ -175,6 +184,8 @@ pub(crate) struct Seen {
     pub(crate) sharing: Option<String>,
     /// Whether it has been too slow apart from them lately.
     pub(crate) is_tied: bool,
+    /// The node on which the job has a much better slot for it.
+    pub(crate) better: Option<u32>,
     /// Why there are nodes where the process cannot run, if there are.
     pub(crate) refused: Option<String>,
     /// Whether the process is in a group-stop.
@@ -193,7 +204,7 @@ impl Inbox {
 
     /// Asks something of the tracer.
     pub(crate) fn order(&self, order: Order) {
-        if !matches!(order, Order::List { .. }) {
+        if !order.is_routine() {
             recorder::event!("order {order:?}");
         }
         if let Some(orders) = lock(&self.orders).as_mut() {

@@ -44,8 +44,8 @@ pub(crate) struct Tracee {
     pub(crate) watched: Option<Watched>,
     /// Whether it is in a call, at home, that returns CPU time.
     pub(crate) asks_cpu_time: bool,
-    /// Whether its program is known to be too short for any host, so that nothing is learned from its end.
-    pub(crate) is_tiny: bool,
+    /// Whether its program is known to gain nothing on a host, so that nothing is learned from its end.
+    pub(crate) is_helper: bool,
     /// The deputy's thread that has forked it.
     pub(crate) parent: Option<i32>,
 }

@@ -106,10 +106,20 @@ impl Tracer {
                 look.is_forced |= is_forced;
             }
         }
-        let is_spread = looks
-            .keys()
-            .any(|pid| guests.get(pid).is_some_and(|node| *node != HOME_NODE));
+        let may_share = |pid: &i32| {
+            looks.contains_key(pid)
+                || self
+                    .deputy_thread(*pid)
+                    .is_some_and(|leader| leader.deputy.sharing_parent.is_some())
+        };
+        let is_spread = guests
+            .iter()
+            .any(|(pid, node)| *node != HOME_NODE && may_share(pid));
         let is_near_host_idle = !is_spread && !self.is_moving();
+        if looks.keys().any(|pid| self.has_image(*pid)) {
+            // They wait for a process that has not arrived.
+            looks.values_mut().for_each(|look| look.lost = 0.0);
+        }
         for pid in self.processes.pids().collect::<Vec<_>>() {
             let Some(process) = self.processes.get_mut(pid) else {
                 continue;

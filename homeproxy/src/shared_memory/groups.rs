@@ -36,13 +36,20 @@ impl Tracer {
             return false;
         };
         let to = Arc::clone(to);
+        if let Some(group) = self.stopping_group_of(pid)
+            && let Some(stopping) = self.processes.stopping_mut(pid)
+        {
+            stopping.with = group;
+            return true;
+        }
         let others: Vec<i32> = self
             .processes
             .pids()
             .filter(|other| *other != pid)
             .collect();
         let mut group = shared_memory::sharers(pid, &others, |_| false);
-        if group.is_empty() {
+        // The near host is only for processes that run apart.
+        if group.is_empty() && !to.is_near() {
             return false;
         }
         if let Some(parent) = twin(pid, &group).filter(|twin| !self.is_stopped(*twin)) {
@@ -53,6 +60,14 @@ impl Tracer {
         }
         if let Some(stopping) = self.processes.stopping_mut(pid) {
             stopping.with.clone_from(&group);
+        }
+        let threads = group
+            .iter()
+            .chain([&pid])
+            .map(|pid| self.processes.threads_of(*pid).len());
+        if let Err(why) = self.job.deputies.check_room(threads.sum()) {
+            self.cancel_stop(pid, &why.into());
+            return true;
         }
         let is_apart = self.splits(pid, &group);
         for other in &group {
@@ -81,6 +96,25 @@ impl Tracer {
             }
         }
         true
+    }
+
+    /// Returns the others of a group that process `pid` has been stopped for, if one of them has yet to stop. Only the last one
+    /// searches for sharers again: that reads the mappings of every process.
+    fn stopping_group_of(&self, pid: i32) -> Option<Vec<i32>> {
+        let mut all = self
+            .processes
+            .busy()
+            .filter_map(|(pid, process)| Some((pid, &process.phase().stopping()?.with)));
+        let (first, with) = all.find(|(_, with)| with.contains(&pid))?;
+        let is_late =
+            |other: &i32| self.processes.stopping(*other).is_some() && !self.is_stopped(*other);
+        with.iter().any(is_late).then(|| {
+            with.iter()
+                .copied()
+                .filter(|other| *other != pid)
+                .chain([first])
+                .collect()
+        })
     }
 
     /// Checks the processes again that are stopped because of `pid`, which has ended, left, or

@@ -69,7 +69,7 @@ impl Tracer {
     }
 
     /// Returns the near host, which is started if there is none.
-    fn near_host(&self) -> Result<Arc<Host>, String> {
+    pub(super) fn near_host(&self) -> Result<Arc<Host>, String> {
         let host = launch::ready_within(&self.job, HOME_NODE, START_MAX)?;
         host.check_shares_pages().map(|()| host)
     }
@@ -197,7 +197,7 @@ impl Tracer {
     }
 }
 
-fn host_of(stopping: &Stopping) -> Option<Arc<Host>> {
+pub(super) fn host_of(stopping: &Stopping) -> Option<Arc<Host>> {
     match &stopping.goal {
         Goal::Leave(to, _) | Goal::Precopy(to) => Some(Arc::clone(to)),
         _ => None,

@@ -5,10 +5,8 @@ use std::time::{Duration, Instant};
 
 use node::api::job::Sharers;
 
-/// Share of a node's time that may be lost in waiting for such pages. Two processes that split gain half of theirs.
-const LOST_MAX: f64 = 0.25;
-/// Looks in a row at which more is lost, before the trial ends: one may be a phase, such as the start of a pool.
-const SLOW_LOOKS: u32 = 2;
+/// Share of what splitting gains that may be lost in waiting for such pages.
+const LOST_MAX: f64 = 0.5;
 /// Time together after the first trial that has failed, its factor after each further one, and its limit.
 const TOGETHER_MIN: Duration = Duration::from_secs(30);
 const TOGETHER_FACTOR: u32 = 4;
@@ -37,7 +35,7 @@ pub(crate) struct Sharing {
     /// How many times in a row it was recalled to its shared memory.
     pub(crate) refusals: u32,
     last: Option<Look>,
-    slow_looks: u32,
+    slow_looks: usize,
     /// The end of the last trial that has failed, and how long it stays with its sharers from then on.
     together: Option<(Instant, Duration)>,
 }
@@ -57,15 +55,18 @@ impl Sharing {
     /// Takes in a look; `None`: the process has no paged object. Returns whether it is to come home.
     pub(crate) fn is_too_slow(&mut self, look: Option<Look>, now: Instant) -> bool {
         self.last = look;
-        let is_slow = look.is_some_and(|look| look.lost > LOST_MAX && !look.is_forced);
+        // One slow look for each node ends the trial: the start of a larger pool takes longer, and so does gathering it.
+        let nodes = look.map_or(0, |look| look.nodes).max(2);
+        let gained = 1.0 - 1.0 / nodes as f64;
+        let is_slow = look.is_some_and(|look| look.lost > LOST_MAX * gained && !look.is_forced);
         self.slow_looks = if is_slow { self.slow_looks + 1 } else { 0 };
-        if self.slow_looks == SLOW_LOOKS {
+        if self.slow_looks == nodes {
             let time = self
                 .together
                 .map_or(TOGETHER_MIN, |(_, last)| last * TOGETHER_FACTOR);
             self.together = Some((now, time.min(TOGETHER_MAX)));
         }
-        self.slow_looks >= SLOW_LOOKS
+        self.slow_looks >= nodes
     }
 
     /// Says that for the user, in a sentence.

@@ -63,6 +63,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         memory_per_node: None,
         cluster: None,
         best: false,
+        spares_home: false,
         shuffle_ms: None,
         move_at: Vec::new(),
         jobs: None,

@@ -42,8 +42,10 @@ impl Tracer {
                 if pid == child {
                     let of = self.tracees.get(&parent).map_or(parent, |t| t.pid);
                     let bound = self.processes.get(of).and_then(|p| p.bound.clone());
-                    if let Some(process) = self.processes.get_mut(child) {
+                    if let Some(process) = self.processes.get_mut(child).filter(|_| bound.is_some())
+                    {
                         process.bound = bound;
+                        self.check_bound_soon();
                     }
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);
@@ -107,8 +109,9 @@ impl Tracer {
         Ok(())
     }
 
-    pub(crate) fn journal_birth(&self, child: i32, parent: i32, node: u32) {
+    pub(crate) fn journal_birth(&mut self, child: i32, parent: i32, node: u32) {
         let parent = self.tracees.get(&parent).map_or(parent, |t| t.pid);
+        self.tell_placer(|placer| placer.forked(child, parent));
         self.job.accounts.born(child, parent);
         self.job.journal.born(child, Some(parent), node);
     }

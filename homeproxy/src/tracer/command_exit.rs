@@ -10,10 +10,10 @@ use sys::ptrace;
 
 use super::resume::Resume;
 use super::{Result, Tracer};
+use crate::accounting::profile::cpu_time_us;
 use crate::placement::program_usage::{End, mapped_bytes};
 use crate::process::deputy::Deputy;
 use crate::process::tracee::Held;
-use crate::procfs::status::Usage;
 use crate::signals::pending::set::bit;
 
 /// Longest time that a killed command waits for its statistics.
@@ -35,12 +35,11 @@ impl Tracer {
     /// the command is stopped, so that a process that waits for the command finds them.
     pub(crate) fn exiting(&mut self, tid: i32) -> Result<()> {
         let status = ptrace::event_message(tid)? as i32;
-        self.new_programs.forget(tid);
         if self.job.setup.best
             && let Some(tracee) = self.tracees.get(&tid)
             && tracee.pid == tid
             && tracee.thread.is_none()
-            && !tracee.is_tiny
+            && !tracee.is_helper
         {
             self.ends_here(tid);
         }
@@ -75,20 +74,19 @@ impl Tracer {
     /// Reports what the program of a process at home has used, before its end. An earlier program
     /// of the process may have used some of that.
     fn ends_here(&mut self, pid: i32) {
-        let stat = sys::proc_text::stat::text(pid);
-        let (Some(Usage { cpu, .. }), Some(peak_bytes)) = (Usage::of(&stat), peak_memory::of(pid))
-        else {
+        let cpu = cpu_time_us(pid) as f64 / 1e6;
+        let Some(peak_bytes) = peak_memory::of(pid) else {
             return;
         };
         let end = End {
             pid,
             deputy: None,
             files: mapped_bytes(pid),
-            program_files: &self.job.program_files,
             name: &|node| self.job.hosts.nodes.name(node),
         };
-        self.needs.ends_here(&end, cpu, peak_bytes);
-        self.job.program_files.note(pid, cpu);
+        if let Some(usage) = self.needs.ends_here(&end, cpu, peak_bytes) {
+            self.tell_placer(|placer| placer.ends(pid, usage, true));
+        }
     }
 
     /// Keeps the killed command stopped, and notifies its body of the signal.

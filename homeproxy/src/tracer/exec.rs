@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use image::ImageError;
 use image::capture;
@@ -19,8 +20,7 @@ use super::{Result, Tracer, home_options, options_at_home};
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::migration::to_host::beginning::BEGINS;
-use crate::parallelism::{DRIVES, Role};
-use crate::placement::new_programs::TINY;
+use crate::parallelism::Role;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
@@ -31,8 +31,19 @@ use crate::signals::pending::set::{self, Waiting};
 /// Reason why a program runs at home that was not sent to a host.
 const HOME_REASON: &str = "home is where it was asked to run";
 
-/// Reason why the daemon is not asked for a program.
-const BY_THREAD: &str = "a second thread has executed it";
+/// Reason why a [`Choice::Helper`] runs at home.
+const HELPS: &str = "serving it on another node would cost home about as much as running it";
+
+/// Where a new program starts.
+pub(crate) enum Choice {
+    /// A guest on its host, any other on the node of the job.
+    Usual,
+    Host(Arc<Host>),
+    /// At home, for this reason.
+    Home(&'static str),
+    /// At home, and nothing is learned from its end.
+    Helper,
+}
 
 impl Tracer {
     /// Handles a successful execve.
@@ -40,44 +51,27 @@ impl Tracer {
         if pid == self.command
             && let Some(restart) = self.restart.take()
         {
+            // The slots have to know the first process before it forks the others.
+            self.choose(pid, None, false);
             return self.restart(pid, restart);
         }
         let role = self.complete_invocation(pid);
-        self.new_programs.forget(pid);
-        let is_guest = self
-            .processes
-            .get(pid)
-            .is_some_and(|process| process.is_away());
-        let why = match role {
-            Some(Role::Driver | Role::Client) if self.has_placed => DRIVES.to_owned(),
-            _ if !self.job.setup.best || !self.has_placed || is_guest => {
-                return self.start_program(pid, None);
+        let caller = self.end_former_program(pid)?;
+        let drives = matches!(role, Some(Role::Driver | Role::Client));
+        let started = match self.choose(pid, caller.as_deref(), drives) {
+            Some(choice) => self.start_program(pid, caller, choice),
+            None => {
+                self.adopt_at_home(pid, caller.as_deref(), "its program waits for a slot");
+                Ok(())
             }
-            // Its id has changed, which the tracer has to know before any other event.
-            _ if ptrace::event_message(pid)? as i32 != pid => BY_THREAD.to_owned(),
-            _ => return self.ask_daemon(pid),
         };
-        self.start_program(pid, Some(Err(why)))
+        // Before the next event: the choice may have decided for other processes, too.
+        self.continue_placing();
+        started
     }
 
-    fn ask_daemon(&mut self, pid: i32) -> Result<()> {
-        let is_away = |pid| {
-            self.processes
-                .get(pid)
-                .is_some_and(|process| process.is_away())
-        };
-        self.new_programs
-            .ask(&self.job, pid, is_away)
-            .or_else(|why| self.start_program(pid, Some(Err(why))))
-    }
-
-    /// Starts the program of a process that is stopped at its execve. `chosen` is its host, or the reason for home, if that has
-    /// been decided for this program.
-    pub(crate) fn start_program(
-        &mut self,
-        pid: i32,
-        chosen: Option<Result<Arc<Host>, String>>,
-    ) -> Result<()> {
+    /// Drops what belonged to the program that process `pid` ran before its execve. Returns the calling thread, if that was a guest's.
+    fn end_former_program(&mut self, pid: i32) -> Result<Option<Arc<DeputyThread>>> {
         let former = ptrace::event_message(pid)? as i32;
         let caller = self.tracees.get(&former);
         if let Some(mask) = caller.and_then(|t| t.program_mask.or(t.own_mask)) {
@@ -97,8 +91,38 @@ impl Tracer {
         self.needs.executed(pid);
         // Stop signals that were deferred while it was recalled. ESRCH: killed meanwhile.
         let _ = resend(pid, &stops.unwrap_or_default());
-        let is_tiny = matches!(&chosen, Some(Err(why)) if why == TINY);
-        let placed = self.place(caller.as_deref(), chosen);
+        Ok(caller)
+    }
+
+    /// Makes process `pid`, which is stopped at its execve, one of home's. The host of a `caller` discards the old body.
+    fn adopt_at_home(&mut self, pid: i32, caller: Option<&DeputyThread>, why: &str) {
+        if caller.is_some() {
+            self.processes.enter(pid, Phase::Home, why);
+        }
+        self.adopt(pid, pid, None);
+        if let (Some(caller), Some(process)) = (caller, self.processes.get_mut(pid)) {
+            process.left = Some(caller.deputy.host.number);
+            process.executed_from = process.left;
+            self.job.mapped.shared.runs_at_home(pid);
+            self.needs.replaces(pid);
+            caller.finish(STAYS);
+        }
+    }
+
+    /// Starts the program of a process that is stopped at its execve. `caller` is the thread that called that, if it is a deputy's.
+    pub(crate) fn start_program(
+        &mut self,
+        pid: i32,
+        mut caller: Option<Arc<DeputyThread>>,
+        choice: Choice,
+    ) -> Result<()> {
+        let is_helper = matches!(choice, Choice::Helper);
+        if let Choice::Host(host) = &choice
+            && let Some(caller) = caller.take_if(|caller| !caller.deputy.is_at(host))
+        {
+            self.adopt_at_home(pid, Some(&caller), "its program starts on another host");
+        }
+        let placed = self.place(caller.as_deref(), choice);
         let better = match &placed {
             Ok(host) if host.begins_at_home() => Some(Arc::clone(host)),
             _ => None,
@@ -140,16 +164,8 @@ impl Tracer {
                     let narrator = &self.job.narrator;
                     narrator.say(|| format!("the command runs at home: {}", error.reason()));
                 }
-                if caller.is_some() {
-                    self.processes.enter(pid, Phase::Home, &error.reason());
-                }
-                self.adopt(pid, pid, None);
-                if let (Some(caller), Some(process)) = (&caller, self.processes.get_mut(pid)) {
-                    process.left = Some(caller.deputy.host.number);
-                    process.executed_from = process.left;
-                }
+                self.adopt_at_home(pid, caller.as_deref(), &error.reason());
                 if let Some(caller) = caller {
-                    caller.finish(STAYS);
                     let filters = lock(&caller.deputy.filters).clone();
                     if let Err(error) = own_filters::restore(pid, &filters, true, None) {
                         self.message(pid, &format!("process {pid} cannot run at home: {error}"));
@@ -163,10 +179,10 @@ impl Tracer {
                 }
                 ptrace::set_options(
                     pid,
-                    options_at_home(&self.job, self.job.setup.best && !is_tiny),
+                    options_at_home(&self.job, self.job.setup.best && !is_helper),
                 )?;
                 if let Some(tracee) = self.tracees.get_mut(&pid) {
-                    tracee.is_tiny = is_tiny;
+                    tracee.is_helper = is_helper;
                 }
                 if let Some(host) = better {
                     self.begins(pid, host);
@@ -214,13 +230,18 @@ impl Tracer {
         self.processes.executed(pid);
     }
 
-    /// Returns the host of a program that has just been executed. A guest stays where it is.
+    /// Returns the host of a program that has just been executed, or the reason for home.
     fn place(
         &mut self,
         caller: Option<&DeputyThread>,
-        chosen: Option<Result<Arc<Host>, String>>,
+        choice: Choice,
     ) -> Result<Arc<Host>, String> {
-        let chosen = chosen.transpose()?;
+        let chosen = match choice {
+            Choice::Usual => None,
+            Choice::Host(host) => Some(host),
+            Choice::Home(why) => return Err(why.to_owned()),
+            Choice::Helper => return Err(HELPS.to_owned()),
+        };
         if let Some(caller) = caller {
             return Ok(Arc::clone(&caller.deputy.host));
         }
@@ -297,7 +318,12 @@ impl Tracer {
             image,
             contents: Contents::Bytes(pages),
         });
+        let sharing_parent = self.sharing_parent(pid, &host);
+        if sharing_parent.is_some() {
+            self.apart_look.get_or_insert_with(Instant::now);
+        }
         let deputy = Arc::new(Deputy {
+            sharing_parent,
             first_body: caller.map_or(body.number, |caller| caller.deputy.first_body),
             recovery: Recovery::at_execve(&start),
             image: Mutex::new(Some(start)),

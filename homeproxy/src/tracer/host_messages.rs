@@ -157,10 +157,11 @@ impl Tracer {
             pid,
             deputy: deputy.as_ref().map(|thread| &*thread.deputy),
             files: mapped.map(|(file, _)| file.bytes).sum(),
-            program_files: &self.job.program_files,
             name: &|node| self.job.hosts.nodes.name(node),
         };
-        self.needs.ended_away(&end);
+        if let Some(usage) = self.needs.ended_away(&end) {
+            self.tell_placer(|placer| placer.ends(pid, usage, false));
+        }
     }
 
     /// Returns whether the body of a thread is on `host`.

@@ -6,8 +6,7 @@ use crate::process::inbox::Order;
 impl Tracer {
     /// Does what another thread has ordered.
     pub(crate) fn handle_order(&mut self, order: Order) {
-        // The node daemon asks for a list twice a second.
-        if !matches!(order, Order::List { .. }) {
+        if !order.is_routine() {
             recorder::event!("obey {order:?}");
         }
         if let Err(error) = self.carry_out(order) {
@@ -30,16 +29,13 @@ impl Tracer {
             }
             Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
-            Order::Placed {
-                pid,
-                number,
-                placed,
-            } if self.new_programs.answered(pid, number) => {
-                self.start_program(pid, Some(placed))?
+            Order::Offers { offers, terms } => {
+                self.tell_placer(|placer| placer.offered(&offers, terms))
             }
-            Order::Placed { pid, .. } => {
-                tracing::debug!("process {pid} has ended before it was placed")
+            Order::Prepared { node, executable } => {
+                self.tell_placer(|placer| placer.prepared(node, executable))
             }
+            Order::SplitPool { worker, done } => self.split_pool(worker, &done),
             Order::Snapshot { tid, request } => self.snapshot_for(tid, request)?,
             Order::Save {
                 pid,

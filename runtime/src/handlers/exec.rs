@@ -89,7 +89,7 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
             };
             match worker.supervisor.arrival(link) {
                 Ok(mut arrival) => {
-                    arrival.is_apart = process.apart().is_some();
+                    arrival.is_apart |= process.apart().is_some();
                     worker
                         .supervisor
                         .inbox

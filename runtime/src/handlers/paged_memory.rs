@@ -6,7 +6,7 @@ use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
 use syscalls::GuestMemory;
-use syscalls::row::{Arg, Row};
+use syscalls::row::{Arg, Row, Size};
 
 use super::futex;
 use crate::clone::Birth;
@@ -17,6 +17,7 @@ use crate::tracer::inbox::Decision;
 
 /// Bytes behind a pointer that the kernel may use, unless the call has a length: more than `struct rusage`.
 const POINTED_BYTES: u64 = 256;
+const SIGSET_BYTES: u64 = 8;
 
 /// Decides again about a call that the kernel here was to execute.
 pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
@@ -111,9 +112,17 @@ pub(crate) fn is_paged(thread: &Thread, at: u64, bytes: u64) -> bool {
 
 /// Whether a call points into a paged object. The kernel here would not wait for the page.
 pub(crate) fn points_into(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
-    let is_pointer = |index: &usize| !matches!(row.arg(*index), Arg::Int | Arg::Int32 | Arg::Fd);
-    let mut pointers = (0..row.args.len()).filter(is_pointer);
-    pointers.any(|index| is_paged(thread, args[index], POINTED_BYTES))
+    // As exactly as possible: the top of a thread's stack often lies right below a semaphore.
+    let pointed = |index| match row.arg(index) {
+        Arg::Int | Arg::Int32 | Arg::Fd => None,
+        Arg::In(Size::Bytes(bytes))
+        | Arg::Out(Size::Bytes(bytes))
+        | Arg::InOutAny(Size::Bytes(bytes)) => Some(bytes.into()),
+        _ if i64::from(row.nr) == libc::SYS_rt_sigprocmask => Some(SIGSET_BYTES),
+        _ => Some(POINTED_BYTES),
+    };
+    (0..row.args.len())
+        .any(|index| pointed(index).is_some_and(|bytes| is_paged(thread, args[index], bytes)))
 }
 
 /// Names a call that brings its process home, for the user.

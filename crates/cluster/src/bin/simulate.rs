@@ -8,11 +8,11 @@ use clap::Parser;
 use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
 use cluster::settings::Settings;
 use cluster::sim::ages;
-use cluster::sim::build::{Build, Resource};
+use cluster::sim::build::Build;
 use cluster::sim::members::{Members, Network, Spread};
 use cluster::sim::policy::Policy;
 use cluster::sim::report::table;
-use cluster::sim::scenario::{Plan, Scenario};
+use cluster::sim::scenario::{Machine, Plan, Scenario};
 use cluster::sim::svg;
 use cluster::sim::topology::Topology;
 use cluster::sim::world::run;
@@ -131,34 +131,45 @@ fn compare_policies(args: &Args) -> Result<(), String> {
 }
 
 fn compare_builds(seed: u64) {
+    /// CPU seconds of a compiler, and of the helpers around it: for C and for C++.
+    const KINDS: [(f64, f64); 2] = [(0.4, 0.06), (2.0, 0.06)];
     println!(
-        "| nodes | cores | of them at home | a compiler takes | build | speed-up over one core | busiest |"
+        "| nodes | cores | of them at home | compilers of {} s | of {} s |",
+        KINDS[0].0, KINDS[1].0
     );
-    println!("|---|---|---|---|---|---|---|");
-    let mut builds = vec![Build::rack(true), Build::rack(false)];
-    for seconds in [0.22, 2.0] {
-        let sizes = [(32, 4), (32, 16), (256, 4), (256, 16)];
-        builds.extend(sizes.map(|(nodes, cores)| Build::large(nodes, cores, seconds)));
-    }
-    for build in builds {
-        let outcome = build.run(seed);
-        let limit = match outcome.limit {
-            Resource::Make => "make",
-            Resource::Daemon => "the daemon's decisions",
-            Resource::Tracer => "the tracer",
-            Resource::Home => "home's cores, by serving",
-            Resource::Cluster => "all cores, by compilers",
-        };
-        println!(
-            "| {} | {} | {} | {} s | {} | {:.1} | {limit}, {:.0} % |",
-            build.nodes,
-            build.cores(Resource::Cluster),
-            build.home_cores,
-            build.seconds,
-            if build.is_first { "first" } else { "again" },
-            outcome.speed_up,
-            100.0 * outcome.busy
-        );
+    println!("|---|---|---|---|---|");
+    for (nodes, at_home, each) in [
+        (8, 1, 1),
+        (32, 4, 4),
+        (32, 16, 4),
+        (256, 4, 4),
+        (256, 16, 4),
+    ] {
+        let mut machines = vec![Machine::with(each); nodes];
+        machines[0] = Machine::with(at_home);
+        let cores = usize::from(at_home) + (nodes - 1) * usize::from(each);
+        let [short, long] = KINDS.map(|(seconds, helpers)| {
+            let builds = vec![Build {
+                home: 0,
+                files: 20 * cores,
+                seconds,
+                helpers,
+            }];
+            let time = |machines: &[Machine]| {
+                let scenario = Scenario {
+                    until: Duration::from_secs(1 << 20),
+                    ..Scenario::new(machines.len(), seed)
+                };
+                let plan = Plan {
+                    machines: machines.to_vec(),
+                    builds: builds.clone(),
+                    ..Plan::default()
+                };
+                run(&scenario, &plan, Policy::Ours, Settings::default()).builds[0]
+            };
+            time(&[Machine::with(1)]) / time(&machines)
+        });
+        println!("| {nodes} | {cores} | {at_home} | {short:.1} | {long:.1} |");
     }
 }
 

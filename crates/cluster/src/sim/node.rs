@@ -2,6 +2,7 @@
 
 use crate::candidates::THRASHING;
 use crate::load::{Damped, MEASURE_EVERY, NodeId, Shares, shares};
+use crate::move_budget::MoveBudget;
 use crate::program::Learned;
 use crate::settings::Settings;
 use crate::sim::process::Process;
@@ -13,15 +14,13 @@ use crate::sim::world::Nanos;
 pub(crate) struct Expected {
     pub(crate) process: u32,
     pub(crate) memory: u64,
-    pub(crate) until: Nanos,
 }
 
-/// A process in transit from here, as far as this node knows.
+/// A process in transit from here, where its memory still is.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InFlight {
     pub(crate) process: u32,
     pub(crate) to: NodeId,
-    pub(crate) until: Nanos,
 }
 
 /// A node.
@@ -32,20 +31,18 @@ pub(crate) struct Node {
     /// Rises with each failure: events of an earlier life are void.
     pub(crate) life: u32,
     pub(crate) running: Vec<u32>,
-    /// Processes stopped here for a move under this epoch (0: none yet); their memory is still
-    /// here.
-    pub(crate) still: Vec<(u32, u32)>,
-    /// Images that have arrived and wait for the lease, with its epoch.
-    pub(crate) arrived: Vec<(u32, u32)>,
     pub(crate) expected: Vec<Expected>,
     pub(crate) in_flight: Vec<InFlight>,
     pub(crate) damped: Damped,
     pub(crate) seq: u64,
     pub(crate) learned: Learned,
     pub(crate) turn: u32,
+    pub(crate) budget: MoveBudget,
+    /// Until when its cores work for its guests on other nodes.
+    pub(crate) serves_until: Nanos,
+    /// The same without the helpers of builds.
+    pub(crate) proxy_until: Nanos,
     pub(super) advanced: Nanos,
-    /// When the node last reported that it has room.
-    pub(super) told: Nanos,
     /// Time of the last load measurement.
     pub(super) measured: Nanos,
     pub(super) version: u32,
@@ -60,16 +57,16 @@ impl Node {
             alive: true,
             life: 0,
             running: Vec::new(),
-            still: Vec::new(),
-            arrived: Vec::new(),
             expected: Vec::new(),
             in_flight: Vec::new(),
             damped: Damped::default(),
             seq: 0,
             learned: Learned::default(),
             turn: 0,
+            budget: MoveBudget::default(),
+            serves_until: 0,
+            proxy_until: 0,
             advanced: 0,
-            told: 0,
             measured: 0,
             version: 0,
             over_since: None,
@@ -123,7 +120,7 @@ impl Node {
     }
 
     pub(super) fn here(&self) -> impl Iterator<Item = u32> {
-        let still = self.still.iter().map(|(p, _)| p);
+        let still = self.in_flight.iter().map(|flight| &flight.process);
         self.running.iter().chain(still).copied()
     }
 

@@ -137,12 +137,7 @@ impl World {
                 }
             }
         }
-        if best.1 == home {
-            self.begin(home, process);
-        } else {
-            let need = self.processes[process as usize].job.need;
-            self.send_start(process, best.1, 0, need, f64::INFINITY);
-        }
+        self.start_on(process, best.1);
     }
 
     /// A process has left this node: looks for one of the worst-off processes that had better come
@@ -162,28 +157,26 @@ impl World {
         let Some(omniscient) = &self.omniscient else {
             return;
         };
-        let mut best: Option<(f64, u32, u32)> = None;
+        let mut best: Option<(f64, u32)> = None;
         for from in omniscient.worst() {
             if from == node {
                 continue;
             }
             let source = &self.nodes[from as usize];
             for process in &source.running {
-                if !self.can_run(*process, node)
-                    || source.in_flight.iter().any(|f| f.process == *process)
-                {
+                if !self.can_run(*process, node) {
                     continue;
                 }
                 let p = &self.processes[*process as usize];
                 let moving = p.moving(from, node, &self.scenario.topology);
                 let gain = self.growth(*process, from, 0.0) - self.growth(*process, node, moving);
                 if gain > best.map_or(0.0, |b| b.0) {
-                    best = Some((gain, *process, from));
+                    best = Some((gain, *process));
                 }
             }
         }
-        if let Some((_, process, from)) = best {
-            self.send_move(process, from, node, f64::INFINITY);
+        if let Some((_, process)) = best {
+            self.move_to(process, node);
         }
     }
 }

@@ -6,16 +6,14 @@ use crate::candidates::fits;
 use crate::explanation::Action;
 use crate::load::{Known, NodeId};
 use crate::migration::{self, Running, Step};
-use crate::placement::{self, Job, Start};
+use crate::placement::{self, Start};
 use crate::program::Need;
-use crate::sim::admission::Offer;
-use crate::sim::messages::{Move, REFUSALS_MAX};
-use crate::sim::world::{Nanos, SECOND, World};
+use crate::sim::world::World;
 
 /// A policy that decides where processes run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// The product's policy: placement, migration and admission of this crate.
+    /// The product's policy: placement and migration of this crate.
     Ours,
     /// Everything runs at home.
     Stay,
@@ -51,28 +49,19 @@ impl Policy {
     }
 }
 
-pub(crate) fn nanos(seconds: f64) -> Nanos {
-    (seconds * SECOND as f64) as Nanos
-}
-
 impl World {
     /// A program has begun at its home: decides where it runs.
     pub(crate) fn start(&mut self, process: u32) {
         let home = self.processes[process as usize].job.home;
         match self.policy {
             Policy::Stay | Policy::Mosix => self.begin(home, process),
-            Policy::Ours => self.place(process, 0),
+            Policy::Ours => self.place(process),
             Policy::RoundRobin => {
                 let nodes = self.nodes.len() as u32;
                 let n = &mut self.nodes[home as usize];
                 n.turn = (n.turn + 1) % nodes;
                 let to = n.turn;
-                if to == home || !self.can_run(process, to) {
-                    self.begin(home, process);
-                } else {
-                    let need = self.processes[process as usize].job.need;
-                    self.send_start(process, to, 0, need, f64::INFINITY);
-                }
+                self.start_on(process, if self.can_run(process, to) { to } else { home });
             }
             Policy::Omniscient => self.place_knowing_all(process),
         }
@@ -86,7 +75,7 @@ impl World {
     }
 
     /// Our decision where a program starts.
-    pub(crate) fn place(&mut self, process: u32, refusals: u8) {
+    pub(crate) fn place(&mut self, process: u32) {
         let p = &self.processes[process as usize];
         let home = p.job.home;
         let need = Need {
@@ -98,8 +87,6 @@ impl World {
         let decision = placement::place(
             &Start {
                 need: &need,
-                // Each program is a job of its own.
-                job: Job::default(),
                 links: &self.scenario.topology,
                 rules: &self.rules,
                 home: &load,
@@ -114,15 +101,8 @@ impl World {
         match decision.action {
             Action::Stay => self.begin(home, process),
             Action::Go(NodeId(to)) => {
-                let crowded = load.memory_free < need.memory;
-                let last = refusals + 1 == REFUSALS_MAX;
-                let otherwise = match (last, crowded) {
-                    (false, _) => decision.figures.there * 1.15,
-                    (true, true) => f64::INFINITY,
-                    (true, false) => decision.figures.here,
-                };
                 self.expect_there(home, to as u32, need.memory);
-                self.send_start(process, to as u32, refusals, need, otherwise);
+                self.start_on(process, to as u32);
             }
         }
     }
@@ -134,71 +114,6 @@ impl World {
             load.guests += 1;
             load.memory_free = load.memory_free.saturating_sub(memory);
         });
-    }
-
-    pub(crate) fn send_start(
-        &mut self,
-        process: u32,
-        to: u32,
-        refusals: u8,
-        need: Need,
-        otherwise: f64,
-    ) {
-        let (p, topology) = (&self.processes[process as usize], &self.scenario.topology);
-        let (home, moving, waiting) = (
-            p.job.home,
-            p.starting(to, topology),
-            p.waiting(to, topology),
-        );
-        self.nodes[home as usize].still.push((process, 0));
-        let offer = Offer {
-            need,
-            cpu: need.cpu,
-            moving,
-            waiting,
-            otherwise,
-            start: true,
-            home: false,
-        };
-        self.offer(
-            Move {
-                process,
-                from: home,
-                to,
-                offer: 0,
-                start: true,
-                refusals,
-                takes: nanos(moving),
-            },
-            offer,
-        );
-    }
-
-    pub(crate) fn send_move(&mut self, process: u32, from: u32, to: u32, otherwise: f64) {
-        let p = &self.processes[process as usize];
-        let (need, topology) = (p.expected(), &self.scenario.topology);
-        let moving = p.moving(from, to, topology);
-        let offer = Offer {
-            need,
-            cpu: need.remaining(p.got),
-            moving,
-            waiting: p.waiting(to, topology),
-            otherwise,
-            start: false,
-            home: to == p.job.home,
-        };
-        self.offer(
-            Move {
-                process,
-                from,
-                to,
-                offer: 0,
-                start: false,
-                refusals: 0,
-                takes: nanos(moving),
-            },
-            offer,
-        );
     }
 
     /// One step of a node: decides what leaves.
@@ -218,7 +133,7 @@ impl World {
             .collect();
         let local = self.nodes[node as usize].damped.local();
         let here = self.load(node, local);
-        let n = &self.nodes[node as usize];
+        let (n, now) = (&self.nodes[node as usize], self.time());
         let running: Vec<Running<'_>> = n
             .running
             .iter()
@@ -230,14 +145,20 @@ impl World {
                     home: NodeId(u64::from(p.job.home)),
                     need: p.expected(),
                     moves: p.moves,
-                    is_placed: false,
+                    is_placed: p.build.is_some(),
+                    better: p.build.and_then(|index| {
+                        self.builds[index]
+                            .better
+                            .get(&process.cast_signed())
+                            .copied()
+                    }),
                     used: p.got,
                     threads: 1.0,
                     came: (p.moves > 0 || p.job.home != node)
                         .then(|| Duration::from_nanos(p.since)),
                     home_load: *home_load,
                     rules: &self.rules,
-                    leaving: n.in_flight.iter().any(|f| f.process == *process),
+                    leaving: false,
                     growth: p.growth,
                 }
             })
@@ -260,13 +181,18 @@ impl World {
             let Action::Go(NodeId(to)) = order.decision.action else {
                 continue;
             };
-            let otherwise = if order.must {
-                f64::INFINITY
-            } else {
-                order.decision.figures.here
-            };
-            self.expect_there(node, to as u32, order.decision.figures.memory);
-            self.send_move(order.process as u32, node, to as u32, otherwise);
+            let process = order.process as u32;
+            let home = self.processes[process as usize].job.home;
+            if self.nodes[home as usize]
+                .budget
+                .try_spend(order.charge, now)
+            {
+                self.outcome
+                    .charges
+                    .extend((order.charge > 0.0).then_some(order.charge));
+                self.expect_there(node, to as u32, order.decision.figures.memory);
+                self.move_to(process, to as u32);
+            }
         }
     }
 
@@ -290,12 +216,7 @@ impl World {
         let here = self.load(node, local);
         let n = &self.nodes[node as usize];
         let crowded = n.over(&self.processes);
-        let movable: Vec<u32> = n
-            .running
-            .iter()
-            .copied()
-            .filter(|p| !n.in_flight.iter().any(|f| f.process == *p))
-            .collect();
+        let movable = &n.running;
         let Some(process) = movable.get(1).or(movable.first()).copied() else {
             return;
         };
@@ -320,7 +241,7 @@ impl World {
             .map(|k| k.load.node.0 as u32);
         if let Some(to) = best {
             self.expect_there(node, to, memory);
-            self.send_move(process, node, to, f64::INFINITY);
+            self.move_to(process, to);
         }
     }
 }

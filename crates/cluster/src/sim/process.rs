@@ -1,9 +1,8 @@
 //! A process of the simulated world.
 
 use crate::distance;
-use crate::load::{NodeId, Shares};
+use crate::load::Shares;
 use crate::program::{Basis, Need};
-use crate::sim::lease::Lease;
 use crate::sim::scenario::Job;
 use crate::sim::topology::Topology;
 use crate::sim::world::{Nanos, SECOND};
@@ -28,16 +27,13 @@ pub(crate) struct Process {
     pub(crate) fate: Fate,
     /// CPU time received so far, in seconds at reference speed.
     pub(crate) got: f64,
-    /// The run lease as the home node keeps it.
-    pub(crate) lease: Lease,
-    /// Nodes on which the process runs, and the most at one time: never more than one.
-    pub(crate) runs: u8,
-    pub(crate) runs_most: u8,
+    /// Node on which it runs, or from which it is in transit.
+    pub(crate) node: u32,
+    /// Index of its build; `None`: it is a job of its own.
+    pub(crate) build: Option<usize>,
     pub(crate) since: Nanos,
     pub(crate) moves: u32,
     pub(crate) ended: Nanos,
-    /// The open offer, if any; answers to earlier ones are late.
-    pub(crate) offer: u32,
     /// CPU time expected when the process began.
     pub(crate) expected_cpu: f64,
     pub(crate) expected_memory: u64,
@@ -74,7 +70,9 @@ impl Process {
     /// Seconds that it takes to start the program on `node`.
     pub(crate) fn starting(&self, node: u32, topology: &Topology) -> f64 {
         let route = topology.route(self.job.home, node);
-        route.map_or(0.0, |route| route.starting_runtime() + route.starting())
+        route.map_or(0.0, |route| {
+            route.starting() + self.build.map_or(route.starting_runtime(), |_| 0.0)
+        })
     }
 
     /// Seconds that it takes to move the process.
@@ -95,13 +93,11 @@ impl Process {
             job,
             fate: Fate::Coming,
             got: 0.0,
-            lease: Lease::new(NodeId(u64::from(job.home))),
-            runs: 0,
-            runs_most: 0,
+            node: job.home,
+            build: None,
             since: 0,
             moves: 0,
             ended: 0,
-            offer: 0,
             expected_cpu: 0.0,
             expected_memory: 0,
             expected_basis: Basis::Guess,

@@ -29,18 +29,14 @@ pub struct Outcome {
     pub moves_each: f64,
     /// Most moves of one process.
     pub moves_most: u32,
-    /// Offers made, and those that were refused or not answered.
-    pub offers: u64,
-    /// Offers that were refused or not answered.
-    pub refused: u64,
-    /// Offers that home took back.
-    pub taken_back: u64,
+    /// What each move for speed has charged to its home's budget, in seconds.
+    pub charges: Vec<f64>,
+    /// Seconds that each build has taken.
+    pub builds: Vec<f64>,
     /// Node-seconds with more memory in use than there is.
     pub seconds_over_memory: f64,
     /// Longest uninterrupted time over memory on one node, in seconds.
     pub longest_over_memory: f64,
-    /// Processes that ran on two nodes at once: must be 0.
-    pub doubled: u64,
     /// When a process last began to run on another node, in seconds.
     pub last_move: f64,
     /// Nodes whose memory did not suffice at the end.
@@ -53,7 +49,6 @@ impl Outcome {
     pub(crate) fn finish(&mut self, processes: &[Process], now: Nanos) {
         let mut moves = 0u64;
         for p in processes {
-            self.doubled += u64::from(p.runs_most > 1);
             moves += u64::from(p.moves);
             self.moves_most = self.moves_most.max(p.moves);
             let ended = match p.fate {
@@ -98,20 +93,19 @@ pub fn table(outcomes: &[(Policy, Outcome)]) -> String {
         .find(|(p, _)| *p == Policy::Omniscient)
         .map(|(_, o)| o.mean);
     let mut text = String::from(
-        "| policy | mean slowdown | ÷ omniscient | median | 99 % | moves and remote starts | refused | seconds over memory | not done |\n\
-         |---|---|---|---|---|---|---|---|---|\n",
+        "| policy | mean slowdown | ÷ omniscient | median | p99 | moves and remote starts | seconds over memory | not done |\n\
+         |---|---|---|---|---|---|---|---|\n",
     );
     for (policy, o) in outcomes {
         let ratio = best.map_or("".into(), |b| format!("{:.3}", o.mean / b));
         let _ = writeln!(
             text,
-            "| {} | {:.3} | {ratio} | {:.2} | {:.1} | {} | {:.1} % | {:.0} | {} |",
+            "| {} | {:.3} | {ratio} | {:.2} | {:.1} | {} | {:.0} | {} |",
             policy.name(),
             o.mean,
             o.quantile(0.5),
             o.quantile(0.99),
             o.moved,
-            100.0 * o.refused as f64 / o.offers.max(1) as f64,
             o.seconds_over_memory,
             o.unfinished,
         );

@@ -8,6 +8,7 @@ use crate::link::Traffic;
 use crate::load::Features;
 use crate::program::{Basis, Need, Program};
 use crate::random::{Random, below};
+use crate::sim::build::Build;
 use crate::sim::topology::Topology;
 
 const GIB: f64 = (1u64 << 30) as f64;
@@ -50,7 +51,7 @@ impl Scenario {
             arrivals: Duration::from_secs(300),
             until: Duration::from_secs(1500),
             load: 0.6,
-            step: Duration::from_millis(250),
+            step: Duration::from_millis(500),
             window: 32,
             topology: Topology::new(nodes, 0),
             delay: Duration::from_micros(200),
@@ -74,6 +75,18 @@ pub struct Machine {
     pub features: Features,
 }
 
+impl Machine {
+    /// A node with so many `cores` of reference speed, and 4 GiB for each.
+    pub fn with(cores: u16) -> Machine {
+        Machine {
+            speed: 1.0,
+            cores,
+            memory: u64::from(cores) << 32,
+            features: Features::default(),
+        }
+    }
+}
+
 /// A run of a program.
 #[derive(Debug, Clone, Copy)]
 pub struct Job {
@@ -88,7 +101,7 @@ pub struct Job {
 }
 
 /// All events from outside.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Plan {
     /// The nodes.
     pub machines: Vec<Machine>,
@@ -96,6 +109,8 @@ pub struct Plan {
     pub jobs: Vec<Job>,
     /// Earlier runs of the programs, with their homes: learned from before the start.
     pub earlier: Vec<Job>,
+    /// Parallel builds, which begin together.
+    pub builds: Vec<Build>,
     /// Failures: time and node.
     pub failures: Vec<(Duration, u32)>,
 }
@@ -137,7 +152,6 @@ impl Habit {
             home: home as u32,
             program: self.program,
             need: Need {
-                untried: 0.0,
                 cpu: (self.cpu * random.around_one(0.5)).clamp(0.002, 1000.0),
                 memory: (self.memory * random.random_range(0.7..1.3)) as u64,
                 traffic: Traffic::of_round_trips(self.calls),
@@ -237,6 +251,7 @@ impl Plan {
             machines,
             jobs,
             earlier,
+            builds: Vec::new(),
             failures,
         }
     }

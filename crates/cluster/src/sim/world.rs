@@ -1,16 +1,16 @@
 //! The simulated world: nodes whose cores are shared evenly, what runs on them, and time.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use crate::candidates::Rules;
-use crate::distance::THROUGHPUT_MAX;
+use crate::distance::{self, THROUGHPUT_MAX};
 use crate::load::{Damped, JOBS_VERSION, Known, Load, NodeId};
 use crate::load_gossip::{Aged, Board, partner};
 use crate::random::Random;
 use crate::settings::Settings;
-use crate::sim::messages::Message;
+use crate::sim::build::{BEGINS, BuildEvent, Building};
 use crate::sim::node::Node;
 use crate::sim::omniscient::Omniscient;
 use crate::sim::policy::Policy;
@@ -22,10 +22,12 @@ use crate::sim::scenario::{Plan, Scenario};
 pub(crate) type Nanos = u64;
 pub(crate) const SECOND: Nanos = 1_000_000_000;
 
+pub(crate) fn nanos(seconds: f64) -> Nanos {
+    (seconds * SECOND as f64) as Nanos
+}
+
 /// A failed node is back after this time.
 const REPAIR: Nanos = 30 * SECOND;
-/// Shortest interval of gossip outside a node's steps.
-const TELL_EVERY: Nanos = SECOND / 10;
 /// CPU time below which a process is done, in seconds.
 const NOTHING: f64 = 1e-7;
 
@@ -38,8 +40,10 @@ pub(crate) enum Event {
     Due(u32, u32),
     /// A node's step.
     Tick(u32, u32),
-    /// A message reaches a node.
-    Message(u32, Message),
+    /// A process reaches a node.
+    Land(u32, u32),
+    /// An event of the build with this index.
+    Build(usize, BuildEvent),
     /// A node fails.
     Fail(u32),
     /// A failed node is back.
@@ -60,7 +64,11 @@ pub(crate) struct World {
     pub(crate) ids: Vec<NodeId>,
     pub(crate) outcome: Outcome,
     pub(crate) omniscient: Option<Omniscient>,
-    pub(crate) open: usize,
+    pub(crate) builds: Vec<Building>,
+    /// Processes that have not ended, or not begun.
+    open: usize,
+    /// Number of the plan's jobs, which are the first processes.
+    planned: usize,
     queue: BinaryHeap<Reverse<(Nanos, u64, Keyed)>>,
     queued: u64,
     next: usize,
@@ -134,7 +142,13 @@ impl World {
             rules: Rules::default(),
             ids,
             outcome: Outcome::default(),
-            open: 0,
+            builds: plan
+                .builds
+                .iter()
+                .map(|build| Building::new(*build, scenario.seed))
+                .collect(),
+            open: plan.jobs.len() + plan.builds.iter().map(|build| build.files).sum::<usize>(),
+            planned: plan.jobs.len(),
             queue: BinaryHeap::new(),
             queued: 0,
             next: 0,
@@ -156,6 +170,10 @@ impl World {
         for (at, node) in &plan.failures {
             world.push(at.as_nanos() as Nanos, Event::Fail(*node));
         }
+        for index in 0..plan.builds.len() {
+            world.outcome.builds.push(0.0);
+            world.push(BEGINS, Event::Build(index, BuildEvent::Sample));
+        }
         world.await_next();
         world
     }
@@ -163,7 +181,7 @@ impl World {
     fn run(&mut self) {
         let end = self.scenario.until.as_nanos() as Nanos;
         while let Some(Reverse((at, _, Keyed(event)))) = self.queue.pop() {
-            if at > end || (self.next == self.processes.len() && self.open == 0) {
+            if at > end || self.open == 0 {
                 break;
             }
             self.now = at;
@@ -177,7 +195,7 @@ impl World {
     }
 
     fn await_next(&mut self) {
-        if let Some(process) = self.processes.get(self.next) {
+        if let Some(process) = self.processes[..self.planned].get(self.next) {
             self.push(process.job.at.as_nanos() as Nanos, Event::Arrive);
         }
     }
@@ -201,11 +219,8 @@ impl World {
                     self.push(self.now + self.step(), Event::Tick(node, life));
                 }
             }
-            Event::Message(node, message) => {
-                if self.nodes[node as usize].alive {
-                    self.receive(node, message);
-                }
-            }
+            Event::Land(process, node) => self.land(process, node),
+            Event::Build(index, event) => self.continue_build(index, event),
             Event::Fail(node) => self.fail(node),
             Event::Repair(node) => {
                 let life = self.nodes[node as usize].life;
@@ -230,9 +245,16 @@ impl World {
         if !self.nodes[home as usize].alive {
             self.processes[process as usize].fate = Fate::Lost;
             self.outcome.never_started += 1;
+            self.open -= 1;
             return;
         }
-        self.open += 1;
+        self.create(process);
+        self.start(process);
+    }
+
+    /// Brings a process to life, with what its home expects of its program.
+    pub(crate) fn create(&mut self, process: u32) {
+        let home = self.processes[process as usize].job.home;
         let need = self.nodes[home as usize]
             .learned
             .expect_or_guess(self.processes[process as usize].job.program, &self.settings);
@@ -243,15 +265,18 @@ impl World {
         p.expected_cpu = need.cpu;
         p.expected_memory = need.memory;
         p.expected_basis = need.basis;
-        self.start(process);
     }
 
     /// Lets a process run on this node from now on.
     pub(crate) fn begin(&mut self, node: u32, process: u32) {
         self.advance(node);
         let p = &mut self.processes[process as usize];
-        p.runs += 1;
-        p.runs_most = p.runs_most.max(p.runs);
+        if let Some(index) = p.build.filter(|_| p.moves > 0) {
+            self.builds[index]
+                .slots
+                .settle(process.cast_signed(), NodeId(node.into()));
+        }
+        p.node = node;
         p.since = self.now;
         self.nodes[node as usize].running.push(process);
         self.settle(node);
@@ -265,7 +290,6 @@ impl World {
             return false;
         };
         running.swap_remove(at);
-        self.processes[process as usize].runs -= 1;
         self.settle(node);
         true
     }
@@ -273,7 +297,11 @@ impl World {
     /// Credits the node's processes with their CPU time since the last call.
     pub(crate) fn advance(&mut self, node: u32) {
         let n = &mut self.nodes[node as usize];
-        let passed = (self.now - n.advanced) as f64 / SECOND as f64;
+        let serving = n.serves_until.min(self.now).saturating_sub(n.advanced);
+        let passed = (self.now - n.advanced - serving / 2) as f64 / SECOND as f64;
+        // The half that computing processes have kept delays the next serving.
+        let cores = Nanos::from(n.machine.cores);
+        n.serves_until += serving / 2 * cores.min(n.running.len() as Nanos) / cores;
         n.advanced = self.now;
         n.measure(self.now);
         if passed <= 0.0 || n.running.is_empty() {
@@ -296,9 +324,7 @@ impl World {
             if p.job.need.cpu - p.got <= NOTHING {
                 self.nodes[node as usize].running.swap_remove(index);
                 self.end(process, Fate::Done);
-                self.processes[process as usize].runs -= 1;
                 self.left(node);
-                self.tell_room(node);
             } else {
                 index += 1;
             }
@@ -324,7 +350,8 @@ impl World {
             })
             .fold(f64::INFINITY, f64::min);
         let wait = ((next * SECOND as f64) as Nanos).max(1) + 1;
-        self.push(self.now + wait, Event::Due(node, version));
+        let due = self.now + wait + wait.min(n.serves_until.saturating_sub(self.now) / 2);
+        self.push(due, Event::Due(node, version));
     }
 
     /// Ends a process.
@@ -341,6 +368,10 @@ impl World {
             let (program, need) = (p.job.program, p.job.need);
             self.nodes[home as usize].learned.learn(program, need);
         }
+        if let Some(index) = p.build {
+            self.outcome.builds[index] = (self.now - BEGINS) as f64 / SECOND as f64;
+            self.push(self.now, Event::Build(index, BuildEvent::Ended(process)));
+        }
     }
 
     /// A node's step: measure, report, decide.
@@ -348,13 +379,12 @@ impl World {
         self.advance(node);
         let now = self.now;
         let n = &mut self.nodes[node as usize];
-        n.expected.retain(|e| e.until > now);
-        n.in_flight.retain(|f| f.until > now);
         n.damped
             .measure((n.running.len() + n.expected.len()) as f64);
         for process in &n.running {
             self.processes[*process as usize].see(now);
         }
+        self.serve_calls(node);
         self.watch_memory(node);
         match self.policy {
             Policy::Ours | Policy::Mosix => {
@@ -366,15 +396,23 @@ impl World {
         }
     }
 
-    /// A core has become free: two other nodes are notified at once, not only at the next step.
-    fn tell_room(&mut self, node: u32) {
-        let n = &mut self.nodes[node as usize];
-        let room = n.count() < usize::from(n.machine.cores);
-        let learns = matches!(self.policy, Policy::Ours | Policy::Mosix);
-        if room && learns && self.now >= n.told + TELL_EVERY {
-            n.told = self.now;
-            for _ in 0..2 {
-                self.gossip(node);
+    /// Charges the homes of a node's guests for the calls of one step. A guest whose home is a step behind loses that step.
+    fn serve_calls(&mut self, node: u32) {
+        let n = &self.nodes[node as usize];
+        let shares = n.shares_now(node, &self.processes, &self.settings);
+        for process in n.running.clone() {
+            let p = &self.processes[process as usize];
+            if p.job.home != node && p.job.need.traffic.round_trips > 0.0 {
+                let computed = self.scenario.step.as_secs_f64()
+                    * p.rate(node, shares, &self.scenario.topology);
+                if self.nodes[p.job.home as usize].serves_until > self.now + self.step() {
+                    self.processes[process as usize].got -= computed.min(p.got);
+                    continue;
+                }
+                self.serve(
+                    p.job.home,
+                    computed * distance::serving(0.0, &p.job.need.traffic),
+                );
             }
         }
     }
@@ -404,7 +442,14 @@ impl World {
         let n = &mut self.nodes[node as usize];
         n.seq += 1;
         let own = n.own(node, &self.processes);
-        let guests = n.running.len() - own + n.expected.len();
+        let all = n
+            .running
+            .iter()
+            .chain(n.expected.iter().map(|guest| &guest.process));
+        let guests = all.filter(|process| self.processes[**process as usize].job.home != node);
+        let jobs = BTreeSet::from_iter(
+            guests.map(|process| self.processes[*process as usize].build.ok_or(*process)),
+        );
         let used = n.memory_set_aside(&self.processes);
         let growth = |process: &u32| self.processes[*process as usize].growth;
         Load {
@@ -418,7 +463,7 @@ impl World {
             memory_free: n.machine.memory.saturating_sub(used),
             memory_growth: n.running.iter().map(growth).sum::<f64>() as f32,
             memory_pressure: if n.over(&self.processes) { 1.0 } else { 0.0 },
-            guests: guests as u32,
+            guests: jobs.len() as u32,
             guests_max: 64 * u32::from(n.machine.cores),
             features: n.machine.features,
             version: JOBS_VERSION,
@@ -458,13 +503,8 @@ impl World {
         n.alive = false;
         n.life += 1;
         n.version += 1;
-        let here: Vec<u32> = n.running.drain(..).collect();
-        let waiting: Vec<u32> = n
-            .still
-            .drain(..)
-            .chain(n.arrived.drain(..))
-            .map(|(p, _)| p)
-            .collect();
+        let here = Vec::from_iter(n.here());
+        n.running.clear();
         n.expected.clear();
         n.in_flight.clear();
         n.damped = Damped::default();
@@ -474,21 +514,13 @@ impl World {
         let me = NodeId(u64::from(node));
         self.boards[node as usize] = Board::new(me, self.scenario.window, false);
         for process in here {
-            self.processes[process as usize].runs -= 1;
             self.end(process, Fate::Lost);
         }
-        for process in waiting {
-            // An offer that is open may be claimed yet, or home takes it back.
-            let lease = self.processes[process as usize].lease;
-            if lease.holder() == me && !lease.is_offered() {
-                self.end(process, Fate::Lost);
-            }
-        }
         // Bodies end when their home is gone.
-        for process in 0..self.next as u32 {
+        for process in 0..self.processes.len() as u32 {
             let p = &self.processes[process as usize];
             if p.job.home == node && p.fate == Fate::There {
-                self.halt(p.lease.holder().0 as u32, process);
+                self.halt(p.node, process);
                 self.end(process, Fate::Lost);
             }
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use cluster::link::{Measurement, Traffic};
 use cluster::load::{Features, JOBS_VERSION, Load};
+use cluster::slots::{Offer, Terms};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, socket, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use protocol::messages::supervisor_setup::RuntimeSetup;
@@ -149,24 +150,6 @@ pub enum Request {
 pub struct StartContext {
     /// Its process; `None`: the program does not start, it runs already.
     pub pid: Option<i32>,
-    /// Pid of the job's home proxy.
-    pub proxy: i32,
-    /// Seconds for which the job has run.
-    pub age: f64,
-    /// Names of the nodes on which the job's runtime has been started, each with whether it has this executable's files.
-    pub hosts: Vec<(String, bool)>,
-    /// Those of them to which the files have been prefetched.
-    #[serde(default)]
-    pub prefetched: Vec<String>,
-    /// Whether the job has `--jobs`.
-    #[serde(default)]
-    pub is_parallel: bool,
-    /// Other processes of the job that run this executable.
-    #[serde(default)]
-    pub peers: u32,
-    /// If they have been seen to compute: the size of the files that one has mapped, in bytes.
-    #[serde(default)]
-    pub peer_files: Option<u64>,
 }
 
 /// A run of a program, which has ended.
@@ -188,12 +171,6 @@ pub struct Run {
     /// Size of its mapped files in bytes.
     #[serde(default)]
     pub files: u64,
-    /// Bytes of those that its last host has copied; `None`: the job had run the program there before, or not at all.
-    #[serde(default)]
-    pub copied: Option<u64>,
-    /// Name of the node where it has ended; `None`: at home.
-    #[serde(default)]
-    pub ended_at: Option<String>,
 }
 
 /// The daemon's reply.
@@ -210,15 +187,6 @@ pub enum Reply {
         node: Option<String>,
         /// The reason and the figures that led to it.
         why: String,
-        /// Name of a node to which the program's files are to be sent, for its next runs.
-        #[serde(default)]
-        prefetch: Option<String>,
-        /// Whether nothing like the program has run before.
-        #[serde(default)]
-        is_unknown: bool,
-        /// Whether its runs are too short to gain on any node.
-        #[serde(default)]
-        is_tiny: bool,
     },
     /// To [`Request::Cores`].
     Cores(Cores),
@@ -245,12 +213,18 @@ pub enum Reply {
 }
 
 /// The cores that a job can use at present.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cores {
     /// Those of its home.
     pub home: u32,
     /// Those of each node that takes its guests, by name.
     pub hosts: BTreeMap<String, u32>,
+    /// What those nodes and home offer, by name.
+    #[serde(default)]
+    pub offers: BTreeMap<String, Offer>,
+    /// What home's configuration allows.
+    #[serde(default)]
+    pub terms: Terms,
 }
 
 impl Cores {
@@ -259,7 +233,7 @@ impl Cores {
         let home = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         Cores {
             home,
-            hosts: BTreeMap::new(),
+            ..Cores::default()
         }
     }
 

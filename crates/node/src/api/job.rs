@@ -276,6 +276,9 @@ pub struct Process {
     /// Whether a trial has shown that it is slow apart from the processes that share its memory.
     #[serde(default)]
     pub tied: bool,
+    /// Name of the node on which its job has a much better slot for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub better: Option<String>,
     /// CPU time in seconds, at home and where it runs now; that of nodes it has left is not known.
     pub cpu: f64,
     /// CPU time in seconds on its present node; `None`: the host has not reported it.
@@ -327,6 +330,7 @@ mod tests {
             bound: false,
             rests: Some(1.0 / 3.0),
             tied: false,
+            better: None,
             sharing: Some("s".repeat(TEXT_BYTES_MAX)),
             cpu: 1.0 / 3.0,
             cpu_there: Some(1.0 / 3.0),

@@ -39,8 +39,11 @@ pub struct Setup {
     pub memory_per_node: Option<u64>,
     /// The cluster that its nodes are of; `None`: a private one.
     pub cluster: Option<Cluster>,
-    /// Whether programs run where the node daemon finds it best.
+    /// Whether programs run where they finish soonest.
     pub best: bool,
+    /// Whether none of them computes at home while a host takes guests.
+    #[serde(default)]
+    pub spares_home: bool,
     /// `None`: it does not have `--jobs`.
     #[serde(default)]
     pub jobs: Option<Jobs>,

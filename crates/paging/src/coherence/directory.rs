@@ -25,6 +25,9 @@ pub enum Claimant {
     Home(u64),
 }
 
+/// A wait counts as contention up to this multiple of the shortest one. The rest is put down to a busy home.
+const WAIT_FACTOR_MAX: u32 = 8;
+
 /// A message that home has to send to a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
@@ -72,6 +75,8 @@ pub struct Directory {
     /// Pages that were given back since the last [`take_contention`](Self::take_contention).
     moved: RangeSet<u64>,
     contention: Duration,
+    /// The shortest time that it has taken to get such pages from a host.
+    shortest_wait: Option<Duration>,
 }
 
 impl Directory {
@@ -191,7 +196,15 @@ impl Directory {
 
     fn grant(&mut self, host: u64, claim: Claim, now: Instant) -> Step {
         if claim.is_contended {
-            self.contention += now.duration_since(claim.since) + TRIP;
+            let waited = now.duration_since(claim.since);
+            if !waited.is_zero() {
+                self.shortest_wait = Some(
+                    self.shortest_wait
+                        .map_or(waited, |shortest| shortest.min(waited)),
+                );
+            }
+            self.contention +=
+                waited.min(self.shortest_wait.unwrap_or_default() * WAIT_FACTOR_MAX) + TRIP;
         }
         let held = self.hosts.entry(host).or_default();
         let is_upgrade = held.access(claim.pages.start).is_some();

@@ -32,6 +32,8 @@ pub const SIGINFO_BYTES: usize = 128;
 /// pending signal. Natively the process would have taken it before the call returned.
 pub const MORE_SIGNALS: u64 = 1 << 63;
 
+/// Flag in the signal number of an image: the process may map paged objects, even if it has none yet.
+pub const RUNS_APART: u64 = 1 << 56;
 /// Flag in the signal number of an answer or an image: the process has high descriptors, or may
 /// soon have some.
 pub const HIGH_DESCRIPTORS: u64 = 1 << 62;

@@ -10,6 +10,7 @@ use image::postcopy::page_batch::CONTENT_BYTES_MAX;
 use image::postcopy::source::Source;
 use image::postcopy::working_set::split_later;
 use paging::PagesError;
+use protocol::messages::control::RUNS_APART;
 use protocol::{Frame, Kind, Sender};
 
 use crate::forwarding::high_descriptors;
@@ -45,7 +46,8 @@ pub(crate) fn send_image(
     // The host makes no body before it knows of the signals that are pending for it.
     let signals = deputy.signals.load(Ordering::SeqCst);
     high_descriptors::find(deputy);
-    let signals = signals | high_descriptors::flag(deputy);
+    let is_apart = deputy.sharing_parent.is_some() || deputy.host.is_near();
+    let signals = signals | high_descriptors::flag(deputy) | if is_apart { RUNS_APART } else { 0 };
     sender.begin().extend_from_slice(
         [signals, program.map_or(u64::MAX, u64::from)]
             .map(u64::to_le_bytes)

@@ -74,11 +74,16 @@ impl SharedFiles {
         Watch::new(inotify, link)
     }
 
-    /// Waits until no process leaves home, or waits there. No object is added as long as the result lives.
+    /// Whether no process leaves home, or waits there.
+    pub(super) fn is_settled(&self) -> bool {
+        Arc::strong_count(&self.settling) == 1
+    }
+
+    /// Waits until that is so. No object is added as long as the result lives.
     pub(crate) fn await_settled(&self) -> RankedGuard<'_, ()> {
         loop {
             let adding = lock(&self.adding);
-            if Arc::strong_count(&self.settling) == 1 {
+            if self.is_settled() {
                 return adding;
             }
             drop(adding);

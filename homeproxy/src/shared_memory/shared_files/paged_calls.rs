@@ -98,9 +98,10 @@ impl SharedFiles {
             {
                 changed.push(*number);
             }
+            // A process that is leaving home with the object would be mistaken for an outside user.
             if paged
                 .visited
-                .take_if(|at| at.elapsed() >= CHECKS[1])
+                .take_if(|at| at.elapsed() >= CHECKS[1] && self.is_settled())
                 .is_some()
             {
                 visited.push((*number, identity, object.origin.path.clone()));

@@ -98,6 +98,11 @@ impl Tracer {
         let Some(process) = self.process(pid) else {
             return;
         };
+        if let Some(late) = self.late_sharers_of(pid)
+            && let Some(body) = self.bodies.get_mut(&pid)
+        {
+            return body.departure.called.extend(late);
+        }
         let mut group = vec![pid];
         group.extend(self.sharers(&process));
         group.sort_unstable();
@@ -109,6 +114,8 @@ impl Tracer {
         if moving.is_empty() {
             if group.len() > 1 || !self.asks_for_room(&process) {
                 self.send_group(&group);
+                // Others wait for those that shared their memory when they were stopped.
+                group.into_iter().for_each(|left| self.leave_without(left));
             }
             return;
         }
@@ -125,6 +132,23 @@ impl Tracer {
                 });
             }
         }
+    }
+
+    /// Returns the processes that have been recalled along with process `pid`, and have yet to stop, if there are any. Only the
+    /// last one searches for sharers again: that reads the mappings of every process.
+    fn late_sharers_of(&self, pid: i32) -> Option<Vec<i32>> {
+        let called = &self
+            .bodies
+            .get(self.waiting_for(pid).first()?)?
+            .departure
+            .called;
+        let is_late = |other: &i32| {
+            self.bodies
+                .get(other)
+                .is_some_and(|body| body.phase() != Phase::Sent)
+                && !self.stands_still(*other)
+        };
+        Some(Vec::from_iter(called.iter().copied().filter(is_late))).filter(|late| !late.is_empty())
     }
 
     /// A process has ended that others may wait for, to migrate with it.

@@ -1,0 +1,584 @@
+//! Where the processes of one job run: each that computes gets a slot, which is a core of some node, once.
+//!
+//! The job counts its own processes, so a decision needs no question and no fresh load. A process that has its slot is never
+//! placed again, so nothing can oscillate. The caller reports events, and carries out the [`Step`]s.
+
+mod kinds;
+mod nodes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem::take;
+use std::time::Duration;
+
+use crate::distance;
+use crate::load::NodeId;
+use crate::program::{Executable, Program};
+pub use kinds::Usage;
+use kinds::{Expected, Kinds, LONG_SECONDS, STARTED_SECONDS};
+use nodes::{Counts, Nodes, Request};
+pub use nodes::{Offer, Terms};
+
+/// Identifies a process.
+pub type Pid = i32;
+
+/// Time without progress after which a process has given up its slot.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
+const PLACING_FOR: Duration = Duration::from_secs(2);
+/// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
+const EXAMINED_MAX: usize = 32;
+/// Factor by which a process that has its slot must be faster elsewhere.
+const MOVE_GAIN: f64 = 1.7;
+
+/// Processes beyond its `cores` that a host gets from a build, to fill the waits of its guests.
+pub fn spare_work(cores: u32) -> u32 {
+    cores.div_ceil(4)
+}
+
+/// How a program starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// At home, to show whether it computes.
+    Probe,
+    /// At home: it is short, or mostly makes calls or starts others.
+    Helper,
+    /// At home: no host takes guests.
+    NoHost,
+    /// In a slot of this node.
+    Slot(NodeId),
+}
+
+/// Something that the caller has to do.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Step {
+    /// Start the program that a process has executed.
+    Start(Pid, Start),
+    /// Start the job's runtime on a node, and send it the files of an executable. Then call [`Slots::prepared`] or [`Slots::failed`].
+    Prepare(NodeId, Executable),
+    /// Move running processes, all at once: they may share memory.
+    Move(Vec<(Pid, NodeId)>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// Stopped at its execve.
+    Waiting,
+    /// Runs at home, and others of its executable wait for the verdict.
+    Probe,
+    /// Runs where it was born, and gets a slot if it computes.
+    Unplaced,
+    Placed,
+    /// Known to start the job's programs.
+    Driver,
+}
+
+/// The workers of a pool have this in common: parent and program.
+type Pool = (Option<Pid>, Program);
+
+#[derive(Debug, Clone)]
+struct Process {
+    parent: Option<Pid>,
+    program: Program,
+    /// Whether it has executed `program` itself. A forked worker says nothing about its parent's program.
+    has_executed: bool,
+    state: State,
+    node: NodeId,
+    usage: Usage,
+    /// The part of it from the last few samples.
+    recent: Usage,
+    /// Bytes that were set aside for it.
+    reserved: i64,
+    living_children: u32,
+    /// When it was last seen to make progress; `None`: it sleeps.
+    active: Option<Duration>,
+}
+
+impl Process {
+    fn pool(&self) -> Pool {
+        (self.parent, self.program)
+    }
+
+    fn drives(&self) -> bool {
+        self.state == State::Driver
+            || self.living_children > 1
+            || self.usage.children > 0.0 && !self.usage.may_compute()
+    }
+
+    fn computes(&self) -> bool {
+        self.usage.computes() && !self.drives()
+    }
+
+    fn holds_slot(&self) -> bool {
+        self.active.is_some()
+            && !self.drives()
+            && (self.state == State::Placed || self.usage.may_compute())
+    }
+}
+
+/// The processes of a job, and their slots.
+#[derive(Debug, Clone)]
+pub struct Slots {
+    nodes: Nodes,
+    kinds: Kinds,
+    processes: BTreeMap<Pid, Process>,
+    /// The processes in [`State::Waiting`], oldest first, and in [`State::Probe`].
+    waiting: Vec<Pid>,
+    probes: BTreeSet<Pid>,
+    /// Unplaced processes that have just been seen to compute.
+    candidates: BTreeSet<Pid>,
+    last_placement: Option<Duration>,
+}
+
+impl Slots {
+    /// A job without processes and offers. `spares_home`: home has no slots.
+    pub fn new(home: NodeId, spares_home: bool) -> Slots {
+        Slots {
+            nodes: Nodes::new(home, spares_home),
+            kinds: Kinds::default(),
+            processes: BTreeMap::new(),
+            waiting: Vec::new(),
+            probes: BTreeSet::new(),
+            candidates: BTreeSet::new(),
+            last_placement: None,
+        }
+    }
+
+    /// Takes in, once a second, what home and the hosts offer, and on which `terms`. Home has spent `served` CPU seconds
+    /// on the job besides computing.
+    pub fn offer(&mut self, offers: &[Offer], terms: Terms, served: f64) {
+        let active = self
+            .processes
+            .values()
+            .filter(|process| process.active.is_some());
+        self.nodes
+            .offer(offers, &Counts::of(active.map(|process| process.node)));
+        self.nodes.served_lately = served - self.nodes.served;
+        (self.nodes.terms, self.nodes.served) = (terms, served);
+    }
+
+    fn insert(
+        &mut self,
+        pid: Pid,
+        parent: Option<Pid>,
+        program: Program,
+        node: NodeId,
+    ) -> &mut Process {
+        let process = Process {
+            parent,
+            program,
+            has_executed: false,
+            state: State::Unplaced,
+            node,
+            usage: Usage::default(),
+            recent: Usage::default(),
+            reserved: 0,
+            living_children: 0,
+            active: None,
+        };
+        self.processes.entry(pid).insert_entry(process).into_mut()
+    }
+
+    fn remove(&mut self, pid: Pid) -> Option<Process> {
+        self.end_probe(pid);
+        self.waiting.retain(|other| *other != pid);
+        let process = self.processes.remove(&pid)?;
+        self.nodes.reserve(process.node, -process.reserved);
+        if process.has_executed && process.state != State::Waiting {
+            self.kinds.add_run(
+                process.program,
+                process.usage,
+                process.node != self.nodes.home,
+            );
+        }
+        Some(process)
+    }
+
+    /// Process `parent` has forked process `pid`, and probably waits for it.
+    pub fn forked(&mut self, pid: Pid, parent: Pid) {
+        let Some(process) = self.processes.get_mut(&parent) else {
+            return;
+        };
+        process.usage.children += 1.0;
+        process.living_children += 1;
+        process.active = None;
+        let (program, node) = (process.program, process.node);
+        self.insert(pid, Some(parent), program, node);
+        self.end_probe(parent);
+    }
+
+    /// Process `pid` has executed `program`, and waits for [`Step::Start`].
+    pub fn executed(&mut self, pid: Pid, program: Program) {
+        let former = self.remove(pid);
+        let (parent, children) =
+            former.map_or((None, 0), |former| (former.parent, former.living_children));
+        let process = self.insert(pid, parent, program, self.nodes.home);
+        (process.has_executed, process.living_children) = (true, children);
+        self.put_back(pid);
+    }
+
+    /// Has a process wait for another [`Step::Start`].
+    pub fn put_back(&mut self, pid: Pid) {
+        self.set_state(pid, State::Waiting, None);
+        self.waiting.push(pid);
+    }
+
+    /// A waiting process starts without a slot. It never gets one if it `drives` the job.
+    pub fn release(&mut self, pid: Pid, drives: bool, now: Duration) {
+        self.waiting.retain(|other| *other != pid);
+        self.set_state(
+            pid,
+            if drives {
+                State::Driver
+            } else {
+                State::Unplaced
+            },
+            Some(now),
+        );
+    }
+
+    /// Process `pid` is on `node`, whoever has decided that, and is not placed again.
+    pub fn settle(&mut self, pid: Pid, node: NodeId) {
+        self.end_probe(pid);
+        if let Some(process) = self.processes.get_mut(&pid) {
+            process.node = node;
+            if process.state == State::Unplaced {
+                process.state = State::Placed;
+            }
+        }
+    }
+
+    /// Process `pid` has ended.
+    pub fn ended(&mut self, pid: Pid) {
+        let parent = self.remove(pid).and_then(|process| process.parent);
+        if let Some(parent) = parent.and_then(|parent| self.processes.get_mut(&parent)) {
+            parent.living_children = parent.living_children.saturating_sub(1);
+        }
+    }
+
+    /// Returns where process `pid` is taken to be.
+    pub fn node(&self, pid: Pid) -> Option<NodeId> {
+        Some(self.processes.get(&pid)?.node)
+    }
+
+    /// Returns what process `pid` runs.
+    pub fn executable(&self, pid: Pid) -> Option<Executable> {
+        Some(self.processes.get(&pid)?.program.executable())
+    }
+
+    /// Returns the process that has forked process `pid`, if it lives.
+    pub fn parent(&self, pid: Pid) -> Option<Pid> {
+        self.processes
+            .get(&pid)?
+            .parent
+            .filter(|parent| self.processes.contains_key(parent))
+    }
+
+    /// Returns the running workers of the pool that process `pid` belongs to.
+    pub fn workers(&self, pid: Pid) -> impl Iterator<Item = Pid> {
+        let pool = self.processes.get(&pid).map(Process::pool);
+        let all = self.processes.iter();
+        all.filter_map(move |(pid, other)| {
+            (Some(other.pool()) == pool && other.state != State::Waiting).then_some(*pid)
+        })
+    }
+
+    /// Returns what process `pid` has used by its last sample.
+    pub fn usage(&self, pid: Pid) -> Option<Usage> {
+        Some(self.processes.get(&pid)?.usage)
+    }
+
+    /// Whether a sample of process `pid` with this `usage` needs its memory and traffic, which are dear to find at home.
+    pub fn needs_details(&self, pid: Pid, usage: &Usage) -> bool {
+        let is_open = |process: &Process| match process.state {
+            State::Placed => !process.usage.may_compute(),
+            State::Driver => false,
+            _ => process.usage != *usage,
+        };
+        usage.may_compute() && self.processes.get(&pid).is_some_and(is_open)
+    }
+
+    /// Takes in what a process has used. `is_runnable` is called if others wait for that.
+    pub fn sampled(
+        &mut self,
+        pid: Pid,
+        usage: Usage,
+        is_runnable: impl FnOnce() -> bool,
+        now: Duration,
+    ) {
+        let Some(process) = self
+            .processes
+            .get_mut(&pid)
+            .filter(|process| process.state != State::Waiting)
+        else {
+            return;
+        };
+        if process.node != self.nodes.home {
+            self.nodes.computed += (usage.cpu - process.usage.cpu).max(0.0);
+        }
+        process.recent = process.recent.faded_with(&process.usage, &usage);
+        let has_progressed = std::mem::replace(&mut process.usage, usage) != usage;
+        process.active = match has_progressed {
+            true => Some(now),
+            false => process.active.filter(|at| now < *at + IDLE_AFTER),
+        };
+        if has_progressed && process.computes() {
+            if process.has_executed {
+                self.kinds.add_witness(process.program, pid, usage.cpu);
+            }
+            self.candidates.insert(pid);
+        }
+        if process.state == State::Probe
+            && (process.computes()
+                || usage.cpu >= STARTED_SECONDS
+                || process.active.is_none()
+                || !is_runnable())
+        {
+            self.end_probe(pid);
+        }
+    }
+
+    /// Ends the probe of process `pid`, if it is one. Unless it computes, its program is a helper.
+    fn end_probe(&mut self, pid: Pid) {
+        if self.probes.remove(&pid)
+            && let Some(process) = self.processes.get_mut(&pid)
+        {
+            process.state = State::Unplaced;
+            if !process.computes() {
+                self.kinds.add_failed_probe(process.program);
+            }
+        }
+    }
+
+    /// [`Step::Prepare`] is done.
+    pub fn prepared(&mut self, node: NodeId, executable: Executable) {
+        self.nodes.end_files(node, executable);
+    }
+
+    /// A host takes no guests, although it has offered that.
+    pub fn failed(&mut self, node: NodeId, now: Duration) {
+        self.nodes.failed(node, now);
+    }
+
+    /// Whether process `pid` waits for [`Step::Start`].
+    pub fn is_waiting(&self, pid: Pid) -> bool {
+        self.processes
+            .get(&pid)
+            .is_some_and(|process| process.state == State::Waiting)
+    }
+
+    /// Returns the processes that would be much faster on another node, with that node. The balancer makes no other move for
+    /// speed: its samples cannot tell a free slot from a pause.
+    pub fn better_nodes(&self, now: Duration) -> BTreeMap<Pid, NodeId> {
+        let is_placing = self.last_placement.is_some_and(|at| now < at + PLACING_FOR);
+        let (taken, mut pools) = (self.count(Process::holds_slot), HashMap::new());
+        let better = |(pid, process): (&Pid, &Process)| {
+            let (here, usage) = (process.node, process.recent);
+            let mostly_waits = self.nodes.waiting(here, &usage) > usage.cpu;
+            (mostly_waits || !is_placing && process.state == State::Placed && process.holds_slot())
+                .then_some(())?;
+            let pool = pools.entry(process.pool()).or_insert_with(|| {
+                self.count(|other| other.pool() == process.pool() && other.state == State::Placed)
+            });
+            let request = Request {
+                executable: process.program.executable(),
+                usage,
+                here,
+                taken: &taken.without(here),
+                pool: &pool.without(here),
+            };
+            let best = self.nodes.choose(&request, now);
+            let time_on = |node| Some(self.nodes.time_on(node, &request, false)?.0);
+            (time_on(here)? > MOVE_GAIN * time_on(best)?).then_some((*pid, best))
+        };
+        self.processes.iter().filter_map(better).collect()
+    }
+
+    /// Decides what follows from the events so far.
+    pub fn steps(&mut self, now: Duration) -> Vec<Step> {
+        let mut steps = Vec::new();
+        while let Some(pid) = self.candidates.pop_first() {
+            self.place_running(pid, now, &mut steps);
+        }
+        self.place_waiting(now, &mut steps);
+        steps
+    }
+
+    fn set_state(&mut self, pid: Pid, state: State, active: Option<Duration>) {
+        if let Some(process) = self.processes.get_mut(&pid) {
+            (process.state, process.active) = (state, active);
+        }
+    }
+
+    fn give_slot(&mut self, pid: Pid, node: NodeId, memory: u64, now: Duration) {
+        self.set_state(pid, State::Placed, Some(now));
+        self.last_placement = Some(now);
+        if let Some(process) = self.processes.get_mut(&pid) {
+            (process.node, process.reserved) = (node, memory.try_into().unwrap_or(i64::MAX));
+            self.nodes.reserve(node, process.reserved);
+        }
+    }
+
+    fn count(&self, is_meant: impl Fn(&Process) -> bool) -> Counts {
+        Counts::of(
+            self.processes
+                .values()
+                .filter(|process| is_meant(process))
+                .map(|process| process.node),
+        )
+    }
+
+    fn expect(&self, program: Program) -> Expected {
+        let is_witness = |other: &&Process| {
+            other.program.executable() == program.executable() && other.computes()
+        };
+        self.kinds.expect(program, |pid| {
+            Some(self.processes.get(&pid).filter(is_witness)?.usage)
+        })
+    }
+
+    /// Has `node` prepared for `executable` if it is not. Returns whether it is.
+    fn prepare(
+        &mut self,
+        node: NodeId,
+        executable: Executable,
+        now: Duration,
+        steps: &mut Vec<Step>,
+    ) -> bool {
+        let has_files = self.nodes.has_files(node, executable);
+        if !has_files && self.nodes.begin_files(node, executable, now) {
+            steps.push(Step::Prepare(node, executable));
+        }
+        has_files
+    }
+
+    /// Starts the programs that can. One that waits for a host is not bound to it: it takes any slot that is free sooner.
+    fn place_waiting(&mut self, now: Duration, steps: &mut Vec<Step>) {
+        let (home, mut taken, mut pools) = (self.nodes.home, None, HashMap::new());
+        for pid in take(&mut self.waiting) {
+            let pool @ (parent, program) = self.processes[&pid].pool();
+            let executable = program.executable();
+            let start = match self.expect(program) {
+                _ if !self.nodes.has_hosts() => Some(Start::NoHost),
+                Expected::Helper => Some(Start::Helper),
+                Expected::Unknown => {
+                    let probes = self
+                        .probes
+                        .iter()
+                        .filter(|pid| self.executable(**pid) == Some(executable))
+                        .count();
+                    ((probes as f64) < self.nodes.cores(home)).then_some(Start::Probe)
+                }
+                Expected::Computes(_) if self.waiting.len() >= EXAMINED_MAX => None,
+                Expected::Computes(usage) => {
+                    let taken = taken.get_or_insert_with(|| self.count(Process::holds_slot));
+                    let workers =
+                        || self.count(|other| other.pool() == pool && other.state == State::Placed);
+                    let pool = match parent.is_some() && usage.cpu >= LONG_SECONDS {
+                        true => pools.entry(pool).or_insert_with(workers),
+                        false => &mut Counts::default(),
+                    };
+                    let node = self.nodes.choose(
+                        &Request {
+                            executable,
+                            usage,
+                            here: home,
+                            taken,
+                            pool,
+                        },
+                        now,
+                    );
+                    taken.add(node);
+                    pool.add(node);
+                    self.prepare(node, executable, now, steps).then(|| {
+                        self.give_slot(pid, node, usage.memory, now);
+                        Start::Slot(node)
+                    })
+                }
+            };
+            match start {
+                None => self.waiting.push(pid),
+                Some(Start::Probe) => {
+                    self.probes.insert(pid);
+                    self.set_state(pid, State::Probe, Some(now));
+                }
+                Some(Start::Helper | Start::NoHost) => {
+                    self.set_state(pid, State::Unplaced, Some(now))
+                }
+                Some(Start::Slot(_)) => {}
+            }
+            steps.extend(start.map(|start| Step::Start(pid, start)));
+        }
+    }
+
+    /// Gives slots to process `pid`, which computes without one, and to the other workers of its pool.
+    fn place_running(&mut self, pid: Pid, now: Duration, steps: &mut Vec<Step>) {
+        let is_unplaced = |process: &Process| process.state == State::Unplaced && !process.drives();
+        let Some(first) = self
+            .processes
+            .get(&pid)
+            .filter(|first| is_unplaced(first))
+            .cloned()
+        else {
+            return;
+        };
+        if first.has_executed && self.expect(first.program) == Expected::Helper {
+            return;
+        }
+        let (executable, usage, here) = (first.program.executable(), first.usage, first.node);
+        let is_worker = |other: &Process| {
+            other.pool() == first.pool() && is_unplaced(other) && other.node == here
+        };
+        let mut taken = self.count(|other| other.holds_slot() && !is_worker(other));
+        let mut pool =
+            self.count(|other| other.pool() == first.pool() && other.state == State::Placed);
+        let (mut plan, mut used, mut nodes) = (Vec::new(), 0.0, self.nodes.clone());
+        for (pid, worker) in self.processes.iter().filter(|(_, other)| is_worker(other)) {
+            let request = Request {
+                executable,
+                usage,
+                here,
+                taken: &taken,
+                pool: &pool,
+            };
+            let node = if nodes.terms.may_move {
+                nodes.choose(&request, now)
+            } else {
+                here
+            };
+            if node != here {
+                nodes.reserve(node, usage.memory.try_into().unwrap_or(i64::MAX));
+            }
+            taken.add(node);
+            pool.add(node);
+            plan.push((*pid, node));
+            used += worker.usage.cpu;
+            self.candidates.remove(pid);
+        }
+        let moves = Vec::from_iter(plan.iter().copied().filter(|(_, node)| *node != here));
+        let moving = |(_, to): &(Pid, NodeId)| {
+            distance::moving(usage.memory, nodes.route(here), nodes.route(*to))
+        };
+        // They are expected to compute twice as long again, which has to outweigh their moves.
+        let pays = used >= STARTED_SECONDS && 2.0 * used >= moves.iter().map(moving).sum();
+        let is_decided = match moves.is_empty() {
+            true => {
+                taken.on(here) <= nodes.cores(here) && !(nodes.spares_home && here == nodes.home)
+            }
+            false => {
+                pays && moves
+                    .iter()
+                    .filter(|(_, to)| !self.prepare(*to, executable, now, steps))
+                    .count()
+                    == 0
+            }
+        };
+        if is_decided {
+            for (pid, node) in plan {
+                self.give_slot(pid, node, if node == here { 0 } else { usage.memory }, now);
+            }
+            steps.extend((!moves.is_empty()).then_some(Step::Move(moves)));
+        }
+    }
+}

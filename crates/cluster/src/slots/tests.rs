@@ -1,0 +1,278 @@
+use super::*;
+use crate::link::{Link, Traffic};
+use crate::load::Load;
+
+const HOME: NodeId = NodeId(0);
+const NOW: Duration = Duration::from_secs(1);
+const DRIVER: Pid = 1;
+
+fn program(name: &str) -> Program {
+    Program::new(name.as_bytes(), &["x"])
+}
+
+fn offers(nodes: u64, link: Link) -> Vec<Offer> {
+    Vec::from_iter((0..nodes).map(|node| Offer {
+        load: Load::idle(NodeId(node), 1 << 30),
+        link,
+    }))
+}
+
+/// A job whose driver runs.
+struct Job(Slots);
+
+impl Job {
+    fn on(nodes: u64) -> Job {
+        Job::new(&offers(nodes, Link::LOOPBACK), false)
+    }
+
+    fn new(offers: &[Offer], spares_home: bool) -> Job {
+        let mut slots = Slots::new(HOME, spares_home);
+        slots.offer(offers, Terms::default(), 0.0);
+        slots.executed(DRIVER, program("make"));
+        slots.release(DRIVER, true, NOW);
+        Job(slots)
+    }
+
+    /// Takes the steps, with hosts that are prepared at once. Returns the other ones.
+    fn steps(&mut self) -> Vec<Step> {
+        let mut others = Vec::new();
+        for now in [Duration::ZERO, NOW, NOW] {
+            for step in self.0.steps(now) {
+                others.extend(self.prepare(step));
+            }
+        }
+        others
+    }
+
+    /// Returns the step unless it is a preparation.
+    fn prepare(&mut self, step: Step) -> Option<Step> {
+        let Step::Prepare(node, executable) = step else {
+            return Some(step);
+        };
+        self.0.prepared(node, executable);
+        None
+    }
+
+    fn spawn(&mut self, pids: impl IntoIterator<Item = Pid>, name: &str) -> &mut Job {
+        for pid in pids {
+            self.0.forked(pid, DRIVER);
+            self.0.executed(pid, program(name));
+        }
+        self
+    }
+
+    fn compute(&mut self, pid: Pid, cpu: f64) -> &mut Job {
+        self.0.sampled(
+            pid,
+            Usage {
+                cpu,
+                ..Usage::default()
+            },
+            || true,
+            NOW,
+        );
+        self
+    }
+
+    /// Has one run of a program end at home.
+    fn learn(&mut self, name: &str, usage: Usage) -> &mut Job {
+        self.spawn([999], name).steps();
+        self.0.sampled(999, usage, || true, NOW);
+        self.0.ended(999);
+        self
+    }
+
+    /// Returns the processes with a slot on each of the first nodes.
+    fn spread<const NODES: usize>(&mut self) -> [u32; NODES] {
+        self.steps();
+        let placed = self.0.count(|process| process.state == State::Placed);
+        std::array::from_fn(|node| placed.on(NodeId(node as u64)) as u32)
+    }
+}
+
+fn compiler() -> Usage {
+    Usage {
+        cpu: 0.3,
+        ..Usage::default()
+    }
+}
+
+#[test]
+fn one_probe_decides_for_all_runs_of_a_new_program() {
+    let mut job = Job::on(4);
+    for _ in 0..100 {
+        job.0.executed(2, Program::new(b"cc1", &["--version"]));
+        job.steps();
+    }
+    job.0.ended(2);
+    assert_eq!(
+        job.spawn(2..6, "cc1").steps(),
+        [Step::Start(2, Start::Probe)]
+    );
+    assert_eq!(job.compute(2, 0.01).steps(), []);
+    assert_eq!(job.compute(2, 0.05).spread(), [1; 4]);
+}
+
+#[test]
+fn a_probe_that_ends_forks_or_sleeps_releases_the_others_at_home() {
+    let events: [fn(&mut Slots); 3] = [
+        |slots| slots.ended(2),
+        |slots| slots.forked(9, 2),
+        |slots| slots.sampled(2, Usage::default(), || false, NOW),
+    ];
+    for event in events {
+        let mut job = Job::on(4);
+        job.spawn(2..4, "gcc").steps();
+        event(&mut job.0);
+        assert_eq!(job.steps(), [Step::Start(3, Start::Helper)]);
+    }
+}
+
+#[test]
+fn home_computes_with_what_serving_leaves_and_hosts_get_the_spare_work() {
+    assert_eq!(
+        Job::on(2)
+            .learn("cc1", compiler())
+            .spawn([2], "cc1")
+            .spread(),
+        [1, 0]
+    );
+    assert_eq!(
+        Job::on(2)
+            .learn("cc1", compiler())
+            .spawn(2..5, "cc1")
+            .spread(),
+        [1, 2]
+    );
+    let mut job = Job::on(8);
+    job.learn("cc1", compiler()).spawn(2..17, "cc1").steps();
+    job.0.ended(2);
+    assert_eq!(job.spawn([17], "cc1").spread(), [0, 3, 2, 2, 2, 2, 2, 2]);
+}
+
+#[test]
+fn a_short_job_prepares_one_host_and_does_not_wait_for_it() {
+    let mut job = Job::on(8);
+    let steps = job.learn("cc1", compiler()).spawn(2..4, "cc1").0.steps(NOW);
+    assert_eq!(
+        steps,
+        [
+            Step::Start(2, Start::Slot(HOME)),
+            Step::Prepare(NodeId(1), program("cc1").executable())
+        ]
+    );
+    job.compute(2, 0.3).0.ended(2);
+    assert_eq!(job.0.steps(NOW), [Step::Start(3, Start::Slot(HOME))]);
+}
+
+#[test]
+fn forked_workers_leave_together_and_once() {
+    let mut job = Job::on(8);
+    (2..10).for_each(|pid| job.0.forked(pid, DRIVER));
+    assert_eq!(job.compute(2, 0.05).steps(), []);
+    job.compute(3, 0.2).steps();
+    for step in job.compute(3, 0.25).0.steps(NOW) {
+        job.prepare(step);
+    }
+    assert!(matches!(&job.compute(3, 0.3).steps()[..], [Step::Move(moves)] if moves.len() == 7));
+    assert_eq!(job.spread(), [1; 8]);
+    (2..10).for_each(|pid| job.0.settle(pid, HOME));
+    assert_eq!(job.compute(4, 9.0).steps(), []);
+}
+
+#[test]
+fn workers_that_sleep_keep_their_slots_from_each_other() {
+    let mut job = Job::on(4);
+    for pid in 2..6 {
+        job.spawn([pid], "python").steps();
+        job.compute(pid, 0.1).steps();
+        job.0.sampled(
+            pid,
+            Usage {
+                cpu: 0.1,
+                ..Usage::default()
+            },
+            || false,
+            NOW + IDLE_AFTER,
+        );
+    }
+    assert_eq!(job.spread(), [1; 4]);
+}
+
+#[test]
+fn calls_keep_a_program_off_a_far_host_but_a_busy_home_does_not() {
+    let usage = Usage {
+        traffic: Traffic::of_round_trips(200.0),
+        ..compiler()
+    };
+    let (near, far) = (
+        offers(2, Link::new(0.3, 1000.0)),
+        offers(2, Link::new(20.0, 100.0)),
+    );
+    assert_eq!(
+        Job::new(&far, false)
+            .learn("cc1", usage)
+            .spawn(2..5, "cc1")
+            .spread(),
+        [3, 0]
+    );
+    let mut job = Job::new(&near, false);
+    job.0
+        .offer(&offers(2, Link::new(6.0, 10.0)), Terms::default(), 0.0);
+    assert_eq!(job.learn("cc1", usage).spawn(2..5, "cc1").spread(), [1, 2]);
+}
+
+#[test]
+fn hosts_that_are_busy_full_or_lost_are_avoided_and_home_can_be_spared() {
+    let mut offers = offers(5, Link::LOOPBACK);
+    offers[1].load.runnable_own = 9.0;
+    offers[2].load.memory_free = 0;
+    let mut job = Job::new(&offers, true);
+    job.0.failed(NodeId(3), NOW);
+    assert_eq!(
+        job.learn("cc1", compiler()).spawn(2..5, "cc1").spread(),
+        [0, 0, 0, 0, 3]
+    );
+    job.0.offer(&offers[..1], Terms::default(), 0.0);
+    assert_eq!(
+        job.spawn([5], "cc1").steps(),
+        [Step::Start(5, Start::NoHost)]
+    );
+}
+
+#[test]
+fn only_a_free_slot_is_worth_a_move_and_only_when_no_program_is_about_to_take_it() {
+    let mut job = Job::on(3);
+    assert_eq!(
+        job.learn("cc1", compiler()).spawn(2..7, "cc1").spread(),
+        [1, 2, 2]
+    );
+    let on = |job: &Job, node| {
+        Vec::from_iter((2..7).filter(|pid| job.0.node(*pid) == Some(NodeId(node))))
+    };
+    (2..7).for_each(|pid| _ = job.compute(pid, 2.0));
+    for pid in on(&job, 1) {
+        assert!(job.0.better_nodes(NOW + PLACING_FOR).is_empty());
+        job.0.ended(pid);
+    }
+    assert!(job.0.better_nodes(NOW).is_empty());
+    let expected = on(&job, 2).into_iter().map(|pid| (pid, NodeId(1)));
+    assert_eq!(job.0.better_nodes(NOW + PLACING_FOR), expected.collect());
+}
+
+#[test]
+fn nothing_leaves_below_the_configured_load() {
+    let mut job = Job::on(2);
+    job.0.offer(
+        &offers(2, Link::LOOPBACK),
+        Terms {
+            leave_above: 3.0,
+            ..Terms::default()
+        },
+        0.0,
+    );
+    assert_eq!(
+        job.learn("cc1", compiler()).spawn(2..6, "cc1").spread(),
+        [3, 1]
+    );
+}

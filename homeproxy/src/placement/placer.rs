@@ -1,0 +1,245 @@
+//! Feeds the job's [`Slots`] with its events and with samples of its processes. `steps.rs` carries out what they decide.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::load::NodeId;
+use cluster::program::{Executable, Program};
+use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
+use node::api::job::HOME_NODE;
+use node::resources::io_calls;
+use sys::proc_text::stat::{self, Field};
+use sys::proc_text::status_field;
+
+use super::ask_daemon;
+use super::prefetch::{self, CodeFiles};
+use crate::accounting::profile::cpu_time_us;
+use crate::job::Job;
+use crate::process::deputy::Deputy;
+
+/// A process is sampled again after a third of its age, but within these bounds.
+const INTERVAL_MIN: Duration = Duration::from_millis(15);
+const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// Most executables whose files are remembered.
+const EXECUTABLES_MAX: usize = 256;
+/// Home's CPU time for a job, relative to that of its home proxy: deputies and helpers take about as much again.
+const SERVED_OF_PROXY: f64 = 2.0;
+
+/// The placement of a job with `--best` or `--jobs`.
+pub(crate) struct Placer {
+    job: Arc<Job>,
+    slots: Slots,
+    watched: HashMap<i32, Watched>,
+    /// The next sample of each process, and when the last ones were taken.
+    due: BTreeSet<(Instant, i32)>,
+    sampled: Instant,
+    files: HashMap<Executable, CodeFiles>,
+    /// Steps that have not been taken, and whether an event may have led to more.
+    steps: Vec<Step>,
+    has_changed: bool,
+}
+
+struct Watched {
+    /// When its program began, and its CPU seconds then.
+    since: Instant,
+    cpu_before: f64,
+    due: Instant,
+}
+
+impl Placer {
+    /// `None`: the job's programs are not placed.
+    pub(crate) fn of(job: &Arc<Job>) -> Option<Placer> {
+        let setup = &job.setup;
+        (setup.best && setup.cluster.is_some() && job.hosts.refusal().is_none()).then(|| Placer {
+            job: Arc::clone(job),
+            slots: Slots::new(NodeId(HOME_NODE.into()), setup.spares_home),
+            watched: HashMap::new(),
+            due: BTreeSet::new(),
+            sampled: Instant::now(),
+            files: HashMap::new(),
+            steps: Vec::new(),
+            has_changed: false,
+        })
+    }
+
+    pub(crate) fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
+    /// Reports an event; `report` gets the present time.
+    pub(super) fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
+        report(&mut self.slots, self.job.began.elapsed());
+        self.has_changed = true;
+    }
+
+    pub(crate) fn offered(&mut self, offers: &[Offer], terms: Terms) {
+        let served = SERVED_OF_PROXY * cpu_time_us(std::process::id().cast_signed()) as f64 / 1e6;
+        self.report(|slots, _| slots.offer(offers, terms, served));
+    }
+
+    pub(super) fn prepare(&self, node: u32, executable: Executable) {
+        let files = self.files.get(&executable).cloned();
+        prefetch::start(&self.job, node, executable, files.unwrap_or_default());
+    }
+
+    pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
+        match self.job.hosts.ready(node) {
+            Ok(_) => self.report(|slots, _| slots.prepared(NodeId(node.into()), executable)),
+            Err(_) => self.report(|slots, now| slots.failed(NodeId(node.into()), now)),
+        }
+    }
+
+    pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
+        self.report(|slots, _| slots.forked(pid, parent));
+        self.watch(pid, 0.0);
+    }
+
+    /// Process `pid` is stopped at its execve.
+    pub(super) fn executed(&mut self, pid: i32) {
+        let (executable, arguments) = ask_daemon::program(pid);
+        let program = Program::new(executable.as_os_str().as_encoded_bytes(), &arguments);
+        self.report(|slots, _| slots.executed(pid, program));
+        self.watch(pid, self.cpu_seconds(pid));
+    }
+
+    /// Process `pid` is about to end, and has used this.
+    pub(crate) fn ends(&mut self, pid: i32, usage: Usage, is_at_home: bool) {
+        if let Some(Usage { children, .. }) = self.slots.usage(pid) {
+            let usage = Usage { children, ..usage };
+            if is_at_home && self.slots.needs_details(pid, &usage) {
+                self.note_files(pid);
+            }
+            self.report(|slots, now| slots.sampled(pid, usage, || false, now));
+        }
+        self.ended(pid);
+    }
+
+    pub(crate) fn ended(&mut self, pid: i32) {
+        self.report(|slots, _| slots.ended(pid));
+        self.unwatch(pid);
+    }
+
+    /// Returns how the program of process `pid` starts, if that is decided.
+    pub(super) fn take_start(&mut self, pid: i32) -> Option<Start> {
+        self.steps = self.take_steps();
+        let own = |step: &mut Step| matches!(step, Step::Start(of, _) if *of == pid);
+        match self.steps.extract_if(.., own).next()? {
+            Step::Start(_, start) => Some(start),
+            _ => None,
+        }
+    }
+
+    pub(super) fn take_steps(&mut self) -> Vec<Step> {
+        if std::mem::take(&mut self.has_changed) {
+            self.steps
+                .extend(self.slots.steps(self.job.began.elapsed()));
+        }
+        std::mem::take(&mut self.steps)
+    }
+
+    fn watch(&mut self, pid: i32, cpu_before: f64) {
+        self.unwatch(pid);
+        let since = Instant::now();
+        let due = since + INTERVAL_MIN;
+        self.watched.insert(
+            pid,
+            Watched {
+                since,
+                cpu_before,
+                due,
+            },
+        );
+        self.due.insert((due, pid));
+    }
+
+    fn unwatch(&mut self, pid: i32) {
+        if let Some(watched) = self.watched.remove(&pid) {
+            self.due.remove(&(watched.due, pid));
+        }
+    }
+
+    /// Returns when the next samples are due. Those of many processes are taken together.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        Some(self.due.first()?.0.max(self.sampled + INTERVAL_MIN))
+    }
+
+    /// Returns the processes that are to be sampled now.
+    pub(super) fn take_due(&mut self) -> Vec<i32> {
+        let (now, mut pids) = (Instant::now(), Vec::new());
+        while let Some(&(due, pid)) = self.due.first().filter(|(due, _)| *due <= now) {
+            self.due.remove(&(due, pid));
+            if let Some(watched) = self.watched.get_mut(&pid) {
+                watched.due = now + ((now - watched.since) / 3).clamp(INTERVAL_MIN, INTERVAL_MAX);
+                self.due.insert((watched.due, pid));
+            }
+            (self.sampled, self.has_changed) = (now, true);
+            pids.push(pid);
+        }
+        pids
+    }
+
+    /// CPU time of process `pid`, without that of a body which still runs.
+    fn cpu_seconds(&self, pid: i32) -> f64 {
+        cpu_time_us(pid) as f64 / 1e6 + self.job.accounts.elsewhere(pid).total_ns() as f64 / 1e9
+    }
+
+    fn usage(&self, pid: i32) -> Option<Usage> {
+        let cpu = self.cpu_seconds(pid) - self.watched.get(&pid)?.cpu_before;
+        Some(Usage {
+            cpu,
+            ..self.slots.usage(pid)?
+        })
+    }
+
+    /// Samples process `pid`, which runs at home with these `threads`.
+    pub(super) fn sample_at_home(&mut self, pid: i32, threads: &[i32]) {
+        let Some(mut usage) = self.usage(pid) else {
+            return;
+        };
+        if self.slots.needs_details(pid, &usage) {
+            (usage.memory, usage.traffic) =
+                (private_bytes(pid).unwrap_or(0), io_calls::at_home(pid));
+            self.note_files(pid);
+        }
+        // `D`: it pages its code in. `t`: it stops for the tracer.
+        let is_runnable =
+            |tid: &i32| matches!(stat::field(*tid, Field::State), Some('R' | 'D' | 't'));
+        self.report(|slots, now| {
+            slots.sampled(pid, usage, || threads.iter().any(is_runnable), now)
+        });
+    }
+
+    /// Samples a guest, if its host has been asked about it since the last time. The node daemon causes that.
+    pub(super) fn sample_guest(&mut self, deputy: &Deputy) {
+        if let Some(body) = deputy.host.bodies.take_new(deputy.pid)
+            && let Some(mut usage) = self.usage(deputy.pid)
+        {
+            usage.cpu += body.cpu;
+            (usage.memory, usage.traffic) = (body.memory, deputy.traffic.totals().traffic);
+            self.report(|slots, now| slots.sampled(deputy.pid, usage, || true, now));
+        }
+    }
+
+    fn note_files(&mut self, pid: i32) {
+        if self.files.len() >= EXECUTABLES_MAX {
+            self.files.clear();
+        }
+        self.files.extend(
+            self.slots
+                .executable(pid)
+                .map(|executable| (executable, CodeFiles::of(pid))),
+        );
+    }
+}
+
+/// Returns the memory that a move of process `pid` would copy.
+fn private_bytes(pid: i32) -> Option<u64> {
+    let status = sys::proc_text::status(pid);
+    let kib: u64 = status_field(&status, "RssAnon:")?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()?;
+    Some(kib << 10)
+}
