@@ -59,3 +59,6 @@ wrap() {
     chmod +x "$TMPDIR/$1"
     PATH=$TMPDIR:$PATH
 }
+
+# distcc-pump puts /usr/bin first in PATH, which would hide that launcher.
+distcc-pump() { command distcc-pump env PATH="$PATH" "$@"; }

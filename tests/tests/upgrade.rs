@@ -15,14 +15,10 @@ fn exchange_guests(cluster: &Cluster) {
     for (home, host) in [("n1", "n2"), ("n2", "n1")] {
         let home = cluster.named(home);
         home.await_nodes(|nodes| nodes.lines().filter(|line| line.contains(" MiB")).count() == 2);
-        let nodes = home.mosctl(&["nodes"]).ok();
         let said = home.run("mosexec", &["--on", host, "--lock", "cat", "mosd.toml"]);
-        if nodes.contains("older") || nodes.contains("newer") {
-            assert!(
-                said.status == 125 && said.stderr.contains("pgrade"),
-                "{said:?}"
-            );
-        } else {
+        let differs = said.status == 125 && said.stderr.contains("pgrade");
+        home.await_nodes(|nodes| differs == (nodes.contains("older") || nodes.contains("newer")));
+        if !differs {
             assert!(said.ok().contains(&home.name));
         }
         assert_eq!(home.run("mosexec", &["-j", "echo", "runs"]).ok(), "runs\n");
