@@ -119,3 +119,11 @@ fn a_pool_that_outgrows_its_host_comes_home_once_and_goes_on() {
     );
     assert_eq!(said.ok(), "64\n");
 }
+
+#[test]
+fn a_write_that_fails_late_is_reported_by_the_next_program() {
+    let guest = r#"system "migrate $$ n2"; open F, ">out"; syswrite F, "x"; exec "true""#;
+    let job = format!("HOMENODE_FAULT=write-back mosexec -j --lock perl -e '{guest}'");
+    let said = Cluster::of(2, "").node(1).script(&job);
+    assert_eq!(said.status, 74, "{said:?}");
+}

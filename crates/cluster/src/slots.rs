@@ -220,8 +220,12 @@ impl Slots {
 
     /// Has a process wait for another [`Step::Start`].
     pub fn put_back(&mut self, pid: Pid) {
-        self.set_state(pid, State::Waiting, None);
-        self.waiting.push(pid);
+        if let Some(process) = self.processes.get_mut(&pid) {
+            self.nodes
+                .reserve(process.node, -take(&mut process.reserved));
+            (process.state, process.active, process.node) = (State::Waiting, None, self.nodes.home);
+            self.waiting.push(pid);
+        }
     }
 
     /// A waiting process starts without a slot. It never gets one if it `drives` the job.
@@ -460,8 +464,8 @@ impl Slots {
             let pool @ (parent, program) = self.processes[&pid].pool();
             let executable = program.executable();
             let start = match self.expect(program) {
-                _ if !self.nodes.has_hosts() => Some(Start::NoHost),
                 Expected::Helper => Some(Start::Helper),
+                _ if !self.nodes.has_hosts() => Some(Start::NoHost),
                 Expected::Unknown => {
                     let probes = self
                         .probes

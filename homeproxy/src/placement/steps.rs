@@ -39,7 +39,9 @@ impl Tracer {
         caller: Option<&DeputyThread>,
         drives: bool,
     ) -> Option<Choice> {
-        let usual = if drives && self.has_placed {
+        // Only a guest's call or exit can report a write that has failed late.
+        let owes_error = caller.is_some_and(|caller| caller.deputy.write_errors.has_any());
+        let usual = if drives && self.has_placed && !owes_error {
             Choice::Home(DRIVES)
         } else {
             Choice::Usual
@@ -50,7 +52,7 @@ impl Tracer {
         placer.executed(pid);
         // At home a guest would get its seccomp filters from the kernel, and could never leave again.
         let has_filters = caller.is_some_and(|caller| !lock(&caller.deputy.filters).is_empty());
-        if drives || has_filters || !self.has_placed {
+        if drives || has_filters || owes_error || !self.has_placed {
             placer.report(|slots, now| slots.release(pid, drives, now));
             if !self.job.setup.spares_home {
                 placer.report(|slots, _| slots.settle(pid, NodeId(HOME_NODE.into())));
