@@ -5,6 +5,7 @@ pub(crate) mod core_demand;
 pub(crate) mod measure;
 pub(crate) mod node_permissions;
 pub(crate) mod own_load;
+mod pace;
 pub(crate) mod placement;
 pub(crate) mod process_samples;
 pub(crate) mod program_profiles;

@@ -21,7 +21,7 @@ const UNUSED_PROBED_MAX: usize = 4;
 const PROBE_AGAIN: Duration = Duration::from_secs(5);
 /// Probes of a link that jobs do not use, if all of them fail.
 const ATTEMPTS_MAX: u32 = 3;
-/// Age at which the throughput of a link in use is probed again.
+/// Age at which the throughput of a link that jobs have used is probed again; and the least age while they use other links.
 const STALE: Duration = Duration::from_secs(60);
 /// It is also probed again when the round-trip time has changed, and after a transfer that was slower by this factor.
 const SLOW_TRANSFER: f64 = 8.0;
@@ -46,6 +46,8 @@ struct Entry {
     echoed: Option<Duration>,
     /// Time of the last probe of throughput, and the round-trip time then.
     probed: Option<(Duration, f64)>,
+    /// When a job has last used the link.
+    used: Option<Duration>,
     /// Whether a transfer has been much slower since.
     was_slow: bool,
     /// Number of probes of throughput.
@@ -61,7 +63,8 @@ impl Entry {
         }
     }
 
-    fn wants_probe(&self, is_used: bool, now: Duration) -> bool {
+    /// `is_busy`: jobs use any link of this node, and their load makes all measurements doubtful.
+    fn wants_probe(&self, is_busy: bool, now: Duration) -> bool {
         let Some(round_trip) = self.measurement().round_trip else {
             return false;
         };
@@ -71,7 +74,10 @@ impl Entry {
         let is_doubtful = has_changed(round_trip, then)
             || self.was_slow
             || self.inbound.is_none() && self.attempts < ATTEMPTS_MAX;
-        now >= at + PROBE_AGAIN && is_doubtful || is_used && now >= at + STALE
+        let is_free = self.used.is_none_or(|used| now >= used + PROBE_AGAIN);
+        is_free
+            && (is_doubtful && !is_busy && now >= at + PROBE_AGAIN
+                || (is_doubtful || self.used > Some(at)) && now >= at + STALE)
     }
 }
 
@@ -127,21 +133,24 @@ impl LinkTable {
         Some(node)
     }
 
-    /// Chooses a link whose throughput is to be probed now: one that jobs use, or one of the first few that are alive.
+    /// Chooses a link whose throughput is to be probed now: one of the first few that are alive, or one that jobs have used. While they
+    /// use it, it is probed only if it never was.
     pub fn next_probe(
         &mut self,
         used: &[NodeId],
         alive: &[NodeId],
         now: Duration,
     ) -> Option<NodeId> {
+        for node in used {
+            self.entries.entry(*node).or_default().used = Some(now);
+        }
         let was_probed = |node: &NodeId| self.entries.get(node).is_some_and(|e| e.probed.is_some());
         let has_room = alive.iter().filter(|node| was_probed(node)).count() < UNUSED_PROBED_MAX;
         let unused = alive.iter().filter(|node| has_room || was_probed(node));
-        let used = used.iter().map(|node| (*node, true));
-        let mut all = used.chain(unused.map(|node| (*node, false)));
-        let (node, _) = all.find(|(node, is_used)| {
+        let node = *used.iter().chain(unused).find(|node| {
             self.entries.get(node).is_some_and(|entry| {
-                entry.wants_probe(*is_used, now) && !(self.is_overloaded && entry.inbound.is_some())
+                entry.wants_probe(!used.is_empty(), now)
+                    && !(self.is_overloaded && entry.inbound.is_some())
             })
         })?;
         let entry = self.entries.get_mut(&node)?;
@@ -321,8 +330,9 @@ mod tests {
         table.add_probe(used, 1e8, 1e8);
         assert_eq!(table.next_probe(&[used], &alive, now + PROBE_AGAIN), None);
         (0..SAMPLES).for_each(|_| table.add_round_trip(used, 100 * MS));
+        assert_eq!(table.next_probe(&[used], &alive, now + STALE), None);
         assert_eq!(
-            table.next_probe(&[used], &alive, now + PROBE_AGAIN),
+            table.next_probe(&[], &alive, now + STALE + PROBE_AGAIN),
             Some(used)
         );
     }
@@ -332,7 +342,7 @@ mod tests {
         let (mut table, node) = (LinkTable::default(), NodeId(2));
         let is_probed = |table: &mut LinkTable, seconds| {
             table
-                .next_probe(&[node], &[node], Duration::from_secs(seconds))
+                .next_probe(&[], &[node], Duration::from_secs(seconds))
                 .is_some()
         };
         table.add_round_trip(node, Duration::from_millis(20));

@@ -30,6 +30,7 @@ use sys::thread::lock;
 
 use super::core_demand::Demand;
 use super::node_permissions;
+use super::pace::Pace;
 use super::placement;
 use super::process_samples::{self, Forwarded, Look, Looked, Looks};
 use crate::{Daemon, STACK_BYTES};
@@ -111,9 +112,14 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         done,
         landed,
     };
+    let pace = Pace::new();
     loop {
         let cost = mover.step();
-        thread::sleep((cost * STEP_OF_LOOK).clamp(STEP, STEP_MAX));
+        thread::sleep(
+            (cost * STEP_OF_LOOK)
+                .max(pace.pause(cost))
+                .clamp(STEP, STEP_MAX),
+        );
     }
 }
 

@@ -5,10 +5,11 @@ use std::fs;
 use std::hint::black_box;
 
 use nix::sched::{CpuSet, sched_getaffinity};
-use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use node::resources::cpu_quota::Quota;
 use sys::proc_text::stat::{self, Field, Stat};
+
+use super::pace::{Pace, cpu_of_thread};
 
 /// Steps of [`chain`] that a core of speed 1 does in a second.
 const REFERENCE_STEPS_PER_SECOND: f64 = 300e6;
@@ -45,6 +46,7 @@ pub(crate) struct Meter {
     samples: u32,
     /// The last one.
     last: Wanting,
+    pace: Pace,
 }
 
 impl Meter {
@@ -81,13 +83,14 @@ impl Meter {
             tries: configured.map_or(TRIES - 1, |_| 0),
             samples: 0,
             last: Wanting::default(),
+            pace: Pace::new(),
         }
     }
 
     /// Takes one sample. `runtimes` are the processes that run guests here.
     ///
     /// With only a part of the machine's CPUs or their time, all processes have to be examined,
-    /// which is done for every fifth sample only.
+    /// which is done for every fifth sample at most.
     pub(crate) fn sample(&mut self, runtimes: &[u32]) -> Wanting {
         if self.tries > 0 {
             (self.tries, self.speed) = (self.tries - 1, self.speed.max(self.share * speed()));
@@ -95,9 +98,13 @@ impl Meter {
         let number = self.samples;
         self.samples = number.wrapping_add(1);
         let is_whole = self.cpus.is_none() && self.quota.is_none();
-        if !is_whole && !number.is_multiple_of(5) {
+        let Some(began) = self
+            .pace
+            .begin()
+            .filter(|_| is_whole || number.is_multiple_of(5))
+        else {
             return self.last;
-        }
+        };
         let all = match (&self.quota, &self.cpus) {
             // Others do not take of what it is given.
             (Some(quota), _) => f64::from(running_of(quota)),
@@ -110,6 +117,7 @@ impl Meter {
             all: all.max(guests),
             guests,
         };
+        self.pace.end(began);
         self.last
     }
 }
@@ -201,16 +209,10 @@ fn guests_of(runtime: u32) -> u32 {
 
 /// Speed of a core, by the CPU time of a fixed piece of work: others' load does not count.
 fn speed() -> f64 {
-    let now = || {
-        let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).ok()?;
-        Some(std::time::Duration::from(time).as_secs_f64())
-    };
-    let measure = || {
-        let began = now()?;
-        black_box(cluster::load::reference_work(black_box(STEPS)));
-        Some(now()? - began).filter(|took| *took > 0.0)
-    };
-    let steps = measure().map(|took| f64::from(STEPS) / took);
+    let began = cpu_of_thread();
+    black_box(cluster::load::reference_work(black_box(STEPS)));
+    let took = cpu_of_thread().saturating_sub(began).as_secs_f64();
+    let steps = (took > 0.0).then(|| f64::from(STEPS) / took);
     steps.map_or(1.0, |steps| {
         (steps / REFERENCE_STEPS_PER_SECOND).clamp(0.01, 100.0)
     })

@@ -10,6 +10,7 @@ use node::supervisor_process;
 use sys::thread::lock;
 
 use super::measure::{Meter, Wanting};
+use super::pace::Pace;
 use super::placement;
 use crate::{Daemon, unix_seconds};
 
@@ -25,6 +26,7 @@ pub(crate) struct OwnLoad {
     /// Features of this node's processors.
     features: Features,
     memory_meter: memory::Meter,
+    memory_pace: Pace,
     /// As it was measured last.
     memory: Memory,
     /// Jobs of other nodes that have guests here now. The runtime of a job stays when its last guest
@@ -44,6 +46,7 @@ impl OwnLoad {
             meter: Meter::new(daemon.config.guests.cpus.clone(), daemon.config.speed),
             features: baseline::features(&sys::processor::features()),
             memory_meter: memory::Meter::of_machine(daemon.config.memory),
+            memory_pace: Pace::new(),
             memory: Memory::default(),
             guest_jobs: 0,
             damped: Damped::default(),
@@ -55,8 +58,13 @@ impl OwnLoad {
 
     /// Once in each [`cluster::load::MEASURE_EVERY`]. Returns this node's load vector.
     pub(crate) fn measure(&mut self) -> Load {
-        if self.seq.is_multiple_of(MEMORY_EACH) {
+        if self.seq.is_multiple_of(MEMORY_EACH)
+            && let Some(began) = self.memory_pace.begin()
+        {
             self.measure_memory();
+            if self.memory.is_ample() {
+                self.memory_pace.end(began);
+            }
         }
         let runtimes: Vec<u32> = {
             let runtimes = lock(&self.daemon.runtimes);

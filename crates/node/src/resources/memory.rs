@@ -39,6 +39,13 @@ pub struct Memory {
     pub pressure: f64,
 }
 
+impl Memory {
+    /// Whether it will last for some seconds, so that it need not be watched closely.
+    pub fn is_ample(&self) -> bool {
+        self.free as f64 > f64::from(1 << 30) + 10.0 * self.growth
+    }
+}
+
 /// A process that counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counted {
