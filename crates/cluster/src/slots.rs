@@ -303,12 +303,12 @@ impl Slots {
         usage.may_compute() && self.processes.get(&pid).is_some_and(is_open)
     }
 
-    /// Takes in what a process has used. `is_runnable` is called if others wait for that.
+    /// Takes in what a process has used. `is_runnable` is dear, and called only where it matters.
     pub fn sampled(
         &mut self,
         pid: Pid,
         usage: Usage,
-        is_runnable: impl FnOnce() -> bool,
+        is_runnable: impl Fn() -> bool,
         now: Duration,
     ) {
         let Some(process) = self
@@ -324,6 +324,8 @@ impl Slots {
         process.recent = process.recent.faded_with(&process.usage, &usage);
         let has_progressed = std::mem::replace(&mut process.usage, usage) != usage;
         process.active = match has_progressed {
+            // It has computed before its fork, and now waits for the child, which needs the slot.
+            true if process.living_children == 1 && usage.may_compute() && !is_runnable() => None,
             true => Some(now),
             false => process.active.filter(|at| now < *at + IDLE_AFTER),
         };
