@@ -7,12 +7,14 @@ pub(crate) mod asks;
 pub(crate) mod delegable;
 mod files;
 pub(crate) mod history;
+mod idle;
 mod inotify_seats;
 pub(crate) mod log;
 mod mounts;
 mod network_mounts;
 mod notifier;
 pub(crate) mod outbox;
+mod outputs;
 mod private_descriptors;
 pub(crate) mod replay;
 mod reservations;
@@ -42,8 +44,10 @@ use reservations::Reservations;
 const TERM: Duration = Duration::from_secs(60);
 /// Interval at which the free space is checked where room is reserved.
 const ROOM_LOOK: Duration = Duration::from_millis(100);
-/// Least time between two looks of the thread that recalls for guests that make no call at home.
+/// Least time between two looks of the thread that recalls for guests that make no call at home. It doubles up to the second
+/// one while the looks recall nothing, as when programs at home read delegated files.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const LOOK_INTERVAL_MAX: Duration = Duration::from_millis(40);
 /// Time after which a job tries again to get an inotify instance.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Longest wait for hosts to release recalled files.
@@ -64,6 +68,18 @@ struct State {
     hosts: HashMap<u64, Arc<Outbox>>,
     last_use: Instant,
     last_attempt: Option<Instant>,
+}
+
+impl State {
+    /// Recalls what has changed, and sends all updates. Returns whether there were any.
+    fn send_batches(&mut self) -> bool {
+        let batches = self.server.take_batches();
+        let has_any = !batches.is_empty();
+        for (host, batch) in batches {
+            self.hosts.get(&host).inspect(|outbox| outbox.send(batch));
+        }
+        has_any
+    }
 }
 
 /// The other features that hold leases on files.
@@ -111,9 +127,7 @@ impl Delegations {
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = work(&mut state);
-        for (host, batch) in state.server.take_batches() {
-            state.hosts.get(&host).inspect(|outbox| outbox.send(batch));
-        }
+        state.send_batches();
         self.notifier.are_handled();
         self.released.notify_all();
         result
@@ -156,13 +170,19 @@ impl Delegations {
 
     /// Recalls for guests that make no call at home, and ends the term.
     fn keep_recalling(&self, alarm: &Alarm) {
-        let mut left = TERM;
+        let (mut left, mut interval) = (TERM, LOOK_INTERVAL);
         while !left.is_zero() {
-            alarm.wait(left.min(ROOM_LOOK));
+            let has_events = alarm.wait(left.min(ROOM_LOOK));
             if self.reservations.is_room_short() {
                 self.make_room();
             }
             left = self.with(|state| {
+                let is_harmless = has_events && !state.send_batches();
+                interval = if is_harmless {
+                    LOOK_INTERVAL_MAX.min(2 * interval)
+                } else {
+                    LOOK_INTERVAL
+                };
                 let left = TERM.saturating_sub(state.last_use.elapsed());
                 if left.is_zero() {
                     state.server.recall_all();
@@ -170,7 +190,7 @@ impl Delegations {
                 }
                 left
             });
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(interval);
         }
         self.make_room();
     }

@@ -19,6 +19,7 @@ use crate::accounting::narrator::Narrator;
 use crate::confined::Confined;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
+use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
@@ -84,6 +85,7 @@ pub(crate) struct Job {
     pub(crate) lease_breaks: Arc<LeaseBreaks>,
     /// Mapped files that are copied to a host before their process.
     pub(crate) files_ahead: FilesAhead,
+    pub(crate) distribution: Distribution,
 
     /// Number of the last migration to a host.
     placements: AtomicU64,
@@ -159,6 +161,7 @@ impl Job {
             history: History::new(cache.as_deref()),
             cache,
             confined,
+            distribution: Distribution::default(),
             files_ahead: FilesAhead::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),

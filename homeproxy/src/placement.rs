@@ -4,7 +4,7 @@ pub(crate) mod ask_daemon;
 pub(crate) mod bound;
 pub(crate) mod offers;
 pub(crate) mod placer;
-mod prefetch;
+pub(crate) mod prefetch;
 pub(crate) mod program_usage;
 pub(crate) mod send_back;
 mod steps;

@@ -224,10 +224,15 @@ fn execute(worker: &mut Worker, syscall: Syscall, listener: &Listener, id: u64) 
             Err(miss) => miss,
         };
         missed = call;
-        worker.at_home(thread, (row, args), ask, |worker| match done {
-            0 => route(worker, syscall, listener, id),
-            _ => worker.more_pieces(thread, row, args, done),
-        })
+        worker.at_home(
+            thread,
+            (row, args),
+            (ask, missed.as_ref()),
+            |worker| match done {
+                0 => route(worker, syscall, listener, id),
+                _ => worker.more_pieces(thread, row, args, done),
+            },
+        )
     });
     if may_inform && matches!(verdict, Verdict::Answer(_)) && row.may_inform(args) {
         let caller = worker.supervisor.caller(thread);

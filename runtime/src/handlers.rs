@@ -106,6 +106,9 @@ fn prctl(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict
                 _ => Verdict::Answer(-i64::from(libc::EINVAL)),
             };
         }
+        libc::PR_SET_NAME if worker.supervisor.defer_name(thread, args[1]) => {
+            return Verdict::Native;
+        }
         libc::PR_GET_SECCOMP if !lock(&thread.process.filters).is_empty() => {
             return Verdict::Answer(FILTER as i64);
         }

@@ -26,6 +26,7 @@ use crate::files::cache_writer::CacheWriter;
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
 use crate::files::large::LargeFiles;
+use crate::files::peers::Peers;
 use crate::files::shared_objects::SharedObjects;
 use crate::forwarding::client::CallLane;
 use crate::forwarding::fences::Fences;
@@ -130,6 +131,7 @@ impl Supervisor {
             is_on: setup.read_ahead,
             resolves_paths: setup.resolves_paths,
             writes_back: setup.write_behind,
+            may_expose: !setup.survive,
         }));
         let is_other = protocol::fault_injection::point("same-vdso").is_err();
         let vdso = HomeVdso::new(&setup.vdso, &files, is_other).context("copy home's vDSO")?;
@@ -176,6 +178,8 @@ impl Supervisor {
                 || protocol::fault_injection::point("answers").is_err(),
             userfaults,
             contents: Contents {
+                delegations: Arc::clone(&delegations),
+                peers: Peers::of(setup),
                 locks: Mutex::default(),
                 files: Arc::clone(&files),
                 cache: store.map(CacheWriter::new),
@@ -274,9 +278,7 @@ impl Supervisor {
         wanted: &FileIdentity,
     ) -> Result<Arc<File>, LaneError> {
         if !wanted.is_large() {
-            return self.contents.find_or_fetch(wanted, |progress| {
-                link.copy_file(&self.files, wanted, progress)
-            });
+            return self.contents.find_or_fetch(wanted, link);
         }
         if let Some(file) = self.contents.find(wanted) {
             return Ok(file);

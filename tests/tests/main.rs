@@ -5,6 +5,7 @@ mod archive;
 mod bad_input;
 mod best;
 mod browser;
+mod budgets;
 mod cable;
 mod cache;
 mod cached_files;

@@ -4,7 +4,7 @@
 //! host has one *partition* for each user of each home, and one size limit for all.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Read};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -116,27 +116,46 @@ impl Store {
         let _ = fs::remove_file(self.directory.join(to_hex(name)));
     }
 
-    /// Adds an entry of so many `bytes`, unless it exists or there is no room.
-    pub fn put(&self, name: &[u8; 32], bytes: u64, content: impl Read) {
-        if let Err(error) = self.try_put(&self.directory.join(to_hex(name)), bytes, content) {
-            tracing::debug!("add to {}: {error}", self.directory.display());
+    /// Adds an entry, unless it exists or there is no room.
+    pub fn put(&self, name: &[u8; 32], content: &[u8]) {
+        if !self.directory.join(to_hex(name)).exists()
+            && let Some(mut file) = self.begin(content.len() as u64)
+            && file.write_all(content).is_ok()
+        {
+            self.finish(name, &file);
         }
     }
 
-    fn try_put(&self, path: &Path, bytes: u64, mut content: impl Read) -> io::Result<()> {
-        let disk = nix::sys::statvfs::statvfs(&self.directory)?;
+    /// Returns a file without a name for an entry of so many `bytes`, if there is room.
+    pub fn begin(&self, bytes: u64) -> Option<File> {
+        let disk = nix::sys::statvfs::statvfs(&self.directory).ok()?;
         let has_room =
             disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
-        if !has_room || bytes > self.bytes_max / ENTRY_PART || path.exists() {
-            return Ok(());
-        }
+        (has_room && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;
         let mut options = File::options();
-        let mut file = options
+        options
+            .read(true)
             .write(true)
             .mode(0o600)
-            .custom_flags(OFlag::O_TMPFILE.bits())
-            .open(&self.directory)?;
-        io::copy(&mut content, &mut file)?;
+            .custom_flags(OFlag::O_TMPFILE.bits());
+        options
+            .open(&self.directory)
+            .inspect_err(|error| self.log(error))
+            .ok()
+    }
+
+    /// Makes such a `file` an entry.
+    pub fn finish(&self, name: &[u8; 32], file: &File) {
+        if let Err(error) = self.link(&self.directory.join(to_hex(name)), file) {
+            self.log(&error);
+        }
+    }
+
+    fn log(&self, error: &io::Error) {
+        tracing::debug!("add to {}: {error}", self.directory.display());
+    }
+
+    fn link(&self, path: &Path, file: &File) -> io::Result<()> {
         let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
         nix::unistd::linkat(
             AT_FDCWD,
@@ -145,7 +164,7 @@ impl Store {
             path,
             AtFlags::AT_SYMLINK_FOLLOW,
         )?;
-        let taken = bytes.next_multiple_of(disk.fragment_size().max(1));
+        let taken = file.metadata()?.len().next_multiple_of(4096);
         if self.added.fetch_add(taken, Relaxed) + taken > self.bytes_max / SLACK_PART {
             self.trim();
         }
@@ -219,9 +238,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let [one, other] =
             ["one", "other"].map(|name| Store::open(root.path().join(name), 256 * KIB).unwrap());
-        let put = |store: &Store, name, bytes| {
-            store.put(&[name; 32], bytes, io::repeat(name).take(bytes))
-        };
+        let put =
+            |store: &Store, name, bytes: u64| store.put(&[name; 32], &vec![name; bytes as usize]);
         put(&one, 0, 32 * KIB);
         assert!(one.get(&[0; 32]).is_some() && other.get(&[0; 32]).is_none());
         one.get(&[0; 32])

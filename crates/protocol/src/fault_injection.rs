@@ -64,6 +64,11 @@ pub const POINTS: &[&str] = &[
     // Use of a local file with the same content as one at home: the file is copied from home.
     "local-file",
     //
+    // Passing a file on to another host, which gets a part of it, wrong bytes, or no answer: that fetches it from home.
+    "peer-lost",
+    "peer-lies",
+    "peer-silent",
+    //
     // FUSE at a host: a process that maps a large file comes home.
     "fuse",
     //

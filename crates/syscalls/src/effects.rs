@@ -15,6 +15,8 @@ pub enum Needs {
     Write,
     /// The open file behind its descriptor.
     FdTable,
+    /// The knowledge that its descriptors are not ready, or cannot be.
+    Idle,
     /// Credentials and working directory.
     View,
     /// A recent answer to the same call.
@@ -108,7 +110,7 @@ impl Row {
     pub fn may_inform(&self, args: &[u64; 6]) -> bool {
         let is_about_itself = match self.name {
             "fcntl" | "ioctl" => self.effect_of(args) == Effect::Inspects,
-            "close" | "rt_sigaction" | "uname" | "sched_getaffinity" => true,
+            "close" | "rt_sigaction" | "uname" => true,
             _ => matches!(self.needs, Some(Needs::View | Needs::Sample)),
         };
         !is_about_itself

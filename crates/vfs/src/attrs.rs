@@ -49,6 +49,16 @@ impl Attrs {
         (self.0[LINKS_AND_USER] >> 32) as u32
     }
 
+    /// Number of its names.
+    pub fn links(&self) -> u32 {
+        self.0[LINKS_AND_USER] as u32
+    }
+
+    /// Whether both are of one file. Unlike [`identity`](Self::identity) this tells it from a later one with its inode number.
+    pub fn is_same_file(&self, other: &Attrs) -> bool {
+        self.identity() == other.identity() && self.0[BORN..BORN + 2] == other.0[BORN..BORN + 2]
+    }
+
     /// Length in bytes.
     pub fn size(&self) -> u64 {
         self.0[SIZE]

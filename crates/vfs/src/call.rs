@@ -40,8 +40,16 @@ pub enum Call {
     Id(usize),
     /// setresuid(2) with 0, setresgid(2) with 1; and the new ids.
     SetIds(usize, [u32; 3]),
-    /// A call that a sample answers.
-    Probe(Probe),
+    /// A call that a sample answers, with the room for its output.
+    Probe(Probe, u64),
+    /// poll(2) or epoll_wait(2) for input, without waiting. `output` is what it writes if nothing is ready.
+    Poll {
+        fds: Vec<i32>,
+        by_epoll: bool,
+        output: Vec<u8>,
+    },
+    /// epoll_ctl(2).
+    Watch { epoll: i32, fd: i32 },
     /// read(2), pread(2).
     Read {
         fd: i32,
@@ -86,9 +94,10 @@ pub enum Command {
     },
     Close,
     Dup {
-        lowest: i32,
+        target: Target,
         cloexec: bool,
     },
+    Truncate(u64),
     GetCloexec,
     SetCloexec(bool),
     GetFlags,
@@ -98,9 +107,23 @@ pub enum Command {
     Advise,
 }
 
+/// The number of a duplicate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    /// The first free one from this on.
+    From(i32),
+    /// This one, which is closed first.
+    Exactly(i32),
+}
+
 impl Call {
-    /// Returns the call, and the address of its buffer.
-    pub fn decode(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {
+    /// Returns the call of thread `tid`, and the address of its buffer.
+    pub fn decode(
+        tid: i32,
+        row: &Row,
+        args: &[u64; 6],
+        memory: &dyn GuestMemory,
+    ) -> Option<(Call, u64)> {
         let nr = i64::from(row.nr);
         let [fd, at, bytes, offset, ..] = *args;
         let transfer = || {
@@ -119,13 +142,25 @@ impl Call {
                 Some((Call::Descriptor(fd as i32, command(nr, args)?), at))
             }
             Needs::Sample => match (nr, *args) {
-                (libc::SYS_sysinfo, [at, ..]) => Some((Call::Probe(Probe::System), at)),
+                (libc::SYS_sysinfo, [at, ..]) => Some((Call::Probe(Probe::System, u64::MAX), at)),
                 (libc::SYS_getrlimit, [resource, at, ..])
                 | (libc::SYS_prlimit64, [0, resource, 0, at @ (1..), ..]) => {
-                    Some((Call::Probe(Probe::Limit(resource as u32)), at))
+                    Some((Call::Probe(Probe::Limit(resource as u32), u64::MAX), at))
+                }
+                (libc::SYS_sched_getaffinity, [of, room @ ..=0xffff, at, ..]) if room % 8 == 0 => {
+                    let probe = if room == 8 {
+                        Probe::AffinityWord
+                    } else {
+                        Probe::Affinity
+                    };
+                    Some((
+                        Call::Probe(probe(if of == 0 { tid } else { of as i32 }), room),
+                        at,
+                    ))
                 }
                 _ => None,
             },
+            Needs::Idle => poll(nr, args, memory),
             Needs::View => Some(match nr {
                 libc::SYS_getcwd => (Call::Cwd { room: args[1] }, args[0]),
                 libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(0), 0),
@@ -143,9 +178,9 @@ fn command(nr: i64, &[_, first, second, third, ..]: &[u64; 6]) -> Option<Command
     const FIONCLEX: i32 = 0x5450;
     const FIOCLEX: i32 = 0x5451;
     const TCGETS: i32 = 0x5401;
-    let dup = |lowest: u64, cloexec| {
-        let lowest = i32::try_from(lowest).ok()?;
-        Some(Command::Dup { lowest, cloexec })
+    let dup = |target: fn(i32) -> Target, number: u64, cloexec| {
+        let target = target(i32::try_from(number).ok()?);
+        Some(Command::Dup { target, cloexec })
     };
     Some(match (nr, first as i32) {
         (libc::SYS_fstat, _) => Command::Attrs(Format::Stat),
@@ -155,9 +190,14 @@ fn command(nr: i64, &[_, first, second, third, ..]: &[u64; 6]) -> Option<Command
             whence: second as i32,
         },
         (libc::SYS_close, _) => Command::Close,
-        (libc::SYS_dup, _) => dup(0, false)?,
-        (libc::SYS_fcntl, libc::F_DUPFD) => dup(second, false)?,
-        (libc::SYS_fcntl, libc::F_DUPFD_CLOEXEC) => dup(second, true)?,
+        (libc::SYS_dup, _) => dup(Target::From, 0, false)?,
+        (libc::SYS_dup2, _) => dup(Target::Exactly, first, false)?,
+        (libc::SYS_dup3, _) if second as i32 & !libc::O_CLOEXEC == 0 => {
+            dup(Target::Exactly, first, second as i32 != 0)?
+        }
+        (libc::SYS_ftruncate, _) => Command::Truncate(first),
+        (libc::SYS_fcntl, libc::F_DUPFD) => dup(Target::From, second, false)?,
+        (libc::SYS_fcntl, libc::F_DUPFD_CLOEXEC) => dup(Target::From, second, true)?,
         (libc::SYS_fcntl, libc::F_GETFD) => Command::GetCloexec,
         (libc::SYS_fcntl, libc::F_SETFD) => Command::SetCloexec(second & 1 != 0),
         (libc::SYS_fcntl, libc::F_GETFL) => Command::GetFlags,
@@ -167,6 +207,54 @@ fn command(nr: i64, &[_, first, second, third, ..]: &[u64; 6]) -> Option<Command
         (libc::SYS_fadvise64, _) if second as i64 >= 0 && third as u32 <= 2 => Command::Advise,
         _ => return None,
     })
+}
+
+fn poll(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {
+    /// Bytes of `struct pollfd` and of `struct epoll_event`.
+    const ENTRY_BYTES: usize = 8;
+    const EVENT_BYTES: usize = 12;
+    const INPUT: i16 =
+        libc::POLLIN | libc::POLLRDNORM | libc::POLLPRI | libc::POLLERR | libc::POLLHUP;
+    match (nr, *args) {
+        (libc::SYS_epoll_ctl, [epoll, _, fd, event, ..]) => {
+            memory.read(event, &mut [0; EVENT_BYTES]).ok()?;
+            Some((
+                Call::Watch {
+                    epoll: epoll as i32,
+                    fd: fd as i32,
+                },
+                0,
+            ))
+        }
+        (libc::SYS_epoll_wait, [epoll, at, count @ 1..=0xffff, 0, ..])
+        | (libc::SYS_epoll_pwait, [epoll, at, count @ 1..=0xffff, 0, 0, _]) => {
+            let call = Call::Poll {
+                fds: vec![epoll as i32],
+                by_epoll: true,
+                output: Vec::new(),
+            };
+            (at.checked_add(count * EVENT_BYTES as u64)? <= USER_END).then_some((call, at))
+        }
+        (libc::SYS_poll, [at, count @ 1..=8, 0, ..]) => {
+            let mut entries = vec![[0; ENTRY_BYTES]; count as usize];
+            memory.read(at, entries.as_flattened_mut()).ok()?;
+            let fds = entries.iter_mut().map(|entry| {
+                let [a, b, c, d, low, high, ..] = *entry;
+                entry[6..].fill(0);
+                (i16::from_ne_bytes([low, high]) & !INPUT == 0)
+                    .then_some(i32::from_ne_bytes([a, b, c, d]))
+            });
+            Some((
+                Call::Poll {
+                    fds: fds.collect::<Option<_>>()?,
+                    by_epoll: false,
+                    output: entries.concat(),
+                },
+                at,
+            ))
+        }
+        _ => None,
+    }
 }
 
 fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64)> {

@@ -3,15 +3,18 @@
 mod blocks;
 mod dentries;
 mod descriptors;
+mod duplicates;
 mod fd_table;
 mod forwarded;
 mod log;
 mod lookups;
+mod polls;
 mod readahead;
 mod reads;
 mod sample;
 mod validity;
 mod writes;
+mod written;
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
@@ -24,14 +27,14 @@ use crate::messages::{Ask, DATA_MAX, DelegationId, DeputyCall, Digest, Granted, 
 pub use blocks::Piece;
 use dentries::Dentries;
 use fd_table::FdTable;
-pub use forwarded::Ticket;
+pub use forwarded::{Forwarded, Ticket};
 use log::Log;
 
 /// Number of a descriptor table. Each program of each process has its own.
 pub type TableId = u64;
 
 /// What a job lets its hosts answer.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     /// Anything at all.
     pub is_on: bool,
@@ -39,6 +42,8 @@ pub struct Options {
     pub resolves_paths: bool,
     /// Writes.
     pub writes_back: bool,
+    /// Calls that home cannot undo when the host is lost.
+    pub may_expose: bool,
 }
 
 /// The circumstances of a call.
@@ -53,7 +58,7 @@ pub struct Caller {
     /// Whether its writes to files may be deferred.
     pub may_write: bool,
     /// A number that changes with each signal, if the process has one thread and no shared memory: then it learns and
-    /// tells nothing but by its calls.
+    /// tells nothing but by its calls. For a sample it may have several threads.
     pub epoch: Option<u64>,
     /// A number that changes with all that the process may learn other than by its calls: by signals, and through shared memory.
     /// `None`: that cannot be counted.
@@ -76,7 +81,7 @@ pub enum Answer {
     },
     /// The call is to be repeated when this content is [supplied](Client::supply) or [fetched](Client::fetch).
     Missing(Missing),
-    /// The write may be [made](Client::write) here.
+    /// The data are to be given to [`Client::write`].
     Writable,
 }
 
@@ -113,9 +118,19 @@ pub struct Chores {
     pub arrived: Vec<Vec<Piece>>,
 }
 
+/// How soon home has to learn what a host has done, if no request takes that along.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Backlog {
+    /// There is nothing.
+    None,
+    /// Only tools that inspect the process, or poll the size of its file, could notice.
+    Private,
+    /// Another process may be waiting for it.
+    Awaited,
+}
+
 /// The state of one job on one host.
 pub struct Client {
-    options: Options,
     tables: HashMap<TableId, FdTable>,
     last_table: TableId,
     shared: Shared,
@@ -124,6 +139,8 @@ pub struct Client {
 /// What all tables share.
 #[derive(Default)]
 struct Shared {
+    options: Options,
+    outputs: written::Outputs,
     dentries: Dentries,
     blocks: blocks::Blocks,
     log: Log,
@@ -157,10 +174,12 @@ impl Client {
     /// A client without delegations.
     pub fn new(options: Options) -> Client {
         Client {
-            options,
             tables: HashMap::default(),
             last_table: 0,
-            shared: Shared::default(),
+            shared: Shared {
+                options,
+                ..Shared::default()
+            },
         }
     }
 
@@ -214,10 +233,10 @@ impl Client {
     pub fn answer(&mut self, caller: &Caller, call: &Call) -> Result<Answer, Ask> {
         let table = self.tables.get_mut(&caller.table);
         let table = table
-            .filter(|_| self.options.is_on)
+            .filter(|_| self.shared.options.is_on)
             .ok_or_else(Ask::default)?;
         let caller = &Caller {
-            may_write: caller.may_write && self.options.writes_back,
+            may_write: caller.may_write && self.shared.options.writes_back,
             ..*caller
         };
         let shared = &mut self.shared;
@@ -227,7 +246,7 @@ impl Client {
             return Err(Ask::default());
         }
         match *call {
-            Call::Lookup { query, .. } if !self.options.resolves_paths => {
+            Call::Lookup { query, .. } if !shared.options.resolves_paths => {
                 Err(table.ask_for_result(query))
             }
             Call::Lookup {
@@ -241,8 +260,14 @@ impl Client {
             Call::Id(index) => Ok(Answer::Value(table.ids()?[index].into())),
             Call::SetIds(index, new) => table.set_ids(index, new),
             Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
-            Call::Write { fd, offset, bytes } => table.may_write(caller, fd, offset, bytes),
-            Call::Probe(probe) => table.probe(caller, probe),
+            Call::Write { fd, offset, bytes } => table.offer_write(caller, fd, offset, bytes),
+            Call::Probe(probe, room) => table.probe(caller, probe, room),
+            Call::Poll {
+                ref fds,
+                by_epoll,
+                ref output,
+            } => table.poll(shared, fds, by_epoll, output),
+            Call::Watch { epoll, fd } => table.watch(shared, epoll, fd),
             Call::Descriptor(fd, command) => table.command(shared, caller, fd, command),
         }
     }
@@ -292,7 +317,7 @@ impl Client {
 
     /// Returns all open files to home, and answers nothing from now on.
     pub fn turn_off(&mut self) {
-        self.options.is_on = false;
+        self.shared.options.is_on = false;
         for table in self.tables.values_mut() {
             table.return_files(&mut self.shared, |_| true);
         }
@@ -301,7 +326,11 @@ impl Client {
     /// Defers telling home that a process now ignores `signal`, or no longer does. Two such changes cancel out. Returns
     /// whether it was deferred.
     pub fn toggle_ignored(&mut self, table: TableId, signal: i32, is_ignored: bool) -> bool {
-        let Some(table) = self.tables.get_mut(&table).filter(|_| self.options.is_on) else {
+        let Some(table) = self
+            .tables
+            .get_mut(&table)
+            .filter(|_| self.shared.options.is_on)
+        else {
             return false;
         };
         let opposite = DeputyCall::Ignore {
@@ -315,20 +344,32 @@ impl Client {
                 .push(DeputyCall::Ignore { signal, is_ignored }),
         }
         table.touch(&mut self.shared);
+        self.shared.log.hurry();
         true
     }
 
-    /// Whether a process has rights that end with its next reply.
-    pub fn has_transient(&self, table: TableId) -> bool {
-        self.tables
-            .get(&table)
-            .is_some_and(|table| table.stream.is_some() || table.sample.is_some())
+    /// Defers telling home the new `name` of thread `tid`. Returns whether it was deferred.
+    pub fn name_thread(&mut self, table: TableId, tid: i32, name: [u8; 16]) -> bool {
+        let Some(table) = self
+            .tables
+            .get_mut(&table)
+            .filter(|table| self.shared.options.is_on && table.may_defer())
+        else {
+            return false;
+        };
+        table
+            .pending
+            .retain(|call| !matches!(call, DeputyCall::Name { tid: other, .. } if *other == tid));
+        table.pending.push(DeputyCall::Name { tid, name });
+        table.touch(&mut self.shared);
+        true
     }
 
-    /// Ends them. The deputy has made all deferred writes.
+    /// Ends the rights that last until the next reply to a process. Its deputy has made all deferred writes.
     pub fn end_transient(&mut self, table: TableId) {
         if let Some(table) = self.tables.get_mut(&table) {
             (table.stream, table.sample) = (None, None);
+            table.replies += 1;
         }
     }
 
@@ -346,6 +387,7 @@ impl Client {
     /// Returns the tables whose deputies lag behind, to be [synchronised](Client::sync) when no request does that.
     pub fn lagging(&mut self) -> Vec<TableId> {
         let tables = &self.tables;
+        self.shared.log.is_awaited = false;
         self.shared
             .dirty
             .retain(|id| tables.get(id).is_some_and(FdTable::is_lagging));
@@ -357,9 +399,13 @@ impl Client {
         self.shared.log.push(Op::Barrier);
     }
 
-    /// Whether anything may have to be sent even if no request follows.
-    pub fn is_dirty(&self) -> bool {
-        !self.shared.dirty.is_empty() || !self.shared.log.is_sent()
+    /// What may have to be sent even if no request follows.
+    pub fn backlog(&self) -> Backlog {
+        match &self.shared {
+            Shared { dirty, log, .. } if dirty.is_empty() && log.is_sent() => Backlog::None,
+            Shared { log, .. } if log.is_awaited => Backlog::Awaited,
+            _ => Backlog::Private,
+        }
     }
 
     /// Whether the log has entries that have not been taken.

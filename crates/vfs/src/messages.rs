@@ -12,6 +12,8 @@ use crate::listing::Listing;
 pub const DATA_MAX: u64 = 1 << 20;
 /// Longest file that a host keeps for later jobs when a guest has read all of it.
 pub const KEPT_MAX: u64 = 64 << 20;
+/// Longest file of which a host keeps what its guest has written.
+pub const WRITTEN_MAX: u64 = 16 << 20;
 /// Most bytes that a host requests before it has received them, for one file.
 pub const WINDOW_MAX: u64 = 32 << 20;
 /// Longest write to a pipe or a terminal that is deferred, and most such bytes in one [`DeputyCall::Write`]: they reach
@@ -89,6 +91,11 @@ pub enum Kind {
     },
     /// A symbolic link, with its target.
     Symlink(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// An open pipe or eventfd, or an epoll set of such, that is not ready for reading. It is recalled when it gets ready.
+    Idle {
+        /// Whether it is an epoll set.
+        is_epoll: bool,
+    },
 }
 
 /// What is known of the content of a regular file.
@@ -160,6 +167,8 @@ pub enum Op {
         #[serde(with = "serde_bytes")]
         data: Vec<u8>,
     },
+    /// Cuts a file with write credit.
+    Truncate { pid: i32, fd: i32, length: u64 },
     /// The rest of the write credit of this descriptor is not used.
     ReturnCredit { pid: i32, fd: i32 },
     /// A process has mapped a file, as content with this hash.
@@ -196,6 +205,10 @@ pub enum DeputyCall {
     },
     /// Duplicates descriptor `from` as `fd`.
     Dup { from: i32, fd: i32, cloexec: bool },
+    /// The same where `fd` is open, as dup3(2) does.
+    Replace { from: i32, fd: i32, cloexec: bool },
+    /// Names a thread.
+    Name { tid: i32, name: [u8; 16] },
     /// Closes a descriptor.
     Close(i32),
     /// Sets the offset.
@@ -225,6 +238,12 @@ pub struct Ask {
     pub sample: bool,
     /// An [`OpenFile`].
     pub file: Option<AskFile>,
+    /// A sample of the thread that the call makes.
+    pub newborn: bool,
+    /// The attributes of the files behind these descriptors.
+    pub attrs: [Option<i32>; 2],
+    /// The file that was written by this descriptor, which the call closes. The host has its content.
+    pub output: Option<i32>,
 }
 
 /// The part of an [`Ask`] about an open file.
@@ -232,8 +251,12 @@ pub struct Ask {
 pub struct AskFile {
     /// Its descriptor; `None`: the result of the call.
     pub fd: Option<i32>,
-    /// The host knows that no other descriptor refers to it.
+    /// The host knows all descriptors that refer to it.
     pub is_private: bool,
+    /// It is used so often that home is to find that out.
+    pub is_hot: bool,
+    /// It is wanted as [`Kind::Idle`].
+    pub only_idle: bool,
     /// Write credit in bytes, if it is a regular file.
     pub credit: u64,
     /// Whether credit is wanted if it is a pipe or a terminal.
@@ -268,6 +291,8 @@ pub struct Granted {
     pub file: Option<OpenFile>,
     /// As asked.
     pub sample: Vec<Probed>,
+    /// As asked, in that order.
+    pub attrs: Vec<Attrs>,
 }
 
 /// A call whose answer is part of a sample.
@@ -279,6 +304,10 @@ pub enum Probe {
     System,
     /// `TCGETS` for this standard stream.
     Terminal(i32),
+    /// sched_getaffinity(2) for this thread.
+    Affinity(i32),
+    /// The same into one word, which fails on a machine with more processors.
+    AffinityWord(i32),
 }
 
 /// The answer to such a call.
@@ -310,9 +339,20 @@ pub struct Descriptors {
     pub open: Vec<i32>,
     /// The first one that the host may not allocate.
     pub limit: i32,
-    /// Whether the process may have a record lock on a file that can be delegated. Closing any descriptor of that file
-    /// would release it, fcntl(2).
-    pub has_locks: bool,
+    /// The record locks of the process.
+    pub locks: Locks,
+}
+
+/// On which files a process may have record locks. Closing any descriptor of a file releases them, fcntl(2).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Locks {
+    /// On none.
+    None,
+    /// On those that it has open for writing, which are not delegated for reading.
+    Written,
+    /// On any.
+    #[default]
+    Any,
 }
 
 /// The rights of a host over an open file description.
@@ -326,6 +366,17 @@ pub struct OpenFile {
     pub offset: Option<u64>,
     /// Bytes that may be written without home.
     pub credit: u64,
-    /// It is a pipe or a terminal, whose credit expires.
-    pub is_stream: bool,
+    /// What it is.
+    pub kind: Opened,
+}
+
+/// The type of an [`OpenFile`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Opened {
+    /// A regular file or a directory.
+    File,
+    /// A pipe or a terminal, whose credit expires.
+    Stream,
+    /// See [`Kind::Idle`].
+    Idle,
 }

@@ -2,6 +2,7 @@
 
 mod prefetch;
 mod revalidation;
+mod trail;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -100,6 +101,7 @@ pub struct Server<F> {
     batches: HashMap<HostId, Batch>,
     last_id: DelegationId,
     prefetcher: prefetch::Prefetcher,
+    trail: trail::Trail,
     walk: walk::Walk,
     revalidation: revalidation::Revalidation,
 }
@@ -113,7 +115,7 @@ impl Delegation {
         {
             None => Component::Absent,
             Some((Kind::Directory(_), is_searchable)) => Component::Directory { is_searchable },
-            Some((Kind::File { .. }, _)) => Component::File,
+            Some((Kind::File { .. } | Kind::Idle { .. }, _)) => Component::File,
             Some((Kind::Symlink(target), _)) => Component::Symlink(target.clone()),
         }
     }
@@ -130,6 +132,7 @@ impl<F: FileSystem> Server<F> {
             batches: HashMap::default(),
             last_id: 0,
             prefetcher: prefetch::Prefetcher::default(),
+            trail: trail::Trail::default(),
             walk: walk::Walk::default(),
             revalidation: revalidation::Revalidation::default(),
         }

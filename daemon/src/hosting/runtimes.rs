@@ -31,6 +31,10 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
         socket: daemon.config.socket.clone(),
         home: home.name.clone(),
         listed: home.address.map(|address| address.ip()),
+        members: lock(&daemon.members)
+            .present()
+            .filter_map(|member| Some((member.name.clone(), member.address?)))
+            .collect(),
         keep_s: match daemon.purpose {
             Purpose::SshHost(_) => ssh::host::keep_time(&daemon.config).as_secs(),
             _ => 60 * u64::from(daemon.config.guests.keep_minutes),

@@ -1,13 +1,9 @@
 //! `migrate`: processes that a tool wants on another node.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use image::capture;
-use image::capture::maps::{self, Line};
-use image::process_state::mapped_files::FileIdentity;
 use node::api::job::{HOME_NODE, Migrated, Sharers};
 use protocol::messages::refusal::Refusal;
 
@@ -16,6 +12,7 @@ use crate::hosts::host::Host;
 use crate::job::Job;
 use crate::launch;
 use crate::placement::ask_daemon;
+use crate::placement::prefetch::MappedPaths;
 use crate::process::inbox::{Destination, Movers, Order};
 
 /// Name of the node where a process is done soonest.
@@ -136,31 +133,11 @@ fn copy_files(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
         match &process.deputy {
             Some(deputy) if deputy.is_at(to) => {}
             Some(_) => files.extend(job.mapped.of(process.pid)),
-            None => files.extend(mapped_at_home(job, process.pid)),
+            None => files.extend(MappedPaths::of(process.pid).identify(job, false)),
         }
     }
     if !files.is_empty() {
         let files = files.into_iter().collect();
         job.files_ahead.send(job.next_placement(), files, to);
     }
-}
-
-/// Returns the files that process `pid`, which runs at home, has mapped, as far as another node can
-/// map them.
-fn mapped_at_home(job: &Job, pid: i32) -> HashMap<FileIdentity, Arc<File>> {
-    // Fails if it has ended.
-    let lines = maps::read(pid).unwrap_or_default();
-    // Home sends the contents of a shared, writable mapping.
-    let is_written = |line: &Line| line.shared && line.prot & libc::PROT_WRITE != 0;
-    let is_meant = |line: &&Line| line.inode != 0 && !is_written(line);
-    let each: HashMap<(u64, (u32, u32)), &Line> = lines
-        .iter()
-        .filter(is_meant)
-        .map(|line| ((line.inode, line.device), line))
-        .collect();
-    let told = |line: &Line| {
-        let (identity, file) = capture::at_home(line, &job.digests).ok()?;
-        Some((identity, Arc::new(file)))
-    };
-    each.into_values().filter_map(told).collect()
 }

@@ -1,5 +1,6 @@
 //! The delegations that come with the reply to a forwarded call, or with an image.
 
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
@@ -13,9 +14,13 @@ use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
 use sys::pidfd;
 use sys::window::Slot;
 use vfs::attrs::Attrs;
-use vfs::messages::{Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Update};
+use vfs::messages::{
+    Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened, Update,
+};
 
-use super::files::{Length, attrs_of};
+use super::files::{Length, attrs_at, attrs_of};
+use super::idle::Readiness;
+use super::outputs::Output;
 use super::reservations::{Credit, credit_max};
 use super::{sample, view};
 use crate::files::file_systems::is_local_at;
@@ -26,8 +31,12 @@ use crate::process::deputy::{Deputy, DeputyThread};
 /// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.
 const WHOLE_BYTES_MAX: u64 = 128 << 10;
 const HEAD_BYTES: u64 = 32 << 10;
-/// The same for a program or a library, which is mapped.
+/// A shorter one comes even to the host that has written it.
+const SMALL_BYTES: u64 = 4096;
+/// The first bytes of a program or a library, which is mapped.
 const ELF_BYTES: usize = 4096;
+/// Fewest unread bytes that are worth a search of all processes for other users of an offset.
+const SEARCHED_BYTES_MIN: u64 = 256 << 10;
 /// Most credit for a pipe or a terminal: that fits into the buffers of a connection.
 const STREAM_CREDIT_MAX: usize = 16 << 10;
 /// Flags with which only home may read or write.
@@ -50,19 +59,62 @@ pub(crate) fn grant(
             .fd
             .or(i32::try_from(result).ok())
             .filter(|fd| *fd >= 0)?;
-        open_file(job, deputy, fd, asked)
+        match asked.only_idle {
+            true => (result == 0).then(|| idle(job, deputy, fd))?,
+            false => open_file(job, deputy, fd, asked),
+        }
     };
+    if let Some(fd) = ask.output {
+        offer_output(job, deputy, fd);
+    }
+    let attrs =
+        |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
-        sample: if ask.sample {
-            sample::take(thread, slot)
-        } else {
-            Vec::new()
+        attrs: ask.attrs.into_iter().map_while(attrs).collect(),
+        sample: match i32::try_from(result) {
+            Ok(tid @ 1..) if ask.newborn => sample::of_thread(thread, slot, tid),
+            _ if ask.sample => sample::of_process(thread, slot),
+            _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),
     }
+}
+
+fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {
+    // Output that is held for a snapshot makes no pipe ready.
+    let (host, readiness) = (
+        &deputy.host,
+        (!job.setup.survive).then(|| Readiness::of(deputy, fd))??,
+    );
+    let id = job.delegations.grant(host, |server| {
+        server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
+    })?;
+    Some(OpenFile {
+        flags: 0,
+        inode: Some(id),
+        offset: None,
+        credit: 0,
+        kind: Opened::Idle,
+    })
+}
+
+/// Delegates the file that a guest has just written and closed as `fd`, if that will probably be read.
+fn offer_output(job: &Job, deputy: &Deputy, fd: i32) {
+    let host = &deputy.host;
+    if job.setup.path_cache && host.may_resolve.load(SeqCst) {
+        job.delegations.grant(host, |server| {
+            if let Some(path) = server.files.outputs.path_of((deputy.pid, fd)) {
+                server.offer_output(host.number, path.as_os_str().as_bytes());
+            }
+        });
+    }
+}
+
+fn path_of(file: &File) -> Option<std::path::PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
 fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<OpenFile> {
@@ -78,7 +130,7 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         fs::symlink_metadata(&link)
             .ok()
             .filter(|meta| meta.permissions().readonly())?;
-        let mount = super::files::attrs_at(&std::ffi::CString::new(link.as_str()).ok()?)?.mount();
+        let mount = attrs_at(&CString::new(link.as_str()).ok()?)?.mount();
         sys::thread::lock(&job.delegations.state)
             .server
             .files
@@ -101,14 +153,14 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         inode: None,
         offset: None,
         credit: 0,
-        is_stream: false,
+        kind: Opened::File,
     };
     match attrs.kind() {
         libc::S_IFIFO | libc::S_IFCHR if asked.streams && writes && !job.setup.survive => {
             let room = sys::room::of(&theirs).ok().filter(|room| *room > 0)?;
             return Some(OpenFile {
                 credit: room.min(STREAM_CREDIT_MAX) as u64,
-                is_stream: true,
+                kind: Opened::Stream,
                 ..file
             });
         }
@@ -116,11 +168,12 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         _ => return None,
     }
     let offset = theirs.stream_position().ok()?;
-    let is_private = asked.is_private
-        || reads
-            && job
-                .inherited
-                .is_private(deputy.pid, fd, attrs.size().saturating_sub(offset));
+    let is_worth_a_search = match reads {
+        true => attrs.size().saturating_sub(offset) >= SEARCHED_BYTES_MIN,
+        false => asked.is_hot && attrs.links() == 0,
+    };
+    let is_private =
+        asked.is_private || is_worth_a_search && job.inherited.is_private(deputy.pid, fd);
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
     // What others append too could not be taken back.
     let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());
@@ -131,8 +184,17 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
         if attrs.size() == 0 && file.offset.is_some() {
             let host = &deputy.host;
-            let examine =
-                |files: &mut super::Files, id| files.examine_written(id, &theirs, &length);
+            let examine = |files: &mut super::Files, id| {
+                let (writer, path) = ((deputy.pid, fd), path_of(&theirs)?);
+                let inode = files.examine_written(id, &theirs, &length)?;
+                files.outputs.add(Output {
+                    host: host.number,
+                    writer,
+                    path,
+                    attrs,
+                });
+                Some(inode)
+            };
             file.inode = job
                 .delegations
                 .grant(host, |server| server.grant_open(host.number, examine));
@@ -151,10 +213,10 @@ fn for_reading(
     offset: u64,
 ) -> Option<DelegationId> {
     let host = &deputy.host;
-    let path = fs::read_link(format!("/proc/self/fd/{}", theirs.as_raw_fd())).ok();
+    let path = path_of(theirs);
     let path = path
         .filter(|path| path.is_absolute() && job.setup.path_cache && host.may_resolve.load(SeqCst));
-    let (id, ours, is_hashed) = job.delegations.grant(host, |server| {
+    let (id, ours, is_hashed, writer) = job.delegations.grant(host, |server| {
         let named = path
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
         let named = named
@@ -172,10 +234,17 @@ fn for_reading(
                 ..
             }
         );
-        Some((id, server.files.readable(id)?, is_hashed))
+        Some((
+            id,
+            server.files.readable(id)?,
+            is_hashed,
+            server.files.outputs.host_of(attrs),
+        ))
     })?;
     // A file with a digest is fetched whole or not at all, so that the host can store it.
     let bytes = match attrs.size().saturating_sub(offset) {
+        // A wrong guess would cost a round trip, which a few bytes are not worth.
+        SMALL_BYTES.. if is_hashed && writer == Some(host.number) => 0,
         rest @ ..=WHOLE_BYTES_MAX => rest,
         _ if is_hashed => ELF_BYTES as u64,
         _ => HEAD_BYTES,
@@ -206,10 +275,8 @@ fn for_writing(
     let is_unlimited =
         |pid| limits::get(pid, RLIMIT_FSIZE).is_ok_and(|limit| limit.soft == UNLIMITED);
     let meta = theirs.metadata().ok()?;
-    // A file without a name may be a memfd, which can be sealed.
-    let is_plain =
-        std::os::unix::fs::MetadataExt::nlink(&meta) > 0 && !job.mapped.shared.has(&meta);
-    (is_plain && is_unlimited(deputy.pid) && is_unlimited(0)).then_some(())?;
+    (!job.mapped.shared.has(&meta) && is_unlimited(deputy.pid) && is_unlimited(0)).then_some(())?;
+    // A memfd, which could be sealed, has no mount that is known.
     let is_lasting = job.delegations.grant(&deputy.host, |server| {
         server
             .files
@@ -217,10 +284,7 @@ fn for_writing(
             .get(attrs.mount())
             .map(|_| server.files.mounts.is_busy(attrs.mount()))
     })?;
-    let (path, length) = (
-        fs::read_link(format!("/proc/self/fd/{}", theirs.as_raw_fd())).ok()?,
-        Arc::<Length>::default(),
-    );
+    let (path, length) = (path_of(theirs)?, Arc::<Length>::default());
     let credit = Credit {
         host: deputy.host.number,
         bytes,

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::{self, File};
 use std::io::Seek;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,17 +22,20 @@ use sys::limits;
 use vfs::attrs::{Attrs, MASK};
 use vfs::listing::{Listing, may_be_hidden};
 use vfs::messages::{
-    Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need,
+    Content, DATA_MAX, Delegation, DelegationId, Digest, Inode, KEPT_MAX, Kind, Need, WRITTEN_MAX,
 };
 use vfs::server::{Change, FileSystem};
 
 use super::Neighbours;
 use super::files::network::NetworkPath;
+use super::idle::Readiness;
 use super::mounts::Mounts;
 use super::notifier::Notifier;
-use crate::files::writers;
+use super::outputs::Outputs;
+use crate::files::{file_systems, writers};
 
-/// What has changed within this time will probably change again. It is delegated only for an open file.
+/// What has changed within this time will probably change again. Only a file whose writers have closed it is
+/// delegated then, and only to a host that asks for it.
 const SETTLED: Duration = Duration::from_secs(1);
 /// The same for a file of another user than root, whose writers cannot be found.
 const TRUSTED: Duration = Duration::from_secs(60);
@@ -40,6 +43,9 @@ const TRUSTED: Duration = Duration::from_secs(60);
 const FILES_PART: u64 = 2;
 /// Number of open files from which none stays open whose attributes alone are needed.
 const UNASKED_FILES_MAX: usize = 512;
+/// Longest data file that stays open, and the multiple of that which its disk must have free.
+const LARGE_BYTES_MAX: u64 = 256 << 20;
+const LARGE_ROOM: u64 = 4;
 /// Most delegations for each watch: a path that names nothing needs none.
 const PATHS_PER_WATCH: usize = 3;
 
@@ -60,6 +66,8 @@ const ALWAYS: Events = Events::IN_ATTRIB
 pub(super) struct Length {
     pub(super) least: AtomicU64,
     pub(super) most: AtomicU64,
+    /// The guest has cut it, which sets its times.
+    pub(super) is_cut: AtomicBool,
 }
 
 /// What it means that somebody opens a file. The kernel does not report what is written through a mapping.
@@ -93,6 +101,9 @@ pub(crate) struct Files {
     by_watch: HashMap<WatchDescriptor, Vec<DelegationId>>,
     /// A guest may have these open before its deputy has, which has to get the very same file.
     open: HashMap<DelegationId, Arc<File>>,
+    /// For each idle descriptor its [`Readiness`].
+    idle: HashMap<DelegationId, OwnedFd>,
+    pub(super) outputs: Outputs,
     /// Those on network file systems, and the bytes of their copies.
     network: HashMap<DelegationId, NetworkPath>,
     copied_bytes: u64,
@@ -131,6 +142,11 @@ fn age(attrs: &Attrs) -> Duration {
     changed
         .and_then(|changed| changed.elapsed().ok())
         .unwrap_or_default()
+}
+
+/// Whether a lease can show that nobody writes the file.
+fn is_own(attrs: &Attrs) -> bool {
+    [0, attrs.uid()].contains(&geteuid().as_raw())
 }
 
 fn c_path(canonical: &[u8]) -> Option<CString> {
@@ -180,6 +196,8 @@ impl Files {
             watched: HashMap::new(),
             by_watch: HashMap::new(),
             open: HashMap::new(),
+            idle: HashMap::new(),
+            outputs: Outputs::default(),
             network: HashMap::new(),
             copied_bytes: 0,
             count: 0,
@@ -288,9 +306,9 @@ impl Files {
         id: DelegationId,
         path: CString,
         before: &Attrs,
-        is_kept: bool,
+        is_kept: impl FnOnce(&Files, &File) -> bool,
     ) -> Option<Inode> {
-        let is_own = [0, before.uid()].contains(&geteuid().as_raw());
+        let is_own = is_own(before);
         let is_trusted =
             before.mode() & 0o022 == 0 && (before.uid() == 0 || age(before) >= TRUSTED);
         let is_overlay = self
@@ -300,6 +318,7 @@ impl Files {
             .is_overlay;
         ((is_own || is_trusted) && !self.is_shared(&path)).then_some(())?;
         let (file, watcher) = (mapped_files::open(os(&path)).ok()?, self.watcher()?);
+        let is_kept = is_kept(self, &file);
         let watch = match (is_own, is_kept) {
             (false, _) => (TIMES | Events::IN_CLOSE_WRITE, OnOpen::Ignore),
             (true, true) => (
@@ -339,7 +358,7 @@ impl Files {
         theirs: &File,
         attrs: &Attrs,
     ) -> Option<Inode> {
-        let mut inode = self.add_regular(id, link_to(theirs)?, attrs, true)?;
+        let mut inode = self.add_regular(id, link_to(theirs)?, attrs, |_, _| true)?;
         if attrs.size() > DATA_MAX {
             inode.kind = regular(self.watched.get(&id)?.attrs, self.content(id).0);
         }
@@ -370,6 +389,35 @@ impl Files {
         Some(inode)
     }
 
+    /// Watches a descriptor of a guest that is not ready.
+    pub(super) fn examine_idle(
+        &mut self,
+        id: DelegationId,
+        Readiness { set, is_epoll }: Readiness,
+    ) -> Option<Inode> {
+        (self.idle.len() < self.files_max / 4).then_some(())?;
+        self.notifier.watch_idle(&set, id)?;
+        self.idle.insert(id, set);
+        self.count += 1;
+        Some(Inode {
+            kind: Kind::Idle { is_epoll },
+            is_executable: false,
+            is_open: false,
+            attrs: None,
+        })
+    }
+
+    /// Whether a file may stay open after guests have closed it. Others get the space of a deleted one an RTT late, so a large one has
+    /// to be a program or a library; or else hosts have its content, and the disk has room.
+    fn may_keep(&self, canonical: &[u8], attrs: &Attrs, file: &File) -> bool {
+        attrs.size() <= DATA_MAX
+            || attrs.mode() & libc::S_IXUSR != 0 && attrs.size() <= KEPT_MAX
+            || memchr::memmem::find(canonical, b".so").is_some()
+            || attrs.size() <= LARGE_BYTES_MAX
+                && (self.outputs.host_of(attrs).is_some() || self.digests.has(file))
+                && file_systems::free_bytes(file) > Some(LARGE_ROOM * LARGE_BYTES_MAX)
+    }
+
     fn current(&self, id: DelegationId) -> Option<Attrs> {
         match self.open.get(&id) {
             Some(file) => attrs_of(file),
@@ -392,7 +440,8 @@ impl Files {
                 let (least, now) = (length.least.load(SeqCst), self.current(id));
                 let most = length.most.load(SeqCst);
                 let is_ours = |now: Attrs| {
-                    (least..=most).contains(&now.size()) && (most > 0 || now == watched.attrs)
+                    (least..=most).contains(&now.size())
+                        && (most > 0 || length.is_cut.load(SeqCst) || now == watched.attrs)
                 };
                 return (is_opened || !now.is_some_and(is_ours)).then_some(Change::Inode(id));
             }
@@ -480,13 +529,12 @@ impl FileSystem for Files {
                 let events = own | Events::IN_MODIFY | Events::IN_CLOSE_WRITE;
                 Some(self.add((id, path), (events, OnOpen::Ignore), None, check)?)
             }
-            libc::S_IFREG if !is_recent => {
-                // Others get the space of a deleted file one RTT late, so only programs and libraries may be large.
-                let is_kept = is_busy
-                    && (need == Need::Open || self.open.len() < UNASKED_FILES_MAX)
-                    && (before.size() <= DATA_MAX
-                        || before.mode() & libc::S_IXUSR != 0 && before.size() <= KEPT_MAX
-                        || memchr::memmem::find(canonical, b".so").is_some());
+            libc::S_IFREG if !is_recent || !is_guess && is_own(&before) => {
+                let is_wanted =
+                    is_busy && (need == Need::Open || self.open.len() < UNASKED_FILES_MAX);
+                let is_kept = |files: &Files, file: &File| {
+                    is_wanted && files.may_keep(canonical, &before, file)
+                };
                 Some(self.add_regular(id, path, &before, is_kept)?)
             }
             _ => return None,
@@ -560,7 +608,10 @@ impl FileSystem for Files {
         let mut hash = || {
             let (attrs, file) = (self.watched.get(&id)?.attrs, file.as_ref()?);
             let mount = self.mounts.get(attrs.mount())?;
-            let (hash, mapped) = self.digests.of_unwritten(file, DATA_MAX)?;
+            let is_output = attrs.size() > DATA_MAX && self.outputs.host_of(&attrs).is_some();
+            let (hash, mapped) = self
+                .digests
+                .of_unwritten(file, if is_output { WRITTEN_MAX } else { DATA_MAX })?;
             Some(Digest {
                 hash,
                 device: mapped.device,
@@ -585,6 +636,9 @@ impl FileSystem for Files {
 
     fn unwatch(&mut self, id: DelegationId) {
         self.count -= 1;
+        self.idle
+            .remove(&id)
+            .inspect(|set| self.notifier.unwatch_idle(set));
         if let Some(watched) = self.watched.remove(&id) {
             self.release_watch(watched.watch, id);
         }
@@ -619,7 +673,10 @@ impl FileSystem for Files {
             return vec![Change::All];
         }
         // Joined, so that a file is checked once.
-        let (mut changes, mut own) = (Vec::new(), HashMap::new());
+        let (mut changes, mut own) = (
+            Vec::from_iter(reports.ready.into_iter().map(Change::Inode)),
+            HashMap::new(),
+        );
         for event in reports.events {
             for &id in self.by_watch.get(&event.wd).into_iter().flatten() {
                 match &event.name {

@@ -184,7 +184,7 @@ impl History {
             let (bytes, before) = (encode(program), self.load(&program.key));
             if before.as_ref() != Some(&bytes) {
                 store.remove(&program.key);
-                store.put(&program.key, bytes.len() as u64, bytes.as_slice());
+                store.put(&program.key, &bytes);
             }
             // Now and then: it reads the whole directory.
             if before.is_none() && program.key[0] < 4 {

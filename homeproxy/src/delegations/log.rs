@@ -119,6 +119,13 @@ fn apply(
                 deputy.recovery.write(deputy.subject(), fd, offset, write);
             }
         }
+        Op::Truncate { pid, fd, length } => {
+            if let Some(deputy) =
+                deputy(pid).filter(|deputy| deputy.recovery.expose("it has truncated a file"))
+            {
+                truncate(job, &deputy, fd, length);
+            }
+        }
         Op::ReturnCredit { pid, fd } => {
             drop(deputy(pid).inspect(|_| delegations.reservations.end(|key| *key == (pid, fd))))
         }
@@ -163,7 +170,12 @@ fn apply(
                 std::thread::sleep(BARRIER_INTERVAL);
             }
         }
-        Op::Used { program, paths } => job.history.record(program, paths),
+        Op::Used { program, paths } => {
+            if host.may_resolve.load(SeqCst) {
+                lock(&delegations.state).server.used(host.number, &paths);
+            }
+            job.history.record(program, paths);
+        }
     }
     Ok(())
 }
@@ -219,6 +231,24 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
         }
     }
     length.least.fetch_max(end, SeqCst);
+}
+
+/// Cuts a file with write credit to so many `bytes`.
+fn truncate(job: &Job, deputy: &Deputy, fd: i32, bytes: u64) {
+    if let Some(length) = job
+        .delegations
+        .reservations
+        .length((deputy.pid, fd))
+        .filter(|length| bytes <= length.most.load(SeqCst))
+        && let Ok(file) = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from)
+    {
+        length.is_cut.store(true, SeqCst);
+        length.least.fetch_min(bytes, SeqCst);
+        match file.set_len(bytes) {
+            Ok(()) => length.most.store(bytes, SeqCst),
+            Err(error) => fail(job, deputy, fd, &error),
+        }
+    }
 }
 
 /// Whether a call has failed for lack of disk space.

@@ -1,4 +1,4 @@
-//! The kernel's reports of changes: inotify(7) for files, and `/proc/self/mountinfo` for mounts.
+//! The kernel's reports of changes: inotify(7) for files, `/proc/self/mountinfo` for mounts, and epoll(7) for idle descriptors.
 
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::inotify::{
     AddWatchFlags as Events, InitFlags, Inotify, InotifyEvent, WatchDescriptor,
 };
@@ -26,6 +27,7 @@ pub(super) struct Notifier(Mutex<Option<State>>);
 struct State {
     inotify: Inotify,
     mounts: File,
+    idle: Epoll,
     reports: Reports,
     /// Reports have been taken whose recalls are not queued yet.
     is_handling: bool,
@@ -36,35 +38,46 @@ struct State {
 pub(super) struct Reports {
     pub(super) events: Vec<InotifyEvent>,
     pub(super) have_mounts_changed: bool,
+    /// Delegations of descriptors that have become ready.
+    pub(super) ready: Vec<u64>,
 }
 
 /// Wakes a thread when something may have changed.
-pub(super) struct Alarm(OwnedFd, File);
+pub(super) struct Alarm {
+    inotify: OwnedFd,
+    mounts: File,
+    idle: OwnedFd,
+}
 
-fn wait<'a>(inotify: &'a impl AsFd, mounts: &'a File, timeout: PollTimeout) -> [bool; 2] {
-    let mut both = [
+fn wait(inotify: &impl AsFd, mounts: &File, idle: &OwnedFd, timeout: PollTimeout) -> [bool; 3] {
+    let mut all = [
         PollFd::new(inotify.as_fd(), PollFlags::POLLIN),
         PollFd::new(mounts.as_fd(), PollFlags::POLLPRI),
+        PollFd::new(idle.as_fd(), PollFlags::POLLIN),
     ];
-    while poll(&mut both, timeout) == Err(nix::Error::EINTR) {}
-    both.map(|one| one.any() == Some(true))
+    while poll(&mut all, timeout) == Err(nix::Error::EINTR) {}
+    all.map(|one| one.any() == Some(true))
 }
 
 impl Alarm {
-    pub(super) fn wait(&self, longest: Duration) {
-        wait(
-            &self.0,
-            &self.1,
-            PollTimeout::try_from(longest).unwrap_or(PollTimeout::MAX),
-        );
+    /// Returns `false` if nothing has happened in that time.
+    pub(super) fn wait(&self, longest: Duration) -> bool {
+        let timeout = PollTimeout::try_from(longest).unwrap_or(PollTimeout::MAX);
+        wait(&self.inotify, &self.mounts, &self.idle, timeout).contains(&true)
     }
 }
 
 impl State {
     /// Reads what the kernel has. Returns whether there are reports.
     fn read(&mut self) -> bool {
-        let [has_events, have_mounts_changed] =
-            wait(&self.inotify, &self.mounts, PollTimeout::ZERO);
+        let [has_events, have_mounts_changed, has_ready] =
+            wait(&self.inotify, &self.mounts, &self.idle.0, PollTimeout::ZERO);
+        let mut ready = [EpollEvent::empty(); 16];
+        while has_ready && let Ok(count @ 1..) = self.idle.wait(&mut ready, PollTimeout::ZERO) {
+            self.reports
+                .ready
+                .extend(ready[..count].iter().map(EpollEvent::data));
+        }
         self.reports.have_mounts_changed |= have_mounts_changed;
         // Bounded: a program at home may make events as fast as they are read.
         for _ in 0..if has_events { 512 } else { 0 } {
@@ -73,7 +86,9 @@ impl State {
             };
             self.reports.events.extend(events);
         }
-        self.reports.have_mounts_changed || !self.reports.events.is_empty()
+        self.reports.have_mounts_changed
+            || !self.reports.events.is_empty()
+            || !self.reports.ready.is_empty()
     }
 }
 
@@ -87,10 +102,16 @@ impl Notifier {
             .unwrap_or(0);
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
         let mounts = || File::open("/proc/self/mountinfo");
-        let alarm = Alarm(inotify.as_fd().try_clone_to_owned()?, mounts()?);
+        let idle = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        let alarm = Alarm {
+            inotify: inotify.as_fd().try_clone_to_owned()?,
+            mounts: mounts()?,
+            idle: idle.0.try_clone()?,
+        };
         let state = State {
             inotify,
             mounts: mounts()?,
+            idle,
             reports: Reports::default(),
             is_handling: false,
             _seat: seat,
@@ -121,6 +142,16 @@ impl Notifier {
         lock(&self.0)
             .as_ref()
             .map(|state| state.inotify.rm_watch(watch));
+    }
+
+    /// Has `id` reported once, when the epoll `set` is ready.
+    pub(super) fn watch_idle(&self, set: &OwnedFd, id: u64) -> Option<()> {
+        let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, id);
+        lock(&self.0).as_ref()?.idle.add(set, event).ok()
+    }
+
+    pub(super) fn unwatch_idle(&self, set: &OwnedFd) {
+        lock(&self.0).as_ref().map(|state| state.idle.delete(set));
     }
 
     /// Whether there are changes that hosts may not have been sent.

@@ -11,9 +11,6 @@ use sys::proc_text::status_field;
 
 use crate::files::writers::processes;
 
-/// Fewest unread bytes that are worth a search of all processes.
-const FILE_BYTES_MIN: u64 = 256 << 10;
-
 /// A regular file that a process has open.
 #[derive(Debug, Clone, Copy)]
 struct Open {
@@ -36,12 +33,9 @@ impl Inherited {
         )
     }
 
-    /// Whether descriptor `fd` of process `pid`, with so many bytes `left` to read, is the only one of its file.
-    pub(super) fn is_private(&self, pid: i32, fd: i32, left: u64) -> bool {
-        let own = (left >= FILE_BYTES_MIN)
-            .then(|| regular_files(pid).ok())
-            .flatten()
-            .unwrap_or_default();
+    /// Whether descriptor `fd` of process `pid` is the only one of its file. It searches all processes.
+    pub(super) fn is_private(&self, pid: i32, fd: i32) -> bool {
+        let own = regular_files(pid).unwrap_or_default();
         let Some(Open { inode, .. }) = own.iter().find(|open| open.fd == fd) else {
             return false;
         };
@@ -101,7 +95,6 @@ mod tests {
     #[test]
     fn a_descriptor_is_private_unless_it_is_duplicated_shared_or_inherited() -> io::Result<()> {
         let file = tempfile::tempfile()?;
-        file.set_len(FILE_BYTES_MIN)?;
         let holder = |output| {
             Command::new("sleep")
                 .arg("60")
@@ -123,9 +116,10 @@ mod tests {
                 .into_iter()
                 .map(holder)
                 .collect::<io::Result<Vec<_>>>()?;
-            found.push([&fresh, &inherited].map(|job| {
-                u8::from(job.is_private(holders[0].id().cast_signed(), 0, FILE_BYTES_MIN))
-            }));
+            found.push(
+                [&fresh, &inherited]
+                    .map(|job| u8::from(job.is_private(holders[0].id().cast_signed(), 0))),
+            );
             for mut holder in holders {
                 holder.kill()?;
                 holder.wait()?;

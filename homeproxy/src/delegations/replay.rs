@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,12 +46,36 @@ pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
 }
 
 fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>) -> i64 {
+    if let DeputyCall::Dup { from, fd, .. } | DeputyCall::Replace { from, fd, .. } = made {
+        let files = &thread.deputy.proc_files;
+        files.note(fd, files.is_noted(from));
+    }
     match made {
         DeputyCall::Open { flags, fd, .. } => allocate(job, thread, fd, || {
             open(job, thread, file, flags & OPEN_FLAGS, fd)
         }),
         DeputyCall::Dup { from, fd, cloexec } => {
             allocate(job, thread, fd, || dup(thread, from, fd, cloexec))
+        }
+        DeputyCall::Replace { from, fd, cloexec } => allocate(job, thread, fd, || {
+            plain(
+                thread,
+                libc::SYS_dup3,
+                [from, fd, if cloexec { libc::O_CLOEXEC } else { 0 }],
+            )
+        }),
+        DeputyCall::Name { tid, name } => {
+            // That thread is in no call: its next one follows this.
+            if let Some(named) = job
+                .deputies
+                .thread(tid)
+                .filter(|named| Arc::ptr_eq(&named.deputy, &thread.deputy))
+            {
+                call(&named, libc::SYS_prctl, &name, |at| {
+                    [libc::PR_SET_NAME as u64, at]
+                });
+            }
+            0
         }
         DeputyCall::Close(fd) => {
             let result = plain(thread, libc::SYS_close, [fd]);
@@ -121,7 +146,7 @@ fn dup(thread: &DeputyThread, from: i32, fd: i32, cloexec: bool) -> i64 {
 fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64) -> i64 {
     let pid = thread.deputy.pid;
     let mut result = attempt();
-    if [libc::EMFILE, libc::EINVAL]
+    if [libc::EMFILE, libc::EINVAL, libc::EBADF]
         .map(|errno| -i64::from(errno))
         .contains(&result)
     {

@@ -15,6 +15,7 @@ use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
 use sys::thread::lock;
 
 use super::files::Length;
+use crate::files::file_systems::free_bytes;
 
 /// Credit is granted only while the file system has this much room, and four times what is reserved.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -57,11 +58,6 @@ impl State {
             .map(|credit| credit.bytes)
             .sum()
     }
-}
-
-fn free_bytes(file: &File) -> Option<u64> {
-    let disk = nix::sys::statvfs::fstatvfs(file).ok()?;
-    Some(disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
 /// Returns the most credit for `file`, which is so many `bytes` long. Reserved room is memory on tmpfs, which overlayfs may hide.

@@ -10,18 +10,45 @@ const LIMITS: u32 = 16;
 const ROOM_BYTES: usize = 128;
 const AT: usize = image::deputy::GEOMETRY.data_bytes - 4096;
 
-pub(super) fn take(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> {
+pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> {
+    let all = (0..LIMITS).map(Probe::Limit).chain([
+        Probe::System,
+        Probe::Affinity(thread.tid),
+        Probe::AffinityWord(thread.tid),
+    ]);
     // Only the standard streams: to any other device `TCGETS` may mean something else.
-    let all = Vec::from_iter(
-        (0..LIMITS)
-            .map(Probe::Limit)
-            .chain([Probe::System])
-            .chain((0..3).map(Probe::Terminal)),
-    );
+    take(
+        thread,
+        slot,
+        &Vec::from_iter(all.chain((0..3).map(Probe::Terminal))),
+    )
+}
+
+/// Samples thread `tid`, which `thread` has just made.
+pub(super) fn of_thread(thread: &DeputyThread, slot: &mut Slot, tid: i32) -> Vec<Probed> {
+    take(
+        thread,
+        slot,
+        &[Probe::Affinity(tid), Probe::AffinityWord(tid)],
+    )
+}
+
+fn take(thread: &DeputyThread, slot: &mut Slot, all: &[Probe]) -> Vec<Probed> {
     let base = thread.place.address + slot.data_offset() + AT as u64;
     let call = |(probe, at): (&Probe, u64)| match *probe {
         Probe::Limit(resource) => (Call::new(libc::SYS_getrlimit, &[resource.into(), at]), 16),
         Probe::System => (Call::new(libc::SYS_sysinfo, &[at]), 112),
+        Probe::Affinity(tid) => (
+            Call::new(
+                libc::SYS_sched_getaffinity,
+                &[tid as u64, ROOM_BYTES as u64, at],
+            ),
+            0,
+        ),
+        Probe::AffinityWord(tid) => (
+            Call::new(libc::SYS_sched_getaffinity, &[tid as u64, 8, at]),
+            0,
+        ),
         Probe::Terminal(fd) => (
             Call::new(libc::SYS_ioctl, &[fd as u64, libc::TCGETS as _, at]),
             36,
@@ -35,13 +62,17 @@ pub(super) fn take(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> {
     slot.post(&calls);
     slot.wait(None);
     // The first result tells if the batch has not been made.
-    let count = if slot.result(0) == 0 { all.len() } else { 0 };
+    let count = if slot.result(0) >= 0 { all.len() } else { 0 };
     let answer = |index: usize| {
         let (probe, result) = (all[index], slot.result(index));
-        let data = slot.data()[AT + index * ROOM_BYTES..]
-            [..if result == 0 { lengths[index] } else { 0 }]
-            .to_vec();
-        (result == 0 || result == -i64::from(libc::ENOTTY)).then_some(Probed {
+        let bytes = match usize::try_from(result) {
+            Ok(0) => lengths[index],
+            // The length of a set of processors. One that fills the room may be cut.
+            Ok(bytes @ ..ROOM_BYTES) => bytes,
+            _ => (result == -i64::from(libc::ENOTTY)).then_some(0)?,
+        };
+        let data = slot.data()[AT + index * ROOM_BYTES..][..bytes].to_vec();
+        Some(Probed {
             probe,
             result,
             data,

@@ -12,7 +12,7 @@ use nix::unistd::{getegid, geteuid, getgid, getuid};
 use sys::limits::{self, RLIMIT_NOFILE};
 use sys::proc_text::status_field;
 use syscalls::descriptors::NEARLY_HIGH;
-use vfs::messages::{DelegationId, Descriptors, Need, View};
+use vfs::messages::{DelegationId, Descriptors, Locks, Need, View};
 
 use super::files::attrs_at;
 use crate::hosts::Host;
@@ -103,25 +103,30 @@ pub(super) fn descriptors(thread: &DeputyThread) -> Option<Descriptors> {
         .take(LISTED_MAX + 1)
         .map(number)
         .collect::<Option<_>>()?;
-    // A file that is open for writing is not delegated. Reading `/proc/locks` would take milliseconds.
-    let has_lock = |fd: &i32| {
+    // Reading `/proc/locks` would take milliseconds.
+    let locks_of = |fd: &i32| {
         let shown = sys::proc_text::read(format!("/proc/{tid}/fdinfo/{fd}")).unwrap_or_default();
         let flags =
             status_field(&shown, "flags:").and_then(|octal| i32::from_str_radix(octal, 8).ok());
-        flags.is_none_or(|flags| flags & libc::O_ACCMODE == libc::O_RDONLY)
-            && shown
-                .lines()
-                .any(|line| line.starts_with("lock:") && line.contains("POSIX"))
+        match shown
+            .lines()
+            .any(|line| line.starts_with("lock:") && line.contains("POSIX"))
+        {
+            false => Locks::None,
+            true if flags.is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY) => {
+                Locks::Written
+            }
+            true => Locks::Any,
+        }
     };
-    let has_locks = open.len() > CHECKED_MAX || open.iter().any(has_lock);
+    let locks = match open.len() {
+        ..=CHECKED_MAX => open.iter().map(locks_of).fold(Locks::None, Locks::max),
+        _ => Locks::Any,
+    };
     // Home has to see high descriptors coming.
     let limit = limits::get(tid, RLIMIT_NOFILE)
         .ok()?
         .soft
         .min(NEARLY_HIGH.into()) as i32;
-    (open.len() <= LISTED_MAX).then_some(Descriptors {
-        open,
-        limit,
-        has_locks,
-    })
+    (open.len() <= LISTED_MAX).then_some(Descriptors { open, limit, locks })
 }

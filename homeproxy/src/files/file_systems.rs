@@ -28,3 +28,9 @@ pub(crate) fn is_local(file: impl AsFd) -> bool {
 pub(crate) fn is_local_at(path: &Path) -> bool {
     statfs(path).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
 }
+
+/// Returns the room that an ordinary user has on the file system of `file`.
+pub(crate) fn free_bytes(file: &impl AsFd) -> Option<u64> {
+    let disk = nix::sys::statvfs::fstatvfs(file).ok()?;
+    Some(disk.blocks_available().saturating_mul(disk.fragment_size()))
+}

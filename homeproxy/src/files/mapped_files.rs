@@ -270,7 +270,9 @@ impl Mapped {
         // Compute the digest without the lock: that reads the whole file.
         let identity = match unchanged {
             Some(identity) => identity.with_path_of(&file),
-            None => FileIdentity::of(&file, &self.digests),
+            None => {
+                FileIdentity::of_unwritten(&file, &self.digests, &|| lease::is_whole(file.as_fd()))
+            }
         };
         let identity = identity.map_err(|_| "it changes, or cannot be read")?;
         kept = lock(&self.kept);

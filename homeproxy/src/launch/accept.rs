@@ -129,16 +129,19 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 return tracing::warn!("connection closed: files without their number");
             };
             let (number, request) = (u64::from_le_bytes(*number), frame.request);
-            let served = job
-                .files_ahead
-                .serve(host, number, request, (sender, receiver));
+            let served = job.files_ahead.serve(
+                (&job.distribution, host),
+                number,
+                request,
+                (sender, receiver),
+            );
             if let Err(error) = served {
                 tracing::warn!("connection closed: {error}");
             }
             return;
         }
         Ok(frame) if frame.kind == Kind::FetchFile => {
-            let end = parts::serve((sender, receiver), |digest| {
+            let end = parts::serve((sender, receiver), (&job.distribution, host), |digest| {
                 let (file, mappers) = job.mapped.large(digest)?;
                 let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
                 mappers.into_iter().any(is_guest).then_some(file)

@@ -13,7 +13,7 @@ use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
 
 use super::ask_daemon;
-use super::prefetch::{self, CodeFiles};
+use super::prefetch::{self, MappedPaths};
 use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
@@ -34,7 +34,7 @@ pub(crate) struct Placer {
     /// The next sample of each process, and when the last ones were taken.
     due: BTreeSet<(Instant, i32)>,
     sampled: Instant,
-    files: HashMap<Executable, CodeFiles>,
+    files: HashMap<Executable, MappedPaths>,
     /// Steps that have not been taken, and whether an event may have led to more.
     steps: Vec<Step>,
     has_changed: bool,
@@ -228,7 +228,7 @@ impl Placer {
         self.files.extend(
             self.slots
                 .executable(pid)
-                .map(|executable| (executable, CodeFiles::of(pid))),
+                .map(|executable| (executable, MappedPaths::of(pid))),
         );
     }
 }

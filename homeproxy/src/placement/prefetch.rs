@@ -1,60 +1,76 @@
-//! Prepares a host for a program: starts the job's runtime there, and sends the files that a run at home has mapped.
+//! Sends a host the files that a process has mapped, ahead of that process or of the next run of its program. They are hashed on
+//! the way, so the tracer finds their digests.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use cluster::program::Executable;
 use image::capture::maps;
 use image::process_state::mapped_files::{self, FileIdentity};
+use sys::maps::MappedInode;
 use sys::thread::SMALL_STACK_BYTES;
 
+use crate::files::writers;
 use crate::job::Job;
 use crate::launch;
 use crate::process::inbox::Order;
 
-/// Most files of one program.
-const FILES_MAX: usize = 256;
+/// Most files of one process. Further ones are fetched with it.
+const FILES_MAX: usize = 1024;
 
-/// Path and inode of each file whose code a program has mapped. Its next run probably has other data.
+/// The files that a process at home has mapped and that a host would copy, by path. Each has its inode, and whether it holds code.
 #[derive(Clone, Default)]
-pub(super) struct CodeFiles(BTreeSet<(String, u64)>);
+pub(crate) struct MappedPaths(BTreeMap<String, (MappedInode, bool)>);
 
-impl CodeFiles {
-    /// Those of process `pid`, which runs at home.
-    pub(super) fn of(pid: i32) -> CodeFiles {
-        let text = sys::proc_text::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-        let lines = text.lines().filter_map(maps::parse_line);
-        let code = lines.filter(|line| line.inode != 0 && line.prot & libc::PROT_EXEC != 0);
-        CodeFiles(
-            code.map(|line| (line.name, line.inode))
-                .take(FILES_MAX)
-                .collect(),
-        )
+impl MappedPaths {
+    pub(crate) fn of(pid: i32) -> MappedPaths {
+        let (text, mut all) = (
+            sys::proc_text::read(format!("/proc/{pid}/maps")).unwrap_or_default(),
+            BTreeMap::new(),
+        );
+        for line in text.lines().filter_map(maps::parse_line) {
+            let is_written = line.shared && writers::may_be_written(pid, line.start..line.end);
+            if line.inode != 0 && !is_written && all.len() < FILES_MAX {
+                let inode = line.mapped();
+                all.entry(line.name).or_insert((inode, false)).1 |=
+                    line.prot & libc::PROT_EXEC != 0;
+            }
+        }
+        MappedPaths(all)
+    }
+
+    /// Opens and hashes those whose path still leads to them: a host gets nothing that the program has not had.
+    pub(crate) fn identify(&self, job: &Job, only_code: bool) -> Vec<(FileIdentity, Arc<File>)> {
+        let identify = |(path, &(inode, is_code)): (&String, _)| {
+            let file = mapped_files::open(path).ok()?;
+            let is_unwritten = || {
+                let is_open = job
+                    .lease_breaks
+                    .watcher()
+                    .and_then(|watcher| writers::is_open_for_writing(&file, watcher));
+                is_open == Some(false) && !writers::has_hidden_writer(&file)
+            };
+            let identity = FileIdentity::of_unwritten(&file, &job.digests, &is_unwritten).ok()?;
+            (identity.mapped() == inode && !identity.is_large() && (is_code || !only_code))
+                .then(|| (identity, Arc::new(file)))
+        };
+        self.0.iter().filter_map(identify).collect()
     }
 }
 
-/// Begins to prepare `node` for `executable`; [`Order::Prepared`] follows.
-pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: CodeFiles) {
+/// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
+/// [`Order::Prepared`] follows.
+pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: MappedPaths) {
     let own = Arc::clone(job);
     let prepare = move || {
         if let Ok(host) = launch::reach(&own, node) {
-            let files = files.0.iter().filter_map(|file| identify(&own, file));
             own.files_ahead
-                .send(own.next_placement(), files.collect(), &host);
+                .send(own.next_placement(), files.identify(&own, true), &host);
         }
         own.inbox.order(Order::Prepared { node, executable });
     };
     if sys::thread::spawn("prefetch", SMALL_STACK_BYTES, prepare).is_err() {
         job.inbox.order(Order::Prepared { node, executable });
     }
-}
-
-/// Opens a file if its path still leads to it: a host gets nothing that the program has not had.
-fn identify(job: &Job, (path, inode): &(String, u64)) -> Option<(FileIdentity, Arc<File>)> {
-    let file = mapped_files::open(path).ok()?;
-    (file.metadata().ok()?.ino() == *inode).then_some(())?;
-    let identity = FileIdentity::of(&file, &job.digests).ok()?;
-    (!identity.is_large()).then(|| (identity, Arc::new(file)))
 }

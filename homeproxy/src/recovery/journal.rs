@@ -182,8 +182,8 @@ impl Journal {
             DeputyCall::Close(fd)
             | DeputyCall::Seek { fd, .. }
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
-            DeputyCall::Ignore { .. } => (None, None),
-            DeputyCall::Write { .. } => return false,
+            DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
+            DeputyCall::Write { .. } | DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);
         let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {

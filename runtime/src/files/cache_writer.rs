@@ -27,11 +27,7 @@ impl Arrived {
 
     fn write(&self, store: &Store) {
         let content = Vec::from_iter(self.0.iter().map(|piece| &**piece)).concat();
-        store.put(
-            blake3::hash(&content).as_bytes(),
-            content.len() as u64,
-            content.as_slice(),
-        );
+        store.put(blake3::hash(&content).as_bytes(), &content);
     }
 }
 

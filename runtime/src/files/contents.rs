@@ -1,24 +1,32 @@
-//! Content that this host has without home: its own files, and its cache. Whatever is found is checked against its digest.
+//! Content that this host has without home: its own files, what its guests have written, and its cache.
+//! Whatever is found is checked against its digest.
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::Seek;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
-use node::cache::Claim;
+use nix::fcntl::{FallocateFlags, fallocate};
+use protocol::LaneError;
 use sys::thread::lock;
-use vfs::client::Source;
+use vfs::client::{Piece, Source};
 use vfs::messages::DATA_MAX;
 
 use super::cache_writer::CacheWriter;
+use super::delegations::Delegations;
+use super::download::{self, Download};
+use super::peers::Peers;
+use crate::forwarding::client::CallLane;
 
 pub(crate) struct Contents {
     pub(crate) files: Arc<LocalFiles>,
     pub(crate) cache: Option<Arc<CacheWriter>>,
+    pub(crate) delegations: Arc<Delegations>,
+    pub(crate) peers: Option<Arc<Peers>>,
     /// A lock for each digest, held while that content is searched or fetched.
     pub(crate) locks: Mutex<HashMap<[u8; 32], Arc<Mutex<()>>>>,
 }
@@ -43,6 +51,10 @@ fn has_own_files() -> bool {
     protocol::fault_injection::point("local-file").is_ok()
 }
 
+fn in_memory() -> io::Result<File> {
+    sys::memfd::create(c"homenode-file")
+}
+
 fn read_part(file: &File, part: Range<u64>) -> Option<Vec<u8>> {
     let mut content = vec![0; (part.end - part.start) as usize];
     file.read_exact_at(&mut content, part.start)
@@ -56,13 +68,12 @@ impl Contents {
         self.in_turn(wanted, || self.search(wanted))
     }
 
-    /// The same, for which `fetch` makes a copy if there is none. It reports its progress to its argument. Meanwhile the other guests
-    /// of this job, and the other jobs of this user, wait for that copy.
-    pub(crate) fn find_or_fetch<E>(
+    /// The same, which is fetched if there is none. Meanwhile the other guests of this job, and the other jobs of this user, wait for that copy.
+    pub(crate) fn find_or_fetch(
         &self,
         wanted: &FileIdentity,
-        fetch: impl FnOnce(&dyn Fn()) -> Result<Arc<File>, E>,
-    ) -> Result<Arc<File>, E> {
+        home: &mut CallLane,
+    ) -> Result<Arc<File>, LaneError> {
         self.in_turn(wanted, || {
             if let Some(file) = self.search(wanted) {
                 return Ok(file);
@@ -72,14 +83,45 @@ impl Contents {
             if let Some(file) = self.cached(wanted) {
                 return Ok(file);
             }
-            let copy = fetch(&|| claim.iter().for_each(Claim::renew))?;
-            if let Some(store) = store
-                && (&*copy).rewind().is_ok()
+            // Straight into the cache, if its disk cannot run full on the way and guests can map it there.
+            let entry = store.and_then(|store| store.begin(wanted.bytes));
+            let is_usable = |entry: &&File| {
+                fallocate(entry, FallocateFlags::empty(), 0, wanted.bytes as i64).is_ok()
+                    && sys::executable::try_map(entry.as_fd()).is_ok()
+            };
+            let direct = entry.as_ref().filter(is_usable);
+            let mut copy = direct
+                .map_or_else(in_memory, File::try_clone)
+                .map_err(download::failed)?;
+            let file = Download::new(wanted, &copy, claim.as_ref()).run(
+                home,
+                self.peers.as_ref(),
+                &self.files,
+            )?;
+            if let Some((store, mut entry)) = store.zip(entry.as_ref())
+                && (direct.is_some() || io::copy(&mut copy, &mut entry).is_ok())
             {
-                store.put(&wanted.digest, wanted.bytes, &*copy);
+                store.finish(&wanted.digest, entry);
             }
-            Ok(copy)
+            Ok(file)
         })
+    }
+
+    /// Returns a file with this content, to be mapped as `wanted`.
+    pub(crate) fn adopt(&self, wanted: &FileIdentity, content: &[Piece]) -> Option<Arc<File>> {
+        let mut copy = in_memory().ok()?;
+        content
+            .iter()
+            .try_for_each(|piece| copy.write_all(piece))
+            .ok()?;
+        self.files.adopt(wanted, copy).ok()
+    }
+
+    /// Returns the content of `wanted` if a guest has written it.
+    fn output(&self, wanted: &FileIdentity) -> Option<Piece> {
+        let all = self.delegations.with(|client| client.outputs(wanted.bytes));
+        all.into_iter()
+            .find(|content| blake3::hash(content) == wanted.digest)
     }
 
     fn in_turn<T>(&self, wanted: &FileIdentity, work: impl FnOnce() -> T) -> T {
@@ -90,15 +132,20 @@ impl Contents {
 
     fn search(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let own = has_own_files().then(|| self.files.find(wanted));
-        own.flatten().or_else(|| self.cached(wanted))
+        own.flatten().or_else(|| self.copy(wanted))
+    }
+
+    fn copy(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        self.cached(wanted)
+            .or_else(|| self.adopt(wanted, &[self.output(wanted)?]))
     }
 
     fn cached(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let store = &self.cache.as_ref()?.store;
         let mut stored = store.get(&wanted.digest)?;
         if sys::executable::try_map(stored.as_fd()).is_err() || self.files.has_other_name(wanted) {
-            let mut copy = sys::memfd::create(c"homenode-file").ok()?;
-            std::io::copy(&mut stored, &mut copy).ok()?;
+            let mut copy = in_memory().ok()?;
+            io::copy(&mut stored, &mut copy).ok()?;
             stored = copy;
         }
         self.files
@@ -111,7 +158,15 @@ impl Contents {
     pub(crate) fn read(&self, source: &Source, part: Range<u64>) -> Option<Vec<u8>> {
         let wanted = identity(source);
         if source.size > DATA_MAX {
-            return read_part(&*self.find(&wanted)?, part);
+            // A new file of this node may be home's very file, which must not stay open here.
+            let search = || match self.files.has_new_own(&wanted) {
+                true => self.copy(&wanted),
+                false => self.search(&wanted),
+            };
+            return read_part(
+                &*self.in_turn(&wanted, || self.files.find_copy(&wanted).or_else(search))?,
+                part,
+            );
         }
         let checked = |file: File| {
             read_part(&file, part.clone()).filter(|all| blake3::hash(all) == wanted.digest)
@@ -119,18 +174,20 @@ impl Contents {
         let own = has_own_files()
             .then(|| self.files.open_own(&wanted))
             .flatten();
-        own.and_then(checked).or_else(|| {
-            let store = &self.cache.as_ref()?.store;
-            let content = checked(store.get(&wanted.digest)?);
-            if content.is_none() {
-                store.remove(&wanted.digest);
-            }
-            content
-        })
+        own.and_then(checked)
+            .or_else(|| Some(self.output(&wanted)?.to_vec()))
+            .or_else(|| {
+                let store = &self.cache.as_ref()?.store;
+                let content = checked(store.get(&wanted.digest)?);
+                if content.is_none() {
+                    store.remove(&wanted.digest);
+                }
+                content
+            })
     }
 
     /// Keeps content for later jobs.
-    pub(crate) fn keep(&self, file: Vec<vfs::client::Piece>) {
+    pub(crate) fn keep(&self, file: Vec<Piece>) {
         if let Some(cache) = &self.cache {
             cache.add(file);
         }

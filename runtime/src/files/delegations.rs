@@ -1,6 +1,6 @@
 //! The [`vfs::Client`] of this host behind its lock, and the two numbers that order other lanes against its own.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,18 @@ use protocol::messages::batch;
 use protocol::{Kind, Sender};
 use sys::thread::{Ranked, lock};
 use vfs::Client;
-use vfs::client::{Chores, Options};
+use vfs::client::{Backlog, Chores, Options};
 use vfs::messages::Update;
 
+use crate::forwarding::round_trip;
 use crate::lock_order::LOG;
+
+/// Time after which home learns of a [`Backlog`], besides one RTT. Each flush wakes home and a deputy, so for a private one it doubles
+/// while guests keep busy.
+const FLUSH_AFTER: Duration = Duration::from_millis(5);
+const FLUSH_AFTER_MAX: Duration = Duration::from_millis(500);
+/// Guests keep busy if the next backlog begins within this time after a flush.
+const BUSY_WITHIN: Duration = Duration::from_millis(200);
 
 pub(crate) struct Delegations {
     client: Mutex<Client>,
@@ -20,8 +28,8 @@ pub(crate) struct Delegations {
     updated: Condvar,
     /// Locked from when entries are taken from the log until they are sent.
     log: OnceLock<Ranked<Sender>>,
-    /// The flusher's timer is running. It changes while `client` is locked.
-    is_armed: AtomicBool,
+    /// The [`Backlog`] for which the flusher's timer is running. It changes while `client` is locked.
+    armed: AtomicU8,
     alarm: Mutex<Alarm>,
     rung: Condvar,
     began: Instant,
@@ -32,8 +40,29 @@ pub(crate) struct Delegations {
 struct Alarm {
     /// The log is to be sent now.
     is_urgent: bool,
-    /// Since when something is unsent.
-    since: Option<Instant>,
+    /// When home is to learn what is unsent.
+    due: Option<Instant>,
+    /// When it was last due, and the last wait for a private backlog.
+    last: Option<Instant>,
+    private_wait: Duration,
+}
+
+impl Alarm {
+    fn arm(&mut self, backlog: Backlog) {
+        let now = Instant::now();
+        self.private_wait = match self.last.is_some_and(|last| now < last + BUSY_WITHIN) {
+            true => FLUSH_AFTER_MAX.min(2 * self.private_wait),
+            false => FLUSH_AFTER,
+        };
+        let wait = if backlog == Backlog::Private {
+            self.private_wait
+        } else {
+            FLUSH_AFTER
+        };
+        let due = now + wait + round_trip::time();
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+        self.last = self.due;
+    }
 }
 
 impl Delegations {
@@ -43,7 +72,7 @@ impl Delegations {
             applied: 0.into(),
             updated: Condvar::new(),
             log: OnceLock::new(),
-            is_armed: false.into(),
+            armed: (Backlog::None as u8).into(),
             alarm: Mutex::default(),
             rung: Condvar::new(),
             began: Instant::now(),
@@ -59,8 +88,9 @@ impl Delegations {
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Client) -> T) -> T {
         let mut client = lock(&self.client);
         let result = work(&mut client);
-        if client.is_dirty() && !self.is_armed.swap(true, SeqCst) {
-            lock(&self.alarm).since = Some(Instant::now());
+        let backlog = client.backlog();
+        if self.armed.fetch_max(backlog as u8, SeqCst) < backlog as u8 {
+            lock(&self.alarm).arm(backlog);
             self.rung.notify_one();
         }
         result
@@ -91,16 +121,16 @@ impl Delegations {
         client.logged()
     }
 
-    /// Waits until the flusher has work. Returns whether something has been unsent for `interval`.
-    pub(crate) fn await_alarm(&self, interval: Duration) -> bool {
+    /// Waits until the flusher has work. Returns whether its timer has run out.
+    pub(crate) fn await_alarm(&self) -> bool {
         let mut alarm = lock(&self.alarm);
         loop {
             let left = alarm
-                .since
-                .map(|since| interval.saturating_sub(since.elapsed()));
+                .due
+                .map(|due| due.saturating_duration_since(Instant::now()));
             let is_due = left.is_some_and(|left| left.is_zero());
             if std::mem::take(&mut alarm.is_urgent) || is_due {
-                alarm.since.take_if(|_| is_due);
+                alarm.due.take_if(|_| is_due);
                 return is_due;
             }
             let woken = self.rung.wait_timeout(alarm, left.unwrap_or(Duration::MAX));
@@ -110,7 +140,7 @@ impl Delegations {
 
     /// Ends a tick of the flusher. The timer goes on if the client has changed again.
     pub(crate) fn disarm(&self) {
-        self.with(|_| self.is_armed.store(false, SeqCst));
+        self.with(|_| self.armed.store(Backlog::None as u8, SeqCst));
     }
 
     /// Applies batch `number` of updates.

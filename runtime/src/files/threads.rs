@@ -3,7 +3,6 @@
 
 use std::io;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use protocol::messages::batch;
 use protocol::{Kind, LaneError};
@@ -12,12 +11,9 @@ use vfs::Client;
 use vfs::client::Source;
 
 use crate::background::STACK_BYTES;
-use crate::forwarding::round_trip;
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::Order;
 
-/// Time after which home learns what a guest has done, besides one RTT. Most files are closed again by then.
-const FLUSH_AFTER: Duration = Duration::from_millis(5);
 /// Most batches whose prefetches wait. Further ones are dropped, which only costs time.
 const PREFETCHES_MAX: usize = 1024;
 
@@ -68,7 +64,7 @@ fn receive(
 fn keep_flushing(supervisor: &Supervisor) {
     let delegations = &supervisor.delegations;
     loop {
-        let is_tick = delegations.await_alarm(FLUSH_AFTER + round_trip::time());
+        let is_tick = delegations.await_alarm();
         let mut lagging = if is_tick {
             delegations.with(Client::lagging)
         } else {

@@ -1,6 +1,7 @@
 //! Answers calls by the host's [delegations](crate::files::delegations), and keeps those right around the calls that go
 //! home.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use sys::thread::lock;
 use syscalls::{GuestMemory, Row};
 use vfs::Client;
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Caller, Missing, Piece};
+use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
 
 use super::own_calls::{NOTHING, RENEW};
@@ -57,6 +58,25 @@ impl Supervisor {
                 true => process.apart().is_none().then(|| !crate::news::count()),
             },
         }
+    }
+
+    /// Returns [`Caller::epoch`] for a sample. `None`: the process can talk to others through its memory.
+    pub(crate) fn sample_epoch(&self, thread: &Thread) -> Option<u64> {
+        let process = &thread.process;
+        let is_private =
+            Arc::strong_count(&process.memory_shared) == 1 && !self.shares_memory(thread);
+        is_private.then(|| process.arrivals.load(SeqCst))
+    }
+
+    /// Defers telling home that `thread` takes the name at address `at`. That of the leader names the process, even as a zombie.
+    pub(crate) fn defer_name(&self, thread: &Thread, at: u64) -> bool {
+        let mut name = [0; 16];
+        thread.tid != thread.process.pid
+            && self.sample_epoch(thread).is_some()
+            && thread.memory().read(at, &mut name).is_ok()
+            && self
+                .delegations
+                .with(|client| client.name_thread(thread.process.table, thread.tid, name))
     }
 
     /// Answers a call about a descriptor that is known not to be open.
@@ -109,9 +129,9 @@ impl Supervisor {
     }
 }
 
-/// Whether a path may show the descriptors of another process: proc_pid_fd(5).
+/// Whether a path may show the descriptors or threads of another process: proc_pid_fd(5), proc_pid_task(5).
 fn names_descriptors(path: &[u8]) -> bool {
-    matches!(path.strip_prefix(b"/proc/"), Some(rest @ [b'0'..=b'9', ..]) if memchr::memmem::find(rest, b"/fd").is_some())
+    matches!(path.strip_prefix(b"/proc/"), Some(rest @ [b'0'..=b'9', ..]) if [b"/fd".as_slice(), b"/task"].iter().any(|part| memchr::memmem::find(rest, part).is_some()))
 }
 
 impl Worker {
@@ -122,14 +142,16 @@ impl Worker {
         row: &Row,
         args: &[u64; 6],
     ) -> Result<i64, Miss> {
-        let (call, at) = Call::decode(row, args, &thread.memory()).ok_or_else(Miss::default)?;
+        let (call, at) =
+            Call::decode(thread.tid, row, args, &thread.memory()).ok_or_else(Miss::default)?;
         let mut caller = self.supervisor.caller(thread);
         match &call {
             // The close of a pipe would be deferred like a write, and home could not undo it.
             Call::Descriptor(_, Command::Close) if !self.supervisor.writes_behind => {}
-            Call::Write { .. }
-            | Call::Probe(_)
-            | Call::Descriptor(_, Command::IsTerminal | Command::Close) => {
+            Call::Probe(..) | Call::Descriptor(_, Command::IsTerminal) => {
+                caller.epoch = self.supervisor.sample_epoch(thread)
+            }
+            Call::Write { .. } | Call::Descriptor(_, Command::Close) => {
                 caller.epoch = caller
                     .signals
                     .filter(|_| thread.process.is_alone() && !self.supervisor.shares_memory(thread))
@@ -190,7 +212,7 @@ impl Worker {
                     self.at_home(
                         thread,
                         (&RENEW, &[fd as u64, 0, 0, 0, 0, 0]),
-                        ask,
+                        (ask, None),
                         |worker| worker.ask_only(thread),
                     );
                 }
@@ -246,9 +268,12 @@ impl Worker {
                 }
                 Answer::Writable => {
                     self.piece.resize(bytes as usize, 0);
-                    let is_written = memory.read(at, &mut self.piece).is_ok()
-                        && delegations.with(|client| client.write(caller, fd, offset, &self.piece));
-                    return is_written.then_some(bytes as i64).ok_or_else(Ask::default);
+                    memory
+                        .read(at, &mut self.piece)
+                        .map_err(|_| Ask::default())?;
+                    return delegations
+                        .with(|client| client.write(caller, fd, offset, &self.piece))
+                        .map(|()| bytes as i64);
                 }
                 Answer::Data { pieces, from } => {
                     let (copied, is_whole) = copy(&pieces, &memory, at);
@@ -304,14 +329,19 @@ impl Worker {
         &mut self,
         thread: &Thread,
         (row, args): (&Row, &[u64; 6]),
-        ask: Ask,
+        (mut ask, call): (Ask, Option<&Call>),
         execute: impl FnOnce(&mut Worker) -> Verdict,
     ) -> Verdict {
         let caller = self.supervisor.caller(thread);
+        let forwarded = Forwarded {
+            effect: row.effect_of(args),
+            named: row.affected(args),
+            call,
+        };
         let ticket = self
             .supervisor
             .delegations
-            .with(|client| client.begin(&caller, row.effect_of(args), row.affected(args)));
+            .with(|client| client.begin(&caller, forwarded, &mut ask));
         self.ask = (ask != Ask::default()).then_some(ask);
         let verdict = execute(self);
         let result = match verdict {

@@ -18,8 +18,6 @@ pub(crate) struct Fences {
     pub(crate) table: TableId,
     /// After which entry of the log the next frame follows. `None`: the lane is bound to no thread.
     log_told: Option<u64>,
-    /// The process had rights at the last request that end with its reply.
-    has_transient: bool,
 }
 
 impl Fences {
@@ -30,7 +28,6 @@ impl Fences {
             delegations: Arc::clone(delegations),
             table: 0,
             log_told: None,
-            has_transient: false,
         }
     }
 
@@ -44,14 +41,9 @@ impl Fences {
         let (table, Some(told)) = (self.table, self.log_told) else {
             return;
         };
-        let (last, has_unsent, has_transient) = self.delegations.with(|client| {
-            (
-                client.sync(table),
-                client.has_unsent(),
-                client.has_transient(table),
-            )
-        });
-        self.has_transient = has_transient;
+        let (last, has_unsent) = self
+            .delegations
+            .with(|client| (client.sync(table), client.has_unsent()));
         if has_unsent {
             self.delegations.flush();
         }
@@ -86,10 +78,8 @@ impl Fences {
     }
 
     /// An answer has arrived.
-    pub(crate) fn answered(&mut self) {
-        if std::mem::take(&mut self.has_transient) {
-            self.delegations
-                .with(|client| client.end_transient(self.table));
-        }
+    pub(crate) fn answered(&self) {
+        self.delegations
+            .with(|client| client.end_transient(self.table));
     }
 }

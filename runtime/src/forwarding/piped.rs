@@ -80,6 +80,7 @@ impl Worker {
             (gathered.contains(&thread.tid)
                 || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
                 && self.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+                && !self.supervisor.delegations.with(|client| client.has_deferred_duplicates(process.table))
                 // It could tell another host of writes that are still in the log.
                 && process.apart().is_none()
                 && !process.is_leaving()

@@ -2,7 +2,6 @@
 //! here share, is installed at the guest's descriptor number, and the kernel here executes the call.
 
 use std::fs::File;
-use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
@@ -189,11 +188,10 @@ fn describe(
 /// Makes the copy of a small file from its delegation. Its content has often been prefetched, and else takes one round trip.
 fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Option<Arc<File>> {
     (1..=DATA_MAX).contains(&wanted.bytes).then_some(())?;
-    let mut copy = sys::memfd::create(c"homenode-file").ok()?;
-    for piece in worker.content(thread, fd, wanted.bytes)? {
-        copy.write_all(&piece).ok()?;
-    }
-    worker.supervisor.files.adopt(wanted, copy).ok()
+    worker
+        .supervisor
+        .contents
+        .adopt(wanted, &worker.content(thread, fd, wanted.bytes)?)
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.

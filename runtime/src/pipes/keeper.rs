@@ -47,7 +47,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
     for owner in &owners {
         owner.shortcuts.add(&shortcut);
     }
-    if let Err(error) = keep(&shortcut, &mut lane) {
+    if let Err(error) = keep(supervisor, &shortcut, &mut lane) {
         // Nobody may go on as if the lost data had never been written. ESRCH: it has ended.
         for owner in &owners {
             let reason =
@@ -67,7 +67,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
     Ok(())
 }
 
-fn keep(shortcut: &Shortcut, lane: &mut Lane) -> Result<(), LaneError> {
+fn keep(supervisor: &Supervisor, shortcut: &Shortcut, lane: &mut Lane) -> Result<(), LaneError> {
     if !happens(|| shortcut.is_disturbed() || shortcut.may_open()) || shortcut.is_disturbed() {
         return Ok(());
     }
@@ -79,6 +79,7 @@ fn keep(shortcut: &Shortcut, lane: &mut Lane) -> Result<(), LaneError> {
         shortcut.inode,
         shortcut.ends
     );
+    supervisor.delegations.with(vfs::Client::forget_idle);
     shortcut.open(capacity.min(CAPACITY_MAX), content);
     while !happens(|| shortcut.is_disturbed())
         && shortcut.was_read()

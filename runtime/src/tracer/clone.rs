@@ -15,6 +15,8 @@ use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 use syscalls::effects::Effect;
+use vfs::client::{Caller, Forwarded};
+use vfs::messages::Ask;
 
 use super::body::Body;
 use super::inbox::Order;
@@ -321,15 +323,32 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     } else if birth.shares_memory() && !birth.is_vfork() {
         thread.process.memory_shared.share();
     }
-    let caller = supervisor.caller(thread);
+    let caller = Caller {
+        epoch: supervisor.sample_epoch(thread),
+        ..supervisor.caller(thread)
+    };
+    let mut ask = Ask {
+        newborn: birth.is_thread() && caller.epoch.is_some(),
+        ..Ask::default()
+    };
+    let (forwarded, mut reply) = (
+        Forwarded {
+            effect,
+            named: Vec::new(),
+            call: None,
+        },
+        None,
+    );
     let ticket = supervisor
         .delegations
-        .with(|client| client.begin(&caller, effect, Vec::new()));
+        .with(|client| client.begin(&caller, forwarded, &mut ask));
     let result = lock(&thread.link).as_mut().map_or(GONE, |link| {
-        match link
-            .send_call(Kind::Fork, &call)
-            .and_then(|()| link.receive_answer())
-        {
+        let asked = if ask.newborn { link.ask(&ask) } else { Ok(()) };
+        let answered = asked
+            .and_then(|()| link.send_call(Kind::Fork, &call))
+            .and_then(|()| link.await_answer());
+        reply = link.granted.take().map(|granted| (ask, granted, true));
+        match answered.and_then(|()| link.answer()) {
             Ok(answer) => call
                 .scatter(answer.result, answer.data, &memory)
                 .unwrap_or(answer.result),
@@ -341,6 +360,6 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     });
     supervisor
         .delegations
-        .with(|client| client.end(&caller, ticket, Some(result), None));
+        .with(|client| client.end(&caller, ticket, Some(result), reply));
     result
 }

@@ -36,7 +36,7 @@ fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Op
         Ok(result) => return Some(Checked::Answer(result)),
         Err(miss) => miss.ask,
     };
-    match worker.at_home(thread, (row, args), ask, |worker| {
+    match worker.at_home(thread, (row, args), (ask, None), |worker| {
         worker.forward(thread, row, args)
     }) {
         // The process is about to migrate.

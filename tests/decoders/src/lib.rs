@@ -115,6 +115,7 @@ fn updates(bytes: &[u8]) {
         is_on: true,
         resolves_paths: true,
         writes_back: true,
+        may_expose: true,
     });
     client.apply(1, batch::decode::<Update>(rest).unwrap_or_default());
     let mut caller = Caller {

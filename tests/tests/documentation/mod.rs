@@ -395,7 +395,7 @@ fn named_files_exist() {
 #[test]
 fn the_tests_that_the_page_on_security_names_exist() {
     let mut files = Vec::new();
-    ["crates", "daemon", "homeproxy", "tests"]
+    ["crates", "daemon", "homeproxy", "runtime", "tests"]
         .iter()
         .for_each(|name| sources(&root().join(name), &mut files));
     let code: String = files

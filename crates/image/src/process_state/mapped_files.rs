@@ -31,7 +31,19 @@ impl FileIdentity {
     /// # Errors
     /// As [`Digests::of`].
     pub fn of(file: &File, digests: &Digests) -> io::Result<FileIdentity> {
-        let known = digests.known(file)?;
+        FileIdentity::of_unwritten(file, digests, &|| false)
+    }
+
+    /// The same where `is_unwritten` can tell that nobody has the file open for writing. Then even a new file is read only once.
+    ///
+    /// # Errors
+    /// As [`Digests::of`].
+    pub fn of_unwritten(
+        file: &File,
+        digests: &Digests,
+        is_unwritten: &dyn Fn() -> bool,
+    ) -> io::Result<FileIdentity> {
+        let known = digests.known(file, is_unwritten)?;
         let identity = FileIdentity {
             digest: known.digest,
             bytes: known.bytes,
@@ -140,7 +152,8 @@ impl Digests {
     /// # Errors
     /// Reading fails, or the file changes meanwhile.
     pub fn of(&self, file: &File) -> io::Result<([u8; 32], u64)> {
-        self.known(file).map(|known| (known.digest, known.bytes))
+        self.known(file, &|| false)
+            .map(|known| (known.digest, known.bytes))
     }
 
     /// Whether `file` has the content that `saved` had, perhaps before a reboot. Of a large file only the metadata tell.
@@ -157,14 +170,26 @@ impl Digests {
         let version = Version::of(file).ok()?;
         let remembered = self.remembered.as_ref();
         let is_sent = || Some(remembered?.is_marked(&Version::anywhere(&file.metadata().ok()?)));
-        let known = remembered.and_then(|all| all.get(&version)).or_else(|| {
+        let known = self.cached(&version).or_else(|| {
             (version.bytes <= hashed_max || is_sent()?).then_some(())?;
-            let (known, _) = self.examine_and_remember(file, &version).ok()?;
+            let (known, _) = self.examine_and_remember(file, &version, &|| false).ok()?;
             Some(known)
         });
         known
             .filter(|known| known.bytes <= FILE_BYTES_MAX)
             .map(|known| (known.digest, known.mapped))
+    }
+
+    /// Whether the digest of `file` is known without reading it.
+    pub fn has(&self, file: &File) -> bool {
+        Version::of(file).is_ok_and(|version| self.cached(&version).is_some())
+    }
+
+    fn cached(&self, version: &Version) -> Option<Known> {
+        let of_job = lock(&self.of_job)
+            .get(version)
+            .and_then(|entry| *entry.try_lock().ok()?);
+        of_job.or_else(|| self.remembered.as_ref()?.get(version))
     }
 
     /// Records that a host has been sent the file with this metadata, so that its digest may spare that the next time.
@@ -174,7 +199,7 @@ impl Digests {
             .inspect(|all| all.mark(&Version::anywhere(meta)));
     }
 
-    fn known(&self, file: &File) -> io::Result<Known> {
+    fn known(&self, file: &File, is_unwritten: &dyn Fn() -> bool) -> io::Result<Known> {
         if !file.metadata()?.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
@@ -185,7 +210,7 @@ impl Digests {
         let remembered = || self.remembered.as_ref()?.get(&version);
         let (known, is_proven) = match entry.or_else(remembered) {
             Some(known) => (known, true),
-            None => self.examine_and_remember(file, &version)?,
+            None => self.examine_and_remember(file, &version, is_unwritten)?,
         };
         match is_proven {
             true => *entry = Some(known),
@@ -195,8 +220,13 @@ impl Digests {
     }
 
     /// Also returns whether the facts hold as long as the file has this `version`.
-    fn examine_and_remember(&self, file: &File, version: &Version) -> io::Result<(Known, bool)> {
-        let is_proven = proves_content(file, version);
+    fn examine_and_remember(
+        &self,
+        file: &File,
+        version: &Version,
+        is_unwritten: &dyn Fn() -> bool,
+    ) -> io::Result<(Known, bool)> {
+        let is_proven = proves_content(file, version, is_unwritten);
         let known = examine(file, version)?;
         if let Some(all) = self.remembered.as_ref().filter(|_| is_proven) {
             all.put(version, &known);
@@ -282,6 +312,19 @@ impl LocalFiles {
         let mut copy = sys::memfd::create(c"homenode-file").ok()?;
         io::copy(&mut original, &mut copy).ok()?;
         self.adopt(wanted, copy).ok()
+    }
+
+    /// Finds the [adopted](Self::adopt) copy of `wanted`.
+    pub fn find_copy(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        let open = lock(&self.open);
+        Some(Arc::clone(
+            &open.get(wanted).filter(|local| local.is_copy)?.file,
+        ))
+    }
+
+    /// Whether this node's own file at the path of `wanted` has changed so lately that it would be hashed at each use.
+    pub fn has_new_own(&self, wanted: &FileIdentity) -> bool {
+        fs::metadata(&wanted.path).is_ok_and(|meta| !Version::anywhere(&meta).is_settled())
     }
 
     fn has(&self, file: &File, wanted: &FileIdentity) -> bool {

@@ -1,6 +1,12 @@
-//! Parts of mapped files, which a host fetches: [`Kind::FetchFile`](crate::Kind::FetchFile).
+//! Parts of mapped files, which a host fetches: [`Kind::FetchFile`]. With nothing but a digest that frame asks
+//! home for a [`Ticket`].
 
-use crate::LaneError;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Kind, LaneError, Secret, Sender};
 
 /// Most bytes of a file in one answer.
 pub const PART_BYTES_MAX: u32 = 512 * 1024;
@@ -16,7 +22,46 @@ pub struct Part {
     pub bytes: u32,
 }
 
+/// Home's word that a host may fetch one file from another host of the job.
+#[derive(Serialize, Deserialize)]
+pub struct Ticket {
+    /// Name of the other node.
+    pub node: String,
+    /// Id of the job's runtime there, for [`Id::Lane`](super::hello::Id::Lane).
+    pub host: [u8; 32],
+    /// Stands for the file. It follows the hello in the clear, where the digest would show what a job uses.
+    pub name: [u8; 32],
+    /// Secret of the lane.
+    pub secret: [u8; 32],
+}
+
+impl Ticket {
+    /// Derives the ticket from the `secret` that home shares with the host on `node`, so that host need not be told of it.
+    pub fn new(node: &str, secret: &Secret, digest: &[u8; 32]) -> Ticket {
+        Ticket {
+            node: node.to_owned(),
+            host: secret.derive("peer host", &[0; 32]),
+            name: secret.derive("peer file", digest),
+            secret: secret.derive("peer lane", digest),
+        }
+    }
+}
+
 impl Part {
+    /// Answers `request` with this part of `file`.
+    ///
+    /// # Errors
+    /// The lane's.
+    pub fn send(&self, file: &File, sender: &mut Sender, request: u64) -> Result<(), LaneError> {
+        let out = sender.begin_sized(self.bytes as usize);
+        // A failed read is an empty part: the host sees that the file is short.
+        let bytes = file
+            .read_at(&mut out[crate::PAYLOAD_START..], self.offset)
+            .unwrap_or(0);
+        out.truncate(crate::PAYLOAD_START + bytes);
+        sender.send_packed(Kind::FilePart, request)
+    }
+
     /// Appends the payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.digest);

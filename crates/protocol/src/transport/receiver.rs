@@ -90,7 +90,10 @@ impl Receiver {
         &mut self,
         spare: Option<&mut Vec<u8>>,
     ) -> Result<Frame<'_>, LaneError> {
-        let mut wait = Wait::Idle { spare };
+        self.recv_waiting(Wait::Idle { spare })
+    }
+
+    fn recv_waiting(&mut self, mut wait: Wait<'_>) -> Result<Frame<'_>, LaneError> {
         let (header, payload) = self.recv_header(SEALED_BYTES_MAX, &mut wait)?;
         if Kind::from_number(header.kind & !PACKED).is_none() {
             return Err(self.fail(LaneError::Refused("frame of unknown kind")));
@@ -176,11 +179,11 @@ impl Receiver {
     }
 
     /// Waits until `deadline` for the next frame.
-    pub(crate) fn recv_by(&mut self, deadline: Instant) -> Result<Frame<'_>, LaneError> {
-        let found = self.recv_header(SEALED_BYTES_MAX, &mut Wait::Until(deadline))?;
-        self.last = Some(found);
-        self.last()
-            .ok_or(LaneError::Refused("frame of unknown kind"))
+    ///
+    /// # Errors
+    /// As [`recv`](Self::recv), or the time is up.
+    pub fn recv_by(&mut self, deadline: Instant) -> Result<Frame<'_>, LaneError> {
+        self.recv_waiting(Wait::Until(deadline))
     }
 
     /// The TCP connection, and bytes that were read from it and not consumed.

@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
     pointer(38, "F_OFD_SETLKW", Arg::In(FLOCK)),
     number(1024, "F_SETLEASE"),
     number(1025, "F_GETLEASE"),
-    number(1026, "F_NOTIFY"),
+    number(1026, "F_NOTIFY").does(Effect::HidesView),
     number(1027, "F_DUPFD_QUERY"),
     number(1028, "F_CREATED_QUERY"),
     number(1030, "F_DUPFD_CLOEXEC")

@@ -124,7 +124,7 @@ pub(super) const ROWS: &[Row] = &[
         "sched_getaffinity",
         &[Int32, Int32, OutRet(counted_by(1), 1)],
         "the home node's processors",
-    ).replays(Replay::Repeats),
+    ).needs(Needs::Sample).replays(Replay::Repeats),
     gone(205, "set_thread_area"),
     gone(211, "get_thread_area"),
     here(218, "set_tid_address", &[Addr], ""),

@@ -161,7 +161,7 @@ impl Dentries {
             return None;
         };
         let gets_digest = matches!(content, Content::Hashed(_)) || size > DATA_MAX;
-        (gets_digest && size <= KEPT_MAX).then_some(size)
+        (gets_digest && size <= KEPT_MAX && !self.get(id)?.is_recent).then_some(size)
     }
 
     pub(super) fn set_digest(&mut self, id: DelegationId, digest: Digest) {

@@ -1,9 +1,9 @@
 //! Calls about one descriptor, other than reads and writes.
 
-use super::fd_table::{FdTable, Slot};
+use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Shared, Source, TableId};
 use crate::call::Command;
-use crate::messages::{Ask, Content, DelegationId, DeputyCall, Digest, Kind, Op, Probe};
+use crate::messages::{Ask, Content, DelegationId, DeputyCall, Digest, Kind, Locks, Op, Probe};
 
 /// Offsets up to this are valid on every file system that is delegated.
 pub(super) const OFFSET_MAX: u64 = 1 << 34;
@@ -16,50 +16,97 @@ impl FdTable {
         fd: i32,
         command: Command,
     ) -> Result<Answer, Ask> {
-        if self.slots.contains_key(&fd) {
-            if command != Command::Close {
-                self.unused_opens = 0;
-            }
-            let answer = self.try_command(shared, fd, command);
-            self.touch(shared);
-            return answer.ok_or_else(Ask::default);
+        if self.stable().is_some_and(|open| !open.contains(&fd))
+            && !matches!(command, Command::Dup { .. } | Command::Truncate(_))
+        {
+            return Ok(Answer::Value(-i64::from(libc::EBADF)));
         }
-        let is_pipe = self.remote.get(&fd).is_some_and(|remote| remote.is_pipe);
-        match self.stable() {
-            Some(open) if !open.contains(&fd) => Ok(Answer::Value(-i64::from(libc::EBADF))),
-            // Daemons close all descriptors up to their limit.
-            None if self.bad_descriptors >= 4 && self.bad_descriptors.is_power_of_two() => {
-                Err(Ask {
-                    descriptors: true,
-                    ..Ask::default()
-                })
+        // Home describes no table that another process shares, and what was learned of such a one may be outdated.
+        let is_own = self.limit > 0 || self.file(fd).is_some();
+        let answer = match command {
+            Command::GetCloexec | Command::IsTerminal if !is_own => None,
+            Command::Close => self.close(shared, caller, fd).map(|()| Answer::Value(0)),
+            Command::Dup { target, cloexec } => self
+                .duplicate(shared, fd, target, cloexec)
+                .map(|new| Answer::Value(new.into())),
+            Command::Truncate(length) => self
+                .truncate(shared, caller, fd, length)
+                .map(|()| Answer::Value(0)),
+            Command::GetCloexec => self
+                .descriptors
+                .get(&fd)
+                .and_then(|of| of.cloexec)
+                .map(|is_set| Answer::Value(is_set.into())),
+            Command::SetCloexec(cloexec) => {
+                self.set_cloexec(fd, cloexec).map(|()| Answer::Value(0))
             }
-            _ => match command {
-                Command::List(_) | Command::Seek { .. } => Err(self.miss(fd, 0)),
-                Command::IsTerminal if (0..=2).contains(&fd) => {
-                    self.probe(caller, Probe::Terminal(fd))
-                }
-                Command::Close if is_pipe && caller.may_write && caller.epoch.is_some() => {
-                    self.close_pipe(caller, fd);
-                    self.touch(shared);
-                    Ok(Answer::Value(0))
-                }
-                _ => Err(Ask::default()),
-            },
-        }
+            Command::IsTerminal
+                if self.file(fd).is_some()
+                    || self.description(fd).is_some_and(|of| of.is_no_terminal) =>
+            {
+                Some(Answer::Value(-i64::from(libc::ENOTTY)))
+            }
+            Command::IsTerminal if (0..=2).contains(&fd) => {
+                return self.probe(caller, Probe::Terminal(fd), u64::MAX);
+            }
+            _ => self.about_file(shared, fd, command),
+        };
+        answer
+            .inspect(|_| self.touch(shared))
+            .ok_or_else(|| self.ask_after(fd, command))
     }
 
-    fn try_command(&mut self, shared: &mut Shared, fd: i32, command: Command) -> Option<Answer> {
-        let may_reopen = self.ids().is_ok();
-        let slot = self.slots.get_mut(&fd)?;
-        let (key, file) = (slot.file, self.files.get_mut(&slot.file)?);
+    /// Returns what is to come with the reply to a `command` that is forwarded.
+    fn ask_after(&mut self, fd: i32, command: Command) -> Ask {
+        // Daemons close all descriptors up to their limit.
+        let closes_all = self.bad_descriptors >= 4 && self.bad_descriptors.is_power_of_two();
+        let mut ask = Ask::default();
+        match command {
+            _ if closes_all && self.stable().is_none() => ask.descriptors = true,
+            Command::List(_) | Command::Seek { .. } if self.file(fd).is_none() => {
+                ask = self.miss(fd, 0)
+            }
+            // An empty file can be the host's alone.
+            Command::Truncate(0) if self.description(fd).is_some_and(|of| of.credit > 0) => {
+                ask = self.renewal(fd)
+            }
+            Command::Dup { .. }
+                if (self.open.is_none() || self.locks != Locks::None) && !self.is_changing() =>
+            {
+                ask.descriptors = self.miss(fd, 0).file.is_some();
+            }
+            Command::Close => {
+                let written = self
+                    .description(fd)
+                    .filter(|of| of.fds == [fd])
+                    .and_then(|of| of.written.as_ref());
+                ask.output = written.filter(|written| !written.is_empty()).map(|_| fd);
+            }
+            _ => {}
+        }
+        ask
+    }
+
+    fn set_cloexec(&mut self, fd: i32, cloexec: bool) -> Option<()> {
+        (self.file(fd).is_some() && self.may_defer()).then_some(())?;
+        if self.descriptors.get_mut(&fd)?.cloexec.replace(cloexec) != Some(cloexec)
+            && self.is_at_home(fd)
+        {
+            self.pending.push(DeputyCall::SetCloexec { fd, cloexec });
+        }
+        Some(())
+    }
+
+    /// Answers a `command` that needs the delegation of the open file.
+    fn about_file(&mut self, shared: &Shared, fd: i32, command: Command) -> Option<Answer> {
+        let (file, description) = self.use_file(fd)?;
         let inode = file.inode.and_then(|id| shared.dentries.inode(id));
-        // Closing anything else has an effect at home: on a lock, a reader or a write error.
-        let is_replaceable = file.is_private && file.flags & libc::O_ACCMODE == libc::O_RDONLY;
         let value = match command {
             Command::Attrs(format) => {
-                let is_current = file.credit.as_ref().is_none_or(|credit| credit.is_unused());
-                let attrs = inode.filter(|_| is_current)?.attrs?;
+                let attrs = match file.credit {
+                    Some(_) => file.exclusive.as_mut()?.examine()?,
+                    None => inode?.attrs?,
+                };
                 return Some(Answer::Output(0, attrs.encode(format)));
             }
             Command::List(room) => {
@@ -76,7 +123,10 @@ impl FdTable {
             }
             Command::Seek { offset, whence } => {
                 let (kind, current) = (inode.map(|inode| &inode.kind), file.offset?);
-                let size = match (kind, &file.written) {
+                let size = match (
+                    kind,
+                    file.exclusive.as_ref().and(description.written.as_ref()),
+                ) {
                     (_, Some(written)) => Some(written.len() as u64),
                     (Some(Kind::File { size, .. }), _) if file.credit.is_none() => Some(*size),
                     (Some(Kind::Directory(_)), _) if (offset, whence) != (0, libc::SEEK_SET) => {
@@ -101,54 +151,11 @@ impl FdTable {
                 file.offset = Some(target);
                 target as i64
             }
-            Command::Close if is_replaceable && !self.has_locks => {
-                self.close(shared, fd);
-                0
-            }
-            Command::Dup { lowest, cloexec }
-                if is_replaceable && may_reopen && inode.is_some_and(|inode| inode.is_open) =>
-            {
-                let new = self.allocate(lowest)?;
-                self.slots.insert(
-                    new,
-                    Slot {
-                        file: key,
-                        cloexec: Some(cloexec),
-                        at_home: None,
-                    },
-                );
-                new.into()
-            }
-            Command::Close | Command::Dup { .. } => return None,
-            Command::GetCloexec => slot.cloexec?.into(),
-            Command::SetCloexec(cloexec) => {
-                slot.cloexec = Some(cloexec);
-                0
-            }
-            Command::GetFlags if file.is_private => file.flags.into(),
-            Command::GetFlags => return None,
-            Command::IsTerminal => -i64::from(libc::ENOTTY),
+            Command::GetFlags if description.is_private => file.flags.into(),
             Command::Advise => 0,
+            _ => return None,
         };
         Some(Answer::Value(value))
-    }
-
-    fn close(&mut self, shared: &mut Shared, fd: i32) {
-        let Some(slot) = self.slots.remove(&fd) else {
-            return;
-        };
-        self.remote.remove(&fd);
-        self.open.as_mut().map(|open| open.remove(&fd));
-        self.in_flight
-            .iter_mut()
-            .for_each(|call| call.overlaps.descriptors = true);
-        self.pending
-            .extend(slot.at_home.map(|_| DeputyCall::Close(fd)));
-        if self.slots.values().all(|other| other.file != slot.file)
-            && let Some(id) = self.files.remove(&slot.file).and_then(|file| file.inode)
-        {
-            shared.release(id);
-        }
     }
 }
 
@@ -165,7 +172,7 @@ impl Client {
 
     /// Returns the delegated file that `fd` reads, and its content if that has a path and a digest.
     pub fn source(&mut self, table: TableId, fd: i32) -> Option<(DelegationId, Option<Source>)> {
-        let file = self.tables.get_mut(&table)?.file(fd)?;
+        let (file, _) = self.tables.get_mut(&table)?.use_file(fd)?;
         let id = file
             .inode
             .filter(|_| file.flags & libc::O_ACCMODE == libc::O_RDONLY)?;

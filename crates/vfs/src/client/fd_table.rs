@@ -1,7 +1,7 @@
 //! The descriptor table of a process, as its host keeps it for all its threads.
 //!
-//! A descriptor is *delegated* if the host may use its open file description, and *remote* otherwise. The deputy gets
-//! the differences to its own table before the next request. Most files are closed again by then.
+//! Each descriptor that the host has met refers to a [`Description`]. That is *delegated* if the host has an [`OpenFile`] for it,
+//! and *remote* otherwise. The deputy gets the differences to its own table before the next request. Most files are closed again by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,48 +12,68 @@ use super::log::Log;
 use super::readahead::Readahead;
 use super::sample::Sample;
 use super::writes::{Credit, Stream};
+use super::written::Exclusive;
 use super::{Shared, TableId};
-use crate::messages::{Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Op, View};
+use crate::messages::{
+    Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Locks, Op, View,
+};
 
-/// A delegated open file description.
+/// Misses from which a descriptor is worth a search for other users of its offset.
+const HOT_MISSES: u32 = 64;
+/// Calls that may wait for the deputy before further ones are forwarded.
+const PENDING_MAX: usize = 256;
+
+/// Number of a [`Description`] within its table.
+pub(super) type Key = u64;
+
+/// What is known of an open file description, open(2).
+#[derive(Default)]
+pub(super) struct Description {
+    /// Its descriptors, oldest first.
+    pub(super) fds: Vec<i32>,
+    /// It was opened on this host, and only read, written and duplicated since: it has no lock and no other descriptor.
+    pub(super) is_private: bool,
+    /// It reads a regular file or a directory.
+    pub(super) is_input: bool,
+    /// It is an end of a pipe that the process or its parent has made.
+    pub(super) is_pipe: bool,
+    pub(super) is_epoll: bool,
+    pub(super) is_no_terminal: bool,
+    /// Its last use at home was the close of a duplicate, so another close has nothing to flush.
+    pub(super) is_flushed: bool,
+    /// Calls that a delegation would have spared.
+    pub(super) misses: u32,
+    /// The write credit that it had last.
+    pub(super) credit: u64,
+    /// What has been written to it since it was empty.
+    pub(super) written: Option<Vec<u8>>,
+    /// While the host holds this delegation, it is not ready for reading.
+    pub(super) idle: Option<DelegationId>,
+}
+
+/// The rights over a delegated description.
 #[derive(Default)]
 pub(super) struct OpenFile {
     /// `F_GETFL` of fcntl(2).
     pub(super) flags: i32,
     pub(super) inode: Option<DelegationId>,
-    /// `None`: another descriptor may share it.
+    /// `None`: an unknown descriptor may share it.
     pub(super) offset: Option<u64>,
-    pub(super) offset_at_home: u64,
-    /// It was opened on this host, and only read and written since: it has no lock and no other user.
-    pub(super) is_private: bool,
+    /// `None`: the deputy has not opened it.
+    pub(super) offset_at_home: Option<u64>,
     pub(super) credit: Option<Credit>,
-    /// All its content, while it is written and nobody else has it open.
-    pub(super) written: Option<Vec<u8>>,
+    pub(super) exclusive: Option<Exclusive>,
+    /// It has served for more than to be closed.
+    pub(super) is_used: bool,
     /// Home has been told that the process maps it.
     pub(super) is_mapped: bool,
     pub(super) readahead: Readahead,
 }
 
-/// A delegated descriptor.
-pub(super) struct Slot {
-    /// Key in [`FdTable::files`].
-    pub(super) file: u64,
+pub(super) struct Descriptor {
+    pub(super) key: Key,
     /// `None`: only home knows.
     pub(super) cloexec: Option<bool>,
-    /// The same in the deputy, if that has the descriptor.
-    pub(super) at_home: Option<Option<bool>>,
-}
-
-/// What is known of a remote descriptor.
-#[derive(Default)]
-pub(super) struct Remote {
-    pub(super) is_private: bool,
-    /// It is an end of a pipe that the process or its parent has made.
-    pub(super) is_pipe: bool,
-    /// Calls that a delegation would have spared.
-    pub(super) misses: u32,
-    /// The write credit that it had last.
-    pub(super) credit: u64,
 }
 
 #[derive(Default)]
@@ -70,22 +90,26 @@ pub(super) struct FdTable {
     /// All open descriptors, if they are known.
     pub(super) open: Option<BTreeSet<i32>>,
     pub(super) limit: i32,
-    pub(super) has_locks: bool,
-    pub(super) slots: BTreeMap<i32, Slot>,
-    pub(super) files: HashMap<u64, OpenFile>,
-    pub(super) last_file: u64,
-    pub(super) remote: HashMap<i32, Remote>,
+    pub(super) locks: Locks,
+    pub(super) descriptors: HashMap<i32, Descriptor>,
+    pub(super) descriptions: HashMap<Key, Description>,
+    pub(super) files: BTreeMap<Key, OpenFile>,
+    last_key: Key,
     pub(super) stream: Option<Stream>,
     pub(super) sample: Option<Sample>,
+    /// Number of replies to its threads.
+    pub(super) replies: u64,
     /// Calls for the deputy that are not logged yet.
     pub(super) pending: Vec<DeputyCall>,
     /// Calls are logged that no request has had the deputy make.
     pub(super) is_behind: bool,
     pub(super) in_flight: Vec<InFlight>,
     pub(super) last_ticket: u64,
+    /// The deputy may lack a duplicate of a remote descriptor, until a call with a later ticket than this has its reply.
+    pub(super) duplicated_after: Option<u64>,
     /// Forwarded calls in a row that have failed with EBADF.
     pub(super) bad_descriptors: u32,
-    /// Forwarded opens since a delegated descriptor was last used for more than to be closed.
+    /// Files in a row that home has opened, and that were closed unused.
     pub(super) unused_opens: u32,
 }
 
@@ -94,36 +118,23 @@ impl FdTable {
         FdTable {
             id,
             pid,
-            has_locks: true,
             ..FdTable::default()
         }
     }
 
     pub(super) fn inherit(&mut self, parent: &FdTable) {
-        (self.seen, self.limit, self.has_locks) = (parent.seen, parent.limit, false);
+        (self.seen, self.limit, self.locks) = (parent.seen, parent.limit, Locks::None);
         (self.view, self.open) = (parent.view.clone(), parent.open.clone());
         self.program = parent.program;
-        let pipes = parent.remote.iter().filter(|(_, remote)| remote.is_pipe);
-        self.remote.extend(pipes.map(|(fd, _)| {
-            (
-                *fd,
-                Remote {
-                    is_pipe: true,
-                    ..Remote::default()
-                },
-            )
-        }));
+        let pipes = parent.descriptions.values().filter(|of| of.is_pipe);
+        for fd in pipes.flat_map(|pipe| &pipe.fds) {
+            self.meet(*fd).is_pipe = true;
+        }
     }
 
     pub(super) fn set_descriptors(&mut self, descriptors: Option<Descriptors>) {
-        if let Some(Descriptors {
-            open,
-            limit,
-            has_locks,
-        }) = descriptors
-        {
-            (self.open, self.limit, self.has_locks) =
-                (Some(open.into_iter().collect()), limit, has_locks);
+        if let Some(Descriptors { open, limit, locks }) = descriptors {
+            (self.open, self.limit, self.locks) = (Some(open.into_iter().collect()), limit, locks);
         }
     }
 
@@ -132,8 +143,91 @@ impl FdTable {
         shared.dirty.insert(self.id);
     }
 
+    pub(super) fn key(&self, fd: i32) -> Option<Key> {
+        Some(self.descriptors.get(&fd)?.key)
+    }
+
+    pub(super) fn description(&self, fd: i32) -> Option<&Description> {
+        self.descriptions.get(&self.key(fd)?)
+    }
+
+    /// Returns the description of `fd`, which is blank if that is new.
+    pub(super) fn meet(&mut self, fd: i32) -> &mut Description {
+        let key = self.key(fd).unwrap_or_else(|| {
+            self.last_key += 1;
+            self.attach(fd, self.last_key, None);
+            self.last_key
+        });
+        self.descriptions.entry(key).or_default()
+    }
+
+    /// Returns the description of `fd`, which has just been made.
+    pub(super) fn add(&mut self, shared: &mut Shared, fd: i32) -> &mut Description {
+        self.detach(shared, fd);
+        self.open.as_mut().map(|open| open.insert(fd));
+        self.meet(fd)
+    }
+
+    /// Has `fd`, which refers to nothing, refer to description `key`.
+    pub(super) fn attach(&mut self, fd: i32, key: Key, cloexec: Option<bool>) {
+        self.descriptors.insert(fd, Descriptor { key, cloexec });
+        self.descriptions.entry(key).or_default().fds.push(fd);
+    }
+
+    /// Forgets `fd`, and its description with its last descriptor.
+    pub(super) fn detach(&mut self, shared: &mut Shared, fd: i32) {
+        let Some(Descriptor { key, .. }) = self.descriptors.remove(&fd) else {
+            return;
+        };
+        let fds = &mut self.descriptions.entry(key).or_default().fds;
+        fds.retain(|other| *other != fd);
+        if fds.is_empty()
+            && let Some(last) = self.descriptions.remove(&key)
+        {
+            let inode = self.files.remove(&key).and_then(|file| file.inode);
+            inode
+                .into_iter()
+                .chain(last.idle)
+                .for_each(|id| shared.release(id));
+            shared.outputs.add(last.written.unwrap_or_default());
+        }
+    }
+
+    pub(super) fn detach_all(&mut self, shared: &mut Shared) {
+        for fd in Vec::from_iter(self.descriptors.keys().copied()) {
+            self.detach(shared, fd);
+        }
+    }
+
     pub(super) fn file(&mut self, fd: i32) -> Option<&mut OpenFile> {
-        self.files.get_mut(&self.slots.get(&fd)?.file)
+        self.files.get_mut(&self.key(fd)?)
+    }
+
+    /// Returns the delegated file of `fd` with its description, and counts it as used.
+    pub(super) fn use_file(&mut self, fd: i32) -> Option<(&mut OpenFile, &mut Description)> {
+        let key = self.key(fd)?;
+        let file = self.files.get_mut(&key)?;
+        (file.is_used, self.unused_opens) = (true, 0);
+        Some((file, self.descriptions.get_mut(&key)?))
+    }
+
+    /// Makes the description of `fd` a delegated one.
+    pub(super) fn install(&mut self, fd: i32, file: OpenFile, cloexec: Option<bool>) {
+        self.meet(fd).is_input = file.flags & libc::O_ACCMODE == libc::O_RDONLY;
+        if let Some(descriptor) = self.descriptors.get_mut(&fd) {
+            descriptor.cloexec = cloexec;
+            self.files.insert(descriptor.key, file);
+        }
+    }
+
+    /// Whether the deputy has descriptor `fd`, or a pending call makes it.
+    pub(super) fn is_at_home(&mut self, fd: i32) -> bool {
+        self.file(fd)
+            .is_none_or(|file| file.offset_at_home.is_some())
+    }
+
+    pub(super) fn may_defer(&self) -> bool {
+        self.pending.len() < PENDING_MAX
     }
 
     /// Returns the open descriptors, unless a forwarded call is changing them.
@@ -141,112 +235,91 @@ impl FdTable {
         self.open.as_ref().filter(|_| !self.is_changing())
     }
 
-    /// Allocates the first free descriptor from `lowest` on.
-    pub(super) fn allocate(&mut self, lowest: i32) -> Option<i32> {
-        let open = self.stable().filter(|_| !self.has_locks)?;
-        let fd = (lowest..self.limit).find(|fd| !open.contains(fd))?;
-        self.open.as_mut()?.insert(fd);
-        Some(fd)
+    /// Returns the first free descriptor from `lowest` on.
+    pub(super) fn first_free(&self, lowest: i32) -> Option<i32> {
+        let open = self.stable().filter(|_| self.locks != Locks::Any)?;
+        (lowest..self.limit).find(|fd| !open.contains(fd))
     }
 
-    /// Makes `fd` the first descriptor of `file`.
-    pub(super) fn install(
-        &mut self,
-        fd: i32,
-        file: OpenFile,
-        cloexec: Option<bool>,
-        is_at_home: bool,
-    ) {
-        self.last_file += 1;
-        self.files.insert(self.last_file, file);
-        let at_home = is_at_home.then_some(cloexec);
-        self.slots.insert(
-            fd,
-            Slot {
-                file: self.last_file,
-                cloexec,
-                at_home,
-            },
-        );
+    /// Asks for the delegation of `fd`. Its oldest duplicate stands for it: that is the least likely to be replaced.
+    pub(super) fn ask_for(&mut self, fd: i32) -> AskFile {
+        let of = self.meet(fd);
+        let is_hot = of.misses >= HOT_MISSES && of.misses.is_power_of_two();
+        AskFile {
+            fd: of
+                .fds
+                .first()
+                .copied()
+                .filter(|_| of.is_private)
+                .or(Some(fd)),
+            is_private: of.is_private,
+            is_hot,
+            credit: of.credit.max(if is_hot { DATA_MAX } else { 0 }),
+            ..AskFile::default()
+        }
     }
 
     /// Counts a call that is forwarded because `fd` is remote. Asks for its delegation ever more rarely, and at once if
     /// the call transfers many `bytes`.
     pub(super) fn miss(&mut self, fd: i32, bytes: u64) -> Ask {
-        let is_private = self.file(fd).map(|file| file.is_private);
-        let remote = self.remote.entry(fd).or_default();
-        remote.misses = remote.misses.wrapping_add(1);
-        let file = AskFile {
-            fd: Some(fd),
-            is_private: is_private.unwrap_or(remote.is_private),
-            credit: remote.credit,
-            ..AskFile::default()
-        };
-        let is_due = (remote.misses >= 2 || bytes >= DATA_MAX) && remote.misses.is_power_of_two();
+        let of = self.meet(fd);
+        of.misses = of.misses.wrapping_add(1);
+        let is_due = (of.misses >= 2 || bytes >= DATA_MAX) && of.misses.is_power_of_two();
         Ask {
-            file: is_due.then_some(file),
+            file: is_due.then(|| self.ask_for(fd)),
             ..Ask::default()
         }
     }
 
     pub(super) fn is_lagging(&self) -> bool {
-        let has_moved = |file: &OpenFile| file.offset.is_some_and(|at| at != file.offset_at_home);
-        self.is_behind
-            || !self.pending.is_empty()
-            || self
-                .slots
-                .values()
-                .any(|slot| slot.at_home != Some(slot.cloexec))
-            || self.files.values().any(has_moved)
+        let differs = |file: &OpenFile| file.offset.is_some() && file.offset != file.offset_at_home;
+        self.is_behind || !self.pending.is_empty() || self.files.values().any(differs)
+    }
+
+    /// Adds the calls with which the deputy opens the files that were opened here.
+    pub(super) fn open_at_home(&mut self) {
+        for (key, file) in self
+            .files
+            .iter_mut()
+            .filter(|(_, file)| file.offset_at_home.is_none())
+        {
+            file.offset_at_home = Some(0);
+            let fds = self.descriptions.get(key).map_or(&[][..], |of| &of.fds);
+            for &fd in fds {
+                let cloexec = self
+                    .descriptors
+                    .get(&fd)
+                    .is_some_and(|of| of.cloexec == Some(true));
+                let flags = file.flags | if cloexec { libc::O_CLOEXEC } else { 0 };
+                self.pending.extend(match fd == fds[0] {
+                    true => file.inode.map(|id| DeputyCall::Open { id, flags, fd }),
+                    false => Some(DeputyCall::Dup {
+                        from: fds[0],
+                        fd,
+                        cloexec,
+                    }),
+                });
+            }
+        }
     }
 
     /// Logs the calls that make the deputy's table equal to this one.
     pub(super) fn log_changes(&mut self, log: &mut Log) {
-        let mut calls = std::mem::take(&mut self.pending);
-        let is_stale = |slot: &Slot| slot.at_home != Some(slot.cloexec);
-        let stale = self.slots.iter().filter(|(_, slot)| is_stale(slot));
-        for (fd, key) in Vec::from_iter(stale.map(|(fd, slot)| (*fd, slot.file))) {
-            let twin = self
-                .slots
-                .iter()
-                .find(|(_, slot)| slot.file == key && slot.at_home.is_some());
-            let from = twin.map(|(from, _)| *from);
-            let (Some(slot), Some(file)) = (self.slots.get_mut(&fd), self.files.get_mut(&key))
-            else {
-                continue;
-            };
-            let cloexec = slot.cloexec == Some(true);
-            calls.extend(match (slot.at_home.replace(slot.cloexec), from) {
-                (Some(_), _) => Some(DeputyCall::SetCloexec { fd, cloexec }),
-                (None, Some(from)) => Some(DeputyCall::Dup { from, fd, cloexec }),
-                (None, None) => {
-                    file.offset_at_home = 0;
-                    let flags = file.flags | if cloexec { libc::O_CLOEXEC } else { 0 };
-                    file.inode.map(|id| DeputyCall::Open { id, flags, fd })
-                }
-            });
-        }
-        for (&fd, slot) in &self.slots {
-            if let Some(file) = self.files.get_mut(&slot.file)
-                && let Some(offset) = file.offset
-                && std::mem::replace(&mut file.offset_at_home, offset) != offset
+        self.open_at_home();
+        for (key, file) in &mut self.files {
+            if let Some(offset) = file.offset
+                && file.offset_at_home.replace(offset) != Some(offset)
+                && let Some(&fd) = self.descriptions.get(key).and_then(|of| of.fds.first())
             {
-                calls.push(DeputyCall::Seek { fd, offset });
+                self.pending.push(DeputyCall::Seek { fd, offset });
             }
         }
-        self.is_behind |= !calls.is_empty();
-        for call in calls {
+        self.is_behind |= !self.pending.is_empty();
+        for call in self.pending.drain(..) {
             log.push(Op::Deputy {
                 pid: self.pid,
                 call,
             });
-        }
-    }
-
-    /// Returns the open file of `fd` to home, if it is delegated.
-    pub(super) fn return_descriptor(&mut self, shared: &mut Shared, fd: i32) {
-        if let Some(slot) = self.slots.get(&fd) {
-            self.return_file(shared, slot.file);
         }
     }
 
@@ -262,40 +335,37 @@ impl FdTable {
         }
     }
 
-    fn return_file(&mut self, shared: &mut Shared, key: u64) {
-        // The deputy's open has to precede the `Forget` of its file.
-        self.log_changes(&mut shared.log);
-        self.touch(shared);
-        let Some(file) = self.files.remove(&key) else {
+    /// Returns the rights over a description to home, if it is delegated.
+    pub(super) fn return_file(&mut self, shared: &mut Shared, key: Key) {
+        if self.files.contains_key(&key) {
+            // The deputy's open has to precede the `Forget` of its file.
+            self.log_changes(&mut shared.log);
+            self.touch(shared);
+        }
+        let Some(description) = self.descriptions.get_mut(&key) else {
             return;
         };
-        let all = self.slots.extract_if(.., |_, slot| slot.file == key);
-        let fds = Vec::from_iter(all.map(|(fd, _)| fd));
-        for &fd in &fds {
-            let remote = self.remote.entry(fd).or_default();
-            remote.is_private = file.is_private && fds.len() == 1;
-            if let Some(credit) = &file.credit {
-                remote.credit = credit.granted;
-                shared.log.push(Op::ReturnCredit { pid: self.pid, fd });
-            }
+        let file = self.files.remove(&key).unwrap_or_default();
+        if let Some(Credit { fd, .. }) = file.credit {
+            shared.log.push(Op::ReturnCredit { pid: self.pid, fd });
         }
-        file.inode.into_iter().for_each(|id| shared.release(id));
+        file.inode
+            .into_iter()
+            .chain(description.idle.take())
+            .for_each(|id| shared.release(id));
     }
 
     /// Drops the table. Only its writes still matter.
-    pub(super) fn end(self, shared: &mut Shared) {
+    pub(super) fn end(mut self, shared: &mut Shared) {
         shared.dirty.remove(&self.id);
-        for call in self.pending {
-            if matches!(call, DeputyCall::Write { .. }) {
-                shared.log.push(Op::Deputy {
-                    pid: self.pid,
-                    call,
-                });
-            }
+        self.pending
+            .retain(|call| matches!(call, DeputyCall::Write { .. }));
+        for call in self.pending.drain(..) {
+            shared.log.push(Op::Deputy {
+                pid: self.pid,
+                call,
+            });
         }
-        self.files
-            .values()
-            .filter_map(|file| file.inode)
-            .for_each(|id| shared.release(id));
+        self.detach_all(shared);
     }
 }

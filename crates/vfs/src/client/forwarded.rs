@@ -5,15 +5,27 @@
 
 use syscalls::effects::Effect;
 
-use super::fd_table::{FdTable, OpenFile, Remote};
+use super::fd_table::{FdTable, OpenFile};
 use super::writes::{Credit, Stream};
+use super::written::{Exclusive, Refresh};
 use super::{Caller, Client, Shared, TableId};
-use crate::messages::{self, Ask, Granted};
+use crate::call::{Call, Command};
+use crate::messages::{self, Ask, Granted, Locks, Opened};
 
 /// Most descriptors of overlapping calls that are told apart.
 const NAMED_MAX: usize = 16;
 /// The kernel's results for calls that are to be restarted: they have had no effect.
 const RESTARTS: std::ops::RangeInclusive<i64> = -516..=-512;
+
+/// A call that is not answered here.
+pub struct Forwarded<'a> {
+    /// What it does to descriptors.
+    pub effect: Effect,
+    /// Those among its arguments.
+    pub named: Vec<i32>,
+    /// What it is, if it is about files.
+    pub call: Option<&'a Call>,
+}
 
 /// A call that has [begun](Client::begin).
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +35,13 @@ pub(super) struct InFlight {
     ticket: u64,
     effect: Effect,
     named: Vec<i32>,
+    /// Those, and their duplicates.
+    affected: Vec<i32>,
+    /// What it is, if its result says something about descriptors.
+    call: Option<Call>,
+    refreshed: Vec<Refresh>,
+    /// [`FdTable::replies`] before it.
+    replies: u64,
     /// The ends of the pipe that it has made.
     pipe: Option<[i32; 2]>,
     pub(super) overlaps: Overlaps,
@@ -32,7 +51,7 @@ pub(super) struct InFlight {
 #[derive(Default)]
 pub(super) struct Overlaps {
     view: bool,
-    pub(super) descriptors: bool,
+    descriptors: bool,
     all_files: bool,
     files: Vec<i32>,
 }
@@ -47,8 +66,31 @@ impl Overlaps {
         }
     }
 
+    /// The host itself has made, replaced or closed `fd`.
+    pub(super) fn add_descriptor(&mut self, fd: i32) {
+        self.add(Effect::Closes, &[fd]);
+    }
+
     fn has(&self, fd: i32) -> bool {
         self.all_files || self.files.contains(&fd)
+    }
+}
+
+impl InFlight {
+    /// The host itself has closed `fd`.
+    pub(super) fn note_closed(&mut self, fd: i32) {
+        self.overlaps.descriptors = true;
+        if self.affected.contains(&fd) {
+            self.overlaps.add_descriptor(fd);
+        }
+    }
+
+    /// Returns the descriptor that it duplicates, and `FD_CLOEXEC` of the new one.
+    fn duplicates(&self) -> Option<(i32, bool)> {
+        let Some(Call::Descriptor(from, Command::Dup { cloexec, .. })) = self.call else {
+            return None;
+        };
+        Some((from, cloexec))
     }
 }
 
@@ -61,7 +103,7 @@ impl FdTable {
     }
 
     /// Applies the effect of a call. Without a `result` its outcome is unknown.
-    fn follow(&mut self, call: &InFlight, result: Option<i64>) {
+    fn follow(&mut self, shared: &mut Shared, call: &InFlight, result: Option<i64>) {
         let fd = result
             .and_then(|result| i32::try_from(result).ok())
             .filter(|fd| *fd >= 0);
@@ -71,27 +113,28 @@ impl FdTable {
         } else {
             0
         };
-        let has_opened = call.effect == Effect::Opens && fd.is_some();
-        self.unused_opens = self.unused_opens.saturating_add(has_opened.into());
         match (call.effect, result, fd) {
             (_, Some(result), _) if RESTARTS.contains(&result) => {}
-            (Effect::Closes, Some(_), _) => {
-                for fd in &call.named {
-                    self.remote.remove(fd);
-                    self.open.as_mut().map(|open| open.remove(fd));
+            (Effect::Closes, Some(result), _) => {
+                for &fd in &call.named {
+                    self.meet(fd).is_flushed = result == 0 && !call.overlaps.has(fd);
+                    self.detach(shared, fd);
+                    self.open.as_mut().map(|open| open.remove(&fd));
                 }
             }
+            (Effect::Makes, _, Some(fd)) if call.named == [fd, fd] => {}
+            (Effect::Makes, _, Some(fd))
+                if let Some((from, cloexec)) = call.duplicates()
+                    && !call.overlaps.has(from)
+                    && !call.overlaps.has(fd) =>
+            {
+                self.link(shared, from, fd, cloexec);
+            }
             (Effect::Opens | Effect::Makes, _, Some(fd)) => {
-                let is_private = call.effect == Effect::Opens && !call.overlaps.has(fd);
-                self.remote.insert(
-                    fd,
-                    Remote {
-                        is_private,
-                        ..Remote::default()
-                    },
-                );
+                self.lose_track(shared, &call.affected);
+                self.add(shared, fd).is_private =
+                    call.effect == Effect::Opens && !call.overlaps.has(fd);
                 self.open.take_if(|_| call.overlaps.has(fd));
-                self.open.as_mut().map(|open| open.insert(fd));
             }
             (Effect::Opens | Effect::Makes, Some(_), None) => {}
             (Effect::MakesSome, Some(result), _) if result == -i64::from(libc::EAGAIN) => {}
@@ -99,23 +142,60 @@ impl FdTable {
                 if let Some(ends) = call.pipe
                     && !call.overlaps.descriptors =>
             {
-                for fd in ends {
-                    self.remote.insert(
-                        fd,
-                        Remote {
-                            is_pipe: true,
-                            ..Remote::default()
-                        },
-                    );
-                    self.open.as_mut().map(|open| open.insert(fd));
-                }
+                ends.into_iter()
+                    .for_each(|fd| self.add(shared, fd).is_pipe = true);
             }
             (effect, ..) if effect.changes_descriptors() => {
                 // What was known of a number may be of a descriptor that is gone.
-                self.remote.retain(|_, _| effect != Effect::Replaces);
+                match effect {
+                    Effect::Replaces => {
+                        self.lose_track(shared, &Vec::from_iter(self.descriptors.keys().copied()))
+                    }
+                    Effect::Makes | Effect::Closes => self.lose_track(shared, &call.affected),
+                    _ => {}
+                }
                 self.open = None;
             }
+            (_, Some(result), _) => self.learn(call, result),
             _ => {}
+        }
+    }
+
+    /// Forgets all about these descriptors.
+    fn lose_track(&mut self, shared: &mut Shared, fds: &[i32]) {
+        for &fd in fds {
+            self.key(fd)
+                .into_iter()
+                .for_each(|key| self.return_file(shared, key));
+            self.meet(fd).is_private = false;
+            self.detach(shared, fd);
+        }
+    }
+
+    /// Records what a `result` shows of a description for all its life.
+    fn learn(&mut self, call: &InFlight, result: i64) {
+        match call.call {
+            Some(Call::Watch { epoll, .. }) if result == 0 && !call.overlaps.has(epoll) => {
+                self.meet(epoll).is_epoll = true
+            }
+            Some(Call::Descriptor(fd, Command::IsTerminal))
+                if result == -i64::from(libc::ENOTTY) && !call.overlaps.has(fd) =>
+            {
+                self.meet(fd).is_no_terminal = true;
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns to home the rights over `fd`, which a forwarded call uses. That `keeps_private` its description, or may share it.
+    fn hand_over(&mut self, shared: &mut Shared, fd: i32, keeps_private: bool) {
+        if let Some(key) = self.key(fd) {
+            self.return_file(shared, key);
+            self.descriptors
+                .entry(fd)
+                .and_modify(|of| of.cloexec = None);
+            let of = self.meet(fd);
+            (of.is_private, of.is_flushed) = (of.is_private && keeps_private, false);
         }
     }
 
@@ -124,41 +204,68 @@ impl FdTable {
         &mut self,
         shared: &mut Shared,
         caller: &Caller,
-        (fd, is_private, cloexec): (i32, bool, Option<bool>),
+        (fd, cloexec): (i32, Option<bool>),
         granted: &messages::OpenFile,
     ) -> Option<()> {
         (granted.credit == 0 || self.ids().is_ok()).then_some(())?;
-        if granted.is_stream {
+        if granted.kind == Opened::Stream {
             self.stream = Some(Stream::new(fd, granted.credit, caller));
             return Some(());
         }
         let inode = granted
             .inode
             .filter(|id| shared.dentries.get(*id).is_some());
-        let credit = (granted.credit > 0).then(|| Credit::new(granted.credit, granted.offset));
-        (!self.slots.contains_key(&fd)).then_some(())?;
+        let credit = (granted.credit > 0).then(|| Credit::new(fd, granted.credit, granted.offset));
+        self.file(fd).is_none().then_some(())?;
+        let (held, description) = (
+            inode.and_then(|id| shared.dentries.inode(id)),
+            self.meet(fd),
+        );
+        if granted.kind == Opened::Idle {
+            std::mem::replace(&mut description.idle, inode)
+                .into_iter()
+                .for_each(|id| shared.release(id));
+            return Some(());
+        }
+        let exclusive = credit
+            .as_ref()
+            .and(held)
+            .map(|inode| Exclusive::new(inode.attrs));
+        if exclusive.is_some() {
+            description.written = Some(Vec::new());
+        }
+        description.credit = granted.credit;
+        // Without its offset a file that is read and written goes on missing.
+        let is_served = granted.offset.is_some() || granted.flags & libc::O_ACCMODE != libc::O_RDWR;
+        if is_served && (inode.is_some() || credit.is_some()) {
+            description.misses = 0;
+        }
         let file = OpenFile {
             flags: granted.flags,
             inode,
             offset: granted.offset,
-            offset_at_home: granted.offset.unwrap_or(0),
-            is_private,
-            written: (inode.is_some() && credit.is_some()).then(Vec::new),
+            offset_at_home: Some(granted.offset.unwrap_or(0)),
             credit,
+            exclusive,
             ..OpenFile::default()
         };
-        if file.inode.is_some() || file.credit.is_some() {
-            self.remote.entry(fd).or_default().misses = 0;
-        }
-        self.install(fd, file, cloexec, true);
+        self.install(fd, file, cloexec);
         Some(())
     }
 }
 
 impl Client {
-    /// Prepares a table for a call with this `effect`, which has the `named` descriptors among its arguments and is not
-    /// answered here.
-    pub fn begin(&mut self, caller: &Caller, effect: Effect, named: Vec<i32>) -> Ticket {
+    /// Prepares a table for a call that is not answered here, and adds to what that is going to `ask` for.
+    pub fn begin(
+        &mut self,
+        caller: &Caller,
+        Forwarded {
+            effect,
+            named,
+            call,
+        }: Forwarded<'_>,
+        ask: &mut Ask,
+    ) -> Ticket {
         match effect {
             Effect::HidesView => self.turn_off(),
             Effect::SetsLimit => {
@@ -172,25 +279,32 @@ impl Client {
         };
         if effect.shares_all() {
             table.return_files(shared, |_| true);
-            table
-                .remote
-                .values_mut()
-                .for_each(|remote| remote.is_private = false);
+            for of in table.descriptions.values_mut() {
+                of.is_private = false;
+                of.idle.take().into_iter().for_each(|id| shared.release(id));
+            }
         } else if effect.changes_view() {
             table.return_files(shared, |file| file.credit.is_some());
         }
+        let keeps_private = matches!(effect, Effect::Transfers | Effect::Closes)
+            || matches!(call, Some(Call::Descriptor(_, Command::Dup { .. })));
         for &fd in named.iter().filter(|_| effect != Effect::Inspects) {
-            table.return_descriptor(shared, fd);
-            if let Some(remote) = table.remote.get_mut(&fd) {
-                remote.is_private &= effect == Effect::Transfers;
-            }
+            table.hand_over(shared, fd, keeps_private);
         }
-        table.has_locks |= effect == Effect::Locks;
+        let duplicates = named.iter().flat_map(|fd| {
+            table
+                .description(*fd)
+                .map_or(std::slice::from_ref(fd), |of| &of.fds)
+        });
+        let affected = Vec::from_iter(duplicates.copied());
+        if effect == Effect::Locks {
+            table.locks = Locks::Any;
+        }
         table.view.take_if(|_| effect.changes_view());
         let mut overlaps = Overlaps::default();
         for other in &mut table.in_flight {
-            overlaps.add(other.effect, &other.named);
-            other.overlaps.add(effect, &named);
+            overlaps.add(other.effect, &other.affected);
+            other.overlaps.add(effect, &affected);
         }
         table.last_ticket += 1;
         let ticket = table.last_ticket;
@@ -198,6 +312,12 @@ impl Client {
             ticket,
             effect,
             named,
+            affected,
+            call: call
+                .filter(|call| matches!(call, Call::Descriptor(..) | Call::Watch { .. }))
+                .cloned(),
+            refreshed: table.begin_refresh(ask),
+            replies: table.replies,
             pipe: None,
             overlaps,
         });
@@ -235,30 +355,30 @@ impl Client {
                 .position(|call| call.ticket == ticket.0)
         {
             let call = table.in_flight.swap_remove(at);
-            table.follow(&call, result);
-            if let Some((ask, granted, true)) = reply.filter(|_| self.options.is_on) {
+            table.follow(shared, &call, result);
+            // A read or a write that is not answered here has been at home.
+            let is_caught_up = call.effect == Effect::Transfers && result >= Some(0);
+            table
+                .duplicated_after
+                .take_if(|after| is_caught_up && *after < call.ticket);
+            if let Some((ask, granted, true)) = reply.filter(|_| shared.options.is_on) {
                 table.seen = table.seen.max(granted.seen);
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
                 }
-                table.set_sample(caller, granted.sample);
+                if table.replies <= call.replies + 1 && !call.overlaps.descriptors {
+                    table.set_sample(caller, granted.sample);
+                }
+                table.end_refresh(&call.refreshed, &granted.attrs);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));
                 if let (Some(asked), Some(file)) = (ask.file, &granted.file)
                     && let Some(fd) = asked.fd.or_else(|| i32::try_from(result?).ok())
                     && !call.overlaps.has(fd)
-                {
-                    let is_private = table
-                        .remote
-                        .get(&fd)
-                        .is_some_and(|remote| remote.is_private);
                     // The descriptor may have been shared between the question and the call.
-                    if (is_private || !asked.is_private)
-                        && table
-                            .accept(shared, caller, (fd, is_private, asked.cloexec), file)
-                            .is_some()
-                    {
-                        unused = None;
-                    }
+                    && table.description(fd).is_some_and(|of| of.is_private || !asked.is_private)
+                    && table.accept(shared, caller, (fd, asked.cloexec), file).is_some()
+                {
+                    unused = None;
                 }
             }
         }

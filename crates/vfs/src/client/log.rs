@@ -19,6 +19,8 @@ pub(super) struct Log {
     last: u64,
     bytes: usize,
     has_read: bool,
+    /// See [`Backlog::Awaited`](super::Backlog::Awaited).
+    pub(super) is_awaited: bool,
     /// Hashes of the paths that programs have used, and those of them that are not logged yet.
     seen: HashSet<u64>,
     used: HashMap<u32, Vec<Want>>,
@@ -27,8 +29,17 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn push(&mut self, op: Op) {
         self.has_read |= matches!(op, Op::Read { .. });
+        self.is_awaited |= matches!(
+            op,
+            Op::Forget(_) | Op::ReturnCredit { .. } | Op::Map { .. } | Op::Unmap { .. }
+        );
         self.unsent.push(op);
         self.last += 1;
+    }
+
+    /// Records that another process may be waiting for what has just been done.
+    pub(super) fn hurry(&mut self) {
+        self.is_awaited = true;
     }
 
     /// Logs a write, as a part of the last entry if it continues that.

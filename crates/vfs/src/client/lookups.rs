@@ -3,7 +3,7 @@
 use super::fd_table::{FdTable, OpenFile};
 use super::{Answer, Caller, Shared};
 use crate::call::{O_LARGEFILE, Query};
-use crate::messages::{Ask, AskFile, Content, DelegationId, Inode, Kind, Need, Op, Want};
+use crate::messages::{Ask, AskFile, Content, Kind, Locks, Need, Op, Want};
 use crate::path::{self, Unresolved};
 
 /// Files in a row that a process may close unused before their content stops coming with the open.
@@ -98,7 +98,7 @@ impl FdTable {
         self.try_look_up(shared, caller, target, query)
             .map_err(|ask| {
                 let file = self.ask_for_result(query).file;
-                let lacks_table = self.open.is_none() || self.has_locks;
+                let lacks_table = self.open.is_none() || self.locks == Locks::Any;
                 let descriptors = file.is_some() && lacks_table && !self.is_changing();
                 Ask {
                     file: ask.file.or(file),
@@ -146,18 +146,10 @@ impl FdTable {
             // An open allocates its descriptor first: EMFILE precedes other errors.
             _ if need == Need::Open && self.is_full() => return Err(Ask::default()),
             Err(Unresolved::Errno(errno)) => return Ok(fails(errno)),
-            Ok(at) => {
-                let (id, inode) = shared.dentries.at(&at).ok_or_else(Ask::default)?;
-                match self.query(id, inode, query)? {
-                    Some(answer) => {
-                        if need == Need::Open {
-                            self.touch(shared);
-                        }
-                        return Ok(answer);
-                    }
-                    None => at,
-                }
-            }
+            Ok(at) => match self.query(shared, &at, query)? {
+                Some(answer) => return Ok(answer),
+                None => at,
+            },
         };
         let may_ask = match is_stale {
             true => caller.signals.is_some(),
@@ -167,6 +159,7 @@ impl FdTable {
             return Err(Ask::default());
         }
         self.stamp(shared, caller);
+        shared.log.push_used();
         shared.log.push(Op::Want(want(&start, text, need)));
         Err(updates)
     }
@@ -180,10 +173,11 @@ impl FdTable {
     /// Answers a query about a file. `None`: home may grant what is missing.
     fn query(
         &mut self,
-        id: DelegationId,
-        inode: &Inode,
+        shared: &mut Shared,
+        at: &[u8],
         query: Query,
     ) -> Result<Option<Answer>, Ask> {
+        let (id, inode) = shared.dentries.at(at).ok_or_else(Ask::default)?;
         let allows = |mode: i32| {
             mode & libc::W_OK == 0
                 && (mode & libc::R_OK == 0 || inode.is_open)
@@ -215,15 +209,16 @@ impl FdTable {
             ) => None,
             (Query::Open(_), _) if !inode.is_open || inode.attrs.is_none() => None,
             (Query::Open(flags), _) => {
-                let fd = self.allocate(0).ok_or_else(Ask::default)?;
+                let fd = self.first_free(0).ok_or_else(Ask::default)?;
                 let file = OpenFile {
                     flags: flags & !(libc::O_CLOEXEC | libc::O_NOCTTY) | O_LARGEFILE,
                     inode: Some(id),
                     offset: Some(0),
-                    is_private: true,
                     ..OpenFile::default()
                 };
-                self.install(fd, file, Some(flags & libc::O_CLOEXEC != 0), false);
+                self.add(shared, fd).is_private = true;
+                self.install(fd, file, Some(flags & libc::O_CLOEXEC != 0));
+                self.touch(shared);
                 Some(Answer::Value(fd.into()))
             }
         })

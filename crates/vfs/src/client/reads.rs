@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::fd_table::{FdTable, OpenFile};
+use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Missing, Shared, Source};
-use crate::messages::{Ask, AskFile, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op};
+use crate::messages::{Ask, DATA_MAX, DelegationId, KEPT_MAX, Kind, Op};
 
 /// Content is requested in multiples of these: for a read by itself, and ahead of a sequential reader.
 const BLOCK: u64 = 16 << 10;
@@ -48,27 +48,14 @@ impl FdTable {
         offset: Option<u64>,
         bytes: u64,
     ) -> Result<Answer, Ask> {
-        if !self.slots.contains_key(&fd) {
+        let Some(has_credit) = self.file(fd).map(|file| file.credit.is_some()) else {
             return Err(self.miss(fd, bytes));
-        }
-        self.unused_opens = 0;
+        };
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
-            .ok_or_else(|| {
-                // A file that is read and written in turns keeps its credit.
-                let renewal = |file: &mut OpenFile| {
-                    let credit = file.credit.as_ref()?.granted;
-                    Some(AskFile {
-                        fd: Some(fd),
-                        is_private: file.is_private,
-                        credit,
-                        ..AskFile::default()
-                    })
-                };
-                Ask {
-                    file: self.file(fd).and_then(renewal),
-                    ..Ask::default()
-                }
+            .ok_or_else(|| match has_credit {
+                true => self.renewal(fd),
+                false => Ask::default(),
             })
     }
 
@@ -80,7 +67,7 @@ impl FdTable {
         offset: Option<u64>,
         bytes: u64,
     ) -> Option<Answer> {
-        let (pid, file) = (self.pid, self.file(fd)?);
+        let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
         let (id, start) = (file.inode?, offset.or(file.offset)?);
         let part = |size: u64| start..(start + bytes).min(size).max(start);
         let (pieces, range) = match (
@@ -88,7 +75,7 @@ impl FdTable {
             &shared.dentries.inode(id)?.kind,
         ) {
             (libc::O_RDWR, _) => {
-                let written = file.written.as_ref()?;
+                let written = file.exclusive.as_ref().and(description.written.as_ref())?;
                 let range = part(written.len() as u64);
                 let data = written.get(range.start as usize..range.end as usize);
                 (vec![data.unwrap_or_default().to_vec().into()], range)

@@ -1,8 +1,8 @@
-//! Answers that nothing at home can be watched for: resource limits, sysinfo(2), and whether the standard streams are
-//! terminals. Most programs ask for some of them when they start.
+//! Answers that nothing at home can be watched for: resource limits, affinity, sysinfo(2), and whether the standard streams are
+//! terminals. Most programs ask for some of them when they start, and many threads for their affinity.
 //!
 //! A sample is what the program would have got by asking a moment earlier. It ends before the program can have learned
-//! of a change: with its next reply or signal, and it serves only a process with one thread and no shared memory.
+//! of a change: with the next reply or signal to any of its threads, and it serves only a process without shared memory.
 
 use std::time::Duration;
 
@@ -10,32 +10,44 @@ use super::fd_table::FdTable;
 use super::{Answer, Caller};
 use crate::messages::{Ask, Probe, Probed};
 
-/// Lifetime of a sample, besides the RTT: a program may poll.
-const TERM: Duration = Duration::from_millis(10);
-
 pub(super) struct Sample {
     answers: Vec<Probed>,
-    until: Duration,
+    taken: Duration,
     epoch: Option<u64>,
+}
+
+/// Lifetime of an answer, besides the RTT: a program may poll.
+fn term(probe: Probe) -> Duration {
+    Duration::from_millis(match probe {
+        Probe::System | Probe::Terminal(_) => 10,
+        Probe::Limit(_) | Probe::Affinity(_) | Probe::AffinityWord(_) => 500,
+    })
 }
 
 impl FdTable {
     pub(super) fn set_sample(&mut self, caller: &Caller, answers: Vec<Probed>) {
-        let (until, epoch) = (caller.now + TERM + caller.rtt, caller.epoch);
+        for answer in answers
+            .iter()
+            .filter(|answer| answer.result == -i64::from(libc::ENOTTY))
+        {
+            if let Probe::Terminal(fd) = answer.probe {
+                self.meet(fd).is_no_terminal = true;
+            }
+        }
+        let (taken, epoch) = (caller.now, caller.epoch);
         self.sample = (epoch.is_some() && !answers.is_empty()).then_some(Sample {
             answers,
-            until,
+            taken,
             epoch,
         });
     }
 
-    pub(super) fn probe(&self, caller: &Caller, probe: Probe) -> Result<Answer, Ask> {
-        let sample = self
-            .sample
-            .as_ref()
-            .filter(|taken| taken.epoch == caller.epoch && caller.now < taken.until);
-        let found =
-            sample.and_then(|taken| taken.answers.iter().find(|answer| answer.probe == probe));
+    pub(super) fn probe(&self, caller: &Caller, probe: Probe, room: u64) -> Result<Answer, Ask> {
+        let sample = self.sample.as_ref().filter(|of| {
+            of.epoch == caller.epoch && caller.now < of.taken + term(probe) + caller.rtt
+        });
+        let fits = |answer: &&Probed| answer.probe == probe && answer.data.len() as u64 <= room;
+        let found = sample.and_then(|of| of.answers.iter().find(fits));
         let ask = Ask {
             sample: sample.is_none() && caller.epoch.is_some(),
             ..Ask::default()

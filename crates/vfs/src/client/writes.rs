@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::descriptors::OFFSET_MAX;
 use super::fd_table::FdTable;
+use super::written::Exclusive;
 use super::{Answer, Caller, Client, TableId};
 use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, PIPE_BUF};
 
@@ -25,23 +26,20 @@ const STREAM_TERM: Duration = Duration::from_millis(4);
 
 /// Credit for a regular file.
 pub(super) struct Credit {
-    pub(super) granted: u64,
+    /// The descriptor by which home writes.
+    pub(super) fd: i32,
     left: u64,
     /// End of the last write, if it had an offset.
     end: Option<u64>,
 }
 
 impl Credit {
-    pub(super) fn new(granted: u64, offset: Option<u64>) -> Credit {
+    pub(super) fn new(fd: i32, granted: u64, offset: Option<u64>) -> Credit {
         Credit {
-            granted,
+            fd,
             left: granted,
             end: offset,
         }
-    }
-
-    pub(super) fn is_unused(&self) -> bool {
-        self.left == self.granted
     }
 
     /// A file whose content is `written` here is small, and so has few blocks.
@@ -79,11 +77,20 @@ impl Stream {
 }
 
 impl FdTable {
-    /// Closes an end of a pipe. That cannot fail, and others learn of it as of a write.
-    pub(super) fn close_pipe(&mut self, caller: &Caller, fd: i32) {
-        self.remote.remove(&fd);
-        self.open.as_mut().map(|open| open.remove(&fd));
-        self.pending.push(DeputyCall::Close(fd));
+    /// Whether the deputy may have yet to write to a pipe or a terminal, or to close a pipe.
+    pub(super) fn has_streamed(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.is_used)
+    }
+
+    pub(super) fn end_stream_credit(&mut self, fd: i32) {
+        self.stream
+            .iter_mut()
+            .filter(|stream| stream.fd == fd)
+            .for_each(|stream| stream.left = 0);
+    }
+
+    /// Prepares for the close of an end of a pipe. That cannot fail, and others learn of it as of a write.
+    pub(super) fn close_like_write(&mut self, caller: &Caller, fd: i32) {
         let stream = self
             .stream
             .get_or_insert_with(|| Stream::new(fd, 0, caller));
@@ -106,7 +113,35 @@ impl FdTable {
         }
     }
 
-    pub(super) fn may_write(
+    /// Asks for the credit of `fd` again: a file that is read and written in turns keeps it.
+    pub(super) fn renewal(&mut self, fd: i32) -> Ask {
+        let of = self.meet(fd);
+        of.misses = of.misses.wrapping_add(1);
+        Ask {
+            file: Some(self.ask_for(fd)),
+            ..Ask::default()
+        }
+    }
+
+    /// Asks for the data of a write if it may be made here, or if the host keeps a copy of the file.
+    pub(super) fn offer_write(
+        &mut self,
+        caller: &Caller,
+        fd: i32,
+        offset: Option<u64>,
+        bytes: u64,
+    ) -> Result<Answer, Ask> {
+        match caller.may_write
+            && self
+                .use_file(fd)
+                .is_some_and(|(_, of)| of.written.is_some())
+        {
+            true => Ok(Answer::Writable),
+            false => self.may_write(caller, fd, offset, bytes),
+        }
+    }
+
+    fn may_write(
         &mut self,
         caller: &Caller,
         fd: i32,
@@ -130,41 +165,35 @@ impl FdTable {
             .filter(|stream| stream.is_used)
             .map(|stream| stream.fd);
         let mut renewed = None;
-        if let Some(file) = self.file(fd)
+        if let Some((file, description)) = self.use_file(fd)
             && let Some(credit) = &file.credit
         {
             let at = offset.or(file.offset);
             if offset.is_some_and(|offset| offset > OFFSET_MAX) {
                 return Err(Ask::default());
             }
-            let is_covered =
-                credit.cost(at, bytes.min(DATA_MAX), file.written.as_ref()) <= credit.left;
+            let is_covered = credit.cost(
+                at,
+                bytes.min(DATA_MAX),
+                file.exclusive.as_ref().and(description.written.as_ref()),
+            ) <= credit.left;
             if is_covered && streamed.is_none() {
                 return Ok(Answer::Writable);
             }
-            renewed = Some((
-                file.is_private,
-                credit.granted * if is_covered { 1 } else { 4 },
-            ));
+            renewed = Some(description.credit * if is_covered { 1 } else { 4 });
         }
-        let mut ask = self.miss(fd, bytes);
-        let remote = self.remote.entry(fd).or_default();
-        if renewed.is_some() || streamed == Some(fd) {
-            let is_private = renewed.map_or(remote.is_private, |(is_private, _)| is_private);
-            ask.file = Some(AskFile {
-                fd: Some(fd),
-                is_private,
-                ..AskFile::default()
-            });
-        }
+        let mut ask = match renewed.is_some() || streamed == Some(fd) {
+            true => self.renewal(fd),
+            false => self.miss(fd, bytes),
+        };
         if let Some(file) = &mut ask.file {
-            let wanted = renewed
-                .map_or(remote.credit, |(_, credit)| credit)
-                .max(2 * bytes);
+            let wanted = renewed.unwrap_or(file.credit).max(2 * bytes);
+            // A writer needs no offset.
+            file.is_hot = false;
             file.credit = wanted.clamp(CREDIT_MIN, CREDIT_MAX);
             file.streams = caller.epoch.is_some()
                 && bytes <= STREAM_WRITE_MAX
-                && remote.misses >= STREAM_MISSES_MIN;
+                && self.meet(fd).misses >= STREAM_MISSES_MIN;
             ask.view = self.view.is_none();
         }
         Err(ask)
@@ -172,18 +201,37 @@ impl FdTable {
 }
 
 impl Client {
-    /// Makes a write of at most [`DATA_MAX`] bytes. Returns `false` if it has to be forwarded after all.
-    pub fn write(&mut self, caller: &Caller, fd: i32, offset: Option<u64>, data: &[u8]) -> bool {
+    /// Makes a write of at most [`DATA_MAX`] bytes.
+    ///
+    /// # Errors
+    /// It is to be forwarded after all, and to ask for this.
+    pub fn write(
+        &mut self,
+        caller: &Caller,
+        fd: i32,
+        offset: Option<u64>,
+        data: &[u8],
+    ) -> Result<(), Ask> {
         let (bytes, shared) = (data.len() as u64, &mut self.shared);
-        let Some(table) = self.tables.get_mut(&caller.table) else {
-            return false;
-        };
-        if table.may_write(caller, fd, offset, bytes).is_err() {
-            return false;
+        let table = self
+            .tables
+            .get_mut(&caller.table)
+            .ok_or_else(Ask::default)?;
+        if let Err(ask) = table.may_write(caller, fd, offset, bytes) {
+            if let Some((file, description)) = table.use_file(fd) {
+                description.note_write(offset.or(file.offset), data);
+                file.exclusive = None;
+            }
+            return Err(ask);
         }
         table.touch(shared);
-        if let Some(stream) = table.stream.as_mut().filter(|stream| stream.fd == fd) {
+        if let Some(stream) = table
+            .stream
+            .as_mut()
+            .filter(|stream| stream.fd == fd && stream.left >= bytes)
+        {
             (stream.left, stream.is_used) = (stream.left - bytes, true);
+            shared.log.hurry();
             match table.pending.last_mut() {
                 Some(DeputyCall::Write { data: last, .. })
                     if last.len() + data.len() <= PIPE_BUF =>
@@ -195,32 +243,29 @@ impl Client {
                     data: data.to_vec(),
                 }),
             }
-            return true;
+            return Ok(());
         }
-        let pid = table.pid;
-        let Some(file) = table.file(fd) else {
-            return false;
-        };
-        let at = offset.or(file.offset);
-        let end = at.map(|at| at + bytes);
-        if let Some(credit) = &mut file.credit {
-            (credit.left, credit.end) = (
-                credit.left - credit.cost(at, bytes, file.written.as_ref()),
-                end,
-            );
-        }
-        match (&mut file.written, at, end) {
-            (Some(written), Some(at), Some(end @ ..=DATA_MAX)) => {
-                written.resize(written.len().max(end as usize), 0);
-                written[at as usize..end as usize].copy_from_slice(data);
-            }
-            (written, ..) => *written = None,
-        }
+        let (pid, (file, description)) = (table.pid, table.use_file(fd).ok_or_else(Ask::default)?);
+        let (at, credit) = (
+            offset.or(file.offset),
+            file.credit.as_mut().ok_or_else(Ask::default)?,
+        );
+        credit.left -= credit.cost(
+            at,
+            bytes,
+            file.exclusive.as_ref().and(description.written.as_ref()),
+        );
+        credit.end = at.map(|at| at + bytes);
         if offset.is_none() {
-            file.offset = end;
+            file.offset = credit.end;
         }
-        shared.log.push_write((pid, fd), at, data);
-        true
+        description.note_write(at, data);
+        file.exclusive.take_if(|_| description.written.is_none());
+        if file.exclusive.as_mut().is_none_or(Exclusive::change) {
+            shared.log.hurry();
+        }
+        shared.log.push_write((pid, credit.fd), at, data);
+        Ok(())
     }
 
     /// Whether `fd` has credit, and appends or may share its offset with other processes.

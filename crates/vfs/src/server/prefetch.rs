@@ -23,7 +23,7 @@ const MISS: Duration = Duration::from_micros(250);
 const FILES_PER_MISS: usize = 8;
 /// Content that a miss may bring for each file that it may examine, and in all.
 const BYTES_PER_FILE: u64 = 8 << 10;
-const BYTES_MAX: u64 = 2 * DATA_MAX;
+pub(super) const BYTES_MAX: u64 = 2 * DATA_MAX;
 /// Names that are passed over in the time of examining one.
 const VISITS_PER_FILE: usize = 16;
 /// Most endings and names that are learned.
@@ -73,7 +73,7 @@ fn name(path: &[u8]) -> &[u8] {
     path::split(path).map_or(path, |(_, name)| name)
 }
 
-fn ending(path: &[u8]) -> &[u8] {
+pub(super) fn ending(path: &[u8]) -> &[u8] {
     let name = name(path);
     name.iter()
         .rposition(|byte| *byte == b'.')
@@ -116,6 +116,9 @@ impl<F: FileSystem> Server<F> {
         {
             return;
         }
+        if self.follow_trail(host, want) {
+            return;
+        }
         let (at, prefetcher) = (found.as_ref().unwrap_or(&want.path), &mut self.prefetcher);
         let parent = path::split(at).map_or(&[][..], |(parent, _)| parent);
         let learn = |learned: &mut HashSet<Vec<u8>>, new: &[u8]| {
@@ -141,6 +144,17 @@ impl<F: FileSystem> Server<F> {
         let beside = (!is_directory || !ending(at).is_empty()).then(|| parent.to_vec());
         let queue = inside.into_iter().chain(beside).collect();
         self.spread(host, queue, files, is_opened);
+    }
+
+    /// Grants `host` a file that its guest has just written, if guests have missed others with its ending.
+    pub fn offer_output(&mut self, host: HostId, at: &[u8]) {
+        let allowance = self.prefetcher.endings.get_mut(ending(at));
+        if !ending(at).is_empty()
+            && self.files.load() < FULL_FOR_GUESSES
+            && allowance.is_some_and(Allowance::take)
+        {
+            self.grant(host, at, Need::Open);
+        }
     }
 
     /// Offers the content of a file that a guest only examines, if guests have opened others with its ending. A compiler
@@ -263,12 +277,13 @@ impl<F: FileSystem> Server<F> {
             Some(Kind::Directory(_)) if self.prefetcher.directories.contains(name(at)) => {
                 queue.push_back(at.to_vec())
             }
-            Some(Kind::File {
-                size,
-                content: Content::Unexamined,
-            }) if size <= *bytes
-                && self.files.is_public(id)
-                && (self.prefetcher.endings.get_mut(ending(at))).is_some_and(Allowance::take) =>
+            Some(Kind::File { size, content })
+                if size <= *bytes
+                    && (content == Content::Unexamined
+                        || !self.is_held_by(host, id) && self.trail.take_allowance(at))
+                    && self.files.is_public(id)
+                    && (self.prefetcher.endings.get_mut(ending(at)))
+                        .is_some_and(Allowance::take) =>
             {
                 (*bytes, need) = (*bytes - size, Need::Open);
             }

@@ -7,9 +7,11 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use syscalls::effects::Effect;
 use vfs::attrs::Format;
-use vfs::call::{Call, Command, Query};
-use vfs::client::{Answer, Caller, Missing, Options, Ticket};
-use vfs::messages::{Ask, DeputyCall, Descriptors, Granted, Need, Op, OpenFile, Update, View};
+use vfs::call::{Call, Command, Query, Target};
+use vfs::client::{Answer, Caller, Forwarded, Missing, Options, Ticket};
+use vfs::messages::{
+    Ask, DeputyCall, Descriptors, Granted, Locks, Need, Op, OpenFile, Opened, Update, View,
+};
 use vfs::{Client, Server};
 
 use super::disk::{Disk, Node, Number, Tree};
@@ -83,7 +85,23 @@ impl Table {
         let (number, offset) = &mut self.files[file];
         match (command, tree.content(*number)) {
             (Some(Command::Close), _) => (self.fds.remove(&fd).map_or(0, |_| 0), Vec::new()),
-            (Some(Command::Dup { lowest, .. }), _) => (self.install(lowest, file), Vec::new()),
+            (
+                Some(Command::Dup {
+                    target: Target::From(lowest),
+                    ..
+                }),
+                _,
+            ) => (self.install(lowest, file), Vec::new()),
+            (
+                Some(Command::Dup {
+                    target: Target::Exactly(new),
+                    ..
+                }),
+                _,
+            ) => {
+                self.fds.insert(new, file);
+                (new.into(), Vec::new())
+            }
             (Some(Command::Seek { offset: to, .. }), _) => {
                 *offset = to as u64;
                 (to, Vec::new())
@@ -166,6 +184,7 @@ pub(crate) fn host() -> Host {
         is_on: true,
         resolves_paths: true,
         writes_back: true,
+        may_expose: true,
     });
     let mut caller = Caller {
         signals: Some(0),
@@ -182,7 +201,7 @@ pub(crate) fn host() -> Host {
         }),
         ..Granted::default()
     };
-    caller.table = client.arrive(&caller, 1, granted, None);
+    caller.table = client.arrive(&caller, 1, granted, Some(0));
     Host {
         client,
         caller,
@@ -341,6 +360,10 @@ impl World {
                 }
                 true
             }
+            Op::Used { paths, .. } => {
+                server.used(at as u64, paths);
+                true
+            }
             Op::Forget(id) => {
                 server.forget(at as u64, *id);
                 true
@@ -360,6 +383,11 @@ impl World {
                     .get(&from)
                     .copied()
                     .is_some_and(|file| deputy.install(fd, file) == fd.into()),
+                DeputyCall::Replace { from, fd, .. } => deputy
+                    .fds
+                    .get(&from)
+                    .copied()
+                    .is_some_and(|file| from != fd && deputy.fds.insert(fd, file).is_some()),
                 DeputyCall::Close(fd) => deputy.fds.remove(&fd).is_some(),
                 DeputyCall::Seek { fd, offset } => deputy
                     .fds
@@ -384,7 +412,7 @@ impl World {
             follows,
             query,
         };
-        match self.below(16) {
+        match self.below(19) {
             0..3 => lookup(self.below(2) == 0, Query::Attrs(Format::Stat)),
             3..5 => lookup(true, Query::Open(0)),
             5..8 => Call::Read {
@@ -400,14 +428,17 @@ impl World {
                     whence: libc::SEEK_SET,
                 },
             ),
-            10 => Call::Descriptor(
+            10 | 16.. => Call::Descriptor(
                 fd,
                 Command::Dup {
-                    lowest: 0,
+                    target: match self.below(6) {
+                        new @ 1..=4 => Target::Exactly(new as i32),
+                        _ => Target::From(0),
+                    },
                     cloexec: false,
                 },
             ),
-            11..15 => Call::Descriptor(fd + self.below(4) as i32 / 3 * 4, Command::Close),
+            11..=14 => Call::Descriptor(fd + self.below(4) as i32 / 3 * 4, Command::Close),
             _ => Call::Write {
                 fd: OUTPUT,
                 offset: None,
@@ -469,25 +500,43 @@ impl World {
                 let data = Vec::from_iter(pieces.iter().flat_map(|piece| piece.to_vec()));
                 (data.len() as i64, data)
             }
-            Ok(Answer::Writable) => (client.write(caller, OUTPUT, None, b"w").into(), Vec::new()),
+            Ok(Answer::Writable) => (
+                client.write(caller, OUTPUT, None, b"w").is_ok().into(),
+                Vec::new(),
+            ),
             Ok(Answer::Missing(Missing { id, range, .. })) => {
                 client.fetch(caller, id, range);
                 return Ok(Thread::Reads(call));
             }
-            Err(ask) => {
+            Err(mut ask) => {
                 let (effect, named) = match call {
                     Call::Lookup {
                         query: Query::Open(_),
                         ..
                     } => (Effect::Opens, vec![]),
                     Call::Descriptor(fd, Command::Close) => (Effect::Closes, vec![fd]),
+                    Call::Descriptor(
+                        fd,
+                        Command::Dup {
+                            target: Target::Exactly(new),
+                            ..
+                        },
+                    ) => (Effect::Makes, vec![fd, new]),
                     Call::Descriptor(fd, Command::Dup { .. }) => (Effect::Makes, vec![fd]),
                     Call::Descriptor(fd, Command::Seek { .. })
                     | Call::Read { fd, .. }
                     | Call::Write { fd, .. } => (Effect::Transfers, vec![fd]),
                     _ => (Effect::Inspects, vec![]),
                 };
-                let ticket = client.begin(caller, effect, named);
+                let ticket = client.begin(
+                    caller,
+                    Forwarded {
+                        effect,
+                        named,
+                        call: Some(&call),
+                    },
+                    &mut ask,
+                );
                 return Ok(Thread::Requests {
                     call,
                     ticket,
@@ -565,7 +614,7 @@ impl World {
             descriptors: ask.descriptors.then_some(Descriptors {
                 open,
                 limit: 99,
-                has_locks: false,
+                locks: Locks::None,
             }),
             ..Granted::default()
         };
@@ -577,7 +626,7 @@ impl World {
                     inode: None,
                     offset: None,
                     credit: 0,
-                    is_stream: false,
+                    kind: Opened::File,
                 },
             );
             if fd == OUTPUT {

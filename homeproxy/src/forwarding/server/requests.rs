@@ -112,6 +112,8 @@ impl Server<'_> {
 
     /// Sends what the clocks show at home.
     fn clocks(&mut self, frame: &Frame<'_>) -> Result<(), End> {
+        // The request is also the barrier behind deferred writes, which may have made a pipe ready.
+        self.put_after_recalls()?;
         let out = self.sender.begin();
         out.extend_from_slice(&Clocks::now().to_bytes());
         Ok(self.sender.send(Kind::Clocks, frame.request)?)
@@ -176,7 +178,7 @@ impl Server<'_> {
 
     /// A call of the clone family. The child must have a slot before it is born.
     fn fork(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
-        let call = WireCall::parse(frame.payload)?;
+        let (call, ask) = (WireCall::parse(frame.payload)?, self.ask.take());
         recorder::call(thread.tid, call.nr, recorder::Call::Begins);
         let is_thread = call.args[0] & libc::CLONE_THREAD as u64 != 0;
         // clone has no sixth argument: the host uses it to mark a vfork.
@@ -206,7 +208,7 @@ impl Server<'_> {
         thread.is_forking.store(false, Ordering::SeqCst);
         drop(births);
         *lock(&thread.newborn) = None;
-        self.answer_call(frame, thread, (&call, None), result, slot)
+        self.answer_call(frame, thread, (&call, ask), result, slot)
     }
 
     /// Sends the image of a process that has just executed a program, then its pages.
@@ -301,6 +303,11 @@ impl Server<'_> {
     /// Sends a part of a file that was described before.
     fn file(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let find = |digest: &_| self.job.mapped.by_digest(thread.deputy.pid, digest);
-        Ok(parts::send(frame, find, &mut self.sender)?)
+        Ok(parts::send(
+            frame,
+            (&self.job.distribution, self.host),
+            find,
+            &mut self.sender,
+        )?)
     }
 }

@@ -1,20 +1,12 @@
 //! Requests about mapped files.
 
-use std::fs::File;
-use std::io::Write;
-use std::sync::Arc;
-
-use image::process_state::mapped_files::{FileIdentity, LocalFiles, Mappable};
+use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::messages::control;
-use protocol::messages::file_parts::{PART_BYTES_MAX, Part};
+use protocol::messages::file_parts::{Part, Ticket};
 use protocol::{DESCRIBES_APART, DESCRIBES_SEGMENT, Kind, LaneError};
 
 use super::CallLane;
-
-/// Parts of a file that are requested before they are needed. That is more than TCP's window, which therefore sets the pace,
-/// and the requests fit the smallest socket buffer.
-const PARTS_AHEAD: u64 = 32;
 
 impl CallLane {
     /// Fetches descriptions of the files of a process that is about to arrive, under the number
@@ -94,46 +86,24 @@ impl CallLane {
         }
     }
 
-    /// Fetches a copy of the file `wanted`, and adds it to `files`.
-    pub(crate) fn copy_file(
-        &mut self,
-        files: &LocalFiles,
-        wanted: &FileIdentity,
-        progress: &dyn Fn(),
-    ) -> Result<Arc<File>, LaneError> {
-        let io = |source| LaneError::Io {
-            doing: "copy a file from home",
-            source,
-        };
-        let mut copy = sys::memfd::create(c"homenode-file").map_err(io)?;
-        let (mut offset, mut asked, mut written) = (0u64, 0u64, Ok(()));
-        while offset < wanted.bytes {
-            while asked
-                < wanted
-                    .bytes
-                    .min(offset + PARTS_AHEAD * u64::from(PART_BYTES_MAX))
-            {
-                self.begin_request();
-                let sender = &mut self.sender;
-                let part = Part {
-                    digest: wanted.digest,
-                    offset: asked,
-                    bytes: PART_BYTES_MAX,
-                };
-                part.encode(sender.begin());
-                sender.send(Kind::FetchFile, self.request)?;
-                asked += u64::from(PART_BYTES_MAX);
-            }
-            let frame = self.receive()?;
-            if frame.kind != Kind::FilePart {
-                return Err(LaneError::Refused("an incomplete file"));
-            }
-            // Read all answers even after a failure: the lane serves further calls. `adopt` notices a short part.
-            written = written.and_then(|()| copy.write_all(frame.payload));
-            offset += u64::from(PART_BYTES_MAX);
-            progress();
-        }
-        written.map_err(io)?;
-        files.adopt(wanted, copy).map_err(io)
+    /// Asks home which other host has the file with this `digest`, or is receiving it.
+    pub(crate) fn locate(&mut self, digest: &[u8; 32]) -> Result<Option<Ticket>, LaneError> {
+        self.begin_request();
+        self.sender.begin().extend_from_slice(digest);
+        self.sender.send(Kind::FetchFile, self.request)?;
+        control::decode(self.receive_part()?)
+    }
+
+    pub(crate) fn ask_for_part(&mut self, part: Part) -> Result<(), LaneError> {
+        self.begin_request();
+        part.encode(self.sender.begin());
+        self.sender.send(Kind::FetchFile, self.request)
+    }
+
+    pub(crate) fn receive_part(&mut self) -> Result<&[u8], LaneError> {
+        let frame = self.receive()?;
+        (frame.kind == Kind::FilePart)
+            .then_some(frame.payload)
+            .ok_or(LaneError::Refused("an incomplete file"))
     }
 }

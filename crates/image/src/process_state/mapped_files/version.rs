@@ -13,6 +13,9 @@
 //! | on overlayfs, its layer is on a disk | likewise |
 //! | it has not changed for [`SETTLED`] | a write may be under way, or fall into the same tick of the clock |
 //! | its pages are written back | a store into a dirty page leaves no time |
+//!
+//! Instead of the last two it is enough that nobody has it open for writing, a [`TICK`] after its last change: the first write or
+//! store of the next writer leaves a time.
 
 use std::fs::{File, Metadata};
 use std::hash::{BuildHasher, RandomState};
@@ -51,6 +54,9 @@ const OVERLAYFS: u64 = 0x794c_7630;
 /// Twice the time after which the kernel writes a page back (vm.dirty_expire_centisecs), so that [`proves_content`] seldom has to.
 const SETTLED: Duration = Duration::from_secs(60);
 
+/// Twice the longest tick of the clock by which the kernel stamps files.
+const TICK: Duration = Duration::from_millis(20);
+
 /// Bytes of the digest of a large file that checkpoints compare. The others depend on the boot.
 pub(super) const LASTING_BYTES: usize = 24;
 
@@ -83,6 +89,18 @@ impl Version {
             changed: (meta.ctime(), meta.ctime_nsec()),
             mount: 0,
         }
+    }
+
+    fn age(&self) -> Duration {
+        let (seconds, nanos) = self.changed;
+        let changed = UNIX_EPOCH.checked_add(Duration::new(seconds.max(0) as u64, nanos as u32));
+        changed
+            .and_then(|changed| changed.elapsed().ok())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.age() >= SETTLED
     }
 
     pub(super) fn without_mount(self) -> Version {
@@ -118,10 +136,20 @@ impl Version {
 }
 
 /// Whether any later change of `file`, which has this version, gives it another. Call this before the file is read.
-pub(super) fn proves_content(file: &File, version: &Version) -> bool {
-    let changed = UNIX_EPOCH.checked_add(Duration::from_secs(version.changed.0.max(0) as u64));
-    let age = changed.and_then(|changed| changed.elapsed().ok());
-    age.is_some_and(|age| age >= SETTLED) && times_show_writes(file)
+pub(super) fn proves_content(
+    file: &File,
+    version: &Version,
+    is_unwritten: &dyn Fn() -> bool,
+) -> bool {
+    if version.is_settled() {
+        return times_show_writes(file);
+    }
+    // ZFS and the network file systems, which stamp a store late, show no extents or give no leases.
+    let kind = fstatfs(file).map_or(0, |system| system.filesystem_type().0 as u64);
+    let stamps_at_once = version.changed.1 != 0
+        && (kind == OVERLAYFS || TIMED.contains(&kind))
+        && sys::files::has_extents(file.as_fd());
+    version.age() >= TICK && stamps_at_once && is_unwritten()
 }
 
 fn times_show_writes(file: &File) -> bool {
@@ -193,10 +221,12 @@ mod tests {
             changed: (1, 0),
             ..version
         };
-        assert!(!proves_content(&file, &old));
+        assert!(!proves_content(&file, &old, &|| true));
         let [first, second] = [(); 2].map(|()| old.digest_of_large(&file));
         assert!(first != second && first[..LASTING_BYTES] == second[..LASTING_BYTES]);
-        assert!(!proves_content(&File::open("/bin/sh")?, &version));
+        assert!(!proves_content(&File::open("/bin/sh")?, &version, &|| {
+            false
+        }));
         Ok(())
     }
 }

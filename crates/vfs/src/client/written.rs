@@ -1,0 +1,171 @@
+//! What a host knows of files because its guests have written them.
+
+use std::collections::VecDeque;
+
+use super::fd_table::{Description, FdTable, Key};
+use super::{Caller, Client, Piece, Shared};
+use crate::attrs::Attrs;
+use crate::messages::{Ask, Op, WRITTEN_MAX};
+
+/// Most bytes and files that are kept after their close.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;
+const OUTPUTS_MAX: usize = 1024;
+/// Most files of one length that are compared with a digest.
+const CANDIDATES_MAX: usize = 16;
+/// Longest hole that a copy fills with zeros.
+const HOLE_MAX: u64 = 1 << 20;
+
+/// A written file that nobody else has open: [`Description::written`] is all its content.
+pub(super) struct Exclusive {
+    /// `None`: it has changed since home has sent them. Only home's kernel knows the new times.
+    attrs: Option<Attrs>,
+    /// Number of those changes.
+    version: u64,
+    /// The process has read the attributes since.
+    is_examined: bool,
+    /// Without a name nobody else can set its times.
+    is_unlinked: bool,
+}
+
+impl Exclusive {
+    pub(super) fn new(attrs: Option<Attrs>) -> Exclusive {
+        Exclusive {
+            attrs,
+            version: 0,
+            is_examined: false,
+            is_unlinked: attrs.is_some_and(|attrs| attrs.links() == 0),
+        }
+    }
+
+    pub(super) fn examine(&mut self) -> Option<Attrs> {
+        self.is_examined = true;
+        self.attrs
+    }
+
+    /// Records a change. Returns whether another process may be waiting for it, as for the first line of a pid file.
+    pub(super) fn change(&mut self) -> bool {
+        (self.attrs, self.version) = (None, self.version + 1);
+        self.version == 1 && !self.is_unlinked
+    }
+}
+
+/// A question for the attributes of an [`Exclusive`] file.
+pub(super) struct Refresh {
+    key: Key,
+    inode: Option<u64>,
+    version: u64,
+}
+
+impl Description {
+    /// Adds a write to its copy, or drops that.
+    pub(super) fn note_write(&mut self, at: Option<u64>, data: &[u8]) {
+        self.written = self.written.take().and_then(|mut written| {
+            let is_near = |at: &u64| {
+                *at <= written.len() as u64 + HOLE_MAX && at + data.len() as u64 <= WRITTEN_MAX
+            };
+            let at = at.filter(is_near)? as usize;
+            written.resize(written.len().max(at), 0);
+            let (over, behind) = data.split_at(data.len().min(written.len() - at));
+            written[at..][..over.len()].copy_from_slice(over);
+            written.extend_from_slice(behind);
+            Some(written)
+        });
+    }
+}
+
+impl FdTable {
+    /// Cuts an unlinked file to `length`.
+    pub(super) fn truncate(
+        &mut self,
+        shared: &mut Shared,
+        caller: &Caller,
+        fd: i32,
+        length: u64,
+    ) -> Option<()> {
+        (caller.may_write && shared.options.may_expose).then_some(())?;
+        let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
+        let (fd, exclusive) = (
+            file.credit.as_ref()?.fd,
+            file.exclusive.as_mut().filter(|file| file.is_unlinked)?,
+        );
+        description
+            .written
+            .as_mut()
+            .filter(|written| length <= written.len() as u64)?
+            .truncate(length as usize);
+        exclusive.change();
+        shared.log.push(Op::Truncate { pid, fd, length });
+        Some(())
+    }
+
+    /// Adds to `ask` the unlinked files whose attributes will probably be read again.
+    pub(super) fn begin_refresh(&self, ask: &mut Ask) -> Vec<Refresh> {
+        let outdated = self.files.iter().filter_map(|(&key, file)| {
+            let of = file
+                .exclusive
+                .as_ref()
+                .filter(|of| of.is_unlinked && of.is_examined && of.attrs.is_none())?;
+            Some((
+                file.credit.as_ref()?.fd,
+                Refresh {
+                    key,
+                    inode: file.inode,
+                    version: of.version,
+                },
+            ))
+        });
+        outdated
+            .zip(&mut ask.attrs)
+            .map(|((fd, refresh), asked)| {
+                *asked = Some(fd);
+                refresh
+            })
+            .collect()
+    }
+
+    /// Accepts the answers, for files that have not changed meanwhile.
+    pub(super) fn end_refresh(&mut self, asked: &[Refresh], answers: &[Attrs]) {
+        for (asked, attrs) in asked.iter().zip(answers) {
+            let file = self
+                .files
+                .get_mut(&asked.key)
+                .filter(|file| file.inode == asked.inode);
+            if let Some(of) = file
+                .and_then(|file| file.exclusive.as_mut())
+                .filter(|of| of.version == asked.version)
+            {
+                (of.attrs, of.is_examined) = (Some(*attrs), false);
+            }
+        }
+    }
+}
+
+/// The content of the last files that guests have written and closed. It serves only where a digest from home proves it.
+#[derive(Default)]
+pub(super) struct Outputs {
+    files: VecDeque<Piece>,
+    bytes: usize,
+}
+
+impl Outputs {
+    pub(super) fn add(&mut self, mut content: Vec<u8>) {
+        content.shrink_to_fit();
+        self.bytes += content.len();
+        self.files
+            .extend((!content.is_empty()).then(|| content.into()));
+        while self.bytes > OUTPUT_BYTES_MAX || self.files.len() > OUTPUTS_MAX {
+            self.bytes -= self.files.pop_front().map_or(0, |oldest| oldest.len());
+        }
+    }
+}
+
+impl Client {
+    /// Returns what guests have lately written into files of `size` bytes, newest first.
+    pub fn outputs(&self, size: u64) -> Vec<Piece> {
+        let all = self.shared.outputs.files.iter().rev();
+        all.filter(|file| file.len() as u64 == size)
+            .take(CANDIDATES_MAX)
+            .cloned()
+            .collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! Which descriptors can be delegated as [idle](vfs::messages::Kind::Idle): those that only a call of some process makes ready.
+//! A timer does that by itself, and a program that spins on a socket wants its data sooner than a recall would come.
+
+use std::fs;
+use std::os::fd::{AsFd, OwnedFd};
+
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use sys::pidfd;
+
+use crate::process::deputy::Deputy;
+
+/// Most descriptors in an epoll set.
+const MEMBERS_MAX: usize = 16;
+
+/// An epoll set that is ready whenever a descriptor of a guest is. Unlike a duplicate it keeps no pipe open.
+pub(super) struct Readiness {
+    pub(super) set: OwnedFd,
+    /// It is the guest's own.
+    pub(super) is_epoll: bool,
+}
+
+impl Readiness {
+    pub(super) fn of(deputy: &Deputy, fd: i32) -> Option<Readiness> {
+        let pid = deputy.pid;
+        let name = |fd: i32| {
+            fs::read_link(format!("/proc/{pid}/fd/{fd}"))
+                .ok()?
+                .into_os_string()
+                .into_string()
+                .ok()
+        };
+        let is_passive = |fd| {
+            name(fd).is_some_and(|name| name.starts_with("pipe:") || name == "anon_inode:[eventfd]")
+        };
+        let theirs = || pidfd::getfd(deputy.pidfd.as_fd(), fd).ok();
+        if is_passive(fd) {
+            let set = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).ok()?;
+            set.add(theirs()?, EpollEvent::new(EpollFlags::EPOLLIN, 0))
+                .ok()?;
+            return Some(Readiness {
+                set: set.0,
+                is_epoll: false,
+            });
+        }
+        (name(fd)? == "anon_inode:[eventpoll]").then_some(())?;
+        let shown = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
+        let members = Vec::from_iter(
+            shown
+                .lines()
+                .filter_map(|line| line.strip_prefix("tfd:")?.split_whitespace().next()),
+        );
+        (members.len() <= MEMBERS_MAX && members.iter().all(|fd| fd.parse().is_ok_and(is_passive)))
+            .then_some(())?;
+        Some(Readiness {
+            set: theirs()?,
+            is_epoll: true,
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! The last files that guests have written from their first byte. Their hosts probably have the content, and need only its digest.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+
+use vfs::attrs::Attrs;
+use vfs::messages::WRITTEN_MAX;
+use vfs::server::HostId;
+
+const OUTPUTS_MAX: usize = 1024;
+
+pub(super) struct Output {
+    pub(super) host: HostId,
+    /// Pid and descriptor.
+    pub(super) writer: (i32, i32),
+    pub(super) path: PathBuf,
+    pub(super) attrs: Attrs,
+}
+
+/// Newest first.
+#[derive(Default)]
+pub(super) struct Outputs(VecDeque<Output>);
+
+impl Outputs {
+    pub(super) fn add(&mut self, output: Output) {
+        self.0.push_front(output);
+        self.0.truncate(OUTPUTS_MAX);
+    }
+
+    pub(super) fn path_of(&self, writer: (i32, i32)) -> Option<PathBuf> {
+        Some(
+            self.0
+                .iter()
+                .find(|output| output.writer == writer)?
+                .path
+                .clone(),
+        )
+    }
+
+    /// Returns the host that has the content of the file with these attributes.
+    pub(super) fn host_of(&self, attrs: &Attrs) -> Option<HostId> {
+        let found = self
+            .0
+            .iter()
+            .find(|output| output.attrs.is_same_file(attrs))?;
+        (attrs.size() <= WRITTEN_MAX).then_some(found.host)
+    }
+}

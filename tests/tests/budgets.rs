@@ -1,0 +1,124 @@
+//! What the habits of real programs cost home, in round trips and bytes: `programs/habits.py`.
+
+use std::fs;
+
+use homenode_tests::{Case, Way, check};
+use testbed::cluster::Cluster;
+
+const MIB: u64 = 1 << 20;
+
+#[derive(Debug)]
+struct Cost {
+    round_trips: u64,
+    bytes_from_home: u64,
+}
+
+/// Runs `script` at home. Hosts may not use the files that it makes, because those are private.
+fn in_work(cluster: &Cluster, script: &str) -> String {
+    let top = cluster.directory().display();
+    let before = format!(
+        "set -e; umask 077; export HOMENODE_CACHE={top}/history; mkdir -p {top}/work; cd {top}/work"
+    );
+    cluster.node(1).script(&format!("{before}; {script}")).ok()
+}
+
+fn cost(cluster: &Cluster, job: &str) -> Cost {
+    let counts = in_work(
+        cluster,
+        &format!(
+            r#"mosexec --report {job} 2> report || {{ cat report; false; }}
+        sed -n 's/.*round trips: //p' report
+        awk '$2 == "carried" {{ print $3 $4 }}' report | numfmt --from auto --suffix B | tr -d B"#
+        ),
+    );
+    let mut counts = counts.lines().map(|count| count.parse().expect("a count"));
+    let [round_trips, bytes_from_home] = [(); 2].map(|()| counts.next().expect("two counts"));
+    Cost {
+        round_trips,
+        bytes_from_home,
+    }
+}
+
+#[test]
+fn what_only_a_process_can_observe_takes_no_round_trip() {
+    let cluster = Cluster::of(2, "");
+    fs::write(
+        cluster.directory().join("habits.py"),
+        include_str!("../programs/habits.py"),
+    )
+    .expect("a file");
+    // The imports are made at home: their round trips depend on a race with the prefetch.
+    for (habit, round_trips) in [
+        ("capture", 260),
+        ("capture_after_fork", 500),
+        ("duplicate", 30),
+        ("duplicate_locked", 60),
+        ("poll", 90),
+        ("threads", 260),
+        ("outputs", 120),
+        ("changed_output", 120),
+    ] {
+        let cost = cost(
+            &cluster,
+            &format!("--lock /usr/bin/python3 ../habits.py {habit}"),
+        );
+        eprintln!("{habit}: {cost:?}");
+        assert!(
+            (1..=round_trips).contains(&cost.round_trips) && cost.bytes_from_home < 10 * MIB,
+            "{habit}: {cost:?}"
+        );
+    }
+}
+
+#[test]
+fn duplicates_polls_and_unlinked_files_give_the_native_results() {
+    let case = || Case::script("python3", include_str!("../programs/descriptor_table.py"));
+    check(Way::Elsewhere, &case());
+    check(Way::Elsewhere, &case().env("THREADS", "1"));
+}
+
+/// Runs a program with a library of 12 MiB on three hosts, of which the first has this `fault`. Returns how often home has sent it.
+fn copies_from_home(fault: &str) -> u64 {
+    let mut cluster = Cluster::of(4, "");
+    cluster.node_mut(2).kill();
+    cluster
+        .node_mut(2)
+        .launch(&[], &[("HOMENODE_FAULT", fault)]);
+    cluster.await_up(4);
+    in_work(
+        &cluster,
+        r#"head -c 12M /dev/urandom > blob
+        echo '__asm__(".section .rodata; .globl blob; .type blob, @object; blob: .incbin \"blob\"");' | gcc -shared -o libbig.so -x c -
+        echo 'extern char blob[]; long write(); int main(void) { write(1, blob, 12L << 20); }' | gcc -w -fPIC -o tool -x c - -L. -lbig -Wl,-rpath,$PWD"#,
+    );
+    let job = r#"--lock sh -ec 'on() { sh -ec "migrate \$\$ $1; exec ./tool" > $1; }; on n2; on n3 & on n4; wait'"#;
+    let cost = cost(&cluster, job);
+    in_work(&cluster, "for node in n2 n3 n4; do cmp blob $node; done");
+    cost.bytes_from_home / (12 * MIB)
+}
+
+#[test]
+fn home_sends_a_library_once_for_all_hosts() {
+    assert_eq!(copies_from_home(""), 1);
+}
+
+#[test]
+fn a_peer_that_lies_is_lost_or_is_silent_costs_only_time() {
+    assert_eq!(
+        ["peer-lies", "peer-lost", "peer-silent"].map(copies_from_home),
+        [3; 3]
+    );
+}
+
+/// Each header has a directory of its own, so none is prefetched as a neighbour.
+#[test]
+fn what_one_host_has_missed_is_offered_to_the_next() {
+    let cluster = Cluster::of(3, "");
+    in_work(
+        &cluster,
+        "umask 022; for n in $(seq 300); do mkdir $n; echo $n > $n/a.h; done; sleep 1.1",
+    );
+    let job = r#"--lock sh -ec 'for node in n2 n3; do sh -ec "migrate \$\$ $node; exec grep -q x $(echo */a.h) /etc/passwd"; done'"#;
+    let cost = cost(&cluster, job);
+    assert!((300..520).contains(&cost.round_trips), "{cost:?}");
+}
