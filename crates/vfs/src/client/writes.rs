@@ -218,9 +218,10 @@ impl Client {
             .get_mut(&caller.table)
             .ok_or_else(Ask::default)?;
         if let Err(ask) = table.may_write(caller, fd, offset, bytes) {
-            if let Some((file, description)) = table.use_file(fd) {
-                description.note_write(offset.or(file.offset), data);
+            if let Some(file) = table.file(fd) {
+                let at = offset.or(file.offset);
                 file.exclusive = None;
+                table.note_write(fd, at, data);
             }
             return Err(ask);
         }
@@ -259,12 +260,11 @@ impl Client {
         if offset.is_none() {
             file.offset = credit.end;
         }
-        description.note_write(at, data);
-        file.exclusive.take_if(|_| description.written.is_none());
         if file.exclusive.as_mut().is_none_or(Exclusive::change) {
             shared.log.hurry();
         }
         shared.log.push_write((pid, credit.fd), at, data);
+        table.note_write(fd, at, data);
         Ok(())
     }
 

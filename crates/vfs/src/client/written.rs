@@ -7,6 +7,9 @@ use super::{Caller, Client, Piece, Shared};
 use crate::attrs::Attrs;
 use crate::messages::{Ask, Op, WRITTEN_MAX};
 
+/// Most bytes in the copies of a process's open files, which is checked whenever one reaches another step.
+const OPEN_BYTES_MAX: usize = 64 << 20;
+const OPEN_STEP_BYTES: usize = 256 << 10;
 /// Most bytes and files that are kept after their close.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 const OUTPUTS_MAX: usize = 1024;
@@ -57,8 +60,11 @@ pub(super) struct Refresh {
 }
 
 impl Description {
-    /// Adds a write to its copy, or drops that.
-    pub(super) fn note_write(&mut self, at: Option<u64>, data: &[u8]) {
+    fn written_bytes(&self) -> usize {
+        self.written.as_ref().map_or(0, Vec::len)
+    }
+
+    fn note_write(&mut self, at: Option<u64>, data: &[u8]) {
         self.written = self.written.take().and_then(|mut written| {
             let is_near = |at: &u64| {
                 *at <= written.len() as u64 + HOLE_MAX && at + data.len() as u64 <= WRITTEN_MAX
@@ -74,6 +80,26 @@ impl Description {
 }
 
 impl FdTable {
+    /// Adds a write to the copy of the file of `fd`, or drops that copy.
+    pub(super) fn note_write(&mut self, fd: i32, at: Option<u64>, data: &[u8]) {
+        let of = self.meet(fd);
+        let steps = of.written_bytes() / OPEN_STEP_BYTES;
+        of.note_write(at, data);
+        if of.written_bytes() / OPEN_STEP_BYTES > steps && self.written_bytes() > OPEN_BYTES_MAX {
+            self.meet(fd).written = None;
+        }
+        if let Some((file, Description { written: None, .. })) = self.use_file(fd) {
+            file.exclusive = None;
+        }
+    }
+
+    fn written_bytes(&self) -> usize {
+        self.descriptions
+            .values()
+            .map(Description::written_bytes)
+            .sum()
+    }
+
     /// Cuts an unlinked file to `length`.
     pub(super) fn truncate(
         &mut self,
@@ -167,5 +193,20 @@ impl Client {
             .take(CANDIDATES_MAX)
             .cloned()
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copies_of_many_open_files_are_bounded() {
+        let (mut table, data) = (FdTable::default(), vec![1; 1 << 20]);
+        for fd in 0..40 {
+            table.meet(fd).written = Some(Vec::new());
+            (0..2).for_each(|part| table.note_write(fd, Some(part << 20), &data));
+        }
+        assert_eq!(table.written_bytes(), OPEN_BYTES_MAX);
     }
 }
