@@ -71,6 +71,9 @@ pub struct Config {
     /// Hosts for `mosexec --jobs` and `--best` where there is no cluster. mosexec reads them itself.
     #[serde(deserialize_with = "node::ssh_hosts::deserialize")]
     pub ssh: Vec<String>,
+    /// Further programs that `mosexec --jobs` tells its number. mosexec reads them itself.
+    #[serde(deserialize_with = "node::tools::deserialize")]
+    pub tool: Vec<node::tools::Tool>,
     /// Limits for guests of other nodes.
     pub guests: Guests,
     /// Decisions about where programs run.
@@ -133,6 +136,7 @@ impl Default for Config {
             survive: false,
             confine: Vec::new(),
             ssh: Vec::new(),
+            tool: Vec::new(),
             allow: Allow::default(),
             guests: Guests::default(),
             balance: Balance::default(),

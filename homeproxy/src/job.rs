@@ -30,7 +30,6 @@ use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
-use crate::parallelism::Parallelism;
 use crate::process::deputies::Deputies;
 use crate::process::inbox::Inbox;
 use crate::procfs::Procfs;
@@ -44,8 +43,6 @@ pub(crate) struct Job {
     pub(crate) setup: Setup,
     /// `None`: it is not confined.
     pub(crate) confined: Option<Confined>,
-    /// `None`: it does not have `--jobs`.
-    pub(crate) parallelism: Option<Parallelism>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
@@ -157,7 +154,6 @@ impl Job {
                 accounts: Arc::clone(&accounts),
             },
             debuggers: debuggers::Known::default(),
-            parallelism: Parallelism::start(&setup, cache.as_deref()),
             history: History::new(cache.as_deref()),
             cache,
             confined,

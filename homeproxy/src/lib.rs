@@ -136,7 +136,6 @@ pub fn run() -> anyhow::Result<()> {
                 launch::start_all(&job);
             }
             tracer.run()?;
-            job.parallelism.iter().for_each(|all| all.finish());
             job.inbox.close();
             answers.finish();
             // A command that something else traces has not ended here.

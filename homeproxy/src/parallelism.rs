@@ -1,178 +1,349 @@
-//! `--jobs`: programs that choose a number of processes choose it for all nodes.
+//! `--jobs`: programs that choose a number of processes choose it for all nodes, within one budget.
 //!
 //! No system call gets another answer, so programs that count cores for their threads see those of home. Instead each known
-//! tool is told at its execve, by its own variable or option (`tools.rs`).
+//! tool (`tools.toml`) is told at its execve, by its own variable or option. The budget is a number of tokens:
+//!
+//! * A build takes them from the jobserver if it can. Otherwise its commands wait for one, stopped at their execve.
+//! * The commands of a runner may have time limits, so they never wait. Runners divide the number when they start.
 
+mod budget;
+mod cargo;
+mod command_line;
+mod counters;
 mod jobserver;
-mod tools;
+mod make;
+mod plan;
+mod probe;
+mod scope;
+mod table;
+mod tell;
+#[cfg(test)]
+mod tests;
+mod tokens;
+mod wish;
 
-use std::collections::HashMap;
-use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use node::api::daemon::Cores;
-use node::api::job_setup::{JOBS_MAX, JOBS_VARIABLE, Setup};
+use node::api::job::HOME_NODE;
+use node::api::job_setup::{JOBS_MAX, Setup};
 use node::supervisor_process::children;
 use sys::invocation::Invocation;
-use sys::thread::lock;
-use tempfile::TempDir;
 
-use jobserver::Jobserver;
-use tools::Offer;
+use crate::process::inbox::Inbox;
+use budget::{Budget, Group};
+use counters::Counters;
+use plan::Plan;
+use scope::{Numbers, Scope};
+use table::Table;
+use tokens::{Purpose, Tokens};
 
 /// Reason why a tool runs at home.
 pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
-pub(crate) use tools::{Role, Tool};
+/// Time for which a runner waits for others that are started with it.
+const GATHER_FOR: Duration = Duration::from_millis(150);
+/// Interval at which waiting programs are checked for signals.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The state of `--jobs`.
 pub(crate) struct Parallelism {
     /// The user's number.
     number: Option<u32>,
     spares_home: bool,
-    /// For the files that tools are given.
-    directory: Option<PathBuf>,
-    /// The jobservers for processes, and for the threads of compilers.
-    servers: Option<[Jobserver; 2]>,
-    state: Mutex<State>,
-}
-
-struct State {
-    cores: Cores,
-    /// The processes that run a known tool, and its role.
-    tools: HashMap<i32, Role>,
+    /// Those of home and of each host, by its number.
+    cores: BTreeMap<u32, u32>,
+    /// The cores of home that the job may use.
+    affinity: Vec<usize>,
+    table: Table,
+    features: probe::Features,
+    counters: Counters,
+    tokens: Tokens,
+    budget: Budget,
+    processes: HashMap<i32, Process>,
+    /// The programs that may not start yet, and when they were last checked.
+    waiting: BTreeMap<i32, Wait>,
+    checked: Instant,
+    /// The runners that have a share of the budget, each with the one above it.
+    runners: HashMap<i32, Option<i32>>,
+    /// A program has been shown the cores.
+    has_counted: bool,
     /// A tool has been killed, perhaps with tokens in hand.
     has_lost_tokens: bool,
-    /// Stands for the cache of a user who has none.
-    temporary: Option<TempDir>,
+}
+
+#[derive(Default)]
+struct Process {
+    scope: Scope,
+    role: Option<Role>,
+    /// Until its first execve: the tool that has forked it.
+    forked_by: Option<(i32, Role)>,
+    plan: Option<Plan>,
+}
+
+/// How a tool takes part in the budget.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It takes a token for each command.
+    Client,
+    /// Its commands wait for a token.
+    Limited,
+    /// Its commands start at once, and are paid for with the next free tokens.
+    Counted,
+    /// It takes tokens for its threads.
+    Compiler,
+}
+
+#[derive(Clone, Copy)]
+enum Wait {
+    ForToken,
+    Until(Instant),
 }
 
 impl Parallelism {
-    /// Makes the jobservers, if the job has the option. mosexec has not become the command yet.
-    pub(crate) fn start(setup: &Setup, cache: Option<&Path>) -> Option<Parallelism> {
-        let jobs = setup.jobs?;
-        // A confined job may not read the cache.
-        let lasting = setup
-            .confinement
-            .as_ref()
-            .map(|job| Path::new(&job.tmp))
-            .or(cache);
-        let temporary = lasting
-            .is_none()
-            .then(|| TempDir::with_prefix("homenode-").ok())
-            .flatten();
-        let directory = lasting.or(temporary.as_ref().map(TempDir::path));
-        let serve = |ends| Jobserver::new(setup.target, ends).ok();
+    /// `None`: the job does not have the option.
+    pub(crate) fn of(
+        setup: &Setup,
+        cache: Option<&Path>,
+        inbox: &Arc<Inbox>,
+    ) -> Option<Parallelism> {
+        let jobs = setup.jobs.as_ref()?;
+        // A confined job may read neither the cache nor `/tmp`.
+        let own = setup.confinement.as_ref().map(|job| Path::new(&job.tmp));
         Some(Parallelism {
             number: jobs.number,
             spares_home: setup.spares_home,
-            directory: directory
-                .and_then(|directory| node::cache::private_directory(directory.join("jobs"))),
-            servers: jobs
-                .pipes
-                .and_then(|[processes, threads]| Some([serve(processes)?, serve(threads)?])),
-            state: Mutex::new(State {
-                cores: Cores::alone(),
-                tools: HashMap::new(),
-                has_lost_tokens: false,
-                temporary,
-            }),
+            cores: [(HOME_NODE, Cores::alone().home)].into(),
+            affinity: probe::affinity(0),
+            table: Table::with(&jobs.tools),
+            features: probe::Features::default(),
+            counters: Counters::new(own.or(cache)),
+            tokens: Tokens::new(
+                own.unwrap_or(node::token_pipes::DIRECTORY.as_ref()).into(),
+                inbox,
+            ),
+            budget: Budget::default(),
+            processes: HashMap::new(),
+            waiting: BTreeMap::new(),
+            checked: Instant::now(),
+            runners: HashMap::new(),
+            has_counted: false,
+            has_lost_tokens: false,
         })
     }
 
-    /// Returns the number of workers for a pool: one for each core.
-    fn workers(&self, cores: &Cores) -> u32 {
-        let spared = if self.spares_home && !cores.hosts.is_empty() {
-            cores.home
-        } else {
+    fn numbers(&self, given: Option<u32>) -> Numbers {
+        let home = self.cores.get(&HOME_NODE).map_or(1, |cores| *cores);
+        let hosts = self
+            .cores
+            .iter()
+            .filter(|(node, _)| **node != HOME_NODE)
+            .map(|(_, cores)| *cores);
+        let used = if self.spares_home && self.cores.len() > 1 {
             0
+        } else {
+            home
         };
-        self.number
-            .unwrap_or(cores.total() - spared)
-            .clamp(1, JOBS_MAX)
-    }
-
-    /// Returns the number of processes for a build, whose hosts get spare work.
-    fn processes(&self, cores: &Cores) -> u32 {
-        let spare = cores
-            .hosts
-            .values()
-            .map(|cores| cluster::slots::spare_work(*cores));
-        self.number
-            .unwrap_or(spare.fold(self.workers(cores), u32::saturating_add))
-            .clamp(1, JOBS_MAX)
-    }
-
-    /// Takes in the present `cores`, if they are known, and issues or withdraws tokens.
-    pub(crate) fn update(&self, cores: Option<Cores>) {
-        let state = &mut *lock(&self.state);
-        if let Some(cores) = cores {
-            state.cores = cores;
+        let cores = hosts.clone().fold(used, u32::saturating_add);
+        let processes = hosts
+            .map(cluster::slots::spare_work)
+            .fold(cores, u32::saturating_add);
+        let [cores, processes] =
+            [cores, processes].map(|number| given.unwrap_or(number).clamp(1, JOBS_MAX));
+        Numbers {
+            home,
+            cores,
+            processes,
         }
-        let Some([processes, threads]) = &self.servers else {
-            return;
-        };
-        if std::mem::take(&mut state.has_lost_tokens) {
-            let clients = state
-                .tools
+    }
+
+    /// Returns the number of runners that divide the budget. One that runs others leaves its share to them.
+    fn shares(&self) -> u32 {
+        let outer = HashSet::<_>::from_iter(self.runners.values().flatten());
+        self.runners
+            .keys()
+            .filter(|pid| !outer.contains(pid))
+            .count()
+            .max(1) as u32
+    }
+
+    /// Takes in the present cores of each node.
+    pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>) {
+        self.cores = cores;
+        self.replace_lost_tokens();
+    }
+
+    fn replace_lost_tokens(&mut self) {
+        if std::mem::take(&mut self.has_lost_tokens) {
+            let clients = self
+                .processes
                 .iter()
-                .filter(|(_, role)| **role == Role::Client);
+                .filter(|(_, process)| process.role == Some(Role::Client));
             // A client runs its first child without a token.
-            let held =
-                clients.map(|(pid, _)| children(pid.cast_unsigned()).len().saturating_sub(1));
-            processes.recount(held.sum());
-            threads.recount(0);
+            self.tokens.recount(
+                clients
+                    .map(|(pid, _)| children(pid.cast_unsigned()).len().saturating_sub(1))
+                    .sum(),
+            );
         }
-        let number = self.processes(&state.cores);
-        processes.resize(number as usize - 1);
-        threads.resize(state.cores.fewest().clamp(1, number) as usize - 1);
+        self.distribute();
     }
 
-    /// Records that process `pid` has executed a program. Returns the tool that it is.
-    pub(crate) fn executed(&self, pid: i32) -> Option<&'static Tool> {
-        let executable = std::fs::read_link(format!("/proc/{pid}/exe")).ok()?;
-        let name = sys::proc_text::read(format!("/proc/{pid}/comm")).ok()?;
-        let tool = tools::find(name.trim_end(), &executable);
-        let tools = &mut lock(&self.state).tools;
-        match tool {
-            Some(tool) => tools.insert(pid, tool.role),
-            None => tools.remove(&pid),
+    /// Leaves to the jobserver the tokens that other commands do not need, and ends the waits that the rest pays for.
+    pub(crate) fn distribute(&mut self) {
+        let all = self.numbers(self.number).processes as usize - 1;
+        loop {
+            let issued = self
+                .tokens
+                .resize(Purpose::Processes, all.saturating_sub(self.budget.wanted()));
+            let admitted = self.budget.admit(all.saturating_sub(issued));
+            if admitted.is_empty() {
+                return;
+            }
+            admitted.into_iter().for_each(|pid| self.admit(pid));
+        }
+    }
+
+    /// Lets process `pid` start, which has its token or needs none.
+    fn admit(&mut self, pid: i32) {
+        let mut start = Instant::now();
+        if let Some(Process {
+            scope,
+            plan: Some(plan),
+            ..
+        }) = self.processes.get_mut(&pid)
+        {
+            if plan.drives() {
+                self.budget.run(pid, Group::ToolsIn(scope.command));
+            }
+            if plan.has_share() && scope.runner != Some(pid) {
+                self.runners.insert(pid, scope.runner.replace(pid));
+                if self.processes.len() > 1 {
+                    start += GATHER_FOR;
+                }
+            }
+        }
+        self.waiting.insert(pid, Wait::Until(start));
+    }
+
+    pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
+        if let Some(Process { scope, role, .. }) = self.processes.get(&parent) {
+            let forked_by = role
+                .filter(|role| *role != Role::Compiler)
+                .map(|role| (parent, role));
+            let scope = Scope {
+                command: forked_by.map(|_| pid).or(scope.command),
+                ..scope.clone()
+            };
+            self.processes.insert(
+                pid,
+                Process {
+                    scope,
+                    forked_by,
+                    ..Process::default()
+                },
+            );
+        }
+    }
+
+    /// Process `pid` is stopped at its execve. Returns whether it has to wait until [`take_ready`](Self::take_ready) names it.
+    pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
+        let Process {
+            mut scope,
+            forked_by,
+            ..
+        } = self.processes.remove(&pid).unwrap_or_default();
+        let plan = self.plan(pid, &mut scope);
+        self.processes.insert(
+            pid,
+            Process {
+                scope,
+                plan,
+                ..Process::default()
+            },
+        );
+        match forked_by {
+            Some((tool, Role::Limited)) => {
+                self.budget.enqueue(pid, Group::CommandsOf(tool));
+                self.waiting.insert(pid, Wait::ForToken);
+            }
+            Some((tool, Role::Counted)) => {
+                self.budget.run(pid, Group::CommandsOf(tool));
+                self.admit(pid);
+            }
+            _ => self.admit(pid),
+        }
+        self.distribute();
+        let waits = can_wait && !self.is_due(pid);
+        if !waits {
+            self.stop_waiting(pid);
+        }
+        waits
+    }
+
+    fn is_due(&self, pid: i32) -> bool {
+        matches!(self.waiting.get(&pid), Some(Wait::Until(start)) if *start <= Instant::now())
+    }
+
+    fn stop_waiting(&mut self, pid: i32) {
+        self.budget.stop_waiting(pid);
+        self.waiting.remove(&pid);
+    }
+
+    /// Returns when [`take_ready`](Self::take_ready) has to be called, if nothing happens before.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        let due = |wait: &Wait| match wait {
+            Wait::ForToken => self.checked + CHECK_EVERY,
+            Wait::Until(start) => *start,
         };
-        tool
+        self.waiting.values().map(due).min()
     }
 
-    /// Tells `tool`, which process `pid` has just executed, how many processes to run.
-    pub(crate) fn tell(&self, pid: i32, tool: &Tool, call: &mut Invocation) {
-        self.update(None);
-        // A mosexec within the job may have been given another number.
-        let given = call
-            .get(JOBS_VARIABLE)
-            .and_then(|text| str::from_utf8(text).ok()?.parse().ok());
-        let inner = given.filter(|number| given != self.number && (1..=JOBS_MAX).contains(number));
-        let servers = self.servers.as_ref().filter(|_| inner.is_none());
-        let offer = Offer {
-            number: inner.unwrap_or_else(|| match tool.role {
-                Role::Counter => self.workers(&lock(&self.state).cores),
-                _ => self.processes(&lock(&self.state).cores),
-            }),
-            jobservers: servers.and_then(|[processes, threads]| {
-                Some([processes.option_for(pid)?, threads.option_for(pid)?])
-            }),
-            cwd: std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default(),
-            directory: self.directory.as_deref(),
-        };
-        (tool.tell)(call, &offer);
+    /// Returns the waiting programs that start now, among them each that `cannot_wait`.
+    pub(crate) fn take_ready(&mut self, cannot_wait: impl Fn(i32) -> bool) -> Vec<i32> {
+        let checks = self.checked.elapsed() >= CHECK_EVERY;
+        if checks {
+            self.checked = Instant::now();
+        }
+        let ready = Vec::from_iter(
+            self.waiting
+                .keys()
+                .copied()
+                .filter(|pid| self.is_due(*pid) || checks && cannot_wait(*pid)),
+        );
+        ready.iter().for_each(|pid| self.stop_waiting(*pid));
+        ready
     }
 
-    /// Records the end of process `pid`, with `status` as of wait(2).
-    pub(crate) fn ended(&self, pid: i32, status: i32) {
-        let mut state = lock(&self.state);
-        let role = state.tools.remove(&pid);
-        state.has_lost_tokens |=
-            libc::WIFSIGNALED(status) && matches!(role, Some(Role::Client | Role::Compiler));
+    /// Whether the program that process `pid` has executed is known to start others.
+    pub(crate) fn drives(&self, pid: i32) -> bool {
+        self.processes
+            .get(&pid)
+            .and_then(|process| process.plan.as_ref())
+            .is_some_and(Plan::drives)
     }
 
-    /// Removes the job's files.
-    pub(crate) fn finish(&self) {
-        lock(&self.state).temporary = None;
+    /// The program of process `pid` starts on `host`, or at home. Returns its invocation, if that may have changed.
+    pub(crate) fn starts(&mut self, pid: i32, host: Option<u32>) -> Option<Invocation> {
+        let plan = self.processes.get_mut(&pid)?.plan.take()?;
+        let mut process = self.processes.remove(&pid)?;
+        let call = self.tell(pid, &mut process, &plan, host);
+        self.processes.insert(pid, process);
+        self.replace_lost_tokens();
+        Some(call)
+    }
+
+    /// Process `pid` has ended, or is not traced any more.
+    pub(crate) fn ended(&mut self, pid: i32, was_killed: bool) {
+        if let Some(process) = self.processes.remove(&pid) {
+            self.has_lost_tokens |=
+                was_killed && matches!(process.role, Some(Role::Client | Role::Compiler));
+            self.waiting.remove(&pid);
+            self.runners.remove(&pid);
+            self.budget.ended(pid);
+            self.distribute();
+        }
     }
 }

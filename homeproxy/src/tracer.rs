@@ -41,6 +41,7 @@ use crate::checkpoint::reopen::Restarted;
 use crate::checkpoint::saving::state::Saving;
 use crate::job::Job;
 use crate::migration::to_host::beginning::state::Beginning;
+use crate::parallelism::Parallelism;
 use crate::placement::placer::Placer;
 use crate::placement::program_usage::Needs;
 use crate::process::deputy::DeputyThread;
@@ -75,6 +76,8 @@ pub(crate) struct Tracer {
     pub(crate) needs: Needs,
     /// Gives processes their slots; `None`: they start where their job or their parent runs.
     pub(crate) placer: Option<Placer>,
+    /// `None`: the job does not have `--jobs`.
+    parallelism: Option<Parallelism>,
     /// Interrupted calls that threads make again with a shorter timeout.
     pub(crate) shortenings: Shortenings,
     /// Interval at which all processes migrate, and the next time.
@@ -134,6 +137,7 @@ impl Tracer {
             bodiless: HashMap::new(),
             needs: Needs::new(setup.cluster.is_some()),
             placer: Placer::of(job),
+            parallelism: Parallelism::of(setup, job.cache.as_deref(), &job.inbox),
             shortenings: Shortenings::new(|_| true),
             shuffle: setup.shuffle_ms.map(|ms| {
                 let interval = Duration::from_millis(ms);
@@ -167,6 +171,9 @@ impl Tracer {
         let tracee = self.tracees.remove(&tid);
         let pid = tracee.as_ref().map_or(tid, |tracee| tracee.pid);
         self.processes.detach_thread(pid, tid);
+        self.parallelism
+            .iter_mut()
+            .for_each(|all| all.ended(tid, false));
         self.tell_placer(|placer| placer.ended(tid));
     }
 
@@ -185,6 +192,8 @@ impl Tracer {
     /// Traces until no process of the job is left.
     #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
     pub(crate) fn run(mut self) -> anyhow::Result<()> {
+        // The first program has to know the offers.
+        self.handle_orders();
         loop {
             while let Ok(Some((tid, change))) = ptrace::next_change() {
                 recorder::event!("stop {tid} {change:?}");
@@ -193,9 +202,8 @@ impl Tracer {
                     Change::Stopped(stop) => self.handle(tid, stop),
                 }
             }
-            for order in self.job.inbox.take() {
-                self.handle_order(order);
-            }
+            self.handle_orders();
+            self.place_admitted();
             self.continue_placing();
             self.let_attach();
             self.continue_saving();
@@ -209,6 +217,12 @@ impl Tracer {
             let timeout_ms = self.timeout_ms();
             self.job.inbox.wait(timeout_ms);
             self.do_what_is_due();
+        }
+    }
+
+    fn handle_orders(&mut self) {
+        for order in self.job.inbox.take() {
+            self.handle_order(order);
         }
     }
 
@@ -251,6 +265,7 @@ impl Tracer {
             self.beginnings_until(),
             self.attachers.until(),
             self.placer.as_ref().and_then(Placer::until),
+            self.parallelism.as_ref().and_then(Parallelism::until),
             self.sharers_until(),
             self.evacuations_until(),
             self.losses_until(),
@@ -308,10 +323,9 @@ impl Tracer {
             self.job.accounts.ended(tid);
             self.needs.forget(tid);
             self.tell_placer(|placer| placer.ended(tid));
-            self.job
-                .parallelism
-                .iter()
-                .for_each(|all| all.ended(tid, status));
+            self.parallelism
+                .iter_mut()
+                .for_each(|all| all.ended(tid, libc::WIFSIGNALED(status)));
             let is_last = self.tracees.is_empty();
             self.job.journal.ended(tid, status, is_last);
             let why = "it has ended";

@@ -1,18 +1,13 @@
 //! The steps of `--jobs` in mosexec. The home proxy does the rest.
 
 use std::ffi::OsString;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileTypeExt;
 
 use clap::CommandFactory;
-use nix::fcntl::{FcntlArg, fcntl};
 use node::api::job_setup::{JOBS_VARIABLE, Jobs};
 use sys::exec::set_variables;
 
 use crate::args::Args;
-
-/// Lowest descriptor of the jobservers: above those that scripts name.
-const FIRST_DESCRIPTOR: i32 = 110;
 
 /// Respells `-j8` and `-j 8` among mosexec's own options as `-j=8`. Any other word after `-j` is the command.
 pub(crate) fn respell(mut words: Vec<OsString>) -> Vec<OsString> {
@@ -56,14 +51,11 @@ pub(crate) fn begin(number: Option<u32>) -> Jobs {
         number.map_or("auto".to_owned(), |number| number.to_string()),
     )]);
     forget_closed_jobserver();
-    let inherit = |end: OwnedFd| fcntl(end, FcntlArg::F_DUPFD(FIRST_DESCRIPTOR)).ok();
-    let pipe = || {
-        let (read, write) = std::io::pipe().ok()?;
-        Some([inherit(read.into())?, inherit(write.into())?])
-    };
+    let tools = node::tools::of_user()
+        .inspect_err(|error| eprintln!("mosexec: -j knows only its built-in tools: {error:#}"));
     Jobs {
         number,
-        pipes: pipe().zip(pipe()).map(Into::into),
+        tools: tools.unwrap_or_default(),
     }
 }
 

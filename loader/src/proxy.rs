@@ -200,7 +200,11 @@ fn launch(programs: &Path, theirs: UnixStream, setup: &Setup) -> anyhow::Result<
         // A batch system sends its warning to every process of a job. Blocking a signal cannot fail.
         let trigger = setup.checkpoint.as_ref().and_then(|of| of.signal);
         let _ = SigSet::from_iter(trigger.and_then(|of| Signal::try_from(of).ok())).thread_block();
-        guard::guard(target, write, || become_proxy(programs, &theirs, setup))
+        let code = guard::guard(target, write, || become_proxy(programs, &theirs, setup));
+        if setup.jobs.is_some() || setup.restart.is_some() {
+            node::token_pipes::remove_unused();
+        }
+        code
     };
     orphan::fork(guard).context("fork the home proxy")?;
     let mut pid = [0; 4];

@@ -9,12 +9,28 @@ const MAKEFILE: &str = "\
 all: $(addprefix meet,$(shell seq $(N)))
 meet%:\n\t@touch $@.here; until [ $$(ls *.here | wc -l) = $(N) ]; do sleep 0.02; done
 serial:\n\t@$(MAKE) -j1 deeper 2> /dev/null
-deeper:\n\t@$(MAKE) alone1 alone2 alone3
+deeper:\n\t@$(MAKE) three
+three: alone1 alone2 alone3
+cleared:\n\t@MAKEFLAGS= $(MAKE) -s three N=0
+cleaned:\n\t@env -i make -s three N=0
+goals:\n\t@$(MAKE) alone1 alone2 alone3
+below:\n\t@$(MAKE) all
+closed:\n\t@make all
+run:\n\t+@$(COMMAND)
+parts: part1 part2 part3
+part%:\n\t@$(COMMAND)
+steps: step1 step2 step3 step4 step5 step6
+step%:\n\t@sh step
 alone%:\n\t@mkdir busy && sleep 0.1 && rmdir busy
 nested:\n\t@mosexec -j5 make all N=5
 killed: stay1 stay2 stay3
 stay%:\n\t@touch $@.here; until [ -e stay3.here ]; do sleep 0.02; done; kill -9 $$PPID
 ";
+/// Notes its beginning and its end. None ends before six have begun.
+const STEP: &str = "echo 1 >> marks; until [ $(grep -c ^1 marks) -ge 6 ]; do sleep 0.02; done; sleep 0.1; echo -1 >> marks";
+/// Prints the most steps that have run at once.
+const PEAK: &str =
+    "awk '{ now += $1; if (now > most) most = now } END { print most }' marks; rm marks";
 /// Waits until the jobserver has so many tokens.
 const TOKENS: &str = "\
 import fcntl, sys, termios, time
@@ -22,7 +38,11 @@ while int.from_bytes(fcntl.ioctl(110, termios.FIONREAD, bytes(4)), 'little') != 
 
 fn run(cluster: &Cluster, script: &str) -> Said {
     let top = cluster.directory();
-    for (name, content) in [("Makefile", MAKEFILE), ("tokens.py", TOKENS)] {
+    for (name, content) in [
+        ("Makefile", MAKEFILE),
+        ("tokens.py", TOKENS),
+        ("step", STEP),
+    ] {
         fs::write(top.join(name), content).expect("a file of our own");
     }
     cluster.node(1).script(&format!(
@@ -105,6 +125,8 @@ fn make_runs_as_many_as_there_are_cores_unless_it_is_told() {
         "mosexec -j1 make -s deeper N=0",
         "make -s -j2 nested N=0",
         "mosexec -j make -s nested N=0",
+        "mosexec -j make -s closed N=3",
+        "mosexec -j --confine make N=3",
     ] {
         prints(&cluster, script, "");
     }
@@ -118,8 +140,8 @@ fn tokens_follow_the_nodes_and_outlast_their_holder() {
         cluster.node(3).directory().display()
     );
     let steps = format!(
-        "python3 tokens.py 4; {third} drain; python3 tokens.py 2; nproc; {third} undrain; python3 tokens.py 4; \
-         make killed N=0; python3 tokens.py 4; nproc"
+        "tokens() {{ make -s run N=0 COMMAND=\"python3 tokens.py $1\"; }}; tokens 4; {third} drain; tokens 2; nproc; {third} undrain; \
+         tokens 4; make killed N=0; tokens 4; nproc"
     );
     assert_eq!(
         run(&cluster, &format!("mosexec -j sh -c '{steps}'")).ok(),
@@ -138,4 +160,146 @@ fn a_job_without_another_node_says_so() {
         );
         assert_eq!(said.ok(), "ran\n");
     }
+}
+
+/// Each of these `scripts` prints the `expected` text, with `job` standing for a mosexec with this `number`.
+#[track_caller]
+fn each_prints(number: u32, scripts: &[(&str, &str)]) {
+    let cluster = Cluster::of(1, "");
+    for (script, expected) in scripts {
+        prints(
+            &cluster,
+            &format!(
+                "job() {{ mosexec --embedded 2 -j{number} -- \"$@\"; }}; peak() {{ {PEAK}; }}; {script}"
+            ),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn nested_builds_share_one_budget() {
+    let parts = r"for part in 1 2 3; do { printf 'builddir = %s\nrule r\n command = sh step\n' $part; seq -f 'build t%g: r' 6; } > part$part.ninja; done
+        printf 'rule r\n command = make -s steps N=0\nbuild a: r\nbuild b: r\n' > build.ninja";
+    each_prints(
+        6,
+        &[
+            (parts, ""),
+            ("job make -s parts N=0 COMMAND='make steps'; peak", "6"),
+            (
+                "job make -s parts N=0 COMMAND='ninja -f $@.ninja' > log; peak",
+                "6",
+            ),
+            (
+                "job make -s parts N=0 COMMAND='make -j$$(nproc) steps'; peak",
+                "6",
+            ),
+            ("job ninja > log; peak", "6"),
+        ],
+    );
+}
+
+#[test]
+fn runners_that_run_side_by_side_divide_the_number() {
+    let tool = r#"mkdir -p upper/homenode; printf '\357\273\277[[tool]]\r\nnames = ["runner"]\r\narguments = ["-w{n}"]\r\noptions = ["-w"]\r\n' > upper/homenode/mosd.toml
+        printf '#!/usr/bin/env sh\necho "$@"; : > begun; until [ -e go ]; do sleep 0.02; done' > runner; chmod +x runner
+        echo './runner a & until [ -e begun ]; do sleep 0.02; done; rm begun; ./runner b & until [ -e begun ]; do sleep 0.02; done
+              : > go; wait; ./runner c; ./runner -w2' > script
+        unshare -rm sh -c 'mount -t tmpfs etc /etc; cp -r upper/homenode /etc; mosexec --embedded 2 -j6 sh script'"#;
+    each_prints(6, &[(tool, "-w6 a\n-w3 b\n-w6 c\n-w2")]);
+}
+
+#[test]
+fn a_command_that_waits_for_a_token_gets_its_signals() {
+    // make holds the only token until the second command of ninja has ended.
+    let script = r#"printf 'rule r\n command = until [ -e over ]; do sleep 0.02; done\nbuild a: r\nbuild b: r\n' > build.ninja
+        printf 'all: b a\na:\n\t@echo $$$$ > pid; exec ninja\nb:\n\t@until [ -e over ]; do sleep 0.02; done\n' > two.mk
+        job make -f two.mk > log 2>&1 &
+        until [ -s pid ] && second=$(cut -d ' ' -f 2 /proc/$(cat pid)/task/*/children) && grep -qsx sh /proc/$second/comm; do sleep 0.02; done
+        kill -USR1 $second; while [ -e /proc/$second ]; do sleep 0.02; done; : > over; wait; grep -c FAILED log"#;
+    each_prints(2, &[(script, "1")]);
+}
+
+#[test]
+fn the_word_of_the_user_holds_for_all_below_it() {
+    each_prints(
+        999,
+        &[
+            (
+                "job make -s cleared N=0; job make -s cleaned N=0; job make -s -j1 cleared N=0",
+                "",
+            ),
+            (
+                "job make -s alone1 alone2 N=0; job make -s goals N=0; job make -s alone1 below N=3",
+                "",
+            ),
+            (
+                "[ $(job make -s -j1 run N=0 COMMAND=nproc) = $(nproc) ]; job make -s -j998 run N=0 COMMAND=nproc",
+                "998",
+            ),
+            ("job taskset -c 0 sh -c 'make -s three N=0; nproc'", "1"),
+            (
+                "job python3 -c 'import os; os.sched_setaffinity(0, [0]); os.system(\"nproc\")'",
+                "1",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn what_is_set_for_a_tool_does_not_reach_its_children() {
+    let same = |command| {
+        format!(
+            "{command} | sort > native; job {command} | sort | grep -v ^HOMENODE_JOBS | diff -I ^_= native -"
+        )
+    };
+    each_prints(
+        999,
+        &[
+            (&same("ls /proc/self/fd"), ""),
+            (&same("python3 -c 'import os; os.system(\"env\")'"), ""),
+            (
+                &same("python3 -I -c 'import os; print(os.getenv(\"PYTHONPATH\"))'"),
+                "",
+            ),
+            (
+                &same(
+                    "env PYTHONPATH= python3 -c 'import os, sys; print([os.getenv(\"PYTHONPATH\")], sys.path)'",
+                ),
+                "",
+            ),
+            (
+                &same(
+                    "env NODE_OPTIONS=--no-warnings node -p 'process.env.NODE_OPTIONS + Object.keys(require.cache)'",
+                ),
+                "",
+            ),
+            ("job node -p 'os.cpus().length'", "999"),
+            (
+                "pipe=$(job make -s run N=0 COMMAND='readlink /proc/self/fd/110'); [ $pipe ]; while [ -e $pipe ]; do sleep 0.02; done",
+                "",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn each_core_that_is_shown_can_be_pinned_to() {
+    each_prints(
+        999,
+        &[
+            (
+                "job sh -c 'taskset -c $(($(nproc) - 1)) nproc; taskset 0x100000000000000000000 nproc'",
+                "1\n1",
+            ),
+            (
+                "job python3 -c 'import ctypes, os; print(ctypes.CDLL(None).sched_setaffinity(0, 128, (1 << max(os.sched_getaffinity(0))).to_bytes(128, \"little\")))'",
+                "0",
+            ),
+            (
+                "job /usr/bin/python3 -c 'import psutil; own = psutil.Process().cpu_affinity; print(len(own()), own([998]), len(own()))'",
+                "999 None 1",
+            ),
+        ],
+    );
 }

@@ -89,7 +89,10 @@ pub(crate) fn syscall_instruction(pid: i32, start: u64, end: u64) -> Option<u64>
 }
 
 /// Has the main thread of the stopped process `pid` make the calls of `ask`, and leaves it as it was.
-pub(crate) fn ask_main_thread<T>(
+///
+/// # Errors
+/// The process has ended, or `ask` fails.
+pub fn ask_main_thread<T>(
     pid: i32,
     doing: &'static str,
     ask: impl FnOnce(&mut Injector) -> io::Result<T>,
@@ -282,6 +285,9 @@ impl Injector {
 
     /// Puts `bytes`, at most `SCRATCH_BYTES`, into the scratch memory.
     pub fn put(&mut self, bytes: &[u8]) -> io::Result<u64> {
+        if bytes.len() > SCRATCH_BYTES {
+            return Err(io::Error::from_raw_os_error(libc::E2BIG));
+        }
         let at = self.scratch()?;
         vm::write(self.tid, at, bytes)?;
         Ok(at)

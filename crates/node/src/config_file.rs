@@ -72,6 +72,20 @@ pub fn read<T: Default>(
     }
 }
 
+/// As [`read`] of the [`usual`] file, which counts as missing if it is in the home directory of another user, as after su(1).
+///
+/// # Errors
+/// As [`read`].
+pub fn read_if_visible<T: Default>(
+    parse: impl FnOnce(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    if usual().exists() {
+        read(None, parse)
+    } else {
+        Ok(T::default())
+    }
+}
+
 /// A path that begins with `~/`, which is the user's home directory to a shell only.
 pub fn below_home(path: &Path) -> PathBuf {
     match (path.strip_prefix("~"), std::env::var_os("HOME")) {

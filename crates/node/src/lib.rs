@@ -28,3 +28,5 @@ pub mod release;
 pub mod resources;
 pub mod ssh_hosts;
 pub mod supervisor_process;
+pub mod token_pipes;
+pub mod tools;

@@ -54,11 +54,7 @@ pub fn listed() -> anyhow::Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let Some(text) = std::env::var_os(VARIABLE) else {
-        // After su(1) it may be in the home directory of another user.
-        if !config_file::usual().exists() {
-            return Ok(Vec::new());
-        }
-        return config_file::read(None, |text| Ok(toml::from_str::<File>(text)?.ssh));
+        return config_file::read_if_visible(|text| Ok(toml::from_str::<File>(text)?.ssh));
     };
     let checked = |name| check(name).map_err(|why| anyhow!("{VARIABLE} has {name:?}: {why}"));
     let text = text.to_string_lossy().replace(',', " ");

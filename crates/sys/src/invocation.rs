@@ -24,17 +24,67 @@ fn value<'a>(entry: &'a [u8], name: &str) -> Option<&'a [u8]> {
 }
 
 impl Invocation {
+    /// Reads that of process `pid`, without its environment.
+    ///
+    /// # Errors
+    /// The process was killed.
+    pub fn arguments_of(pid: i32) -> io::Result<Invocation> {
+        Ok(Invocation {
+            arguments: strings(pid, "cmdline")?,
+            environment: Vec::new(),
+        })
+    }
+
+    /// Reads the environment of process `pid`.
+    ///
+    /// # Errors
+    /// The process was killed, or its memory cannot be read.
+    pub fn read_environment(&mut self, pid: i32) -> io::Result<()> {
+        strings(pid, "environ").map(|environment| self.environment = environment)
+    }
+
     /// Returns the value of a variable.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.environment.iter().find_map(|entry| value(entry, name))
     }
 
-    /// Sets a variable.
-    pub fn set(&mut self, name: &str, new: impl AsRef<[u8]>) {
+    /// The same as text, which is empty if it is not set.
+    pub fn text(&self, name: &str) -> String {
+        String::from_utf8_lossy(self.get(name).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns the arguments as text.
+    pub fn words(&self) -> Vec<String> {
+        self.arguments
+            .iter()
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect()
+    }
+
+    /// Returns the names and values of the variables.
+    pub fn variables(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.environment.iter().filter_map(|entry| {
+            let (name, value) = entry.split_at(entry.iter().position(|byte| *byte == b'=')?);
+            Some((str::from_utf8(name).ok()?, &value[1..]))
+        })
+    }
+
+    /// Removes a variable.
+    pub fn remove(&mut self, name: &str) {
         self.environment
             .retain(|entry| value(entry, name).is_none());
+    }
+
+    /// Sets a variable. A new one is the last but one: programs that set their title find its room by the first and the last.
+    pub fn set(&mut self, name: &str, new: impl AsRef<[u8]>) {
+        let old = self
+            .environment
+            .iter()
+            .position(|entry| value(entry, name).is_some());
+        self.remove(name);
+        let at = old.unwrap_or(self.environment.len().saturating_sub(1));
         self.environment
-            .insert(0, [name.as_bytes(), b"=", new.as_ref()].concat());
+            .insert(at, [name.as_bytes(), b"=", new.as_ref()].concat());
     }
 
     /// Sets a variable that is not set.
@@ -46,7 +96,7 @@ impl Invocation {
 }
 
 fn strings(pid: i32, name: &str) -> io::Result<Vec<Vec<u8>>> {
-    let all = fs::read(format!("/proc/{pid}/{name}"))?;
+    let all = crate::proc_text::bytes(format!("/proc/{pid}/{name}"))?;
     let each = all.split_inclusive(|byte| *byte == 0);
     Ok(each.map(|text| text[..text.len() - 1].to_vec()).collect())
 }
@@ -58,10 +108,8 @@ fn strings(pid: i32, name: &str) -> io::Result<Vec<Vec<u8>>> {
 /// The process was killed, or its memory cannot be read. It is unchanged then.
 pub fn edit(pid: i32, change: impl FnOnce(&mut Invocation)) -> io::Result<()> {
     let mut registers = ptrace::registers(pid)?;
-    let old = Invocation {
-        arguments: strings(pid, "cmdline")?,
-        environment: strings(pid, "environ")?,
-    };
+    let mut old = Invocation::arguments_of(pid)?;
+    old.read_environment(pid)?;
     let mut new = old.clone();
     change(&mut new);
     if new == old || registers.cs != USER_CS {

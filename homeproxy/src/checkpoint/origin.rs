@@ -29,11 +29,8 @@ impl Origin {
     /// Reads them from mosexec, which has not executed the command yet. Other regular files than the outputs
     /// are left out: they are opened again by name.
     pub(crate) fn of(setup: &Setup, restarted: Option<&Checkpoint>) -> Origin {
-        let (pid, jobservers) = (setup.target, setup.jobs.and_then(|jobs| jobs.pipes));
-        let mut numbers = descriptors::numbers(pid).unwrap_or_default();
-        // Those are saved with their tokens.
-        numbers
-            .retain(|number| jobservers.is_none_or(|ends| !ends.as_flattened().contains(number)));
+        let pid = setup.target;
+        let numbers = descriptors::numbers(pid).unwrap_or_default();
         let found = numbers
             .into_iter()
             .filter_map(|number| Found::read(pid, number).ok());

@@ -1,20 +1,25 @@
-//! A jobserver of GNU make whose number of tokens can change: a pipe with a byte for each further process that may start.
+//! A jobserver of GNU make whose number of tokens can change: a named pipe with a byte for each further process that may start.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::fd::AsFd;
+use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
+use image::inject;
 use nix::poll::{PollFd, PollFlags, poll};
 use sys::thread::{SMALL_STACK_BYTES, lock};
+use tempfile::TempPath;
+
+use super::probe;
 
 /// Longest wait for a token before it is checked whether one is still to be withdrawn.
 const WAIT_MS: u16 = 1000;
+/// The descriptors of a make that knows no named pipe, if they are free: above those that scripts name.
+const USUAL_ENDS: [u64; 2] = [110, 111];
 
 pub(super) struct Jobserver {
-    /// The numbers of the pipe's ends in the job.
-    ends: [RawFd; 2],
+    path: TempPath,
     pool: Arc<Pool>,
 }
 
@@ -30,50 +35,83 @@ struct Tokens {
     /// Those in the pipe and in the hands of programs.
     issued: usize,
     wanted: usize,
+    /// Tokens that were taken for lost may come back.
+    was_recounted: bool,
 }
 
 impl Jobserver {
-    /// Serves the empty pipe with these `ends` in process `pid`.
-    pub(super) fn new(pid: i32, ends: [RawFd; 2]) -> io::Result<Jobserver> {
-        let theirs = sys::pidfd::getfd(sys::pidfd::open(pid)?.as_fd(), ends[0])?;
-        let link = format!("/proc/self/fd/{}", theirs.as_raw_fd());
-        let pipe = File::options()
-            .read(true)
-            .write(true)
-            .custom_flags(libc::O_NONBLOCK)
-            .open(link)?;
+    /// Makes one without tokens in `directory`. It calls `notify` when it has withdrawn tokens that were in use.
+    pub(super) fn new(
+        directory: &Path,
+        notify: impl Fn() + Send + 'static,
+    ) -> io::Result<Jobserver> {
+        let (pipe, path) = node::token_pipes::make(directory)?;
         let pool = Arc::new(Pool {
             pipe,
             tokens: Mutex::default(),
             shrunk: Condvar::new(),
         });
         let own = Arc::clone(&pool);
-        sys::thread::spawn("tokens", SMALL_STACK_BYTES, move || own.keep_withdrawing())?;
-        Ok(Jobserver { ends, pool })
+        sys::thread::spawn("tokens", SMALL_STACK_BYTES, move || {
+            own.keep_withdrawing(notify)
+        })?;
+        Ok(Jobserver { path, pool })
     }
 
-    /// Returns the option of make that names this jobserver, if process `pid` still has its descriptors.
-    pub(super) fn option_for(&self, pid: i32) -> Option<String> {
-        let (own, [read, write]) = (self.pool.pipe.metadata().ok()?, self.ends);
-        let has = |fd| {
-            fs::metadata(format!("/proc/{pid}/fd/{fd}"))
-                .is_ok_and(|its| (its.dev(), its.ino()) == (own.dev(), own.ino()))
-        };
-        (has(read) && has(write)).then(|| format!("--jobserver-auth={read},{write}"))
+    /// Returns its path, if process `pid` can open that.
+    pub(super) fn path_for(&self, pid: i32) -> Option<&str> {
+        self.path
+            .to_str()
+            .filter(|_| probe::can_open(pid, &self.path))
     }
 
-    /// Sets the number of tokens. Those that are in use are withdrawn when they come back.
-    pub(super) fn resize(&self, wanted: usize) {
-        lock(&self.pool.tokens).wanted = wanted;
-        if self.pool.adjust() {
+    /// Has the stopped process `pid` open it twice, unless it has inherited that. Returns the descriptors.
+    pub(super) fn open_in(&self, pid: i32) -> Option<[u64; 2]> {
+        if USUAL_ENDS
+            .iter()
+            .all(|fd| probe::is_same_file(&self.path, format!("/proc/{pid}/fd/{fd}").as_ref()))
+        {
+            return Some(USUAL_ENDS);
+        }
+        let path = format!("{}\0", self.path_for(pid)?);
+        let opened = inject::ask_main_thread(pid, "open the jobserver", |thread| {
+            let path = thread.put(path.as_bytes())?;
+            let pipe = thread.call(
+                libc::SYS_openat,
+                &[libc::AT_FDCWD as u64, path, libc::O_RDWR as u64],
+            )? as u64;
+            let [read, write] = USUAL_ENDS
+                .map(|lowest| thread.call(libc::SYS_fcntl, &[pipe, libc::F_DUPFD as u64, lowest]));
+            thread.call(libc::SYS_close, &[pipe])?;
+            Ok([read?, write?].map(|end| u64::try_from(end).ok()))
+        });
+        let [read, write] = opened.ok()?;
+        Some([read?, write?])
+    }
+
+    /// Sets the number of tokens. Those that are in use are withdrawn when they come back. Returns how many there are now.
+    pub(super) fn resize(&self, wanted: usize) -> usize {
+        {
+            let mut tokens = lock(&self.pool.tokens);
+            if std::mem::replace(&mut tokens.wanted, wanted) == wanted
+                && tokens.issued == wanted
+                && !tokens.was_recounted
+            {
+                return wanted;
+            }
+        }
+        let issued = self.pool.adjust();
+        if issued > wanted {
             self.pool.shrunk.notify_one();
         }
+        issued
     }
 
     /// Takes all tokens for lost that are neither in the pipe nor among so many `held` ones.
     pub(super) fn recount(&self, held: usize) {
         let mut tokens = lock(&self.pool.tokens);
         tokens.issued = tokens.issued.min(self.pool.free() + held);
+        tokens.was_recounted = true;
     }
 }
 
@@ -82,10 +120,9 @@ impl Pool {
         sys::room::unread(&self.pipe).unwrap_or(0)
     }
 
-    /// Adds or takes tokens without waiting. Returns whether there still are too many.
-    fn adjust(&self) -> bool {
-        let Tokens { issued, wanted } = &mut *lock(&self.tokens);
-        // Tokens that were taken for lost may have come back.
+    /// Adds or takes tokens without waiting. Returns how many there are.
+    fn adjust(&self) -> usize {
+        let Tokens { issued, wanted, .. } = &mut *lock(&self.tokens);
         *issued = self.free().max(*issued);
         let mut difference = vec![b'+'; issued.abs_diff(*wanted)];
         // EAGAIN: the pipe is full, or empty.
@@ -93,10 +130,10 @@ impl Pool {
             true => *issued += (&self.pipe).write(&difference).unwrap_or(0),
             false => *issued -= (&self.pipe).read(&mut difference).unwrap_or(0),
         }
-        issued > wanted
+        *issued
     }
 
-    fn keep_withdrawing(&self) {
+    fn keep_withdrawing(&self, notify: impl Fn()) {
         loop {
             let waited = self
                 .shrunk
@@ -108,6 +145,7 @@ impl Pool {
                 WAIT_MS,
             );
             self.adjust();
+            notify();
         }
     }
 }
@@ -118,11 +156,9 @@ mod tests {
 
     #[test]
     fn tokens_are_added_withdrawn_and_replaced() -> io::Result<()> {
-        let (mut read, mut write) = io::pipe()?;
-        let server = Jobserver::new(
-            std::process::id().cast_signed(),
-            [read.as_raw_fd(), write.as_raw_fd()],
-        )?;
+        let directory = tempfile::TempDir::new()?;
+        let server = Jobserver::new(directory.path(), || ())?;
+        let (mut read, mut write) = (&server.pool.pipe, &server.pool.pipe);
         let free_at = |wanted| {
             server.resize(wanted);
             server.pool.free()

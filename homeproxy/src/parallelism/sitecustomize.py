@@ -1,43 +1,83 @@
-"""Put on PYTHONPATH by mosexec -j: has os count PYTHON_CPU_COUNT cores, which only Python 3.13 knows, and only in part."""
+"""Put on PYTHONPATH by mosexec -j: has os and psutil count PYTHON_CPU_COUNT cores, which only Python 3.13 knows, and only in part.
+
+An affinity gets that length, but names only real cores, so that any program can be pinned to them.
+"""
 import os
 import sys
 
 
+def _replace(owner, name, function):
+    # pickle finds a function by these.
+    function.__module__ = getattr(owner, "__module__", owner.__name__)
+    function.__name__ = function.__qualname__ = name
+    setattr(owner, name, function)
+
+
+def _after_import(name, change):
+    class Finder:
+        def find_spec(self, wanted, path=None, target=None):
+            if wanted != name:
+                return None
+            others = (finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec"))
+            spec = next(filter(None, (finder.find_spec(wanted, path, target) for finder in others)), None)
+            # Other kinds of loaders serve many modules.
+            if spec and getattr(spec.loader, "name", None) == name:
+                execute = spec.loader.exec_module
+                spec.loader.exec_module = lambda module: execute(module) or change(module)
+            return spec
+
+    if name in sys.modules:
+        change(sys.modules[name])
+    else:
+        sys.meta_path.insert(0, Finder())
+
+
 def _count(cores):
-    os.cpu_count = lambda: cores
-    if not hasattr(os, "sched_getaffinity"):
-        return
     get_real, set_real = os.sched_getaffinity, os.sched_setaffinity
     real = sorted(get_real(0))
-    shown = [set(range(cores))]
 
-    def is_own(pid):
-        return pid in (0, os.getpid())
+    def counted(kind):
+        class Counted(kind):
+            def __len__(self):
+                return cores if sorted(kind.__iter__(self)) == real else kind.__len__(self)
 
-    def sched_getaffinity(pid):
-        return set(shown[0]) if is_own(pid) else get_real(pid)
+            def __repr__(self):
+                return repr(kind(self))
 
-    def sched_setaffinity(pid, mask):
-        # A pool may pin its workers to the cores that it has been shown.
-        mask = set(mask)
-        set_real(pid, [real[cpu % len(real)] if 0 <= cpu < cores and cpu not in real else cpu for cpu in mask])
-        if is_own(pid):
-            shown[0] = mask
+            def __reduce__(self):
+                return kind, (list(self),)
 
-    os.sched_getaffinity, os.sched_setaffinity = sched_getaffinity, sched_setaffinity
-    for name in "cpu_count", "sched_getaffinity", "sched_setaffinity":
-        # pickle finds a function by these.
-        function = getattr(os, name)
-        function.__module__, function.__name__, function.__qualname__ = "os", name, name
+        return Counted
+
+    Set = counted(set)
+
+    class List(counted(list)):
+        def __getitem__(self, at):
+            return list.__getitem__(self, at % list.__len__(self) if at in range(len(self)) else at)
+
+    def folded(mask):
+        # A pool may pin its workers to range(os.cpu_count()).
+        return [real[cpu % len(real)] if cpu in range(real[-1] + 1, cores) else cpu for cpu in mask]
+
+    def change_psutil(psutil):
+        original = getattr(getattr(psutil, "Process", None), "cpu_affinity", None)
+        if original:
+            _replace(psutil.Process, "cpu_affinity", lambda self, cpus=None: List(original(self)) if cpus is None else original(self, folded(cpus)))
+
+    _replace(os, "cpu_count", lambda: cores)
+    _replace(os, "sched_getaffinity", lambda pid: Set(get_real(pid)))
+    _replace(os, "sched_setaffinity", lambda pid, mask: set_real(pid, folded(mask)))
+    _after_import("psutil", change_psutil)
 
 
 def _step_aside():
     """Leaves the paths as they were, and runs the module that this one has hidden."""
     here = os.path.dirname(__file__)
     sys.path[:] = [path for path in sys.path if path != here]
-    others = [path for path in os.environ.pop("PYTHONPATH", here).split(":") if path != here]
+    sys.path_importer_cache.pop(here, None)
+    others = os.environ.pop("PYTHONPATH", here).split(":")[1:]
     if others:
-        os.environ["PYTHONPATH"] = ":".join(others)
+        os.environ["PYTHONPATH"] = ":".join(path for path in others if path != here)
     own = sys.modules.pop(__name__)
     try:
         __import__(__name__)
@@ -46,5 +86,9 @@ def _step_aside():
 
 
 if os.environ.get("PYTHON_CPU_COUNT", "").isdigit() and "cpu_count" not in getattr(sys, "_xoptions", ()):
-    _count(max(1, int(os.environ["PYTHON_CPU_COUNT"])))
+    _cores = max(1, int(os.environ["PYTHON_CPU_COUNT"]))
+    if hasattr(os, "sched_getaffinity"):
+        _count(_cores)
+    else:
+        _replace(os, "cpu_count", lambda cores=_cores: cores)
 _step_aside()

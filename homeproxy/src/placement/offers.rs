@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster::load::NodeId;
 use cluster::slots::{Offer, Terms};
 use node::api::daemon::Client;
-use node::api::job::Kept;
+use node::api::job::{HOME_NODE, Kept};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
@@ -22,7 +22,10 @@ pub(crate) fn start(job: &Arc<Job>) {
         return;
     }
     // Tools count the cores only once.
-    ask(job, job.setup.jobs.map_or(ANSWER_TIMEOUT, |_| INTERVAL));
+    ask(
+        job,
+        job.setup.jobs.as_ref().map_or(ANSWER_TIMEOUT, |_| INTERVAL),
+    );
     let job = Arc::clone(job);
     // Without a thread the offers stay as they are.
     let _ = sys::thread::spawn("offers", SMALL_STACK_BYTES, move || {
@@ -48,15 +51,17 @@ fn ask(job: &Job, timeout: Duration) {
             offer.load.node = NodeId(job.hosts.nodes.find(name).ok()?.into());
             Some(offer)
         };
+        let hosts = cores
+            .hosts
+            .iter()
+            .filter_map(|(name, cores)| Some((job.hosts.nodes.find(name).ok()?, *cores)));
         job.inbox.order(Order::Offers {
+            cores: hosts.chain([(HOME_NODE, cores.home)]).collect(),
             offers: cores.offers.iter().filter_map(numbered).collect(),
             terms: Terms {
                 may_move: cores.terms.may_move && setup.kept == Kept::Free,
                 ..cores.terms
             },
         });
-    }
-    if let Some(parallelism) = &job.parallelism {
-        parallelism.update(cores);
     }
 }

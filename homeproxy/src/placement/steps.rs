@@ -127,10 +127,6 @@ impl Tracer {
     }
 
     fn start_waiting(&mut self, pid: i32, choice: Choice) {
-        let choice = match self.processes.stopping(pid) {
-            Some(_) => Choice::Home("it was asked to move, or to be saved"),
-            None => choice,
-        };
         if let Err(error) = self.start_program(pid, None, choice) {
             // ESRCH: killed meanwhile.
             tracing::debug!("start the program of process {pid}: {error}");

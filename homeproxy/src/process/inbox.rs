@@ -53,7 +53,14 @@ pub(crate) enum Order {
         done: Done,
     },
     /// What the nodes offer the job now.
-    Offers { offers: Vec<Offer>, terms: Terms },
+    Offers {
+        offers: Vec<Offer>,
+        terms: Terms,
+        /// Those of each node that counts for `--jobs`, by its number.
+        cores: std::collections::BTreeMap<u32, u32>,
+    },
+    /// A jobserver has taken tokens back.
+    Tokens,
     /// A node has been prepared for an executable, unless its host has failed to start.
     Prepared { node: u32, executable: Executable },
     /// A guest is about to map memory that its parent has mapped at home.
@@ -101,7 +108,10 @@ pub(crate) enum Order {
 impl Order {
     /// Whether it comes every second, and would fill the flight recorder.
     pub(crate) fn is_routine(&self) -> bool {
-        matches!(self, Order::List { .. } | Order::Offers { .. })
+        matches!(
+            self,
+            Order::List { .. } | Order::Offers { .. } | Order::Tokens
+        )
     }
 }
 

@@ -112,6 +112,9 @@ impl Tracer {
     pub(crate) fn journal_birth(&mut self, child: i32, parent: i32, node: u32) {
         let parent = self.tracees.get(&parent).map_or(parent, |t| t.pid);
         self.tell_placer(|placer| placer.forked(child, parent));
+        self.parallelism
+            .iter_mut()
+            .for_each(|all| all.forked(child, parent));
         self.job.accounts.born(child, parent);
         self.job.journal.born(child, Some(parent), node);
     }

@@ -20,7 +20,6 @@ use super::{Result, Tracer, home_options, options_at_home};
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::migration::to_host::beginning::BEGINS;
-use crate::parallelism::Role;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
@@ -55,9 +54,41 @@ impl Tracer {
             self.choose(pid, None, false);
             return self.restart(pid, restart);
         }
-        let role = self.complete_invocation(pid);
         let caller = self.end_former_program(pid)?;
-        let drives = matches!(role, Some(Role::Driver | Role::Client));
+        if self
+            .parallelism
+            .as_mut()
+            .is_some_and(|all| all.executed(pid, caller.is_none()))
+        {
+            self.adopt(pid, pid, None);
+            return Ok(());
+        }
+        self.place_program(pid, caller)
+    }
+
+    /// Places the programs that have waited for the budget of `--jobs`, and need not or cannot any longer.
+    pub(super) fn place_admitted(&mut self) {
+        let cannot_wait = |pid| {
+            self.saving.is_some()
+                || self.processes.stopping(pid).is_some()
+                || set::has_due_signal(pid, None)
+        };
+        for pid in self
+            .parallelism
+            .as_mut()
+            .map(|all| all.take_ready(cannot_wait))
+            .unwrap_or_default()
+        {
+            if let Err(error) = self.place_program(pid, None) {
+                // ESRCH: killed meanwhile.
+                tracing::debug!("place the program of process {pid}: {error}");
+            }
+        }
+    }
+
+    /// Chooses a node for the program of a process that is stopped at its execve, and starts it unless it has to wait for a slot.
+    fn place_program(&mut self, pid: i32, caller: Option<Arc<DeputyThread>>) -> Result<()> {
+        let drives = self.parallelism.as_ref().is_some_and(|all| all.drives(pid));
         let started = match self.choose(pid, caller.as_deref(), drives) {
             Some(choice) => self.start_program(pid, caller, choice),
             None => {
@@ -116,6 +147,10 @@ impl Tracer {
         mut caller: Option<Arc<DeputyThread>>,
         choice: Choice,
     ) -> Result<()> {
+        let choice = match self.processes.stopping(pid) {
+            Some(_) if caller.is_none() => Choice::Home("it was asked to move, or to be saved"),
+            _ => choice,
+        };
         let is_helper = matches!(choice, Choice::Helper);
         if let Choice::Host(host) = &choice
             && let Some(caller) = caller.take_if(|caller| !caller.deputy.is_at(host))
@@ -123,6 +158,7 @@ impl Tracer {
             self.adopt_at_home(pid, Some(&caller), "its program starts on another host");
         }
         let placed = self.place(caller.as_deref(), choice);
+        self.complete_invocation(pid, placed.as_ref().ok().map(|host| host.node));
         let better = match &placed {
             Ok(host) if host.begins_at_home() => Some(Arc::clone(host)),
             _ => None,
@@ -193,26 +229,25 @@ impl Tracer {
         }
     }
 
-    /// Gives a new program the variables that the job's options call for. Returns its role under `--jobs`.
-    fn complete_invocation(&self, pid: i32) -> Option<Role> {
-        let (parallelism, confinement) = (
-            self.job.parallelism.as_ref(),
-            self.job.setup.confinement.as_ref(),
-        );
-        let tool = parallelism.and_then(|all| all.executed(pid));
-        if tool.is_some() || confinement.is_some() {
+    /// Gives a new program the arguments and variables that the job's options call for. It runs on `host`, or at home.
+    fn complete_invocation(&mut self, pid: i32, host: Option<u32>) {
+        let told = self
+            .parallelism
+            .as_mut()
+            .and_then(|all| all.starts(pid, host));
+        let confinement = self.job.setup.confinement.as_ref();
+        if told.is_some() || confinement.is_some() {
             // Fails if the process was killed, or its memory cannot be read.
             let _ = sys::invocation::edit(pid, |call| {
+                if let Some(told) = told {
+                    *call = told;
+                }
                 if let Some(job) = confinement {
                     // With a cleaned environment it would turn to `/tmp`, where the job cannot write.
                     call.set_default("TMPDIR", job.tmp.as_encoded_bytes());
                 }
-                if let Some((all, tool)) = parallelism.zip(tool) {
-                    all.tell(pid, tool, call);
-                }
             });
         }
-        tool.map(|tool| tool.role)
     }
 
     /// Removes the threads of a process that has executed a program, after which only the caller is

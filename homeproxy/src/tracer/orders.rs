@@ -29,7 +29,15 @@ impl Tracer {
             }
             Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
-            Order::Offers { offers, terms } => {
+            Order::Tokens => self.parallelism.iter_mut().for_each(|all| all.distribute()),
+            Order::Offers {
+                offers,
+                terms,
+                cores,
+            } => {
+                if let Some(parallelism) = &mut self.parallelism {
+                    parallelism.offered(cores);
+                }
                 self.tell_placer(|placer| placer.offered(&offers, terms))
             }
             Order::Prepared { node, executable } => {

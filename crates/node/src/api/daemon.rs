@@ -244,11 +244,6 @@ impl Cores {
             .copied()
             .fold(self.home, u32::saturating_add)
     }
-
-    /// Returns those of the smallest node.
-    pub fn fewest(&self) -> u32 {
-        self.hosts.values().copied().fold(self.home, u32::min)
-    }
 }
 
 /// Outcome of a revocation.

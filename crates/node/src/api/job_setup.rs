@@ -11,6 +11,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::job::Kept;
+use crate::tools::Tool;
 
 /// Number of the inherited socket.
 pub const DESCRIPTOR: RawFd = 3;
@@ -115,13 +116,12 @@ pub const JOBS_VARIABLE: &str = "HOMENODE_JOBS";
 pub const JOBS_MAX: u32 = 4096;
 
 /// The option `--jobs`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Jobs {
     /// The user's number; `None`: the cores of all nodes.
     pub number: Option<u32>,
-    /// Two empty pipes that the command inherits: the jobservers for processes and for threads. `None`: its limit of open
-    /// files is too low.
-    pub pipes: Option<[[RawFd; 2]; 2]>,
+    /// The tools of the user's configuration.
+    pub tools: Vec<Tool>,
 }
 
 /// When a job is saved, and where.

@@ -1,0 +1,153 @@
+//! Shows a number of cores to the programs that have no option or variable for it.
+
+use std::io::Write;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use sys::invocation::Invocation;
+use tempfile::{NamedTempFile, TempDir};
+
+use super::command_line::CommandLine;
+use super::probe;
+use super::wish::read;
+
+/// The files that those programs are given.
+pub(super) struct Counters {
+    directory: Option<PathBuf>,
+    /// Stands for the cache of a user who has none.
+    _temporary: Option<TempDir>,
+}
+
+impl Counters {
+    pub(super) fn new(cache: Option<&Path>) -> Counters {
+        let temporary = cache
+            .is_none()
+            .then(|| TempDir::with_prefix("homenode-").ok())
+            .flatten();
+        let above = cache.or(temporary.as_ref().map(TempDir::path));
+        Counters {
+            directory: above.and_then(|above| node::cache::private_directory(above.join("jobs"))),
+            _temporary: temporary,
+        }
+    }
+
+    /// Returns the path of a file with this `content` that process `pid` can read. Other jobs may be reading it.
+    fn file(&self, pid: i32, name: &str, content: &str) -> Option<PathBuf> {
+        let directory = self.directory.as_ref()?;
+        let path = directory.join(name);
+        if read(&path) != content {
+            let mut new = NamedTempFile::new_in(directory).ok()?;
+            new.write_all(content.as_bytes()).ok()?;
+            new.persist(&path).ok()?;
+        }
+        probe::can_open(pid, &path).then_some(path)
+    }
+
+    /// R's `detectCores` and many scripts count the lines of `grep ^processor /proc/cpuinfo`.
+    pub(super) fn grep(
+        &self,
+        pid: i32,
+        call: &mut Invocation,
+        line: &CommandLine,
+        cores: u32,
+    ) -> Option<()> {
+        let [_, file] = &line.operands[..] else {
+            return None;
+        };
+        line.options
+            .iter()
+            .all(|(name, _)| name == "-c")
+            .then_some(())?;
+        let lines = String::from_iter((0..cores).map(|core| format!("processor\t: {core}\n")));
+        call.arguments[file.index] = self
+            .file(pid, &format!("cpuinfo-{cores}"), &lines)?
+            .into_os_string()
+            .into_vec();
+        Some(())
+    }
+
+    pub(super) fn python(
+        &self,
+        pid: i32,
+        call: &mut Invocation,
+        line: &CommandLine,
+        cores: u32,
+    ) -> Option<()> {
+        call.set_default("PYTHON_CPU_COUNT", cores.to_string());
+        call.set_default(
+            "PYTEST_XDIST_AUTO_NUM_WORKERS",
+            call.text("PYTHON_CPU_COUNT")
+                .parse()
+                .unwrap_or(cores)
+                .to_string(),
+        );
+        // With these the module would not run, and so not take itself off the path.
+        (!line.has_option(&["-E", "-I", "-S"])).then_some(())?;
+        let module = self.file(pid, "sitecustomize.py", include_str!("sitecustomize.py"))?;
+        let own =
+            Some(module.parent()?.as_os_str().as_bytes()).filter(|path| !path.contains(&b':'))?;
+        // An empty entry would be the working directory. The module reads a second entry of its own as an empty variable.
+        let others = call
+            .get("PYTHONPATH")
+            .map(|others| if others.is_empty() { own } else { others });
+        call.set(
+            "PYTHONPATH",
+            Vec::from_iter([own].into_iter().chain(others)).join(&b':'),
+        );
+        Some(())
+    }
+
+    pub(super) fn node(&self, pid: i32, call: &mut Invocation, cores: u32) -> Option<()> {
+        let source = format!(
+            "const cores = {cores};\n{}",
+            include_str!("count_cores.cjs")
+        );
+        let module = self.file(pid, &format!("cores-{cores}.cjs"), &source)?;
+        let own = format!(
+            "--require=\"{}\"",
+            module.to_str().filter(|path| !path.contains(['"', '\\']))?
+        );
+        call.set(
+            "NODE_OPTIONS",
+            Vec::from_iter([own.as_bytes()].into_iter().chain(call.get("NODE_OPTIONS")))
+                .join(&b' '),
+        );
+        Some(())
+    }
+}
+
+/// Gives taskset one of the `real` cores if it names only others, which are among so many `shown` ones.
+pub(super) fn taskset(
+    call: &mut Invocation,
+    line: &CommandLine,
+    shown: u32,
+    real: &[usize],
+) -> Option<()> {
+    let (set, is_list) = (
+        line.operands.first()?,
+        line.has_option(&["-c", "--cpu-list"]),
+    );
+    // Otherwise that word is a pid.
+    call.arguments.get(set.index + 1)?;
+    let first: usize = match is_list {
+        true => set
+            .text
+            .split(',')
+            .filter_map(|range| range.split('-').next()?.parse().ok())
+            .min()?,
+        false => {
+            let digits = set.text.replace(',', "");
+            let (place, digit) = digits
+                .chars()
+                .rev()
+                .enumerate()
+                .find(|(_, digit)| *digit != '0')?;
+            4 * place + digit.to_digit(16)?.trailing_zeros() as usize
+        }
+    };
+    (first > *real.last()? && first < shown as usize).then_some(())?;
+    let core = real[first % real.len()];
+    let mask = || format!("{}{}", 1 << (core % 4), "0".repeat(core / 4));
+    call.arguments[set.index] = if is_list { core.to_string() } else { mask() }.into();
+    Some(())
+}

@@ -1,0 +1,128 @@
+//! Decides what a program is told, when it has been executed.
+
+use node::api::job_setup::{JOBS_MAX, JOBS_VARIABLE};
+use node::tools::{Kind, Special};
+use sys::invocation::Invocation;
+
+use super::scope::{Numbers, Scope, Treatment};
+use super::table::Found;
+use super::wish::Wish;
+use super::{Parallelism, make, probe};
+
+/// A program that has not started.
+pub(super) struct Plan {
+    /// Without what was set for the tools above it.
+    pub(super) call: Invocation,
+    pub(super) tools: Vec<(Found, Treatment)>,
+    pub(super) numbers: Numbers,
+    /// Otherwise a mosexec within the job has given it another number.
+    pub(super) is_in_budget: bool,
+}
+
+impl Plan {
+    pub(super) fn drives(&self) -> bool {
+        self.tools.iter().any(|(found, _)| found.tool.drives())
+    }
+
+    /// Whether it is a runner that gets a share of the budget.
+    pub(super) fn has_share(&self) -> bool {
+        self.is_in_budget
+            && self.tools.iter().any(|(found, treatment)| {
+                found.tool.kind == Kind::Runner && *treatment != Treatment::Native
+            })
+    }
+}
+
+impl Parallelism {
+    /// Returns `None` if the program of process `pid` starts as it is. Updates its `scope`.
+    pub(super) fn plan(&mut self, pid: i32, scope: &mut Scope) -> Option<Plan> {
+        let changes = std::mem::take(&mut scope.changes);
+        let mut call = Invocation::arguments_of(pid).ok()?;
+        let found = self.table.find(&call.words());
+        (!found.is_empty() || !changes.is_empty()).then_some(())?;
+        call.read_environment(pid).ok()?;
+        for change in changes.iter() {
+            match &change.before {
+                _ if call.get(&change.name) != Some(&change.after) => {}
+                Some(before) => call.set(&change.name, before),
+                None => call.remove(&change.name),
+            }
+        }
+        let inner = call
+            .text(JOBS_VARIABLE)
+            .parse()
+            .ok()
+            .filter(|own| Some(*own) != self.number && (1..=JOBS_MAX).contains(own));
+        let numbers = self.numbers(inner.or(self.number));
+        let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+        if !found.is_empty() && probe::affinity(pid).len() < self.affinity.len() {
+            scope.limit = Some(1);
+        }
+        let mut tools = Vec::new();
+        for found in found {
+            let implied = self.leave_jobserver(&found, &mut call, scope);
+            let wish = match Wish::of(&found, &call, &directory) {
+                None | Some(Wish::Other) if implied.is_some() => implied,
+                None if found
+                    .tool
+                    .needs
+                    .as_ref()
+                    .is_some_and(|text| !self.features.search(pid, text)) =>
+                {
+                    Some(Wish::Other)
+                }
+                // Its commands may have to run at once, so a number that was typed stays.
+                Some(Wish::Number(own @ 2..))
+                    if found.tool.kind == Kind::Runner
+                        && !self.has_counted
+                        && own >= numbers.cores =>
+                {
+                    Some(Wish::Other)
+                }
+                wish => wish,
+            };
+            let treatment = scope.enter(&found.tool, wish, numbers);
+            self.has_counted |= found.tool.kind == Kind::Counter;
+            tools.push((found, treatment));
+        }
+        Some(Plan {
+            call,
+            tools,
+            numbers,
+            is_in_budget: inner.is_none(),
+        })
+    }
+
+    /// Takes the job's jobserver out of the variables of a tool that reads them: it may be unable to use that as it is named there.
+    /// Returns what its absence says.
+    fn leave_jobserver(
+        &self,
+        found: &Found,
+        call: &mut Invocation,
+        scope: &mut Scope,
+    ) -> Option<Wish> {
+        let special = found.tool.special.filter(|it| {
+            matches!(
+                it,
+                Special::Make | Special::Ninja | Special::Cargo | Special::Rustc
+            )
+        })?;
+        let was_there = make::remove_jobserver(call, |name| self.tokens.is_ours(name));
+        let was_cleared = std::mem::take(&mut scope.has_flags) && !was_there;
+        match special {
+            Special::Make
+                if was_cleared || call.arguments.iter().any(|word| word == b"MAKEFLAGS=") =>
+            {
+                Some(Wish::Number(1))
+            }
+            Special::Rustc
+                if [make::CARGO_FLAGS, make::FLAGS]
+                    .iter()
+                    .any(|name| make::jobserver(call, name).is_some()) =>
+            {
+                Some(Wish::Other)
+            }
+            _ => None,
+        }
+    }
+}

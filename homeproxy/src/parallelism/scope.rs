@@ -1,0 +1,89 @@
+//! What a process inherits from the tools above it, and what follows from that for a tool that it runs. Pure.
+
+use std::rc::Rc;
+
+use node::tools::{Kind, Special, Tool};
+
+use super::wish::Wish;
+
+/// A variable that was set for a tool.
+pub(super) struct Change {
+    pub(super) name: String,
+    pub(super) before: Option<Vec<u8>>,
+    pub(super) after: Vec<u8>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Scope {
+    /// The user's number for a tool above.
+    pub(super) limit: Option<u32>,
+    /// The cores that a counter above was shown. The workers of a pool have to agree with their parent.
+    pub(super) shown: Option<u32>,
+    /// A make above has put the job's jobserver into `MAKEFLAGS`.
+    pub(super) has_flags: bool,
+    /// The nearest process above, or this one, that a tool has started.
+    pub(super) command: Option<i32>,
+    /// The nearest runner above that has a share of the budget.
+    pub(super) runner: Option<i32>,
+    /// What is taken back at the next execve.
+    pub(super) changes: Rc<[Change]>,
+}
+
+/// The numbers of a job.
+#[derive(Clone, Copy)]
+pub(super) struct Numbers {
+    /// Home's cores.
+    pub(super) home: u32,
+    /// Those of all nodes.
+    pub(super) cores: u32,
+    /// Processes of a build, whose hosts get spare work.
+    pub(super) processes: u32,
+}
+
+/// What is done with a tool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Treatment {
+    /// Nothing.
+    Native,
+    /// It is told this number.
+    Told(u32),
+    /// It was given the number of cores, as by `-j$(nproc)`, and so stays within the budget.
+    All,
+}
+
+impl Scope {
+    /// Decides for a `tool` that this process runs, and notes what applies below it.
+    pub(super) fn enter(&mut self, tool: &Tool, wish: Option<Wish>, numbers: Numbers) -> Treatment {
+        let number = match (tool.special, tool.kind) {
+            (Some(Special::Mosexec), _) => {
+                (self.limit, self.shown, self.has_flags) = (None, None, false);
+                return Treatment::Native;
+            }
+            (Some(Special::Taskset), _) => {
+                self.limit = Some(1);
+                return Treatment::Told(self.shown.unwrap_or(numbers.cores));
+            }
+            (_, Kind::Counter) => *self.shown.get_or_insert(numbers.cores),
+            (_, Kind::Runner) => numbers.cores,
+            _ => numbers.processes,
+        };
+        match (wish, self.limit) {
+            (Some(_), _) if !tool.drives() => Treatment::Native,
+            (Some(Wish::All), None) => Treatment::All,
+            (Some(Wish::Number(own @ 2..)), None)
+                if own == numbers.cores || own == numbers.processes =>
+            {
+                Treatment::All
+            }
+            (Some(Wish::Number(own)), _) if tool.takes_number() => {
+                self.limit = Some(own);
+                Treatment::Native
+            }
+            (None, None) if tool.takes_number() => Treatment::Told(number),
+            (None, Some(limit)) if tool.takes_number() && !tool.serial && limit > numbers.home => {
+                Treatment::Told(number.min(limit))
+            }
+            _ => Treatment::Native,
+        }
+    }
+}

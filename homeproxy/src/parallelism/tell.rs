@@ -1,0 +1,159 @@
+//! Edits the arguments and the environment of a tool that starts.
+
+use std::collections::HashSet;
+
+use node::api::job::HOME_NODE;
+use node::tools::{Kind, NUMBER, Special};
+use sys::invocation::Invocation;
+
+use super::plan::Plan;
+use super::scope::{Change, Treatment};
+use super::table::Found;
+use super::tokens::{Purpose, Style};
+use super::{Parallelism, Process, Role, counters, make};
+
+/// Text in each program that can use a jobserver, and in the versions of make that can use a named pipe.
+const KNOWS_JOBSERVER: &str = "jobserver-auth";
+const MAKE_KNOWS_NAMED_PIPE: &str = "jobserver-style";
+
+impl Parallelism {
+    /// Returns the invocation with which `process` starts on `host`, or at home.
+    pub(super) fn tell(
+        &mut self,
+        pid: i32,
+        process: &mut Process,
+        plan: &Plan,
+        host: Option<u32>,
+    ) -> Invocation {
+        let node = host.unwrap_or(HOME_NODE);
+        let mut call = plan.call.clone();
+        for (found, treatment) in &plan.tools {
+            let Found { tool, line } = found;
+            let shares = if tool.kind == Kind::Runner && plan.is_in_budget {
+                self.shares()
+            } else {
+                1
+            };
+            if tool.drives() {
+                let may_wait = tool.kind == Kind::Build
+                    && plan.is_in_budget
+                    && *treatment != Treatment::Native;
+                process.role = Some(if may_wait {
+                    Role::Limited
+                } else {
+                    Role::Counted
+                });
+            }
+            let number = match (*treatment, line.values(&tool.options).last()) {
+                (Treatment::Told(number), _) => number.div_ceil(shares),
+                (Treatment::All, Some(value))
+                    if tool.kind == Kind::Runner
+                        && (shares > 1 || value.text.parse::<u32>().is_err()) =>
+                {
+                    let word = &mut call.arguments[value.index];
+                    word.splice(
+                        word.len() - value.text.len()..,
+                        plan.numbers.cores.div_ceil(shares).to_string().bytes(),
+                    );
+                    continue;
+                }
+                _ => continue,
+            };
+            let outer = make::jobserver(&call, make::FLAGS);
+            let may_join = plan.is_in_budget && process.scope.limit.is_none() && outer.is_none();
+            let style = tool
+                .special
+                .filter(|_| may_join)
+                .and_then(|special| self.style(pid, special, host.is_none()));
+            let jobserver =
+                style.and_then(|style| self.tokens.connect(pid, Purpose::Processes, style));
+            if jobserver.is_some() {
+                process.role = Some(Role::Client);
+            }
+            match (tool.special, jobserver.as_deref()) {
+                (Some(Special::Make), jobserver) => {
+                    make::add_jobs(&mut call, make::FLAGS, number, jobserver);
+                    process.scope.has_flags = jobserver.is_some();
+                    // Its recipes get the variable, as under `make -j`.
+                    return call;
+                }
+                (Some(Special::Ninja), jobserver @ Some(_)) => {
+                    make::add_jobs(&mut call, make::FLAGS, number, jobserver)
+                }
+                (Some(Special::Ninja), _)
+                    if outer.is_some_and(|name| name.starts_with("fifo:"))
+                        && self.features.search(pid, KNOWS_JOBSERVER) => {}
+                (Some(Special::Cargo), jobserver) => {
+                    // Build scripts get it as NUM_JOBS.
+                    call.set(
+                        "CARGO_BUILD_JOBS",
+                        number.min(plan.numbers.cores).to_string(),
+                    );
+                    if jobserver.is_some() {
+                        make::add_jobs(&mut call, make::CARGO_FLAGS, number, jobserver);
+                    }
+                }
+                // It starts a thread for each token that it gets.
+                (Some(Special::Rustc), _) => {
+                    if let Some(name) =
+                        self.tokens
+                            .connect(pid, Purpose::ThreadsOn(node), Style::NamedPipe)
+                    {
+                        let threads = self
+                            .cores
+                            .get(&node)
+                            .map_or(plan.numbers.home, |cores| *cores)
+                            .clamp(1, number);
+                        self.tokens
+                            .resize(Purpose::ThreadsOn(node), threads as usize - 1);
+                        make::add_jobs(&mut call, make::CARGO_FLAGS, threads, Some(&name));
+                        process.role = Some(Role::Compiler);
+                    }
+                }
+                (Some(Special::Grep), _) => _ = self.counters.grep(pid, &mut call, line, number),
+                (Some(Special::Python), _) => {
+                    _ = self.counters.python(pid, &mut call, line, number)
+                }
+                (Some(Special::Node), _) => _ = self.counters.node(pid, &mut call, number),
+                (Some(Special::Taskset), _) => {
+                    _ = counters::taskset(&mut call, line, number, &self.affinity)
+                }
+                _ => tell_by_table(&mut call, found, number),
+            }
+        }
+        let old = HashSet::<_>::from_iter(plan.call.variables());
+        let changed = call.variables().filter(|variable| !old.contains(variable));
+        process.scope.changes = changed
+            .map(|(name, value)| Change {
+                name: name.to_owned(),
+                before: plan.call.get(name).map(Vec::from),
+                after: value.to_vec(),
+            })
+            .collect();
+        call
+    }
+
+    /// Returns how a tool can reach the jobserver for processes, if at all.
+    fn style(&mut self, pid: i32, special: Special, is_at_home: bool) -> Option<Style> {
+        match special {
+            Special::Cargo => Some(Style::NamedPipe),
+            Special::Ninja if self.features.search(pid, KNOWS_JOBSERVER) => Some(Style::NamedPipe),
+            Special::Make if self.features.search(pid, MAKE_KNOWS_NAMED_PIPE) => {
+                Some(Style::NamedPipe)
+            }
+            Special::Make if is_at_home && self.features.search(pid, KNOWS_JOBSERVER) => {
+                Some(Style::Descriptors)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn tell_by_table(call: &mut Invocation, Found { tool, line }: &Found, number: u32) {
+    let filled = |text: &String| text.replace(NUMBER, &number.to_string()).into_bytes();
+    call.arguments
+        .splice(line.room..line.room, tool.arguments.iter().map(filled));
+    for (name, value) in &tool.environment {
+        call.set(name, filled(value));
+    }
+}
