@@ -8,6 +8,7 @@
 //! | `service.rs` | starting and ending the daemon |
 //! | `drain.rs` | emptying this node |
 //! | `show.rs` | nodes, status and events as text |
+//! | `ssh_list.rs` | the ssh hosts that stand for a cluster |
 //! | `dump.rs` | the flight recorders of a job |
 //! | `doctor.rs` | trying all that a cluster needs |
 
@@ -19,16 +20,16 @@ mod join;
 mod own_addresses;
 mod service;
 mod show;
+mod ssh_list;
 
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::Parser;
 use daemon::config::Config;
 use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
-use node::api::daemon::{Client, Cores, Reply, Request};
+use node::api::daemon::{Client, Cores, JOB_DAEMON, Reply, Request};
 
 use args::{Cli, Verb};
 
@@ -51,6 +52,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> anyhow::Result<()> {
     let config = Config::load(cli.config.as_deref())?;
+    let ssh = ssh_list::connect(cli)?;
     let tell = |request| client(cli, &config)?.ask(&request).map(|_| ());
     match &cli.command {
         Verb::Init(new) => join::init(cli, &config, new),
@@ -74,10 +76,10 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
         Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cores => cores(cli, &config),
-        Verb::Cache { clear } => show::cache(cli, &config, *clear),
+        Verb::Cache { clear } => show::cache(cli, &config, *clear, ssh.is_some()),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
         Verb::Dump { pid, from, lines } => dump::run(cli, *pid, from.as_deref(), (*lines).into()),
-        Verb::Doctor => doctor::run(cli, &config),
+        Verb::Doctor => doctor::run(cli, &config, ssh.as_ref()),
         Verb::Web => show::web(client(cli, &config)?),
         Verb::Drain { wait: false, .. } => tell(Request::Drain { closed: true }),
         Verb::Drain { within, .. } => {
@@ -105,16 +107,6 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
 }
 
 fn cores(cli: &Cli, config: &Config) -> anyhow::Result<()> {
-    if cli.config.is_none() && !node::ssh_hosts::listed()?.is_empty() {
-        // Only a job connects to them.
-        let mosexec = std::env::current_exe()?.with_file_name("mosexec");
-        let error = Command::new(&mosexec)
-            .args(["-j", "nproc"])
-            .env_remove("OMP_NUM_THREADS")
-            .env_remove("OMP_THREAD_LIMIT")
-            .exec();
-        return Err(error).with_context(|| format!("start {}", mosexec.display()));
-    }
     let cores = match client(cli, config) {
         Err(_) if cli.config.is_none() => Cores::alone(),
         daemon => daemon?.cores(None, false)?,
@@ -166,7 +158,7 @@ fn client(cli: &Cli, config: &Config) -> anyhow::Result<Client> {
             };
             format!("no node daemon answers at {socket}: {remedy}")
         }),
-        None if std::env::var_os("HOMENODE_SOCKET").is_some() => Client::connect(),
+        None if ["HOMENODE_SOCKET", JOB_DAEMON].iter().any(|name| std::env::var_os(name).is_some()) => Client::connect(),
         None => Client::at(&config.socket).or_else(|_| Client::connect()),
     }
 }

@@ -291,6 +291,9 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
     let may_see = |owner: u32| sees_all || owner == user;
     match request {
         Request::Status => Ok(Reply::Status(Box::new(status(daemon)?))),
+        Request::Cache { clear } if matches!(daemon.purpose, Purpose::SshHome(_)) => {
+            crate::hosting::cache::show_of_hosts(daemon, clear).map(Reply::Cache)
+        }
         Request::Cache { clear } => Ok(Reply::Cache(crate::hosting::cache::show(daemon, clear))),
         Request::Examine => Ok(Reply::Examined(examine::all(daemon))),
         Request::Invite { seconds } => invite(daemon, seconds, false),
@@ -474,7 +477,10 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
                     .is_some_and(|admitter| admitter.membership == Membership::Revoked),
                 name: member.name.clone(),
                 key: member.key.to_string(),
-                address: member.address,
+                // That of an ssh host is only the entrance of its tunnel.
+                address: member
+                    .address
+                    .filter(|_| !matches!(daemon.purpose, Purpose::SshHome(_))),
                 joined: member.joined,
                 alive: is_own || view.alive.contains(&id),
                 load: if is_own {

@@ -48,7 +48,6 @@ use cluster::random::Random;
 use node::api::daemon::Event;
 use protocol::Secret;
 use rand::Rng;
-use sys::features::{self, Where};
 use sys::thread::lock;
 use tokio::sync::Notify;
 
@@ -188,7 +187,10 @@ impl Daemon {
             knocks: Mutex::default(),
             closed: AtomicBool::new(false),
             asleep: AtomicBool::new(false),
-            unable: unable(),
+            unable: match purpose {
+                Purpose::SshHome(_) => None,
+                _ => unable(programs),
+            },
             leaves: AtomicBool::new(false),
             keeper: Mutex::new(Keeper::new(&learned)),
             learned: Mutex::new(learned),
@@ -383,9 +385,11 @@ struct Beginning {
 type Needed = Box<dyn FnOnce(&Daemon) + Send>;
 
 /// Returns what this machine lacks to run guests.
-fn unable() -> Option<String> {
+fn unable(programs: &std::path::Path) -> Option<String> {
     let wanted = protocol::fault_injection::point("kernel").map_err(|fault| fault.to_string());
-    wanted.and_then(|()| features::check(Where::Host)).err()
+    wanted
+        .and_then(|()| node::supervisor_process::check(programs))
+        .err()
 }
 
 /// Runs a daemon to its end.

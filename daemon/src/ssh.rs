@@ -8,8 +8,10 @@
 mod bundle;
 mod command;
 mod connect;
+mod farewell;
 pub(crate) mod home;
 pub(crate) mod host;
+mod prompts;
 pub(crate) mod session;
 mod tunnel;
 mod window;
@@ -50,9 +52,7 @@ enum Message {
 pub fn run(words: &[String]) -> anyhow::Result<()> {
     let key = |text: &str| PublicKey::try_from(text.to_owned()).map_err(anyhow::Error::msg);
     match Vec::from_iter(words.iter().map(String::as_str))[..] {
-        [part @ ("home" | "home-listed"), socket, ..] => {
-            home::run(socket, &words[2..], part != "home")
-        }
+        ["home", job] => home::run(&serde_json::from_str(job)?),
         ["check", digest, ref names @ ..] => bundle::check(digest, names),
         ["host", home, number] => host::run(key(home)?, number),
         ["resume", home, number] => host::resume(key(home)?, number),

@@ -42,10 +42,10 @@ impl Confined {
 
     /// Tells the user what was denied, once, if it `matters`: programs try much that they can do without.
     pub(crate) fn command_ends(&self, matters: bool) {
-        if let Some(mut errors) = lock(&self.errors).take().filter(|_| matters) {
+        if let Some(errors) = lock(&self.errors).take().filter(|_| matters) {
             for line in self.supervisor.hints() {
                 // A reader that is gone wants no message.
-                let _ = user_message::write_to(&mut errors, &line);
+                let _ = user_message::write_to(&errors, &line);
             }
         }
     }

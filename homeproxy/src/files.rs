@@ -1,5 +1,6 @@
 //! Files that guests have mapped, and pipes between guests.
 
+pub(crate) mod copies;
 pub(crate) mod distribution;
 pub(crate) mod file_systems;
 pub(crate) mod lease_breaks;

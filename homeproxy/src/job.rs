@@ -14,6 +14,7 @@ use sys::ready::Bell;
 use sys::thread::Ranked;
 
 use crate::accounting::cpu_time::Accounts;
+use crate::accounting::idle_time::IdleTime;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
 use crate::confined::Confined;
@@ -184,10 +185,18 @@ impl Job {
     }
 
     /// Saves the history. Writes the timeline and the report, if they were asked for and have not been written.
-    pub(crate) fn finish_profile(&self) {
+    pub(crate) fn finish_profile(&self, idle: Option<&IdleTime>) {
         self.history.save();
         let name = |node| self.hosts.nodes.name(node);
-        let lines = self.journal.finish_profile(self.setup.target, &name);
+        let mut lines = self.journal.finish_profile(
+            self.setup.target,
+            &name,
+            idle.and_then(IdleTime::main_cause).cloned(),
+        );
+        lines.extend(
+            idle.and_then(IdleTime::summary)
+                .filter(|_| self.setup.shows_progress && !self.setup.report),
+        );
         self.narrator.conclude(lines);
     }
 
@@ -203,7 +212,7 @@ impl Job {
         else {
             return;
         };
-        self.journal.count_move(forced);
+        self.journal.count_move();
         match forced {
             Some(why) => self.narrator.say_of(pid, || format!("moved home: {why}")),
             None => self.narrator.say_moved(

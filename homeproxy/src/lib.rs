@@ -130,6 +130,7 @@ pub fn run() -> anyhow::Result<()> {
                 .context("tell mosexec")?;
             drop(channel);
             let answers = api::server::start(&job);
+            accounting::progress::start(&job);
             checkpoint::periodic::start(&job);
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {
@@ -139,7 +140,7 @@ pub fn run() -> anyhow::Result<()> {
             job.inbox.close();
             answers.finish();
             // A command that something else traces has not ended here.
-            job.finish_profile();
+            job.finish_profile(None);
             if let Err(why) = job.journal.write_statistics() {
                 user_message::write(job.setup.target, &why);
             }

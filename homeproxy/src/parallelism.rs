@@ -33,6 +33,7 @@ use node::api::job_setup::{JOBS_MAX, Setup};
 use node::supervisor_process::children;
 use sys::invocation::Invocation;
 
+use crate::accounting::idle_time::Cause;
 use crate::process::inbox::Inbox;
 use budget::{Budget, Group};
 use counters::Counters;
@@ -55,6 +56,8 @@ pub(crate) struct Parallelism {
     spares_home: bool,
     /// Those of home and of each host, by its number.
     cores: BTreeMap<u32, u32>,
+    /// Those of the hosts that are about to join. Programs count them, but there are no tokens for them yet.
+    expected: u32,
     /// The cores of home that the job may use.
     affinity: Vec<usize>,
     table: Table,
@@ -116,6 +119,7 @@ impl Parallelism {
             number: jobs.number,
             spares_home: setup.spares_home,
             cores: [(HOME_NODE, Cores::alone().home)].into(),
+            expected: 0,
             affinity: probe::affinity(0),
             table: Table::with(&jobs.tools),
             features: probe::Features::default(),
@@ -134,13 +138,15 @@ impl Parallelism {
         })
     }
 
-    fn numbers(&self, given: Option<u32>) -> Numbers {
+    /// Returns the numbers with so many `further` cores, unless one is `given`.
+    fn numbers(&self, given: Option<u32>, further: u32) -> Numbers {
         let home = self.cores.get(&HOME_NODE).map_or(1, |cores| *cores);
         let hosts = self
             .cores
             .iter()
             .filter(|(node, _)| **node != HOME_NODE)
-            .map(|(_, cores)| *cores);
+            .map(|(_, cores)| *cores)
+            .chain([further]);
         let used = if self.spares_home && self.cores.len() > 1 {
             0
         } else {
@@ -170,9 +176,26 @@ impl Parallelism {
     }
 
     /// Takes in the present cores of each node.
-    pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>) {
-        self.cores = cores;
+    pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>, expected: u32) {
+        (self.cores, self.expected) = (cores, expected);
         self.replace_lost_tokens();
+    }
+
+    /// Returns what keeps the number of workers low at present.
+    pub(crate) fn restraint(&self) -> Cause {
+        let own = self
+            .number
+            .filter(|own| *own < self.numbers(None, 0).cores)
+            .map(|_| Cause::Number("mosexec -j".to_owned()));
+        let of_tools = self
+            .processes
+            .values()
+            .filter_map(|process| process.scope.restraint.as_deref());
+        of_tools
+            .min()
+            .cloned()
+            .or(own)
+            .unwrap_or(Cause::FewProcesses)
     }
 
     fn replace_lost_tokens(&mut self) {
@@ -193,7 +216,7 @@ impl Parallelism {
 
     /// Leaves to the jobserver the tokens that other commands do not need, and ends the waits that the rest pays for.
     pub(crate) fn distribute(&mut self) {
-        let all = self.numbers(self.number).processes as usize - 1;
+        let all = self.numbers(self.number, 0).processes as usize - 1;
         loop {
             let issued = self
                 .tokens

@@ -9,7 +9,7 @@ use sys::pidfd;
 /// Writes `text` to the standard error of process `pid`. Returns `false` if the process has none,
 /// or is about to end: then the text is in the log.
 pub(crate) fn write(pid: i32, text: &str) -> bool {
-    let written = standard_error(pid).and_then(|mut stderr| write_to(&mut stderr, text));
+    let written = standard_error(pid).and_then(|stderr| write_to(&stderr, text));
     if written.is_err() {
         tracing::error!("{text}");
     }
@@ -17,8 +17,8 @@ pub(crate) fn write(pid: i32, text: &str) -> bool {
 }
 
 /// Writes `text` as [`write`] does.
-pub(crate) fn write_to(stderr: &mut File, text: &str) -> io::Result<()> {
-    writeln!(stderr, "mosexec: {text}")
+pub(crate) fn write_to(mut stderr: &File, text: &str) -> io::Result<()> {
+    stderr.write_all(format!("mosexec: {text}\n").as_bytes())
 }
 
 /// Duplicates the standard error of process `pid`.

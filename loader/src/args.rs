@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::ffi::OsString;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use anyhow::bail;
@@ -38,7 +39,8 @@ Exit status:
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
-  HOMENODE_SSH_HOSTS lists hosts for -j and --best where there is no cluster.
+  HOMENODE_SSH_HOSTS lists hosts for -j, --best and --on where there is no cluster.
+  HOMENODE_QUIET=1 is like --quiet.
   HOMENODE_LOG=call=debug logs every forwarded system call to standard error.";
 
 /// Runs COMMAND on other nodes, while its pid, files and terminal stay here.
@@ -129,6 +131,9 @@ pub(crate) struct Args {
     /// Print placements and moves; -vv adds the figures
     #[arg(short, long, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
+    /// On a terminal, show neither long waits nor why hosts were idle
+    #[arg(short, long, help_heading = DIAGNOSIS, hide_short_help = true)]
+    quiet: bool,
     /// At exit, print where the time went and what would help
     #[arg(long)]
     pub(crate) report: bool,
@@ -240,6 +245,26 @@ impl Args {
         self.best() && self.ssh.is_empty() && !self.slurm && self.embedded.is_none()
     }
 
+    /// The node of `--on`, unless it is a private one.
+    pub(crate) fn named_host(&self) -> Option<&String> {
+        self.on.as_ref().filter(|_| self.embedded.is_none())
+    }
+
+    /// Whether the command can start before anything is known of other nodes.
+    pub(crate) fn can_start_alone(&self) -> bool {
+        self.jobs.is_some()
+            && !self.spare_home
+            && self.allowed.is_none()
+            && self.processor.is_none()
+    }
+
+    /// Whether the user is told of long waits and idle hosts.
+    pub(crate) fn shows_progress(&self) -> bool {
+        !self.quiet
+            && std::env::var_os("HOMENODE_QUIET").is_none_or(|value| value.is_empty())
+            && std::io::stderr().is_terminal()
+    }
+
     /// Whether a report or a timeline is wanted.
     pub(crate) fn is_profiled(&self) -> bool {
         self.report || self.timeline.is_some()
@@ -282,7 +307,7 @@ impl Args {
             (Ok(status), _) => status,
             (Err(error), Some(name)) => {
                 return Err(error.context(format!(
-                    "run on node {name} (--embedded N makes nodes on this machine)"
+                    "run on node {name} (--ssh {name} reaches it through ssh; --embedded N makes nodes on this machine)"
                 )));
             }
             // Without a cluster all is as if this were all of it.

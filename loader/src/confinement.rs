@@ -10,10 +10,9 @@ use confine::own_shm::SHM;
 use confine::{broker, domain, grants};
 use node::api::job_setup::{Confinement, Right};
 use node::config_file::Allow;
-use sys::process;
+use sys::{orphan, process};
 
 use crate::args::Args;
-use crate::orphan;
 
 /// Number of the broker's socket in its process.
 const SOCKET: i32 = 3;

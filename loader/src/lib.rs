@@ -12,7 +12,6 @@ mod guard;
 mod job_daemon;
 mod jobs;
 mod namespaces;
-mod orphan;
 mod proxy;
 mod stand_in;
 

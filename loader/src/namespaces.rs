@@ -46,7 +46,7 @@ fn enter_as(checkpoint: &Checkpoint, user: Option<Ids>) -> anyhow::Result<()> {
     let (outside, inside) = UnixStream::pair().context("make a socket")?;
     let namespaces =
         libc::CLONE_NEWPID | libc::CLONE_NEWNS | user.map_or(0, |_| libc::CLONE_NEWUSER);
-    let hint = sys::features::namespace_hint;
+    let hint = || sys::features::namespace_hint(&std::io::ErrorKind::PermissionDenied.into());
     let forked =
         process::fork_into(namespaces).context("make namespaces (see user.max_user_namespaces)")?;
     let Side::Parent(init) = forked else {

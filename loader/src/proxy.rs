@@ -15,10 +15,10 @@ use node::api::job_daemon::Held;
 use node::api::job_setup::{Channel, Checkpoints, Cluster, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
 use sys::limits::{self, Raised};
-use sys::process;
+use sys::{orphan, process};
 
 use crate::args::{Args, Place};
-use crate::{confinement, guard, job_daemon, jobs, orphan};
+use crate::{confinement, guard, job_daemon, jobs};
 
 const PROXY: &str = "homenode-homeproxy";
 const RUNTIME: &str = "homenode-runtime";
@@ -70,6 +70,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     if args.confine {
         confine::domain::check()?;
     }
+    let began = std::time::Instant::now();
     let held = held.map_or_else(|| job_daemon::join(args), |held| Ok(Some(held)))?;
     let Place {
         node,
@@ -95,6 +96,8 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         node,
         nodes: args.nodes(),
         memory_per_node: args.memory_per_node,
+        shows_progress: cluster.is_some() && args.shows_progress(),
+        waited_us: began.elapsed().as_micros() as u64,
         cluster,
         best: args.best(),
         spares_home: args.spare_home,

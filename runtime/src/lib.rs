@@ -52,6 +52,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context;
+use image::restore::init::Init;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::process::Ids;
 
@@ -76,11 +77,10 @@ pub fn main() -> ExitCode {
 /// Before the first guest: what this node lacks, in words for the user.
 fn run() -> anyhow::Result<()> {
     closing::hold_signals().context("block signals")?;
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|role| role == files::large::server::ROLE)
-    {
-        return files::large::server::run();
+    match std::env::args_os().nth(1) {
+        Some(role) if role == files::large::server::ROLE => return files::large::server::run(),
+        Some(role) if role == node::supervisor_process::CHECK => return check(),
+        _ => {}
     }
     let mut line = String::new();
     std::io::stdin()
@@ -101,19 +101,14 @@ fn run() -> anyhow::Result<()> {
         uid: setup.uid,
         gid: setup.gid,
     };
-    let own = sys::process::ids();
-    let is_root = own.uid == 0 && !sys::confinement::root_stands_for_user();
-    let outside = if is_root { nobody::IDS } else { own };
     // Mostly only root may open it.
     let userfaults = sys::userfault::device().ok();
     // Private nodes serve root's own job.
+    let is_root = is_root();
     let gives_up_root = is_root && setup.hosting.is_some();
     let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
     let _partition = changed.transpose().context("change from root to nobody")?;
-    let init = image::restore::init::Init::start(inside, outside).with_context(|| {
-        let hint = sys::features::namespace_hint();
-        format!("start the namespaces for guests{hint}")
-    })?;
+    let (init, outside) = start_init(inside, is_root)?;
     sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
     if gives_up_root {
         sys::privileges::drop_all().context("drop the capabilities of root")?;
@@ -129,4 +124,34 @@ fn run() -> anyhow::Result<()> {
     tracer::Tracer::new(supervisor, init).run();
     cache.inspect(|cache| cache.finish());
     Ok(())
+}
+
+fn is_root() -> bool {
+    sys::process::ids().uid == 0 && !sys::confinement::root_stands_for_user()
+}
+
+/// Starts the namespaces of guests that have these ids `inside`. Returns their ids on this node, too.
+fn start_init(inside: Ids, is_root: bool) -> anyhow::Result<(Init, Ids)> {
+    let outside = if is_root {
+        nobody::IDS
+    } else {
+        sys::process::ids()
+    };
+    let refused = |error| {
+        anyhow::anyhow!(
+            "start the namespaces for guests: {error}{}",
+            sys::features::namespace_hint(&error)
+        )
+    };
+    Ok((Init::start(inside, outside).map_err(refused)?, outside))
+}
+
+/// Makes those namespaces and a process in them, as for the first guest of another node.
+fn check() -> anyhow::Result<()> {
+    sys::features::check(sys::features::Where::Host).map_err(anyhow::Error::msg)?;
+    let is_root = is_root();
+    if is_root {
+        nobody::change_user(&mut Default::default()).context("change from root to nobody")?;
+    }
+    Ok(start_init(nobody::IDS, is_root)?.0.try_and_end()?)
 }

@@ -128,9 +128,7 @@ impl Tracer {
     #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
     pub(crate) fn run(mut self) {
         loop {
-            while let Some((outer, change, usage)) =
-                ptrace::next_change_counting(self.report_queued().unwrap_or(-1))
-            {
+            while let Some((outer, change, usage)) = ptrace::next_change_counting() {
                 let tid = self.supervisor.threads.get(outer).map_or(0, |of| of.tid);
                 recorder::event!("stop {outer}={tid} {change:?}");
                 match change {

@@ -10,6 +10,7 @@ use daemon::config::{self, Config};
 use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
 use node::api::daemon::{Client, Link, Reply, Request, Status};
+use node::api::job_daemon::Held;
 use serde::Serialize;
 
 use super::args::Cli;
@@ -55,15 +56,27 @@ impl Findings {
     }
 }
 
-/// Tries everything.
+/// Tries everything, with the `ssh` hosts if they stand for the cluster.
 ///
 /// # Errors
 /// Something fails.
-pub(crate) fn run(cli: &Cli, config: &Config) -> anyhow::Result<()> {
+pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Result<()> {
     let mut findings = Findings::default();
     let status = client(cli, config).and_then(Client::status);
     this_machine(cli, config, status.as_ref().ok(), &mut findings);
     settings(cli, config, status.as_ref().ok(), &mut findings);
+    if let Some(ssh) = ssh {
+        // Such a home takes no guests.
+        findings.0[0].is_optional = true;
+        for warning in &ssh.warnings {
+            findings.add("each ssh host can be used", Err(warning.clone()));
+        }
+        for node in &status?.nodes[1..] {
+            let what = format!("a program runs on ssh host {}", node.name);
+            findings.add_any(what, try_program(cli, config, &["--on", &node.name]));
+        }
+        return show(cli, &findings.0);
+    }
     let is_running = status.as_ref().map(|_| ());
     findings.add(
         "the node daemon runs",
@@ -319,15 +332,20 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
 fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<()> {
     let own = std::env::current_exe().context("find our own program")?;
     let mut mosexec = Command::new(own.with_file_name("mosexec"));
-    mosexec.args(options).args(["--", "true"]);
+    mosexec.args(options).args(["--stats", "-", "--", "true"]);
     mosexec.env_remove("HOMENODE_LOG").stdin(Stdio::null());
     if cli.config.is_some() {
         mosexec.env("HOMENODE_SOCKET", &config.socket);
     }
     let ended = mosexec.output().context("start mosexec")?;
     let said = String::from_utf8_lossy(&ended.stderr);
+    let (said, statistics) = said.split_at(said.find("{\"version").unwrap_or(said.len()));
     let said = said.trim().trim_start_matches("mosexec: ");
     ensure!(ended.status.success(), "{said} ({})", ended.status);
+    let statistics: serde_json::Value = serde_json::from_str(statistics).unwrap_or_default();
+    if let Some(why) = statistics["processes"][0]["stays"].as_str() {
+        bail!("it has run at home: {why}");
+    }
     Ok(())
 }
 

@@ -24,8 +24,8 @@ pub(crate) fn web(client: Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shows the cache of guests' files; with `clear` after emptying it.
-pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<()> {
+/// Shows the cache of guests' files; with `clear` after emptying it. `of_hosts`: it is that of the ssh hosts.
+pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool, of_hosts: bool) -> anyhow::Result<()> {
     let Reply::Cache(all) = client(cli, config)?.ask(&Request::Cache { clear })? else {
         bail!("unexpected reply from the node daemon");
     };
@@ -37,7 +37,7 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<(
     let rows = all.iter().map(|cached| {
         let (user, files) = (cached.user.to_string(), cached.files.to_string());
         vec![
-            cached.home.clone(),
+            cached.host.as_ref().unwrap_or(&cached.home).clone(),
             user,
             files,
             format!("{:.1}", mib(cached.bytes)),
@@ -45,7 +45,7 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<(
     });
     if !all.is_empty() {
         let titles = [
-            ("HOME", false),
+            (if of_hosts { "HOST" } else { "HOME" }, false),
             ("USER", true),
             ("FILES", true),
             ("MIB", true),
@@ -53,6 +53,9 @@ pub(crate) fn cache(cli: &Cli, config: &Config, clear: bool) -> anyhow::Result<(
         write!(out, "{}", aligned(&titles, rows))?;
     }
     let used = mib(all.iter().map(|cached| cached.bytes).sum());
+    if of_hosts {
+        return Ok(writeln!(out, "{used:.1} MiB are used on the ssh hosts")?);
+    }
     Ok(writeln!(
         out,
         "{used:.1} of {} MiB are used (guests.cache_mib)",

@@ -50,6 +50,19 @@ pub enum Start {
     Slot(NodeId),
 }
 
+/// How a job uses the nodes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Occupancy {
+    /// The cores of all hosts.
+    pub host_cores: f64,
+    /// Those that nobody uses.
+    pub idle_cores: f64,
+    /// Whether its processes at home wait for a core.
+    pub is_home_full: bool,
+    /// Whether any of its processes needs a core.
+    pub computes: bool,
+}
+
 /// Something that the caller has to do.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
@@ -399,6 +412,22 @@ impl Slots {
             (time_on(here)? > MOVE_GAIN * time_on(best)?).then_some((*pid, best))
         };
         self.processes.iter().filter_map(better).collect()
+    }
+
+    /// Returns how the job uses the nodes at this moment.
+    pub fn occupancy(&self) -> Occupancy {
+        let (home, nodes) = (self.nodes.home, &self.nodes);
+        let (host_cores, used) = nodes.host_cores(&self.count(Process::holds_slot));
+        let at_home = self
+            .count(|process| process.active.is_some() && process.living_children == 0)
+            .on(home);
+        Occupancy {
+            host_cores,
+            idle_cores: host_cores - used,
+            is_home_full: at_home > nodes.cores(home) && nodes.home_load() >= nodes.cores(home),
+            computes: self.processes.values().any(Process::holds_slot)
+                || at_home > 0.0 && nodes.home_load() > 0.0,
+        }
     }
 
     /// Decides what follows from the events so far.

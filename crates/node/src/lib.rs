@@ -24,6 +24,7 @@ pub mod api;
 pub mod cache;
 pub mod config_file;
 pub mod listen;
+pub mod progress;
 pub mod release;
 pub mod resources;
 pub mod ssh_hosts;

@@ -38,6 +38,31 @@ pub fn start(programs: &Path, told: &RuntimeSetup) -> anyhow::Result<(Child, Opt
     Ok((child, log))
 }
 
+/// The argument with which a runtime only tries whether it can run guests.
+pub const CHECK: &str = "--check";
+
+/// Has the runtime among the `programs` try that. Only it can: a security policy may treat each program in its own way.
+///
+/// # Errors
+/// Why it cannot, and what to do.
+pub fn check(programs: &Path) -> Result<(), String> {
+    let program = programs.join("homenode-runtime");
+    let ended = Command::new(&program)
+        .arg(CHECK)
+        .stdin(Stdio::null())
+        .output();
+    let ended = ended.map_err(|error| format!("start {}: {error}", program.display()))?;
+    match String::from_utf8_lossy(&ended.stderr).trim() {
+        _ if ended.status.success() => Ok(()),
+        "" => Err(format!(
+            "{} has ended ({})",
+            program.display(),
+            ended.status
+        )),
+        why => Err(why.to_owned()),
+    }
+}
+
 /// A runtime that a daemon has started.
 pub struct Runtime {
     /// Its pid.

@@ -7,6 +7,7 @@
 
 use std::fs;
 use std::io;
+use std::path::Path;
 use std::sync::LazyLock;
 
 use crate::confinement;
@@ -155,22 +156,60 @@ pub fn check(at: Where) -> Result<(), String> {
         .map(|feature| format!("{} ({})", feature.name, feature.since));
     let missing: Vec<String> = missing.collect();
     let release = setting("kernel/osrelease").unwrap_or_default();
+    let settings = [
+        ("user/max_user_namespaces", "0", 15000),
+        ("kernel/unprivileged_userns_clone", "0", 1),
+        ("kernel/yama/ptrace_scope", "2", 1),
+    ];
+    let wrong = settings
+        .iter()
+        .filter(|(name, wrong, _)| setting(name).as_deref() == Some(wrong));
+    let remedy = wrong.map(|(name, _, right)| {
+        format!(
+            "; its administrator can run: sudo sysctl {}={right}",
+            name.replace('/', ".")
+        )
+    });
     Err(format!(
-        "the kernel here ({release}) lacks or forbids: {}",
-        missing.join("; ")
+        "the kernel here ({release}) lacks or forbids: {}{}",
+        missing.join("; "),
+        String::from_iter(remedy)
     ))
 }
 
-/// Known obstacles to an unprivileged user's namespaces that appear only after they are made; words
-/// for the user, or nothing.
-pub fn namespace_hint() -> &'static str {
-    match setting("kernel/apparmor_restrict_unprivileged_userns").as_deref() {
-        Some("0") | None => "",
-        Some(_) => {
-            " (kernel.apparmor_restrict_unprivileged_userns is on: install the AppArmor profile \
-             for homenode-runtime, or set it to 0)"
+/// Returns what the administrator can do about this `error` in making namespaces, to follow it in a message; or nothing.
+pub fn namespace_hint(error: &io::Error) -> String {
+    let is_restricted =
+        setting("kernel/apparmor_restrict_unprivileged_userns").is_some_and(|value| value != "0");
+    match error.kind() {
+        _ if is_restricted && !is_root() => {
+            let own = std::env::current_exe().unwrap_or_default();
+            format!("; AppArmor forbids them, until the administrator runs: {}", allow_namespaces(&own))
         }
+        io::ErrorKind::StorageFull => "; a limit is reached or 0, which the administrator finds by: sysctl -ar 'max_.*_namespaces'".to_owned(),
+        _ if confinement::filters() > 0 => {
+            "; a seccomp filter of this login or container may forbid them, which its administrator lifts by RestrictNamespaces=no \
+             in `systemctl edit`, or by `docker run --security-opt seccomp=unconfined`".to_owned()
+        }
+        _ => String::new(),
     }
+}
+
+/// Returns the command that lets `program` make user namespaces under AppArmor. On an ssh host each version has its own directory.
+fn allow_namespaces(program: &Path) -> String {
+    let (name, uid) = (
+        program.file_name().unwrap_or_default(),
+        crate::process::ids().uid,
+    );
+    let versions = program
+        .ancestors()
+        .nth(2)
+        .filter(|above| above.ends_with("homenode/programs"));
+    let path = versions.map_or_else(|| program.to_owned(), |above| above.join("*").join(name));
+    let (profile, path) = (format!("{}-{uid}", name.display()), path.display());
+    format!(
+        "echo 'abi <abi/4.0>, profile {profile} \"{path}\" flags=(unconfined) {{ userns, }}' | sudo tee /etc/apparmor.d/{profile} | sudo apparmor_parser -r"
+    )
 }
 
 /// Whether `SECCOMP_IOCTL_NOTIF_RECV` returns when the last process under the

@@ -24,6 +24,7 @@ pub mod lease;
 pub mod limits;
 pub mod maps;
 pub mod memfd;
+pub mod orphan;
 pub mod page_map;
 pub mod patience;
 pub mod pidfd;

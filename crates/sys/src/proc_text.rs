@@ -34,16 +34,6 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     })
 }
 
-/// Returns for how long thread `tid` has been runnable without a core; 0 if the kernel does not count that.
-pub fn queued_us(tid: i32) -> u64 {
-    let text = read(format!("/proc/{tid}/schedstat")).unwrap_or_default();
-    text.split(' ')
-        .nth(1)
-        .and_then(|ns| ns.parse().ok())
-        .unwrap_or(0)
-        / 1000
-}
-
 /// Returns the text of `/proc/TID/status`, which is empty if there is no such thread.
 pub fn status(tid: i32) -> String {
     read(format!("/proc/{tid}/status")).unwrap_or_default()

@@ -87,16 +87,19 @@ pub fn default_action(signal: i32) {
     unsafe { libc::signal(signal, libc::SIG_DFL) };
 }
 
-/// Lets the program of `command` begin with these signals ignored, and none blocked.
-pub fn ignore_in(command: &mut std::process::Command, signals: &'static [i32]) {
+/// Lets the program of `command` begin in a session of its own, with no signal blocked. It outlives its `terminal`, if it gets one.
+pub fn in_own_session(command: &mut std::process::Command, terminal: Option<std::os::fd::RawFd>) {
     let prepare = move || {
-        for signal in signals {
+        nix::unistd::setsid()?;
+        if let Some(terminal) = terminal {
+            // SAFETY: no pointers are passed.
+            crate::check(unsafe { libc::ioctl(terminal, libc::TIOCSCTTY, 0) }.into())?;
             // SAFETY: SIG_IGN needs no handler.
-            unsafe { libc::signal(*signal, libc::SIG_IGN) };
+            unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
         }
         Ok(nix::sys::signal::SigSet::empty().thread_set_mask()?)
     };
-    // SAFETY: both calls are async-signal-safe, signal-safety(7).
+    // SAFETY: those are plain system calls, which take no lock.
     unsafe { std::os::unix::process::CommandExt::pre_exec(command, prepare) };
 }
 

@@ -92,10 +92,10 @@ pub struct Usage {
     pub peak_bytes: u64,
 }
 
-/// As [`next_change`] for thread `tid`, or any with -1, with what its process has used.
-pub fn next_change_counting(tid: i32) -> Option<(i32, Change, Usage)> {
+/// As [`next_change`], with what its process has used.
+pub fn next_change_counting() -> Option<(i32, Change, Usage)> {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
-    let (tid, change) = wait4(tid, libc::WNOHANG, Some(&mut usage)).ok()??;
+    let (tid, change) = wait4(-1, libc::WNOHANG, Some(&mut usage)).ok()??;
     // SAFETY: zeros are a valid value, and so is what the kernel writes.
     let usage = unsafe { usage.assume_init() };
     let us = |t: libc::timeval| t.tv_sec as u64 * 1_000_000 + t.tv_usec as u64;

@@ -51,3 +51,16 @@ pub fn unread(file: &File) -> io::Result<usize> {
     }))?;
     Ok(bytes as usize)
 }
+
+/// Returns the width of a terminal, if it has one.
+pub fn columns(terminal: &impl AsRawFd) -> Option<usize> {
+    let mut size = libc::winsize {
+        ws_row: 0,
+        ws_col: 0,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
+    // SAFETY: `size` is a live local of the type that TIOCGWINSZ(2const) writes.
+    unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
+    (size.ws_col > 0).then_some(size.ws_col.into())
+}

@@ -72,6 +72,11 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
     let Some(own) = lock(&daemon.view).own else {
         return Cores::alone();
     };
+    // First, so that a host which joins meanwhile is not missed.
+    let mut logins = match &daemon.purpose {
+        crate::Purpose::SshHome(hosts) => hosts.logins(),
+        _ => Default::default(),
+    };
     let is_open = |load: &Load| {
         !own.closed
             && !load.closed
@@ -102,6 +107,7 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
         ))
     };
     let offers: BTreeMap<_, _> = loads.into_iter().filter_map(offer).collect();
+    logins.expected.retain(|name, _| !offers.contains_key(name));
     let hosts = offers
         .iter()
         .filter(|(_, offer)| offer.load.node != own.node);
@@ -111,6 +117,7 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
             .map(|(name, offer)| (name.clone(), offer.load.cores.into()))
             .collect(),
         offers,
+        logins,
         terms: Terms {
             may_move: daemon.config.balance.migrate,
             leave_above: daemon.config.balance.leave_above,

@@ -76,6 +76,16 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
         Question::Who => wire::send(&mut sender, &Answer::Who(examine::who(daemon, from))),
         Question::Reach => wire::send(&mut sender, &examine::reach(daemon, member)),
         Question::Throughput => link_probes::answer(&mut sender, &mut receiver),
+        Question::Cache { clear } => {
+            ensure!(
+                matches!(daemon.purpose, Purpose::SshHost(_)),
+                "the cache is for this node's owner to see"
+            );
+            wire::send(
+                &mut sender,
+                &Answer::Cache(crate::hosting::cache::show(daemon, clear)),
+            )
+        }
         Question::Exchange {
             members,
             proofs,

@@ -60,6 +60,11 @@ pub(crate) enum Question {
     Reach,
     /// Probe the [throughput](crate::network::link_probes) both ways.
     Throughput,
+    /// Asks an ssh host what its cache holds.
+    Cache {
+        /// Empty it first.
+        clear: bool,
+    },
 }
 
 /// Facts about a daemon.
@@ -92,6 +97,8 @@ pub(crate) enum Answer {
     Entries(Vec<Entry>),
     /// The same, from or to an earlier release.
     Members(Vec<Member>),
+    /// To [`Question::Cache`].
+    Cache(Vec<node::api::daemon::Cached>),
     /// To [`Question::Who`].
     Who(Who),
     /// To [`Question::Reach`].

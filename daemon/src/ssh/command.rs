@@ -50,6 +50,8 @@ const ASKPASS: [&str; 4] = [
 pub(super) struct Attempt {
     /// Whether the user can be asked. If not, ssh must not try passwords: it would send empty ones, and get the account locked.
     pub(super) may_prompt: bool,
+    /// Whether it may ask on the terminal, which is the job's once that runs.
+    pub(super) has_terminal: bool,
     /// Whether it may use a connection that the user has made (`ControlPath`).
     pub(super) may_share: bool,
 }

@@ -1,33 +1,26 @@
 //! One ssh connection, from the start of ssh until the host's daemon answers.
 
-use std::fs::File;
+use std::cell::Cell;
 use std::io::Write;
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use node::api::job::shown;
-use node::supervisor_process::{children, each_line};
+use node::supervisor_process::each_line;
 use sys::thread::lock;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 
 use super::bundle::Bundle;
 use super::command::{self, Attempt, VARIABLE};
+use super::farewell::Farewell;
+use super::prompts::{Prompts, is_prompting, terminal};
 use super::tunnel::Pipes;
 use crate::membership::identity::PublicKey;
 
-/// Signals of the terminal, which are the job's: ssh shares its process group, in order to prompt.
-const IGNORED: [i32; 6] = [
-    Signal::SIGINT as i32,
-    Signal::SIGQUIT as i32,
-    Signal::SIGHUP as i32,
-    Signal::SIGTSTP as i32,
-    Signal::SIGTTIN as i32,
-    Signal::SIGTTOU as i32,
-];
 /// What ssh says when it is refused, and when it is dropped.
 const REFUSALS: [&str; 2] = ["Permission denied (", "Too many authentication failures"];
 const DROPS: [&str; 4] = [
@@ -43,16 +36,6 @@ const LINES_MAX: usize = 20;
 /// Longest wait for the last of them, and for the end of ssh.
 const END_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Returns the terminal, if this process is in its foreground.
-pub(super) fn terminal() -> Option<File> {
-    let terminal = File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/tty")
-        .ok()?;
-    (tcgetpgrp(&terminal) == Ok(getpgrp())).then_some(terminal)
-}
-
 /// A running ssh, which ends when this is dropped.
 pub(super) struct Ssh {
     child: Child,
@@ -61,6 +44,11 @@ pub(super) struct Ssh {
     said: Arc<Mutex<Said>>,
     /// When it has last made progress, or waited for the user.
     active: Mutex<Instant>,
+    has_prompted: Cell<bool>,
+    /// Bytes of the programs that have arrived there.
+    uploaded: Cell<Option<usize>>,
+    prompts: Option<Prompts>,
+    farewell: Option<Farewell>,
 }
 
 #[derive(Default)]
@@ -73,13 +61,11 @@ struct Said {
 
 impl Drop for Ssh {
     fn drop(&mut self) {
-        // SIGTERM first: at a prompt ssh has to restore the terminal. Both fail if it has ended.
+        self.end_prompts();
+        self.farewell = None;
+        // Its group has the ssh of a jump host, and that of the user's own command. Both signals fail if it has ended.
         let (since, pid) = (Instant::now(), Pid::from_raw(self.child.id().cast_signed()));
-        // The shell that runs the user's own command would leave that behind.
-        for child in children(self.child.id()) {
-            let _ = kill(Pid::from_raw(child.cast_signed()), Signal::SIGTERM);
-        }
-        let _ = kill(pid, Signal::SIGTERM);
+        let _ = killpg(pid, Signal::SIGTERM);
         while matches!(self.child.try_wait(), Ok(None)) && since.elapsed() < END_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -99,7 +85,13 @@ impl Ssh {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        sys::process::ignore_in(&mut command, &IGNORED);
+        let prompts = terminal()
+            .filter(|_| attempt.has_terminal)
+            .map(|own| Prompts::like(&own));
+        let prompts = prompts
+            .transpose()
+            .context("make a pseudo-terminal for ssh")?;
+        sys::process::in_own_session(&mut command, prompts.as_ref().map(Prompts::slave));
         let mut child = command.spawn().map_err(|error| {
             anyhow!("ssh cannot be started ({error}): install it, or set {VARIABLE}")
         })?;
@@ -108,13 +100,20 @@ impl Ssh {
             .take()
             .zip(child.stdin.take())
             .zip(child.stderr.take());
-        let ssh = Ssh {
+        let mut ssh = Ssh {
             child,
             host: host.to_owned(),
             may_prompt: attempt.may_prompt,
             said: Arc::default(),
             active: Mutex::new(Instant::now()),
+            has_prompted: false.into(),
+            uploaded: Cell::default(),
+            prompts,
+            farewell: None,
         };
+        if let Some(prompts) = &mut ssh.prompts {
+            prompts.begin(ssh.child.id())?;
+        }
         let (((input, output), errors), said) =
             (ends.context("ssh has no pipes")?, Arc::clone(&ssh.said));
         sys::thread::spawn("ssh-errors", sys::thread::SMALL_STACK_BYTES, move || {
@@ -128,6 +127,21 @@ impl Ssh {
             lock(&said).has_ended = true;
         })?;
         Ok((ssh, Pipes::new(input.into(), output.into())?))
+    }
+
+    /// Leaves the terminal to the job. Returns whether the user has been asked something.
+    pub(super) fn end_prompts(&mut self) -> bool {
+        self.prompts.as_mut().is_some_and(Prompts::end) || self.has_prompted.get()
+    }
+
+    /// From now on the host is told if this daemon is killed. If no process can be made for that, it waits for home as after a sleep.
+    pub(super) fn prepare_farewell(&mut self, pipes: &Pipes) {
+        self.farewell = Farewell::prepare(&pipes.output).ok();
+    }
+
+    /// Returns how many bytes of the programs the host has received, if it has asked for them.
+    pub(super) fn uploaded(&self) -> Option<usize> {
+        self.uploaded.get()
     }
 
     /// Has the shell start `part` of the daemon for the home with this `key`, as its host `number`. Returns `false` if there is none to resume.
@@ -187,6 +201,11 @@ impl Ssh {
                 _ => break,
             }
         }
+        self.fail().await
+    }
+
+    /// Returns the error of an ssh that has ended before the host's daemon has answered.
+    pub(super) async fn fail(&self) -> anyhow::Result<bool> {
         let (cause, host) = (self.cause().await, &self.host);
         match () {
             () if self.is_denied() && !self.may_prompt => bail!(
@@ -207,12 +226,14 @@ impl Ssh {
         key: PublicKey,
         bytes: usize,
     ) -> Option<String> {
-        let mut arrived = 0;
+        let (before, mut arrived) = (self.uploaded.get().unwrap_or(0), 0);
         *lock(&self.active) = Instant::now();
         loop {
+            self.uploaded.set(Some(before + arrived));
             let line = next_line(input, key).await?;
             let Some(count) = line.strip_prefix("have") else {
                 *lock(&self.active) = Instant::now();
+                self.uploaded.set(Some(before + bytes));
                 return Some(line);
             };
             if let Some(count) = count
@@ -293,6 +314,7 @@ impl Ssh {
         let mut active = lock(&self.active);
         if is_prompting(self.child.id(), 0) {
             *active = Instant::now();
+            self.has_prompted.set(true);
         }
         active.elapsed()
     }
@@ -308,22 +330,6 @@ impl Ssh {
             let _ = writeln!(terminal, "{}", said.lines[first..].join("\n"));
         }
     }
-}
-
-/// Whether this process or a descendant waits for the user: ssh has `/dev/tty` open only then.
-fn is_prompting(pid: u32, depth: u32) -> bool {
-    let open = std::fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let mut open = open.filter_map(|entry| std::fs::read_link(entry.path()).ok());
-    open.any(|path| path.as_os_str() == "/dev/tty")
-        || sys::proc_text::read(format!("/proc/{pid}/comm"))
-            .is_ok_and(|name| name.contains("askpa"))
-        || depth < 4
-            && children(pid)
-                .into_iter()
-                .any(|child| is_prompting(child, depth + 1))
 }
 
 /// Returns the next line that begins with `key`, without that. Others come from start-up files of the user's shell.

@@ -1,28 +1,29 @@
 //! The daemon at home of a job with `--ssh`. It has a thread for each host.
 
+mod last_login;
 mod link;
-mod unreachable;
+mod waiting;
 
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::load::MEASURE_EVERY;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node::api::job_daemon::{Awaited, SshJob};
 use sys::thread::lock;
 use tokio::sync::Notify;
 
 use super::bundle::Bundle;
-use super::connect::terminal;
+use super::command::has_askpass;
 use super::listen_on_loopback;
+use super::prompts::terminal;
 use crate::balancing::own_load::OwnLoad;
 use crate::balancing::program_profiles;
 use crate::config::Config;
 use crate::network::peers;
-use crate::ssh::home::unreachable::Unreachable;
+use crate::ssh::home::last_login::{LastLogin, LastLogins};
 use crate::state::State;
 use crate::{Daemon, Purpose, api};
 
@@ -31,17 +32,17 @@ const HOSTS_MAX: usize = 256;
 const LOGINS_MAX: usize = 8;
 /// Interval at which waits are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Longest wait of a job for listed hosts that were unreachable the last time. They may join later.
-const RETURN_TIMEOUT: Duration = Duration::from_millis(700);
 /// Longest wait for a host to end.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The hosts that the user has named.
 pub(crate) struct Hosts {
     all: Vec<Host>,
-    /// They are from the user's list, not from the command line: the job can do without them.
-    are_optional: bool,
-    unreachable: Unreachable,
+    awaited: Awaited,
+    /// Whether the job was started in the foreground of a terminal, and whether long waits are shown there.
+    has_terminal: bool,
+    shows_progress: bool,
+    last_logins: LastLogins,
     began: Instant,
     /// Notified when the status of one changes.
     changed: (Mutex<()>, Condvar),
@@ -52,8 +53,13 @@ pub(crate) struct Hosts {
 
 struct Host {
     name: String,
-    /// It is optional, and was unreachable the last time.
-    was_unreachable: bool,
+    last: Option<LastLogin>,
+    /// The job starts only when it is up or has failed.
+    is_awaited: bool,
+    /// The user has been told of its failure, or it has been up.
+    needs_no_warning: AtomicBool,
+    /// Bytes of the programs that it has received.
+    uploaded: Mutex<Option<usize>>,
     status: Mutex<Status>,
     end: Notify,
 }
@@ -77,18 +83,26 @@ pub(crate) struct Route {
     pub(crate) direct: Option<IpAddr>,
 }
 
-/// Runs until nobody holds the daemon any more. Closes its standard error once it can be connected to at `socket`.
-pub(super) fn run(socket: &str, names: &[String], are_optional: bool) -> anyhow::Result<()> {
+/// Runs until nobody holds the daemon any more. Closes its standard error once it can be connected to.
+pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
+    let SshJob {
+        socket,
+        hosts: names,
+        ..
+    } = job;
     api::hold_signals()?;
     let kept =
         node::cache::of_user().and_then(|cache| node::cache::private_directory(cache.join("ssh")));
-    let unreachable = Unreachable(kept.clone());
+    let last_logins = LastLogins(kept.clone());
     let mut all: Vec<Host> = Vec::new();
     for name in names {
         if all.iter().all(|host| host.name != *name) {
             all.push(Host {
                 name: name.clone(),
-                was_unreachable: are_optional && unreachable.has(name),
+                last: last_logins.get(name),
+                is_awaited: true,
+                needs_no_warning: false.into(),
+                uploaded: Mutex::default(),
                 status: Mutex::default(),
                 end: Notify::new(),
             });
@@ -126,11 +140,27 @@ pub(super) fn run(socket: &str, names: &[String], are_optional: bool) -> anyhow:
         api::Listener::abstract_name(socket).context("listen for tools")?,
         listen_on_loopback()?,
     );
-    all.sort_by_key(|host| host.was_unreachable);
+    let awaited = match job.awaited {
+        // The features of all processors have to be known first.
+        Awaited::Unknown if config.processor.is_some() => Awaited::Reachable,
+        awaited => awaited,
+    };
+    let has_terminal = terminal().is_some();
+    for (index, host) in all.iter_mut().enumerate() {
+        host.is_awaited = waiting::is_awaited(
+            awaited,
+            index,
+            host.last.as_ref(),
+            has_terminal || has_askpass(),
+        );
+    }
+    all.sort_by_key(|host| (!host.is_awaited, host.last_failure().is_some()));
     let hosts = Hosts {
         all,
-        are_optional,
-        unreachable,
+        awaited,
+        has_terminal,
+        shows_progress: job.shows_progress,
+        last_logins,
         began: Instant::now(),
         changed: Default::default(),
         exit: exit.local_addr()?,
@@ -153,6 +183,7 @@ pub(super) fn run(socket: &str, names: &[String], are_optional: bool) -> anyhow:
     let ends = end.clone();
     daemon.spawn("needed", move |daemon| {
         daemon.holders.await_none();
+        hosts_of(daemon).await_returns();
         // Fails if the daemon is ending already.
         let _ = ends.send(());
     })?;
@@ -184,44 +215,8 @@ impl Hosts {
         }
     }
 
-    /// Waits until each host is up or has failed, or `client` has ended. Returns a line for each that has failed.
-    pub(crate) fn await_nodes(&self, client: &UnixStream) -> anyhow::Result<Vec<String>> {
-        while !self.wait(LOOK_EVERY, || self.are_settled()) {
-            let has_ended = poll(
-                &mut [PollFd::new(client.as_fd(), PollFlags::POLLIN)],
-                PollTimeout::ZERO,
-            ) != Ok(0);
-            ensure!(!has_ended, "mosexec has ended");
-        }
-        let failure = |host: &Host| match &*lock(&host.status) {
-            Status::Down(why) => Some(format!("cannot use {}: {why}", host.name)),
-            Status::Up(_) => None,
-            _ => Some(format!(
-                "{} is still unreachable; it is used if it answers later",
-                host.name
-            )),
-        };
-        let failures = Vec::from_iter(self.all.iter().filter_map(failure));
-        ensure!(
-            self.are_optional || failures.len() < self.all.len(),
-            "{}",
-            failures.join("\nmosexec: ")
-        );
-        // The terminal's signals are the job's from now on. Fails the second time.
-        let _ = nix::unistd::setsid();
-        Ok(failures)
-    }
-
     fn statuses(&self) -> impl Iterator<Item = Status> {
         self.all.iter().map(|host| lock(&host.status).clone())
-    }
-
-    fn are_settled(&self) -> bool {
-        let is_late = self.began.elapsed() > RETURN_TIMEOUT;
-        self.all.iter().all(|host| {
-            host.was_unreachable && is_late
-                || matches!(*lock(&host.status), Status::Up(_) | Status::Down(_))
-        })
     }
 
     /// Waits until something `is_true` of the hosts, but not `longer`. Returns whether it is.
@@ -241,9 +236,13 @@ impl Hosts {
 
     /// Starts the thread of each host.
     fn connect(&self, daemon: &Arc<Daemon>) {
-        // On a terminal their prompts would mix.
-        let at_once = terminal().map_or(LOGINS_MAX, |_| 1);
         for (index, host) in self.all.iter().enumerate() {
+            // Passwords are asked for in the order of the hosts.
+            let at_once = if self.has_terminal && host.is_awaited {
+                1
+            } else {
+                LOGINS_MAX
+            };
             let started = daemon.spawn("ssh", move |daemon| {
                 let hosts = hosts_of(daemon);
                 let why = link::serve(daemon, hosts, &hosts.all[index]).err();
@@ -264,7 +263,7 @@ impl Hosts {
                     .count()
                     < at_once
             };
-            while !host.was_unreachable && !self.wait(LOOK_EVERY, has_room) {}
+            while !self.wait(LOOK_EVERY, has_room) {}
         }
     }
 }

@@ -7,7 +7,6 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{self, UnixListener, UnixStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,14 +14,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use cluster::load::MEASURE_EVERY;
 use cluster::load_gossip::Aged;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use protocol::messages::supervisor_setup;
 use sys::thread::lock;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
 
 use super::tunnel::{Heard, Pipes, Tunnel};
 use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
@@ -37,8 +33,8 @@ use crate::{Daemon, Purpose, api};
 
 /// Shortest silence of home after which nothing is left here: longer than home tries to come back.
 const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
-/// Time in which sshd closes both directions of a lost connection.
-const CLOSED_WITHIN: Duration = Duration::from_millis(500);
+/// Longest wait for the streams of a later connection.
+const HANDED_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait for runtimes to end by themselves after their job.
 const RUNTIMES_END_WITHIN: Duration = Duration::from_secs(1);
 /// Time after which a bundle that no job has used is removed.
@@ -136,7 +132,6 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     let streams = [
         io::stdin().as_fd().try_clone_to_owned()?,
         io::stdout().as_fd().try_clone_to_owned()?,
-        io::stderr().as_fd().try_clone_to_owned()?,
     ];
     sys::process::discard(0..3)?;
     let (arrive, arrived) = mpsc::channel(1);
@@ -195,8 +190,8 @@ fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> 
     })
 }
 
-/// Standard input, output and error of a connection.
-type Streams = [OwnedFd; 3];
+/// Standard input and output of a connection.
+type Streams = [OwnedFd; 2];
 /// A later connection, and the socket for whose end its process waits.
 type Handed = (Streams, UnixStream);
 
@@ -206,24 +201,21 @@ async fn keep(
     mut streams: Streams,
     mut arrived: mpsc::Receiver<Handed>,
 ) -> anyhow::Result<bool> {
-    let (bye, mut _waiting) = (Notify::new(), None);
+    let (bye, mut has_begun, mut _waiting) = (Notify::new(), false, None);
     loop {
-        let [input, output, errors] = streams;
+        let [input, output] = streams;
         let mut pipes = Pipes::new(input, output)?;
         let carry = async {
-            let hear = |heard| {
-                if matches!(heard, Heard::Message(Message::Bye)) {
-                    bye.notify_one();
-                }
+            let hear = |heard| match heard {
+                Heard::Message(Message::Bye) => bye.notify_one(),
+                _ => has_begun = true,
             };
             tunnel.carry(&mut pipes, hear).await?;
-            sleep(CLOSED_WITHIN).await;
-            // If the connection is still there, home's daemon was killed. ssh may have had our output closed then: it could
-            // not deliver it.
-            if pipes.output.write_all(&[0]).await.is_err() && !has_reader(errors) {
+            // A job that is over before its login has no tunnel to say so.
+            if has_begun {
                 std::future::pending::<()>().await;
             }
-            Ok(false)
+            Ok(true)
         };
         let (next, waiting) = tokio::select! {
             ended = carry => return ended,
@@ -234,23 +226,13 @@ async fn keep(
     }
 }
 
-/// Whether `stream` is a pipe or a socket whose other end is open.
-fn has_reader(stream: OwnedFd) -> bool {
-    let stream = File::from(stream);
-    let kind = stream.metadata().map(|meta| meta.file_type());
-    // POLLERR and POLLHUP are reported without being asked for.
-    let mut polled = [PollFd::new(stream.as_fd(), PollFlags::empty())];
-    kind.is_ok_and(|kind| kind.is_fifo() || kind.is_socket())
-        && poll(&mut polled, PollTimeout::ZERO) == Ok(0)
-}
-
 fn is_own(stream: &UnixStream) -> bool {
     getsockopt(stream, PeerCredentials).is_ok_and(|peer| peer.uid() == sys::process::ids().uid)
 }
 
 fn take_over(stream: UnixStream) -> anyhow::Result<Handed> {
     ensure!(is_own(&stream), "it is another user's");
-    stream.set_read_timeout(Some(CLOSED_WITHIN * 4))?;
+    stream.set_read_timeout(Some(HANDED_WITHIN))?;
     let (_, streams) = sys::fdpass::receive(stream.as_fd(), &mut [0])?;
     Ok((streams.try_into().ok().context("no descriptors")?, stream))
 }
@@ -267,11 +249,7 @@ pub(super) fn resume(home: PublicKey, number: &str) -> anyhow::Result<()> {
     sys::fdpass::send(
         daemon.as_fd(),
         &[0],
-        &[
-            io::stdin().as_fd(),
-            io::stdout().as_fd(),
-            io::stderr().as_fd(),
-        ],
+        &[io::stdin().as_fd(), io::stdout().as_fd()],
     )?;
     sys::process::discard(0..3)?;
     Ok(daemon.read(&mut [0]).map(drop)?)

@@ -17,18 +17,25 @@ unset LD_PRELOAD
 names=
 for file in $files; do names="$names ${file%:*}"; done
 if [ "$part" = host ] && ! intact 2> /dev/null; then
+    # Other hosts may share this directory, and run the programs in it.
+    own=new.$key.$number
+    mkdir "$own" || fail full "$cache"
     # Tells home that a slow upload goes on. It ends with the connection at the latest.
-    while sleep 1 > /dev/null && say have $(wc -c < new.$$); do :; done < /dev/null 2> /dev/null &
+    while sleep 1 > /dev/null && say have $(wc -c < "$own/part"); do :; done < /dev/null 2> /dev/null &
     teller=$!
-    trap 'rm -f new.$$; kill $teller' EXIT
+    trap 'rm -rf "$own"; kill $teller' EXIT
     trap 'exit 1' HUP PIPE TERM
     for file in $files; do
         say send "${file%:*}"
-        head -c "${file#*:}" > new.$$ && [ $(wc -c < new.$$) = "${file#*:}" ] && chmod 700 new.$$ && mv -f new.$$ "${file%:*}" ||
-            { rm -f $names; fail full "$cache"; }
+        head -c "${file#*:}" > "$own/part" && [ $(wc -c < "$own/part") = "${file#*:}" ] && chmod 700 "$own/part" &&
+            mv "$own/part" "$own/${file%:*}" || fail full "$cache"
+    done
+    (cd "$own" && intact) || fail noexec "$cache"
+    for name in $names; do
+        # Only a damaged file is replaced.
+        ln "$own/$name" . 2> /dev/null || cmp -s "$own/$name" "$name" || mv -f "$own/$name" . || fail full "$cache"
     done
     trap - EXIT
-    kill $teller; wait $teller 2> /dev/null
-    intact || { rm -f $names; fail noexec "$cache"; }
+    rm -rf "$own"; kill $teller; wait $teller 2> /dev/null
 fi
 LD_LIBRARY_PATH=. exec ./mosd --ssh-job "$part" "$key" "$number"

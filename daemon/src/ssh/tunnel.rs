@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use super::Message;
+use super::farewell::is_farewell;
 use super::session::{CHUNK_BYTES, CREDIT_BYTES, Frame, Packet, Session, StreamId};
 
 const PING_EVERY: Duration = Duration::from_secs(1);
@@ -262,8 +263,8 @@ impl Tunnel {
         };
         tokio::select! {
             read = self.read(&mut pipes.input, hear) => read,
-            () = self.write(&mut pipes.output) => Ok(()),
-            () = ping => Ok(()),
+            // After a failed write the other end's last words are still to be read.
+            ((), ()) = async { tokio::join!(self.write(&mut pipes.output), ping) } => Ok(()),
         }
     }
 
@@ -306,6 +307,7 @@ impl Tunnel {
             if input.read_exact(bytes).await.is_err() {
                 break;
             }
+            ensure!(!is_farewell(bytes), "its daemon has been killed");
             let packet = decode(bytes)?;
             let is_pong = matches!(packet, Packet::Pong(_));
             let mut state = lock(&self.state);

@@ -300,20 +300,9 @@ impl Journal {
         self.note_in_timeline(|timeline, now_us| timeline.running(pid, now_us));
     }
 
-    /// Counts a move for the report. `forced`: why the process has had to come home.
-    pub(crate) fn count_move(&self, forced: Option<&str>) {
-        self.note_in_profile(|profile| {
-            profile.moves.all += 1;
-            if let Some(why) = forced {
-                profile.moves.forced += 1;
-                why.clone_into(&mut profile.moves.reason);
-            }
-        });
-    }
-
-    /// Records for how long a thread that ends has waited for a core.
-    pub(crate) fn queued(&self, us: impl FnOnce() -> u64) {
-        self.note_in_profile(|profile| profile.queued_us = profile.queued_us.saturating_add(us()));
+    /// Counts a move for the report.
+    pub(crate) fn count_move(&self) {
+        self.note_in_profile(|profile| profile.moves += 1);
     }
 
     /// Counts a request of a host that waits for the answer.
@@ -385,6 +374,7 @@ impl Journal {
         &self,
         command: i32,
         node_name: &dyn Fn(u32) -> String,
+        idle_cause: Option<super::idle_time::Cause>,
     ) -> Vec<String> {
         let Some(profile) = lock(&self.profile).take() else {
             return Vec::new();
@@ -397,7 +387,7 @@ impl Journal {
             }
             totals = statistics.totals(command);
         });
-        profile.finish(totals, node_name, self.now_us())
+        profile.finish(totals, node_name, self.now_us(), idle_cause)
     }
 
     /// Records the end of the command and writes the statistics; processes that have not ended are

@@ -1,5 +1,5 @@
 //! Writes to the standard error that the command began with: for `mosexec --verbose` where the command runs, and when
-//! and why its processes move; at its end the report.
+//! and why its processes move; on a terminal what it waits for; at its end the report.
 //!
 //! A thread of its own writes: the reader may be slow, or a process that waits for the tracer.
 
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use node::api::job_setup::Setup;
 use node::api::{job, reason};
+use node::progress;
+use sys::proc_text::stat::{self, Field};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::user_message;
@@ -39,6 +41,9 @@ struct Writer {
 enum Word {
     /// A line, and a channel that is closed when it is written.
     Line(String, mpsc::Sender<()>),
+    /// A line for a user who watches the terminal, and one for any user.
+    Progress(String),
+    Warning(String),
     /// The last lines. The writer ends behind them.
     Last(Vec<String>),
     /// The command has ended. Whoever reads its standard error may wait for that to be closed.
@@ -47,7 +52,11 @@ enum Word {
 
 impl Narrator {
     pub(crate) fn of(setup: &Setup) -> Narrator {
-        if !setup.verbose && !setup.is_profiled() {
+        if !setup.verbose
+            && !setup.is_profiled()
+            && !setup.shows_progress
+            && setup.cluster.as_ref().is_none_or(|of| of.daemon.is_none())
+        {
             return Narrator(None);
         }
         // Take it before the command runs, which may replace or close it.
@@ -56,8 +65,9 @@ impl Narrator {
         };
         let (lines, words) = sync_channel(LINES_MAX);
         let (writing, written) = mpsc::channel();
+        let command = setup.target;
         let started = sys::thread::spawn("narrator", SMALL_STACK_BYTES, move || {
-            write(stderr, &words);
+            write(stderr, command, &words);
             drop(writing);
             // Processes that go on without the command have nobody to tell.
             words.into_iter().for_each(drop);
@@ -83,6 +93,20 @@ impl Narrator {
                 let _ = written.recv_timeout(LAST_LINES_TIMEOUT);
             }
         }
+    }
+
+    /// Shows what the job waits for, unless the reader is too slow.
+    pub(crate) fn show(&self, line: String) {
+        self.0
+            .iter()
+            .for_each(|writer| _ = writer.lines.try_send(Word::Progress(line.clone())));
+    }
+
+    /// Says a line without `--verbose`, too, unless the reader is too slow.
+    pub(crate) fn warn(&self, line: &str) {
+        self.0
+            .iter()
+            .for_each(|writer| _ = writer.lines.try_send(Word::Warning(job::shown(line))));
     }
 
     /// Says a line about process `pid`, which begins with its name: `make[4711]`.
@@ -154,11 +178,18 @@ pub(crate) fn shown(line: &str, has_figures: bool) -> String {
 
 /// Writes lines to the command's standard error until the command is over. It is kept open: a command may end
 /// right after a line was said.
-fn write(mut stderr: File, words: &Receiver<Word>) {
-    let mut say = |line: &String| user_message::write_to(&mut stderr, line).is_ok();
+fn write(stderr: File, command: i32, words: &Receiver<Word>) {
+    let say = |line: &String| user_message::write_to(&stderr, line).is_ok();
+    let is_watched = || progress::takes_lines(&stderr) && is_in_foreground(command);
     loop {
         match words.recv() {
             Ok(Word::Line(line, _writing)) if say(&line) => {}
+            // The next line finds out if the reader is gone.
+            Ok(Word::Progress(line) | Word::Warning(line)) if is_watched() => {
+                _ = progress::insert(&stderr, &line)
+            }
+            Ok(Word::Warning(line)) => _ = say(&line),
+            Ok(Word::Progress(_)) => {}
             Ok(Word::Last(lines)) => {
                 // Nobody is left to hear of an error.
                 let _ = lines.iter().all(say);
@@ -167,4 +198,10 @@ fn write(mut stderr: File, words: &Receiver<Word>) {
             _ => return,
         }
     }
+}
+
+/// Whether process `pid` is no job in the background of a terminal.
+fn is_in_foreground(pid: i32) -> bool {
+    let foreground = stat::field::<i32>(pid, Field::ForegroundGroup);
+    foreground == Some(-1) || foreground == stat::field(pid, Field::Group)
 }

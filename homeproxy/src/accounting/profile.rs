@@ -13,7 +13,8 @@ use node::api::job_setup::Setup;
 use protocol::Traffic;
 use sys::pidfd;
 
-use crate::accounting::report::{Figures, Moves, Options};
+use crate::accounting::idle_time::Cause;
+use crate::accounting::report::{Figures, Options};
 use crate::accounting::stats::Totals;
 use crate::accounting::timeline::Timeline;
 use crate::accounting::waits::Waits;
@@ -26,8 +27,9 @@ pub(crate) struct Profile {
     /// The file for the timeline.
     file: Option<io::Result<File>>,
     pub(super) waits: Waits,
-    pub(super) moves: Moves,
-    pub(super) queued_us: u64,
+    pub(super) moves: u64,
+    /// Time before the command, in which mosexec has logged in to hosts.
+    waited_us: u64,
     /// CPU time of bodies that have ended or left, by node.
     pub(super) cpu_us: BTreeMap<u32, u64>,
     /// Bytes of all lanes to other nodes.
@@ -38,15 +40,16 @@ impl Profile {
     /// Begins the profile of a job, if one was asked for. mosexec has not become the command yet.
     pub(super) fn of(setup: &Setup) -> Option<Profile> {
         let options = Options {
-            best: setup.best,
-            jobs: setup.jobs.is_some(),
-            lock: setup.kept == node::api::job::Kept::Locked,
-            begins_away: setup.node != HOME_NODE,
-            shuffle: setup.shuffle_ms.is_some(),
+            ignores_hosts: !setup.best
+                && setup.node == HOME_NODE
+                && setup
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|of| !of.others.is_empty()),
+            is_sent_away: !setup.best && setup.node != HOME_NODE,
             no_path_cache: !setup.path_cache,
             no_read_ahead: !setup.read_ahead,
             no_write_behind: !setup.write_behind,
-            no_post_copy: !setup.post_copy,
         };
         let take = |fd| pidfd::getfd(pidfd::open(setup.target)?.as_fd(), fd).map(File::from);
         setup.is_profiled().then(|| Profile {
@@ -54,8 +57,8 @@ impl Profile {
             timeline: setup.timeline.map(|_| Timeline::default()),
             file: setup.timeline.map(take),
             waits: Waits::default(),
-            moves: Moves::default(),
-            queued_us: 0,
+            moves: 0,
+            waited_us: setup.waited_us,
             cpu_us: BTreeMap::new(),
             traffic: Arc::default(),
         })
@@ -67,6 +70,7 @@ impl Profile {
         mut totals: Totals,
         node_name: &dyn Fn(u32) -> String,
         elapsed_us: u64,
+        idle_cause: Option<Cause>,
     ) -> Vec<String> {
         let cpu_proxy_us = cpu_time_us(std::process::id() as i32);
         let mut lines = Vec::new();
@@ -85,13 +89,13 @@ impl Profile {
         let mut cpu_away_us: Vec<_> = away.map(|(node, us)| (node_name(node), us)).collect();
         cpu_away_us.sort_by_key(|(_, us)| std::cmp::Reverse(*us));
         let figures = Figures {
-            elapsed_us,
+            elapsed_us: elapsed_us + self.waited_us,
             home: node_name(HOME_NODE),
             cpu_away_us,
             cpu_proxy_us,
             totals,
             moves: self.moves,
-            queued_us: self.queued_us,
+            idle_cause,
             calls: self.waits.by_call(),
             targets: self.waits.by_target(),
             sent_bytes: self.traffic.sent_bytes(),

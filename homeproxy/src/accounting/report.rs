@@ -1,6 +1,7 @@
 //! `mosexec --report`: where the time of a job went, in about ten lines. Pure.
 
 use crate::accounting::advice::advice;
+use crate::accounting::idle_time::Cause;
 use crate::accounting::stats::Totals;
 use crate::accounting::waits::{CallCost, Target};
 
@@ -18,9 +19,10 @@ pub(crate) struct Figures {
     /// CPU time of the home proxy.
     pub(crate) cpu_proxy_us: u64,
     pub(crate) totals: Totals,
-    pub(crate) moves: Moves,
-    /// Time for which threads were runnable without a core, on any node.
-    pub(crate) queued_us: u64,
+    /// The moves that `--verbose` names.
+    pub(crate) moves: u64,
+    /// Why hosts were idle, if that has cost much.
+    pub(crate) idle_cause: Option<Cause>,
     /// Cost of the distance by call, the costliest first.
     pub(crate) calls: Vec<(&'static str, CallCost)>,
     /// The same by directory.
@@ -30,28 +32,16 @@ pub(crate) struct Figures {
     pub(crate) options: Options,
 }
 
-/// The moves that `--verbose` names.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Moves {
-    pub(crate) all: u64,
-    /// Those of processes that have had to come home, and the last reason for that.
-    pub(crate) forced: u64,
-    pub(crate) reason: String,
-}
-
 /// The options of mosexec that the advice depends on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Options {
-    pub(crate) best: bool,
-    pub(crate) jobs: bool,
-    pub(crate) lock: bool,
-    /// Whether the command was to begin on another node.
-    pub(crate) begins_away: bool,
-    pub(crate) shuffle: bool,
+    /// There are other nodes, and the user has asked for none.
+    pub(crate) ignores_hosts: bool,
+    /// The user has named another node for the command.
+    pub(crate) is_sent_away: bool,
     pub(crate) no_path_cache: bool,
     pub(crate) no_read_ahead: bool,
     pub(crate) no_write_behind: bool,
-    pub(crate) no_post_copy: bool,
 }
 
 impl Figures {
@@ -97,7 +87,7 @@ impl Figures {
         });
         let targets = self.targets.iter();
         let targets = targets.map(|(target, us)| format!("{} {}", name(target), time(*us)));
-        let (starts, moves) = (totals.starts, self.moves.all);
+        let (starts, moves) = (totals.starts, self.moves);
         let (sent, received) = (size(self.sent_bytes), size(self.received_bytes));
         let (distance, proxy) = (time(waited.distance_us), time(self.cpu_proxy_us));
         let (start, downtime) = (time(totals.start_us), time(totals.downtime_us));
@@ -113,10 +103,13 @@ impl Figures {
             ("carried", format!("{sent} from home, {received} to home")),
             ("remote starts", format!("{starts}, which took {start}")),
             ("moves", format!("{moves}, stopped for {downtime}")),
-            ("would help most", advice(self)),
         ];
         let line = |(label, text): (&str, String)| format!("{label:<16} {}", printable(&text));
-        lines.map(line).into()
+        lines
+            .into_iter()
+            .chain(advice(self).map(|text| ("would help most", text)))
+            .map(line)
+            .collect()
     }
 }
 
@@ -183,11 +176,8 @@ mod tests {
             home: "near".into(),
             cpu_away_us: vec![("far".into(), 3_500_000)],
             cpu_proxy_us: 250_000,
-            moves: Moves {
-                all: 1,
-                ..Moves::default()
-            },
-            queued_us: 0,
+            moves: 1,
+            idle_cause: Some(Cause::Number("\x1b".into())),
             totals: Totals {
                 processes: 104,
                 cpu_home_us: 4_500_000,
@@ -218,13 +208,13 @@ mod tests {
         ];
         let report = figures.report();
         assert_eq!(report[..8], expected);
-        assert!(report[8].starts_with("would help most  fewer") && !report[8].contains('\x1b'));
+        assert!(report[8].starts_with("would help most  too few") && !report[8].contains('\x1b'));
     }
 
     #[test]
-    fn a_job_that_did_nothing_has_all_lines() {
+    fn a_job_that_did_nothing_has_all_figures_and_no_advice() {
         let report = Figures::default().report();
-        assert_eq!(report.len(), 9);
+        assert_eq!(report.len(), 8);
         assert_eq!(report[3], "  by call        none");
     }
 }

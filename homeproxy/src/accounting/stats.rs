@@ -89,8 +89,6 @@ pub(crate) struct Totals {
     pub(crate) start_us: u64,
     /// Time for which running processes were stopped to move.
     pub(crate) downtime_us: u64,
-    /// The program with the most CPU time among those that stayed at home, and why it stayed.
-    pub(crate) busiest_at_home: Option<(String, String)>,
 }
 
 /// Memory of a private node, in bytes.
@@ -322,8 +320,6 @@ impl Statistics {
         let all = || self.processes.iter();
         let sum = |of: fn(&Process) -> u64| all().map(of).sum();
         let running = all().filter(|process| process.status.is_none() && process.pid != command);
-        let at_home = all().filter_map(|process| Some((process, process.stays.as_ref()?)));
-        let busiest = at_home.max_by_key(|(process, _)| process.all_cpu_home_us);
         Totals {
             processes: self.processes.len() as u64 + self.left_out,
             unfinished: running.count() as u64 + self.left_out,
@@ -332,7 +328,6 @@ impl Statistics {
             start_us: sum(|process| process.start_us),
 
             downtime_us: sum(|process| process.downtime_us - process.start_us),
-            busiest_at_home: busiest.map(|(process, why)| (process.comm.clone(), why.clone())),
         }
     }
 
@@ -521,7 +516,6 @@ mod tests {
             start_us: 30,
 
             downtime_us: 70,
-            busiest_at_home: Some(("cat".into(), "setuid".into())),
         };
         assert_eq!(statistics.totals(10), expected);
     }

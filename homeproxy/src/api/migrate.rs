@@ -138,6 +138,8 @@ fn copy_files(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
     }
     if !files.is_empty() {
         let files = files.into_iter().collect();
-        job.files_ahead.send(job.next_placement(), files, to);
+        job.distribution
+            .copies
+            .during(|| job.files_ahead.send(job.next_placement(), files, to));
     }
 }

@@ -24,7 +24,7 @@ impl Tracer {
             Err(error) => {
                 let text = format!("the checkpoint cannot be restarted: {error}");
                 // Fails if nobody reads it.
-                let _ = stderr.and_then(|mut to| user_message::write_to(&mut to, &text));
+                let _ = stderr.and_then(|to| user_message::write_to(&to, &text));
                 born.into_iter().for_each(end);
                 end(pid);
                 self.ended(pid, libc::SIGKILL);

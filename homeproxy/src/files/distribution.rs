@@ -11,14 +11,17 @@ use crate::hosts::Host;
 /// Most files that are remembered.
 const FILES_MAX: usize = 16 << 10;
 
-/// For each digest the hosts that have asked, in that order. Each passes on what it has received.
 #[derive(Default)]
-pub(crate) struct Distribution(Mutex<HashMap<[u8; 32], Vec<Arc<Host>>>>);
+pub(crate) struct Distribution {
+    /// For each digest the hosts that have asked, in that order. Each passes on what it has received.
+    askers: Mutex<HashMap<[u8; 32], Vec<Arc<Host>>>>,
+    pub(crate) copies: super::copies::Copies,
+}
 
 impl Distribution {
     /// Returns the peer for `host`, which may have the file with this `digest`. `None`: home sends it.
     pub(super) fn peer_for(&self, host: &Arc<Host>, digest: &[u8; 32]) -> Option<Ticket> {
-        let mut all = lock(&self.0);
+        let mut all = lock(&self.askers);
         if all.len() >= FILES_MAX {
             all.clear();
         }

@@ -31,7 +31,9 @@ pub(crate) fn send(
         control::encode(&distribution.peer_for(host, digest), sender.begin())?;
         return sender.send(Kind::FilePart, frame.request);
     }
-    Part::decode(frame.payload)?.send(&file, sender, frame.request)
+    let part = Part::decode(frame.payload)?;
+    distribution.copies.add_part(part.bytes);
+    part.send(&file, sender, frame.request)
 }
 
 /// Answers the request that a lane has just received, and all that follow. Returns why it has ended.

@@ -76,7 +76,11 @@ impl Nodes {
             return Ok(HOME_NODE);
         }
         if !lock(others).iter().any(|other| other == name) {
-            // The node may have joined since.
+            // The node may have joined since, or be about to.
+            let cores = || Client::connect()?.cores(None, false);
+            while cores().is_ok_and(|cores| cores.logins.expected.contains_key(name)) {
+                std::thread::sleep(std::time::Duration::from_millis(50));
+            }
             let status = Client::connect().and_then(Client::status);
             let status = status.map_err(|error| format!("{error:#}"))?;
             if !status.nodes.iter().any(|node| node.name == name) {

@@ -27,7 +27,7 @@ pub(super) fn wish(line: &CommandLine, directory: &Path) -> Option<Wish> {
             .iter()
             .all(|goal| goal.ends_with(".o") || goal.ends_with('/'))
     {
-        return Some(Wish::Other);
+        return Some(Wish::InOrder);
     }
     let directory = line
         .values(&["-C", "--directory"])

@@ -53,7 +53,7 @@ impl Parallelism {
             .parse()
             .ok()
             .filter(|own| Some(*own) != self.number && (1..=JOBS_MAX).contains(own));
-        let numbers = self.numbers(inner.or(self.number));
+        let numbers = self.numbers(inner.or(self.number), self.expected);
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
         if !found.is_empty() && probe::affinity(pid).len() < self.affinity.len() {
             scope.limit = Some(1);
@@ -62,7 +62,7 @@ impl Parallelism {
         for found in found {
             let implied = self.leave_jobserver(&found, &mut call, scope);
             let wish = match Wish::of(&found, &call, &directory) {
-                None | Some(Wish::Other) if implied.is_some() => implied,
+                None | Some(Wish::Other | Wish::InOrder) if implied.is_some() => implied,
                 None if found
                     .tool
                     .needs

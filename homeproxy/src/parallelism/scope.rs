@@ -5,6 +5,7 @@ use std::rc::Rc;
 use node::tools::{Kind, Special, Tool};
 
 use super::wish::Wish;
+use crate::accounting::idle_time::Cause;
 
 /// A variable that was set for a tool.
 pub(super) struct Change {
@@ -25,6 +26,8 @@ pub(super) struct Scope {
     pub(super) command: Option<i32>,
     /// The nearest runner above that has a share of the budget.
     pub(super) runner: Option<i32>,
+    /// Why a tool above runs few processes.
+    pub(super) restraint: Option<Rc<Cause>>,
     /// What is taken back at the next execve.
     pub(super) changes: Rc<[Change]>,
 }
@@ -77,6 +80,15 @@ impl Scope {
             }
             (Some(Wish::Number(own)), _) if tool.takes_number() => {
                 self.limit = Some(own);
+                self.restraint = tool
+                    .names
+                    .first()
+                    .filter(|_| own < numbers.cores)
+                    .map(|name| Cause::Number(name.clone()).into());
+                Treatment::Native
+            }
+            (Some(Wish::InOrder), None) => {
+                self.restraint = Some(Cause::Goals.into());
                 Treatment::Native
             }
             (None, None) if tool.takes_number() => Treatment::Told(number),

@@ -43,7 +43,7 @@ fn only_a_tools_own_options_are_the_users_number() {
         ("MAKEFLAGS=s_-j1 gmake", Some(Number(1))),
         ("MAKEFLAGS=_--_A=-j1 make -Cjava A=1", None),
         ("make -sC a -f b all", None),
-        ("make clean all", Some(Other)),
+        ("make clean all", Some(Wish::InOrder)),
         ("make fs/ a.o", None),
         ("cargo build --jobs=2", Some(Number(2))),
         ("cargo run -- -j2", None),

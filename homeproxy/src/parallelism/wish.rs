@@ -21,6 +21,8 @@ pub(super) enum Wish {
     Number(u32),
     /// As many as there are cores.
     All,
+    /// One goal after the other.
+    InOrder,
     /// Something else, with which the tool is left alone.
     Other,
 }

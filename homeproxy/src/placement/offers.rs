@@ -1,12 +1,14 @@
 //! Follows what the nodes offer the job, by asking the node daemon.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::load::NodeId;
 use cluster::slots::{Offer, Terms};
-use node::api::daemon::Client;
+use node::api::daemon::{Client, Logins};
 use node::api::job::{HOME_NODE, Kept};
+use node::progress::Pace;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
@@ -15,6 +17,8 @@ use crate::process::inbox::Order;
 
 /// Time between two questions, and the longest wait for an answer.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same while hosts are about to join.
+const LOGIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks once, and has a thread go on with that. The command has not begun yet.
 pub(crate) fn start(job: &Arc<Job>) {
@@ -22,21 +26,37 @@ pub(crate) fn start(job: &Arc<Job>) {
         return;
     }
     // Tools count the cores only once.
-    ask(
+    let mut logins = ask(
         job,
         job.setup.jobs.as_ref().map_or(ANSWER_TIMEOUT, |_| INTERVAL),
     );
-    let job = Arc::clone(job);
+    let (job, mut warned, mut pace) = (Arc::clone(job), HashSet::new(), Pace::default());
     // Without a thread the offers stay as they are.
     let _ = sys::thread::spawn("offers", SMALL_STACK_BYTES, move || {
         loop {
-            std::thread::sleep(INTERVAL);
-            ask(&job, INTERVAL);
+            logins
+                .failures
+                .iter()
+                .filter(|line| warned.insert(String::clone(line)))
+                .for_each(|line| job.narrator.warn(line));
+            if let Some(line) = logins
+                .progress
+                .filter(|_| job.setup.shows_progress && pace.advance(job.began.elapsed()))
+            {
+                job.narrator.show(line);
+            }
+            std::thread::sleep(if logins.expected.is_empty() {
+                INTERVAL
+            } else {
+                LOGIN_INTERVAL
+            });
+            logins = ask(&job, INTERVAL);
         }
     });
 }
 
-fn ask(job: &Job, timeout: Duration) {
+/// Passes the offers on to the tracer.
+fn ask(job: &Job, timeout: Duration) -> Logins {
     let setup = &job.setup;
     let cores = Client::connect()
         .and_then(|daemon| {
@@ -57,6 +77,12 @@ fn ask(job: &Job, timeout: Duration) {
             .filter_map(|(name, cores)| Some((job.hosts.nodes.find(name).ok()?, *cores)));
         job.inbox.order(Order::Offers {
             cores: hosts.chain([(HOME_NODE, cores.home)]).collect(),
+            expected: cores
+                .logins
+                .expected
+                .values()
+                .copied()
+                .fold(0, u32::saturating_add),
             offers: cores.offers.iter().filter_map(numbered).collect(),
             terms: Terms {
                 may_move: cores.terms.may_move && setup.kept == Kept::Free,
@@ -64,4 +90,5 @@ fn ask(job: &Job, timeout: Duration) {
             },
         });
     }
+    cores.map(|cores| cores.logins).unwrap_or_default()
 }

@@ -14,6 +14,7 @@ use sys::proc_text::status_field;
 
 use super::ask_daemon;
 use super::prefetch::{self, MappedPaths};
+use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
@@ -38,6 +39,7 @@ pub(crate) struct Placer {
     /// Steps that have not been taken, and whether an event may have led to more.
     steps: Vec<Step>,
     has_changed: bool,
+    idle: IdleTime,
 }
 
 struct Watched {
@@ -60,6 +62,7 @@ impl Placer {
             files: HashMap::new(),
             steps: Vec::new(),
             has_changed: false,
+            idle: IdleTime::default(),
         })
     }
 
@@ -76,6 +79,35 @@ impl Placer {
     pub(crate) fn offered(&mut self, offers: &[Offer], terms: Terms) {
         let served = SERVED_OF_PROXY * cpu_time_us(std::process::id().cast_signed()) as f64 / 1e6;
         self.report(|slots, _| slots.offer(offers, terms, served));
+    }
+
+    /// Notes why hosts are idle now. So many cores are `expected` to join; `few` is why the job would have too few workers.
+    pub(crate) fn sample_idle_time(&mut self, expected: u32, few: Cause) {
+        let (now, expected) = (self.slots.occupancy(), f64::from(expected));
+        let cause = match () {
+            () if self
+                .job
+                .distribution
+                .copies
+                .progress()
+                .is_some_and(|(lasted, _)| lasted > INTERVAL_MAX) =>
+            {
+                Cause::FirstRun
+            }
+            () if !now.computes => Cause::NothingComputes,
+            () if expected > now.idle_cores => Cause::Logins,
+            () if now.is_home_full => Cause::HomeIsBusy,
+            () => few,
+        };
+        self.idle.add(
+            self.job.began.elapsed(),
+            (now.idle_cores + expected) / (now.host_cores + expected).max(1.0),
+            cause,
+        );
+    }
+
+    pub(crate) fn idle_time(&self) -> &IdleTime {
+        &self.idle
     }
 
     pub(super) fn prepare(&self, node: u32, executable: Executable) {

@@ -65,8 +65,10 @@ pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: Ma
     let own = Arc::clone(job);
     let prepare = move || {
         if let Ok(host) = launch::reach(&own, node) {
-            own.files_ahead
-                .send(own.next_placement(), files.identify(&own, true), &host);
+            let files = files.identify(&own, true);
+            own.distribution
+                .copies
+                .during(|| own.files_ahead.send(own.next_placement(), files, &host));
         }
         own.inbox.order(Order::Prepared { node, executable });
     };

@@ -58,6 +58,8 @@ pub(crate) enum Order {
         terms: Terms,
         /// Those of each node that counts for `--jobs`, by its number.
         cores: std::collections::BTreeMap<u32, u32>,
+        /// Those of the ssh hosts that are about to join.
+        expected: u32,
     },
     /// A jobserver has taken tokens back.
     Tokens,

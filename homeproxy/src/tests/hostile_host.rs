@@ -87,6 +87,8 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         path_cache: true,
         write_behind: true,
         survive: false,
+        shows_progress: false,
+        waited_us: 0,
         sharers: None,
         command: Vec::new(),
         programs: String::new(),

@@ -44,7 +44,6 @@ impl Tracer {
             self.ends_here(tid);
         }
         self.note_cpu_time(tid);
-        self.job.journal.queued(|| sys::proc_text::queued_us(tid));
         let tracee = self.tracees.get_mut(&tid);
         let of_command = tracee.is_some_and(|tracee| {
             tracee.exiting = Some(status);
@@ -130,7 +129,12 @@ impl Tracer {
         if let Some(confined) = &self.job.confined {
             confined.command_ends(status != 0 || self.job.setup.verbose);
         }
-        self.job.finish_profile();
+        self.job.finish_profile(
+            self.placer
+                .as_ref()
+                .map(|placer| placer.idle_time())
+                .filter(|_| libc::WIFEXITED(status)),
+        );
         if let Err(error) = self.job.journal.finish(self.command, status) {
             self.message(self.command, &error);
         }

@@ -215,7 +215,10 @@ impl Tracer {
                 }
                 ptrace::set_options(
                     pid,
-                    options_at_home(&self.job, self.job.setup.best && !is_helper),
+                    options_at_home(
+                        &self.job,
+                        self.job.setup.best && (!is_helper || pid == self.command),
+                    ),
                 )?;
                 if let Some(tracee) = self.tracees.get_mut(&pid) {
                     tracee.is_helper = is_helper;

@@ -66,7 +66,6 @@ impl Tracer {
                     false => self.end_thread(tid)?,
                 }
             }
-            ToHome::Queued { us } => self.job.journal.queued(|| us),
             // The process may have come home or executed a program since.
             ToHome::Used {
                 pid,

@@ -1,6 +1,7 @@
 //! Requests of other threads to the tracer.
 
 use super::{Result, Tracer};
+use crate::accounting::idle_time::Cause;
 use crate::process::inbox::Order;
 
 impl Tracer {
@@ -34,11 +35,16 @@ impl Tracer {
                 offers,
                 terms,
                 cores,
+                expected,
             } => {
-                if let Some(parallelism) = &mut self.parallelism {
-                    parallelism.offered(cores);
-                }
-                self.tell_placer(|placer| placer.offered(&offers, terms))
+                let few = self.parallelism.as_mut().map_or(Cause::CountsHome, |all| {
+                    all.offered(cores, expected);
+                    all.restraint()
+                });
+                self.tell_placer(|placer| {
+                    placer.offered(&offers, terms);
+                    placer.sample_idle_time(expected, few);
+                })
             }
             Order::Prepared { node, executable } => {
                 self.tell_placer(|placer| placer.prepared(node, executable))

@@ -5,7 +5,6 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use image::process_state::cpu_time::CpuTime;
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use protocol::messages::control::ToHome;
 use sys::ptrace::Usage;
 use sys::thread::lock;
@@ -19,24 +18,6 @@ use crate::guest::Thread;
 const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
-    /// For a job with a report: returns a thread that has ended, if that is the next event, and tells home how long it has waited for a
-    /// core. Only its zombie shows that.
-    pub(crate) fn report_queued(&self) -> Option<i32> {
-        self.supervisor.times_waits.then_some(())?;
-        let flags = WaitPidFlag::WEXITED
-            | WaitPidFlag::WNOHANG
-            | WaitPidFlag::WNOWAIT
-            | WaitPidFlag::__WALL;
-        let (WaitStatus::Exited(outer, _) | WaitStatus::Signaled(outer, ..)) =
-            waitid(Id::All, flags).ok()?
-        else {
-            return None;
-        };
-        let us = sys::proc_text::queued_us(outer.as_raw());
-        self.supervisor.home.tell_with_next(&ToHome::Queued { us });
-        Some(outer.as_raw())
-    }
-
     /// A body has ended and has used this. Reports it to home.
     pub(crate) fn has_used(&mut self, outer: i32, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod configurations;
+mod lists;
 mod site;
 
 use std::io::{BufRead, BufReader, Write};
@@ -25,7 +26,12 @@ fn a_machine_with_only_sshd_runs_a_program_behind_a_jump_host() {
     );
     site.sh(1, "head -c 3M /dev/urandom > data");
     let job = "mosexec --lock --ssh user@behind2 -- sh -c 'mosps -o host,command | grep -c \"^user@behind2 *sh\"; cp data copy; cmp copy data; exit 3'";
-    let inodes = || site.sh(2, "stat -c %i /run/user/.cache/homenode/programs/*/mosd");
+    let inodes = || {
+        site.sh(
+            2,
+            "stat -c %i /run/user/.cache/homenode/programs/*/homenode-runtime",
+        )
+    };
     let mut seen = Vec::new();
     for damage in [
         "",
@@ -320,7 +326,7 @@ fn listed_hosts_serve_a_job_and_it_can_do_without_them() {
         "HOMENODE_SSH='sleep 999 #' HOMENODE_SSH_HOSTS=off mosexec --best true",
     );
     assert!(
-        said.status == 0 && said.stderr.contains("off is still unreachable"),
+        said.status == 0 && said.stderr.contains("off is tried again"),
         "{said:?}"
     );
     site.await_nothing_left(&[1, 2]);
@@ -356,4 +362,19 @@ fn a_job_goes_on_when_its_home_has_slept() {
         assert_eq!(Said::at_end_of(job).ok(), "awake\n");
         site.await_nothing_left(&[1, 2]);
     }
+}
+
+#[test]
+fn no_signal_for_the_job_reaches_its_ssh() {
+    let Some(site) = Site::of(1) else { return };
+    site.network.firewall(1, "");
+    // A client of a master handles signals even if it finds them ignored.
+    let script = r#"export HOMENODE_SSH='ssh -S master'; ssh -S master -fNM h2 > /dev/null 2>&1; set -m
+        mosexec --lock --ssh h2 -- sh -c 'for name in INT TERM USR1 HUP; do trap ": > $name" $name; done; : > begun; until [ -e over ]; do :; done' &
+        await() { until [ -e $1 ]; do sleep 0.02; done; }; clients() { grep -lsx ssh /proc/*/comm; }
+        await begun; before=$(clients)
+        for name in INT TERM USR1 HUP; do kill -$name -- -$!; await $name; done
+        [ "$(clients)" = "$before" ] && echo same; : > over; wait $!; echo $?; ssh -S master -O exit h2"#;
+    assert_eq!(site.sh(1, script), "same\n0\n");
+    site.await_nothing_left(&[1, 2]);
 }

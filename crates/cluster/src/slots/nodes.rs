@@ -184,6 +184,25 @@ impl Nodes {
         }
     }
 
+    /// Returns the cores of all hosts, and how many of them are `taken`, or used by others.
+    pub(super) fn host_cores(&self, taken: &Counts) -> (f64, f64) {
+        let used = |node| {
+            self.cores(node)
+                .min(taken.on(node) + self.all[&node].others())
+        };
+        (
+            self.hosts().map(|node| self.cores(node)).sum(),
+            self.hosts().map(used).sum(),
+        )
+    }
+
+    /// Returns the threads that have lately wanted a core of home.
+    pub(super) fn home_load(&self) -> f64 {
+        self.all
+            .get(&self.home)
+            .map_or(0.0, |home| home.offer.load.runnable.into())
+    }
+
     pub(super) fn has_hosts(&self) -> bool {
         self.hosts().next().is_some()
     }

@@ -104,6 +104,19 @@ impl Init {
         Ok(init)
     }
 
+    /// Forks a child with a pid of our choice, as for a body, and ends both.
+    ///
+    /// # Errors
+    /// The step that the kernel has refused.
+    pub fn try_and_end(mut self) -> Result<(), ImageError> {
+        let forked = self.set_next_pid(2).and_then(|()| self.fork_with_pid(2));
+        forked
+            .iter()
+            .chain([&self.pid])
+            .for_each(|pid| end_all(&[(*pid, *pid)]));
+        forked.map(drop)
+    }
+
     /// Whether init is ending. That kills all bodies before their ends are reported.
     pub fn is_ending(&self) -> bool {
         const PF_EXITING: u64 = 4;

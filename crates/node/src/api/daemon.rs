@@ -225,6 +225,20 @@ pub struct Cores {
     /// What home's configuration allows.
     #[serde(default)]
     pub terms: Terms,
+    /// The ssh hosts that are not among those.
+    #[serde(default)]
+    pub logins: Logins,
+}
+
+/// The logins that a job has not waited for.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Logins {
+    /// The hosts that are about to join, and the cores that each has had the last time.
+    pub expected: BTreeMap<String, u32>,
+    /// How far they are, in words.
+    pub progress: Option<String>,
+    /// A line for each that has failed.
+    pub failures: Vec<String>,
 }
 
 impl Cores {
@@ -368,6 +382,9 @@ impl Node {
 /// What the cache of a node holds for one user of one home.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cached {
+    /// Name of the ssh host that has it; `None`: this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// Name of the home node.
     pub home: String,
     /// The user's id there.

@@ -1,14 +1,23 @@
 //! The daemon of a cluster that a job makes for itself, with `mosexec --slurm` or `--ssh`. Its socket has an abstract
 //! name, so that it leaves nothing behind. It runs as long as somebody holds it.
 
-use std::io::ErrorKind;
+use std::ffi::CString;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{ErrorKind, PipeWriter, Read};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use nix::sys::socket::{UnixAddr, getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
+use serde::{Deserialize, Serialize};
+use sys::process;
 
 use super::daemon::{Client, Reply, Request, connect_to};
+
+const DAEMON: &str = "mosd";
 
 /// Connects to the daemon whose socket has this abstract name. `None`: none runs.
 ///
@@ -62,4 +71,96 @@ pub fn hold(name: &str) -> anyhow::Result<Option<Held>> {
         Err(error) if error.is::<String>() => Err(error),
         Err(_) => Ok(None),
     }
+}
+
+/// The ssh hosts that are waited for. The others join later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Awaited {
+    /// All, and one of them has to work.
+    Named,
+    /// All.
+    All,
+    /// All but those that have failed the last time.
+    Reachable,
+    /// Those that are new, or ask for a password.
+    Unknown,
+    /// The first, which has to work.
+    First,
+}
+
+/// What the daemon at home of a cluster of ssh hosts is started with.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SshJob {
+    /// Abstract name of its socket.
+    pub socket: String,
+    /// As ssh knows them.
+    pub hosts: Vec<String>,
+    /// Those for which [`hold`] waits.
+    pub awaited: Awaited,
+    /// Whether a long wait for them is shown on the terminal.
+    pub shows_progress: bool,
+}
+
+/// Makes a cluster of these `hosts`, with the daemon among the `programs`. To be called before there are threads.
+///
+/// # Errors
+/// The daemon does not start, or a host fails that has to work.
+pub fn over_ssh(
+    programs: &Path,
+    awaited: Awaited,
+    shows_progress: bool,
+    hosts: &[String],
+) -> anyhow::Result<Held> {
+    let socket = format!(
+        "{SSH}{:016x}",
+        RandomState::new().hash_one(std::process::id())
+    );
+    let job = SshJob {
+        socket,
+        hosts: hosts.to_vec(),
+        awaited,
+        shows_progress,
+    };
+    start(
+        programs,
+        &["--ssh-job", "home", &serde_json::to_string(&job)?],
+    )?;
+    hold(&job.socket)?.context("the daemon that runs ssh has ended")
+}
+
+/// Starts the daemon, which is no child of the command's, and waits until it listens.
+///
+/// # Errors
+/// Its own words.
+pub fn start(programs: &Path, words: &[&str]) -> anyhow::Result<()> {
+    let program = programs.join(DAEMON);
+    ensure!(
+        sys::exec::is_permitted(&program),
+        "{} is missing or may not be executed: it belongs beside mosexec",
+        program.display()
+    );
+    let words = [program.as_os_str().as_bytes()]
+        .into_iter()
+        .chain(words.iter().map(|word| word.as_bytes()));
+    let command = words.map(CString::new).collect::<Result<Vec<_>, _>>()?;
+    let (mut read, write) = std::io::pipe().context("make a pipe")?;
+    sys::orphan::fork(|| become_daemon(&command, &write)).context("start the node daemon")?;
+    drop(write);
+    let mut errors = String::new();
+    read.read_to_string(&mut errors)
+        .context("read the reply of the node daemon")?;
+    ensure!(errors.is_empty(), "{}", errors.trim());
+    Ok(())
+}
+
+/// Runs in the forked process. Returns only if it fails. The daemon leaves the session by itself: ssh may need the terminal.
+fn become_daemon(command: &[CString], errors: &PipeWriter) -> i32 {
+    if process::discard(0..2)
+        .and_then(|()| process::place(errors.as_fd(), 2))
+        .is_ok()
+    {
+        process::close_from(3);
+        let _ = sys::exec::replace(command);
+    }
+    1
 }

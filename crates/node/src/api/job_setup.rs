@@ -65,6 +65,12 @@ pub struct Setup {
     /// Whether those lines include the figures behind each decision (`-vv`).
     #[serde(default)]
     pub figures: bool,
+    /// Whether standard error is a terminal on which long waits and idle hosts are shown.
+    #[serde(default)]
+    pub shows_progress: bool,
+    /// Time for which mosexec has waited for the nodes.
+    #[serde(default)]
+    pub waited_us: u64,
     /// File for the statistics; `-`: standard error.
     pub stats: Option<String>,
     /// Whether the user is told at the end where the time went.

@@ -394,11 +394,6 @@ pub enum ToHome {
         /// Number of the signal.
         signal: i32,
     },
-    /// For the report: a thread has ended that has waited so long for a core.
-    Queued {
-        /// Microseconds.
-        us: u64,
-    },
     /// The parent of this child was killed while it forked, so the child gets no body.
     Unborn {
         /// The child.
@@ -431,7 +426,6 @@ impl ToHome {
             | ToHome::Used { .. }
             | ToHome::Object { .. }
             | ToHome::Undelivered { .. }
-            | ToHome::Queued { .. }
             | ToHome::Unborn { .. }
             | ToHome::Closing => None,
         }

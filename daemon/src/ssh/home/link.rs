@@ -11,15 +11,18 @@ use cluster::wire::{self, Datagram};
 use node::api::job::shown;
 use protocol::transport::absence::RETURN_WITHIN;
 use sys::thread::lock;
+use tokio::io::AsyncBufReadExt;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::last_login::LastLogin;
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
 use crate::membership::members::proof::Terms;
 use crate::membership::members::{Member, Membership};
 use crate::ssh::bundle::Bundle;
 use crate::ssh::command::{Attempt, has_askpass, overrides};
-use crate::ssh::connect::{Ssh, terminal};
+use crate::ssh::connect::Ssh;
+use crate::ssh::prompts::terminal;
 use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
 use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
 use crate::{Daemon, unix_seconds};
@@ -29,9 +32,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const ALSO_WITHIN: Duration = Duration::from_secs(8);
 /// Hosts are connected in turn. One that is idle for so long loses its turn.
 const TURN: Duration = Duration::from_secs(2);
-/// Silence after which another connection is tried beside the present one, and the pause between such attempts.
+/// Silence after which another connection is tried beside the present one.
 const DOUBT: Duration = Duration::from_secs(4);
+/// The pauses between such attempts grow. Firewalls shut out who connects six times in 30 s, as `ufw limit` does.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(7);
+/// No login is faster. Until then the programs are not read, which leaves the cores to a job that has nothing to do.
+const LOGIN_TIME_MIN: Duration = Duration::from_millis(50);
 /// Times that a first connection is tried again which an sshd has dropped.
 const DROPS_MAX: u32 = 4;
 
@@ -52,6 +59,8 @@ struct Link<'a> {
     refusal: OnceCell<anyhow::Error>,
     /// The last attempt to connect again has found this machine without a network.
     is_offline: Cell<bool>,
+    /// See [`LastLogin::needs_user`].
+    needs_user: Cell<bool>,
 }
 
 /// Returns when the job is over, or with the reason why the host cannot be used.
@@ -69,6 +78,7 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
         is_ending: false.into(),
         refusal: OnceCell::new(),
         is_offline: false.into(),
+        needs_user: false.into(),
     };
     let served = block_on(async {
         link.tunnel.open(entrance, 0)?;
@@ -92,6 +102,14 @@ pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Resu
     lock(&daemon.view)
         .alive
         .retain(|node| Some(*node) != link.node.get());
+    if let Some(why) = link
+        .refusal
+        .get()
+        .or(served.as_ref().err())
+        .filter(|_| !link.is_up())
+    {
+        link.remember(Err(format!("{why:#}")));
+    }
     link.refusal.into_inner().map_or(served, Err)
 }
 
@@ -105,28 +123,43 @@ impl Link<'_> {
             .map_err(|why| anyhow!("{why}"))
     }
 
+    fn remember(&self, cores: Result<u32, String>) {
+        self.hosts.last_logins.set(
+            &self.host.name,
+            &LastLogin {
+                cores,
+                needs_user: self.needs_user.get(),
+            },
+        );
+    }
+
     fn is_up(&self) -> bool {
         matches!(*lock(&self.host.status), Status::Up(_))
     }
 
     /// Makes the first connection.
     async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
+        let has_terminal = self.host.is_awaited && terminal().is_some();
         let attempt = Attempt {
-            // Otherwise the terminal may be the job's by then.
-            may_prompt: !self.host.was_unreachable && (terminal().is_some() || has_askpass()),
+            may_prompt: has_terminal || has_askpass(),
+            has_terminal,
             may_share: true,
         };
         let mut pauses = (0..DROPS_MAX).map(|count| RETRY_AFTER / 2 * (1 << count));
         loop {
-            let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
-            match (self.log_in(&ssh, &mut pipes).await, pauses.next()) {
-                (Err(_), Some(pause)) if ssh.is_dropped() => sleep(pause).await,
-                (logged_in, _) => {
-                    self.hosts
-                        .unreachable
-                        .set(&self.host.name, logged_in.is_err() && !ssh.needs_user());
-                    return logged_in.map(|()| (ssh, pipes));
+            let (mut ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
+            let logged_in = self.log_in(&ssh, &mut pipes).await;
+            self.needs_user.set(ssh.end_prompts() || ssh.needs_user());
+            match (logged_in, pauses.next()) {
+                (Err(_), Some(pause)) if ssh.is_dropped() && !self.needs_user.get() => {
+                    sleep(pause).await
                 }
+                (Err(_), _) if ssh.needs_user() && self.hosts.has_terminal && !has_terminal => {
+                    bail!(
+                        "ssh has to ask for a password or about its key, and will for the next job"
+                    )
+                }
+                (logged_in, _) => return logged_in.map(|()| (ssh, pipes)),
             }
         }
     }
@@ -136,6 +169,7 @@ impl Link<'_> {
             loop {
                 sleep(LOOK_EVERY).await;
                 let idle = ssh.idle_for();
+                *lock(&self.host.uploaded) = ssh.uploaded();
                 if idle >= TURN {
                     ssh.show_messages();
                     self.hosts.set(self.host, Status::Slow);
@@ -155,8 +189,22 @@ impl Link<'_> {
                 }
             }
         };
+        let start = async {
+            match timeout(LOGIN_TIME_MIN, pipes.input.fill_buf()).await {
+                Ok(Ok([])) => ssh.fail().await,
+                _ => {
+                    ssh.bootstrap(
+                        pipes,
+                        self.bundle()?,
+                        (self.daemon.me, self.entrance.port()),
+                        "host",
+                    )
+                    .await
+                }
+            }
+        };
         tokio::select! {
-            started = ssh.bootstrap(pipes, self.bundle()?, (self.daemon.me, self.entrance.port()), "host") => ensure!(started?, "its daemon has ended"),
+            started = start => ensure!(started?, "its daemon has ended"),
             seconds = give_up => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
         }
         Ok(())
@@ -173,6 +221,7 @@ impl Link<'_> {
     /// Carries the tunnel over one connection after another.
     async fn keep(&self, mut connection: (Ssh, Pipes)) -> anyhow::Result<()> {
         loop {
+            connection.0.prepare_farewell(&connection.1);
             let closed = Notify::new();
             let carry = async {
                 let hear = |heard| self.hear_or_refuse(heard);
@@ -188,7 +237,6 @@ impl Link<'_> {
                 tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(DOUBT) => {} }
                 self.reconnect().await
             };
-            // ssh ends before its input does, which the host would take for the end of the job.
             connection = tokio::select! {
                 biased;
                 ended = carry => return ended,
@@ -224,9 +272,12 @@ impl Link<'_> {
     async fn reconnect(&self) -> anyhow::Result<(Ssh, Pipes)> {
         let mut attempt = Attempt {
             may_prompt: false,
+            has_terminal: false,
             may_share: false,
         };
+        let mut pause = RETRY_AFTER;
         loop {
+            let began = Instant::now();
             let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
             match timeout(
                 ALSO_WITHIN,
@@ -245,7 +296,13 @@ impl Link<'_> {
                 _ if ssh.is_denied() => attempt.may_share = true,
                 _ => {
                     self.is_offline.set(ssh.is_offline());
-                    sleep(RETRY_AFTER).await;
+                    // Without a network the attempt has reached nobody.
+                    pause = if ssh.is_offline() {
+                        RETRY_AFTER
+                    } else {
+                        RETRY_AFTER_MAX.min(pause * 5 / 2)
+                    };
+                    sleep(pause.saturating_sub(began.elapsed())).await;
                 }
             }
         }
@@ -322,6 +379,13 @@ impl Link<'_> {
                 lock(&daemon.links).add_round_trip(node, round_trip);
                 if !self.is_up() {
                     lock(&daemon.view).alive.push(node);
+                    let load = lock(&daemon.view).loads.get(&node).map(|(load, _)| *load);
+                    self.remember(Ok(load
+                        .filter(|load| load.guests_max > 0)
+                        .map_or(0, |load| load.cores.into())));
+                    self.host
+                        .needs_no_warning
+                        .store(true, std::sync::atomic::Ordering::Relaxed);
                 }
                 self.hosts.set(
                     self.host,

@@ -2,10 +2,13 @@
 
 use std::io;
 
-use sys::process::{self, Side};
+use crate::process::{self, Side};
 
 /// Runs `work` in a grandchild whose parent ends at once. Its result is the exit code.
-pub(crate) fn fork(work: impl FnOnce() -> i32) -> io::Result<()> {
+///
+/// # Errors
+/// No process can be made.
+pub fn fork(work: impl FnOnce() -> i32) -> io::Result<()> {
     // No SIGCHLD of it: where that is blocked, the command would find it pending.
     let Side::Parent(middle) = process::fork_quietly()? else {
         process::exit_now(match process::fork() {

@@ -1,0 +1,69 @@
+//! Lines that tell a user at a terminal what a job waits for.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use nix::sys::termios::{LocalFlags, tcgetattr};
+
+/// Length of a wait at which it is first shown, and the longest time between two of its lines.
+const FIRST_AFTER: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Decides when a wait is shown: each time that its length has doubled.
+#[derive(Default)]
+pub struct Pace {
+    shown_at: Duration,
+}
+
+impl Pace {
+    /// Takes in for how long the present wait has `lasted`; zero: there is none. Returns whether a line is due.
+    pub fn advance(&mut self, lasted: Duration) -> bool {
+        if lasted < self.shown_at {
+            self.shown_at = Duration::ZERO;
+        }
+        let is_due = lasted >= self.shown_at + self.shown_at.clamp(FIRST_AFTER, PAUSE_MAX);
+        if is_due {
+            self.shown_at = lasted;
+        }
+        is_due
+    }
+}
+
+/// Whether `file` is a terminal that scrolls lines, rather than one that a program draws on.
+pub fn takes_lines(file: &File) -> bool {
+    tcgetattr(file).is_ok_and(|modes| modes.local_flags.contains(LocalFlags::ICANON))
+        && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+}
+
+/// Writes a message above the line of the cursor, which the program may not have finished. That takes one write, and leaves the
+/// terminal in no other state.
+///
+/// # Errors
+/// The terminal is gone.
+pub fn insert(mut terminal: &File, message: &str) -> io::Result<()> {
+    let text = Vec::from_iter(format!("mosexec: {message}").chars());
+    let rows = text.chunks(sys::room::columns(terminal).unwrap_or(80));
+    // ECMA-48 and VT100: move down, save the cursor, move up, insert a line, reset the colours; then restore the cursor.
+    let rows = rows.map(|row| {
+        format!(
+            "\x1bD\x1b7\x1b[A\x1b[L\x1b[m\r{}\x1b8",
+            String::from_iter(row)
+        )
+    });
+    terminal.write_all(String::from_iter(rows).as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_is_shown_less_and_less_often() {
+        let mut pace = Pace::default();
+        let shown = (0..100)
+            .chain(0..3)
+            .filter(|seconds| pace.advance(Duration::from_secs(*seconds)));
+        assert_eq!(Vec::from_iter(shown), [2, 4, 8, 16, 32, 62, 92, 2]);
+    }
+}

@@ -1,0 +1,158 @@
+//! Which logins a job waits for, and what it is told of the others.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node::api::daemon::Logins;
+use node::api::job_daemon::Awaited;
+use node::progress::{self, Pace};
+use sys::thread::lock;
+
+use super::last_login::LastLogin;
+use super::{Host, Hosts, LOOK_EVERY, Status};
+use crate::ssh::prompts::terminal;
+
+/// Time that a host which has failed gets to show that it is back, even if the job is over sooner.
+const RETURN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Whether a job waits for the host with this `index` and `last` login.
+pub(super) fn is_awaited(
+    awaited: Awaited,
+    index: usize,
+    last: Option<&LastLogin>,
+    can_prompt: bool,
+) -> bool {
+    match (awaited, last) {
+        (Awaited::First, _) => index == 0,
+        (Awaited::Named | Awaited::All, _) | (_, None) => true,
+        (_, Some(last)) => {
+            last.needs_user && can_prompt || awaited == Awaited::Reachable && last.cores.is_ok()
+        }
+    }
+}
+
+impl Host {
+    pub(super) fn last_failure(&self) -> Option<&String> {
+        self.last.as_ref()?.cores.as_ref().err()
+    }
+
+    fn is_logging_in(&self) -> bool {
+        matches!(*lock(&self.status), Status::Connecting | Status::Slow)
+    }
+
+    fn failure(&self) -> Option<String> {
+        let name = &self.name;
+        match &*lock(&self.status) {
+            Status::Down(why) => Some(format!("cannot use {name}: {why}")),
+            Status::Up(_) => None,
+            _ => self
+                .last_failure()
+                .map(|why| format!("{name} is tried again; the last time: {why}")),
+        }
+    }
+}
+
+impl Hosts {
+    /// Waits until each awaited host is up or has failed, or `client` has ended. Returns a line for each that has failed.
+    pub(crate) fn await_nodes(&self, client: &UnixStream) -> anyhow::Result<Vec<String>> {
+        let awaited = || self.all.iter().filter(|host| host.is_awaited);
+        let (mut since, mut pace) = (Instant::now(), Pace::default());
+        while !self.wait(LOOK_EVERY, || !awaited().any(Host::is_logging_in)) {
+            let has_ended = poll(
+                &mut [PollFd::new(client.as_fd(), PollFlags::POLLIN)],
+                PollTimeout::ZERO,
+            ) != Ok(0);
+            ensure!(!has_ended, "mosexec has ended");
+            match terminal()
+                .filter(|own| self.shows_progress && progress::takes_lines(own))
+                .zip(self.progress(awaited()))
+            {
+                // The terminal may be gone.
+                Some((own, line)) if pace.advance(since.elapsed()) => {
+                    _ = progress::insert(&own, &line)
+                }
+                Some(_) => {}
+                // Time at a prompt does not count.
+                None => since = Instant::now(),
+            }
+        }
+        let failures = Vec::from_iter(awaited().filter_map(Host::failure));
+        let needs_one = matches!(self.awaited, Awaited::Named | Awaited::First);
+        ensure!(
+            !needs_one || failures.len() < awaited().count(),
+            "{}",
+            failures.join("\nmosexec: ")
+        );
+        // The terminal's signals are the job's from now on. Only mosexec, which comes first, shows the warnings.
+        if nix::unistd::setsid().is_err() {
+            return Ok(Vec::new());
+        }
+        Ok(self
+            .all
+            .iter()
+            .filter_map(|host| {
+                host.failure()
+                    .inspect(|_| host.needs_no_warning.store(true, Relaxed))
+            })
+            .collect())
+    }
+
+    /// Waits a little for the hosts that have failed the last time. Otherwise short jobs would never count them again.
+    pub(super) fn await_returns(&self) {
+        let is_tried =
+            |host: &Host| !host.is_awaited && host.last_failure().is_some() && host.is_logging_in();
+        self.wait(RETURN_WITHIN.saturating_sub(self.began.elapsed()), || {
+            !self.all.iter().any(is_tried)
+        });
+    }
+
+    pub(crate) fn logins(&self) -> Logins {
+        let expected = self
+            .all
+            .iter()
+            .filter(|host| host.is_logging_in() && host.last_failure().is_none());
+        let cores = |host: &Host| {
+            host.last
+                .as_ref()
+                .and_then(|last| last.cores.clone().ok())
+                .unwrap_or(0)
+        };
+        Logins {
+            expected: expected
+                .clone()
+                .map(|host| (host.name.clone(), cores(host)))
+                .collect(),
+            progress: self.progress(expected),
+            failures: self
+                .all
+                .iter()
+                .filter(|host| !host.needs_no_warning.load(Relaxed))
+                .filter_map(Host::failure)
+                .collect(),
+        }
+    }
+
+    /// Describes the logins to these `hosts`; `None`: all are over.
+    fn progress<'a>(&self, hosts: impl Iterator<Item = &'a Host>) -> Option<String> {
+        let mut open = hosts.filter(|host| host.is_logging_in());
+        let (first, seconds) = (open.next()?, self.began.elapsed().as_secs());
+        let names = match open.count() {
+            0 => first.name.clone(),
+            more => format!("{} and {more} more", first.name),
+        };
+        Some(match (*lock(&first.uploaded), self.bundle.get()) {
+            (Some(bytes), Some(Ok(bundle))) => {
+                let all: usize = bundle.files.iter().map(|(_, content)| content.len()).sum();
+                format!(
+                    "copying Homenode to {names}: {} % in {seconds} s",
+                    100 * bytes / all
+                )
+            }
+            _ => format!("logging in to {names}: {seconds} s"),
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! The user's list of hosts. Its one host, `box`, is a shell at home, which the file `login` starts.
+
+use super::site::Site;
+
+/// Runs a script with that list, after one job that has logged in. `$alone` are home's cores.
+fn with_list(script: &str) -> Option<String> {
+    let site = Site::of(0)?;
+    std::fs::write(site.path("terminal.py"), TERMINAL).unwrap();
+    let said = site.sh(1, &format!(
+        "set -e; mkdir box; alone=$(mosctl cores); export HOMENODE_SSH='sh login' HOMENODE_SSH_HOSTS=box
+         login() {{ echo \"$1; HOME=$PWD/box exec sh\" > login; }}; held='until [ -e go ]; do sleep 0.02; done'
+         login :; mosexec -j true; {script}"
+    ));
+    site.await_nothing_left(&[1]);
+    Some(said)
+}
+
+/// Runs a command on a terminal, and prints what that shows. When its first argument appears there, it makes the file `go`, and types a line.
+const TERMINAL: &str = "
+import os, pty, sys
+pid, terminal = pty.fork()
+if pid == 0: os.execvp(sys.argv[2], sys.argv[2:])
+seen = b''
+try:
+    while True:
+        seen += os.read(terminal, 1)
+        if seen.endswith(sys.argv[1].encode()): open('go', 'w'); os.write(terminal, b'typed\\n')
+except OSError: sys.stdout.buffer.write(seen)";
+
+#[track_caller]
+fn prints(script: &str, expected: &str) {
+    with_list(script).inspect(|said| assert_eq!(said, expected));
+}
+
+#[test]
+fn a_job_counts_a_known_host_without_waiting_for_it() {
+    prints(
+        "login \"$held\"; echo $(($(mosexec -j nproc) / alone))
+         mosexec -j sh -c ': > go; migrate $$ box; mosps -o host,pid | grep -c \"^box *$$$\"'",
+        "2\n1\n",
+    );
+}
+
+#[test]
+fn short_jobs_count_a_host_again_when_it_is_back() {
+    prints(
+        "login 'sleep 0.2; echo No route >&2; exit 255'
+         mosexec -j sh -c 'until grep -q route said; do sleep 0.02; done' 2> said; wc -l < said
+         login \"$held\"; echo $(($(mosexec -j nproc) / alone)); : > go
+         until grep -q Ok cache/ssh/login-box.json; do sleep 1; mosexec -j true; done; echo $(($(mosexec -j nproc 2>&1) / alone))",
+        "1\n1\n2\n",
+    );
+}
+
+#[test]
+fn the_list_is_a_cluster_to_mosctl_and_to_on() {
+    prints(
+        "mosctl nodes | grep -c '^box .* up '; mosctl doctor | grep box
+         { cat /bin/true; head -c 1M /dev/urandom; } > program; chmod 700 program; mosexec -v --on box ./program 2>&1
+         until mosctl cache | grep -q ^box; do sleep 0.1; done; mosctl cache --clear | tail -n 1
+         login 'echo No route >&2; exit 255'; mosctl doctor | grep -c '^FAILS.*box: No route'; mosexec --on box true || echo $?",
+        "1\nok    a program runs on ssh host box\nmosexec: runs on node box\n0.0 MiB are used on the ssh hosts\n1\n125\n",
+    );
+}
+
+#[test]
+fn a_host_that_has_asked_for_a_password_is_waited_for() {
+    prints(
+        "rm cache/ssh/login-*; login '{ printf Password: >&0; read word; } <> /dev/tty; echo $word >> words'
+         for _ in 1 2; do python3 terminal.py Password: mosexec -q -j wc -l words | tail -n 1; done; uniq words",
+        "1 words\r\n2 words\r\ntyped\n",
+    );
+}
+
+#[test]
+fn a_long_login_is_shown_on_a_terminal_only() {
+    prints(
+        "login \"$held\"; export TERM=xterm
+         python3 terminal.py never mosexec -q -j sleep 2.5 & mosexec -j sleep 2.5 2>&1; wait
+         for way in -j '--ssh box'; do python3 terminal.py 'logging in to box' mosexec $way sh -c \"$held\"; echo; rm go; done | grep -c 'logging in to box: '",
+        "2\n",
+    );
+}
+
+#[test]
+fn a_long_job_with_idle_hosts_says_why() {
+    prints(
+        "printf 'all:\\n\\t@-timeout 12 nice sh -c \"while :; do :; done\"' > Makefile
+         python3 terminal.py never mosexec --lock -j make -sj1 | grep -o 'too few.*:'",
+        "too few workers, as make was given a number:\n",
+    );
+}
+
+#[test]
+fn a_host_that_may_make_no_namespaces_is_named_and_not_counted() {
+    prints(
+        "login \"HOME=$PWD/box exec unshare -r sh -c 'echo 0 > /proc/sys/user/max_pid_namespaces; exec sh'\"
+         echo $(($(mosctl cores 2> said) / alone)); grep -c 'cannot use box: start the namespaces.*sysctl' said",
+        "1\n1\n",
+    );
+}
+
+#[test]
+fn hosts_that_share_a_home_and_a_pid_do_not_disturb_each_other() {
+    prints(
+        "rm -r box/.cache; login \"HOME=$PWD/box exec unshare --pid --fork --mount-proc sh\"
+         echo $(($(mosexec --ssh a,b,c -j nproc 2>&1) / alone)); find box -name 'new.*'",
+        "4\n",
+    );
+}
