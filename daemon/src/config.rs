@@ -378,7 +378,7 @@ mod tests {
             let error = error.to_string();
             let (_, keys) = error.split_once("expected").unwrap();
             for key in keys.split('`').skip(1).step_by(2) {
-                let is_shown = [format!("\n{key} = "), format!("\n[{key}")];
+                let is_shown = [format!("\n{key} = "), format!("[{key}")];
                 let is_shown = is_shown.iter().any(|line| shown.contains(line));
                 assert!(is_shown, "{table} {key}");
             }

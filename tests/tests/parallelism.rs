@@ -12,15 +12,15 @@ serial:\n\t@$(MAKE) -j1 deeper 2> /dev/null
 deeper:\n\t@$(MAKE) three
 three: alone1 alone2 alone3
 cleared:\n\t@MAKEFLAGS= $(MAKE) -s three N=0
-cleaned:\n\t@env -i make -s three N=0
+cleaned:\n\t@env -i PATH=$(PATH) make -s three N=0
 goals:\n\t@$(MAKE) alone1 alone2 alone3
 below:\n\t@$(MAKE) all
 closed:\n\t@make all
 run:\n\t+@$(COMMAND)
 parts: part1 part2 part3
-part%:\n\t@$(COMMAND)
+part1 part2 part3:\n\t@$(COMMAND)
 steps: step1 step2 step3 step4 step5 step6
-step%:\n\t@sh step
+step1 step2 step3 step4 step5 step6:\n\t@sh step
 alone%:\n\t@mkdir busy && sleep 0.1 && rmdir busy
 nested:\n\t@mosexec -j5 make all N=5
 killed: stay1 stay2 stay3

@@ -186,11 +186,12 @@ impl Injector {
             let mut regs = loop {
                 ptrace::resume_to_call_end(self.tid, 0)?;
                 self.await_stop()?;
-                let regs = ptrace::registers(self.tid)?;
-                // Else the thread was stopped in an earlier call, which has ended now.
-                if regs.rip == behind {
-                    break regs;
+                let entered = ptrace::registers(self.tid)?;
+                if entered.rip == behind {
+                    break entered;
                 }
+                // The thread was stopped in an earlier call, whose result has now replaced the number.
+                ptrace::set_registers(self.tid, &regs)?;
             };
             regs.rip = NOWHERE;
             ptrace::set_registers(self.tid, &regs)?;
@@ -206,6 +207,10 @@ impl Injector {
             let after = ptrace::registers(self.tid)?;
             if !is_before_call && after.rip == behind {
                 return Ok(after.rax as i64);
+            }
+            if after.rip == self.loan.instruction {
+                // As above.
+                ptrace::set_registers(self.tid, &regs)?;
             }
         }
     }

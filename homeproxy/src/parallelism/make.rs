@@ -63,7 +63,7 @@ pub(super) fn jobserver(call: &Invocation, variable: &str) -> Option<String> {
     .ok()
 }
 
-/// Takes each jobserver that `is_ours` out of the environment, with its `-j`. Returns whether there was one.
+/// Takes each jobserver that `is_ours` out of the environment, with its `-j`. Returns whether [`FLAGS`] had one.
 pub(super) fn remove_jobserver(call: &mut Invocation, is_ours: impl Fn(&str) -> bool) -> bool {
     let mut was_there = false;
     for variable in VARIABLES {
@@ -80,7 +80,7 @@ pub(super) fn remove_jobserver(call: &mut Invocation, is_ours: impl Fn(&str) -> 
                 rest if rest.is_empty() && variable == CARGO_FLAGS => call.remove(variable),
                 rest => call.set(variable, rest),
             }
-            was_there = true;
+            was_there |= variable == FLAGS;
         }
     }
     was_there

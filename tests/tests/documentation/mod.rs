@@ -62,6 +62,9 @@ const OPTIONS_OF_OTHERS: &[&str] = &[
     "--long",
     "--timer",
     "--git",
+    "--cores",
+    "--parallel",
+    "--test",
     "--now",
     "--path",
     "--release",
@@ -136,7 +139,7 @@ fn run_commands(name: &str, wanted: &[&str]) {
     let is_wanted = |line: &str| {
         let mut used = OPTIONAL
             .iter()
-            .filter(|name| line.contains(&format!("-- {name} ")));
+            .filter(|name| line.contains(&format!("-j {name} ")));
         used.all(|name| wanted.contains(name))
     };
     let commands = commands

@@ -94,7 +94,7 @@ fn a_long_job_with_idle_hosts_says_why() {
 #[test]
 fn a_host_that_may_make_no_namespaces_is_named_and_not_counted() {
     prints(
-        "login \"HOME=$PWD/box exec unshare -r sh -c 'echo 0 > /proc/sys/user/max_pid_namespaces; exec sh'\"
+        "login \"HOME=$PWD/box exec unshare -r sh -c 'echo 0 > /proc/sys/user/max_pid_namespaces; exec unshare --map-user=9 --map-group=9 sh'\"
          echo $(($(mosctl cores 2> said) / alone)); grep -c 'cannot use box: start the namespaces.*sysctl' said",
         "1\n1\n",
     );
