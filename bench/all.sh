@@ -41,7 +41,7 @@ section_guest() {
     over imports --unprivileged --ways far,far-again --hide /usr/lib/python3/dist-packages $lan
     over compiles tree small-writes --unprivileged --ways far,far-again,sshfs $lan
     (cd "$work" && corpus --scripts && find corpus-jobs -maxdepth 1 -name '*.sh' ! -name scipy.sh -delete)
-    over --scripts "$work/corpus-jobs" --ways far,far-survive $lan
+    over --scripts "$work/corpus-jobs" --ways far $lan
 }
 section_options() {
     over make ssh power-cut --ways first,confined,ssh,again,survive $lan

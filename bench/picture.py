@@ -36,13 +36,13 @@ parts = [text(12, 22, f"$ {sys.argv[1]}", ' font-size="14" font-weight="bold"')]
 y = 36
 for index, (node, name) in enumerate(sorted(nodes.items())):
     parts += [text(12, y + 12, name, ' font-size="13"'), text(12, y + 28, "host" if index else "home")]
-    packed = rows(span for span in programs if span["pid"] == node and span["name"] == "cc1")
+    packed = rows(span for span in programs if span["pid"] == node and span["name"] in ("cc1", "cc1plus"))
     for at, row in enumerate(packed):
         for span in row:
             x, top, width = LEFT + span["ts"] * scale, y + at * ROW, max(span["dur"] * scale - 1, 1)
             colour = COLOURS[index % len(COLOURS)]
             parts.append(f'<rect x="{x:.0f}" y="{top}" width="{width:.0f}" height="{ROW - 2}" fill="{colour}"/>')
-            source = re.search(r"\b\w+\.c\b", span["args"]["command"])
+            source = re.search(r"\b\w+\.cc?\b", span["args"]["command"])
             if source and len(source[0]) * PIXELS_A_LETTER + 4 < width:
                 parts.append(text(x + 3, top + 12, source[0], ' fill="#fff"'))
     y += max(len(packed), 2) * ROW + 12
