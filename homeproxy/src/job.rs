@@ -25,7 +25,7 @@ use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
 use crate::forwarding::counted_moves::state::CountedMoves;
-use crate::hosts::Hosts;
+use crate::hosts::{Host, Hosts};
 use crate::lock_order::SAVING;
 use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
@@ -222,6 +222,9 @@ impl Job {
             ),
         }
     }
+
+    /// Whether the guests of `host` have snapshots. The near host is lost only with home.
+    pub(crate) fn takes_snapshots_on(&self, host: &Host) -> bool { self.setup.survive && !host.is_near() }
 
     /// Returns a number for another migration to a host.
     pub(crate) fn next_placement(&self) -> u64 {

@@ -117,7 +117,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         read_ahead: setup.read_ahead,
         resolves_paths: setup.path_cache,
         write_behind: setup.write_behind,
-        survive: setup.survive,
+        survive: job.takes_snapshots_on(host),
         post_copy: setup.post_copy,
         user: None,
         hosting: None,

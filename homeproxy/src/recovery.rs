@@ -5,7 +5,7 @@
 //! its thread about to make it, and leaves a receipt. Otherwise the process is *exposed*: it ends with its host. Standard
 //! output is [held](held_output) until the next one.
 //!
-//! Without `--survive` the only snapshot is the image of a program's execve.
+//! Without `--survive` the only snapshot is the image of a program's execve, from which it [starts again](reruns).
 
 mod effects;
 pub(crate) mod evacuation;
@@ -16,7 +16,10 @@ pub(crate) mod output_writer;
 mod outputs;
 pub(crate) mod pace;
 mod page_store;
+mod paged_users;
+mod printed;
 mod receipts;
+pub(crate) mod reruns;
 pub(crate) mod recover;
 pub(crate) mod replacement;
 pub(crate) mod snapshot;
@@ -124,10 +127,22 @@ pub(crate) enum Pending {
     Undoable(Undoable),
     /// The snapshot shows the call.
     Expected(Box<Expected>),
+    /// It writes to this standard stream.
+    Prints(i32),
     Exposes,
 }
 
 impl State {
+    /// Records that `data` have appeared on descriptor `fd` of process `pid`, if that is a standard stream.
+    fn note_printed(&mut self, pid: i32, fd: i32, data: &[u8]) {
+        let why = "it has printed over 1 MiB, or after it has written a file";
+        self.note(why, |journal| fd > 2 || journal.note_printed(pid, fd, data));
+    }
+
+    fn prints_to(&self, fd: i32) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.prints_to(fd))
+    }
+
     fn expose(&mut self, why: impl Display) {
         if let Some(journal) = self.journal.take() {
             self.why = why.to_string();
@@ -251,10 +266,11 @@ impl State {
 }
 
 impl Recovery {
-    /// For a program that begins as `start`.
-    pub(crate) fn at_execve(start: &Arc<Captured>) -> Recovery {
+    /// For a program that begins as `start`. `gets_snapshots`: that is not the last one.
+    pub(crate) fn at_execve(start: &Arc<Captured>, gets_snapshots: bool) -> Recovery {
         let recovery = Recovery::default();
         recovery.cover(Snapshot::Execve(Arc::clone(start)));
+if !gets_snapshots { lock(&recovery.state).journal = Some(Journal::for_rerun()); }
         recovery
     }
 
@@ -320,7 +336,9 @@ impl Recovery {
         if effect == effects::Effect::None {
             return Admission::Now(None);
         }
-        let journal = state.journal.as_mut();
+if let Some(fd) = held_output::printed_to(request.call).filter(|fd| state.prints_to(*fd)) {
+return Admission::Now(Some(Pending::Prints(fd))); }
+let journal = state.journal.as_mut();
         match journal.and_then(|journal| journal.begin(deputy, effect, request.call)) {
             Some(undoable) => Admission::Now(Some(Pending::Undoable(undoable))),
             None => state.admit_effect(deputy, request, files),
@@ -340,7 +358,7 @@ impl Recovery {
         let why = format_args!("it called {name}");
         match pending {
             Pending::Undoable(undoable) => {
-                state.note(why, |journal| journal.end(deputy, undoable, result));
+                state.note(why, |journal| journal.end(deputy, undoable, (result, response)));
             }
             _ if effects::had_none(request.call.nr, result) => {
                 state.note(why, |journal| journal.note_attempt(tid));
@@ -353,7 +371,13 @@ impl Recovery {
                     receipt.is_some_and(|receipt| journal.keep_receipt(tid, request.call, receipt))
                 });
             }
-            Pending::Exposes => state.expose(why),
+            Pending::Prints(fd) => {
+let data = held_output::data_of(request.call);
+match data.as_ref().and_then(|data| data.get(..result as usize)) {
+Some(data) => state.note_printed(deputy.pid, fd, data),
+None => state.expose(why),
+}}
+Pending::Exposes => state.expose(why),
         }
     }
 
@@ -362,19 +386,20 @@ impl Recovery {
         &self,
         deputy: Subject<'_>,
         fd: i32,
-        at: Option<u64>,
+        (at, data): (Option<u64>, &[u8]),
         write: impl FnOnce(),
     ) {
         const WHY: &str = "it wrote over a file's content, or others write that file too";
         if let Some(mut state) = self.unfrozen() {
-            state.note(WHY, |journal| journal.begin_write(deputy, fd, at));
+            let prints = at.is_none() && state.prints_to(fd);
+match prints { true => state.note_printed(deputy.pid, fd, data), false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at)), }
             // The tracer must not wait for a slow disk.
             state.is_writing = true;
             drop(state);
             write();
             let mut state = lock(&self.state);
             state.is_writing = false;
-            state.note(WHY, |journal| journal.end_write(deputy, fd));
+            state.note(WHY, |journal| prints || journal.end_write(deputy, fd));
         }
     }
 
@@ -389,6 +414,11 @@ impl Recovery {
         let why = "its host has answered a call that cannot be undone";
         state.note(why, |journal| journal.defer(deputy, &call));
         Some(queue(call))
+    }
+
+    /// Records that the deputy of process `pid` has made a [deferred](Self::defer) write.
+    pub(crate) fn note_written(&self, pid: i32, fd: i32, data: &[u8]) {
+        lock(&self.state).note_printed(pid, fd, data);
     }
 
     /// Keeps a signal that goes to the host, to deliver it again.

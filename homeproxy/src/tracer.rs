@@ -50,6 +50,7 @@ use crate::process::tracee::{Held, PassingStop, Tracee};
 use crate::recovery::evacuation::state::Evacuation;
 use crate::recovery::host_loss::state::Loss;
 use crate::shared_memory::attachers::state::Attachers;
+use crate::recovery::reruns::Reruns;
 use crate::user_message;
 use resume::Resume;
 
@@ -100,6 +101,8 @@ pub(crate) struct Tracer {
     pub(crate) evacuations: Vec<Evacuation>,
     /// Hosts that are lost, and have guests left.
     pub(crate) losses: Vec<Loss>,
+/// Programs that start again after the loss of their host.
+pub(crate) reruns: Reruns,
     /// The node of the job: the one of its setup, until that is replaced.
     pub(crate) node: u32,
     /// Under `--survive`: the nodes that it has lost.
@@ -151,7 +154,7 @@ impl Tracer {
             beginnings: HashMap::new(),
             attachers: Attachers::default(),
             evacuations: Vec::new(),
-            losses: Vec::new(),
+            losses: Vec::new(), reruns: Reruns::default(),
             node: setup.node,
             lost_nodes: BTreeSet::new(),
             snapshots_until: setup.survive.then(Instant::now),
@@ -317,7 +320,7 @@ impl Tracer {
         };
         self.leaves_children(tid, tracee.thread.as_deref());
         if tracee.pid == tid {
-            self.beginnings.remove(&tid);
+            self.beginnings.remove(&tid); self.reruns.forget(tid);
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);

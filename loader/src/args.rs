@@ -109,7 +109,7 @@ pub(crate) struct Args {
     #[arg(long, help_heading = SAFETY, hide_short_help = true)]
     pub(crate) no_write_behind: bool,
     /// Keep snapshots at home, so that the job outlives a host
-    #[arg(long, conflicts_with = "apart", help_heading = SAFETY)]
+    #[arg(long, help_heading = SAFETY)]
     pub(crate) survive: bool,
     /// Write checkpoints of the whole job to FILE: from time to time, or at a signal
     #[arg(long, value_name = "FILE", requires = "checkpoint_when")]
@@ -327,11 +327,6 @@ impl Args {
                 }
             },
         };
-        if status.survive && self.apart {
-            eprintln!(
-                "mosexec: with --apart this job does not outlive a host, although the configuration has survive = true"
-            );
-        }
         let own = status
             .nodes
             .into_iter()
@@ -346,7 +341,7 @@ impl Args {
                 daemon,
             }),
             withheld,
-            survive: self.survive || status.survive && !self.apart,
+            survive: self.survive || status.survive,
         })
     }
 

@@ -118,7 +118,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         path_cache: args.path_cache,
         write_behind: !args.no_write_behind && !args.no_read_ahead,
         survive,
-        sharers: match args.together || survive {
+        sharers: match args.together {
             true => Some(Sharers::Together),
             false => args.apart.then_some(Sharers::Apart),
         },

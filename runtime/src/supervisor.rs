@@ -230,7 +230,7 @@ impl Supervisor {
     fn start_coherence(&self) -> Result<&Arc<Coherence>, LaneError> {
         let started = self.coherence.get_or_init(|| {
             let lane = self.home.lane().map_err(|error| error.to_string())?;
-            Coherence::start(lane, &self.files, &self.delegations)
+            Coherence::start(lane, &self.files, &self.delegations, self.survive)
                 .map_err(|error| error.to_string())
         });
         started.as_ref().map_err(|why| LaneError::Io {

@@ -27,6 +27,10 @@ pub enum Replay {
     SetsCloexec,
     /// It returns another descriptor for that open file.
     Duplicates,
+    /// It returns a descriptor of a new object that only its process has.
+    Makes,
+    /// It makes a pipe, whose ends only its process has.
+    MakesPipe,
     /// It opens the path in this argument, with the flags in the next one. An earlier argument is the directory.
     Opens(u8),
     /// It sets the limit that this argument names. An earlier argument is the process.

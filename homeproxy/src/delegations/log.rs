@@ -116,7 +116,7 @@ fn apply(
         } => {
             if let Some(deputy) = deputy(pid) {
                 let write = || write(job, &deputy, fd, offset, &data);
-                deputy.recovery.write(deputy.subject(), fd, offset, write);
+                deputy.recovery.write(deputy.subject(), fd, (offset, &data), write);
             }
         }
         Op::Truncate { pid, fd, length } => {

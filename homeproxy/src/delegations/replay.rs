@@ -268,7 +268,10 @@ fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) -> i64 {
         match call(thread, libc::SYS_write, data, |at| {
             [fd as u64, at, data.len() as u64]
         }) {
-            written @ 1.. => data = data.get(written as usize..).unwrap_or_default(),
+            bytes @ 1.. => {
+let (deputy, written) = (&thread.deputy, data.split_off(..bytes as usize));
+deputy.recovery.note_written(deputy.pid, fd, written.unwrap_or_default());
+}
             full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),
             failed => return failed,
         }

@@ -145,8 +145,8 @@ impl Server<'_> {
             tid: thread.tid,
             call: &call,
             wire,
-            may_wait: self.job.setup.survive,
-            may_hold: self.job.setup.survive && self.job.setup.write_behind,
+            may_wait: self.job.takes_snapshots_on(self.host),
+            may_hold: self.job.takes_snapshots_on(self.host) && self.job.setup.write_behind,
         };
         let (mut slot, admitted) = self.admit(&mut request, thread, frame.request);
         let pending = match admitted {

@@ -151,7 +151,8 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         Ok(frame) if frame.kind == Kind::Coherence => {
             let shared = &job.mapped.shared;
             let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
-            return shared.coherence.serve(host, (sender, receiver), maps);
+            let staged = || job.inbox.order(Order::PagesStaged);
+return shared.coherence.serve(host, (sender, receiver), maps, staged);
         }
         Ok(frame) if frame.kind == Kind::Log => {
             let end = log::serve(job, host, (sender, receiver));
@@ -195,7 +196,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             );
         }
         tracing::debug!("runtime {pid} of node {node} is ready");
-        if job.setup.survive {
+        if job.takes_snapshots_on(host) {
             heartbeat::start(job, host);
         }
         listen(job, host, receiver);

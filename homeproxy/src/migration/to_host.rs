@@ -36,6 +36,7 @@ use sys::{pidfd, process};
 
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
+use crate::recovery::reruns::REPEATS;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
 use crate::process::phases::{Goal, Stopping};
@@ -113,6 +114,7 @@ impl Tracer {
         if self.saving.is_some() {
             return Err(BEING_SAVED.into());
         }
+if self.reruns.has(pid) { return Err(REPEATS.into()); }
         let bound = self.processes.get(pid).and_then(|p| p.bound.as_ref());
         if let Some(bound) = bound.filter(|bound| bound.holds()) {
             return Err(bound.reason.clone());

@@ -18,6 +18,10 @@ pub(super) enum Effect {
     SetsCloexec(i32, bool),
     /// It returns another descriptor for this one.
     Duplicates(i32),
+    /// It returns a descriptor of an object that only its process has.
+    Makes,
+    /// It makes a pipe.
+    MakesPipe,
     /// It opens a file for reading.
     OpensInput,
     /// It creates or empties the file that this argument names.
@@ -75,6 +79,7 @@ fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
         Replay::Writes => Effect::Writes(arg(0)),
         Replay::SetsCloexec => Effect::SetsCloexec(arg(0), arg(2) != 0),
         Replay::Duplicates => Effect::Duplicates(arg(0)),
+Replay::Makes => Effect::Makes, Replay::MakesPipe => Effect::MakesPipe,
         Replay::Opens(0) => open(AT_FDCWD, 0, arg(1)),
         Replay::Opens(path) => open(arg(0), path.into(), arg(path + 1)),
         Replay::SetsLimit(resource) if resource == 0 || arg(0) == 0 => {

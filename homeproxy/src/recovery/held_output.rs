@@ -55,7 +55,7 @@ pub(super) fn may_close(pid: i32, fd: i32) -> bool {
 }
 
 /// Returns the data of a write or writev. `None`: the kernel would not take all of them.
-fn data_of(call: &WireCall<'_>) -> Option<Vec<u8>> {
+pub(super) fn data_of(call: &WireCall<'_>) -> Option<Vec<u8>> {
     /// Pointers that the host has not resolved lie below this.
     const BASE: u64 = 1 << 62;
     (!call.wants_own_mapping() && !call.is_internal()).then_some(())?;

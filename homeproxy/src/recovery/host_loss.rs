@@ -76,7 +76,7 @@ impl Tracer {
             what,
             incomplete,
             killed: Vec::new(),
-            is_told: false,
+            is_told: false, has_rerun: false,
             next: now,
             deadline: now + QUIESCE_TIMEOUT,
         });
@@ -110,7 +110,9 @@ impl Tracer {
             if let Some(interval) = wait {
                 loss.next = now + interval;
                 self.losses.push(loss);
-            }
+            } else if loss.has_rerun && !loss.is_told {
+self.message(self.command, &format!("{}: its programs start again at home", loss.what));
+}
         }
     }
 
@@ -130,6 +132,9 @@ impl Tracer {
             if take_slots(&threads).is_none() && Instant::now() < loss.deadline {
                 return Some(BUSY_INTERVAL);
             }
+// Otherwise the tracer would wait for pages whose fate it has yet to decide.
+let captured = sys::thread::lock(&deputy.image).clone();
+if captured.is_some_and(|of| !self.has_gathered_pages(&of.image)) { return Some(BUSY_INTERVAL); }
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");
             }
@@ -140,6 +145,7 @@ impl Tracer {
             // A host that is still there would kill it again.
             Ok(Progress::Done) if loss.only.is_some() => return None,
             Ok(Progress::Done) => {
+loss.has_rerun = !self.job.setup.survive;
                 self.send_on(pid, &loss.what);
                 return None;
             }
@@ -174,9 +180,10 @@ impl Tracer {
                 files.join(", ")
             ),
         };
+let remedy = match self.job.setup.survive { true => "", false => ". With --survive a job outlives its hosts", };
         // A process that is about to end has no standard error any more.
         loss.is_told =
-            loss.is_told || user_message::write(pid, &format!("{}: {ended}{missing}", loss.what));
+            loss.is_told || user_message::write(pid, &format!("{}: {ended}{missing}{remedy}", loss.what));
         self.job.mapped.release_of(pid);
     }
 }

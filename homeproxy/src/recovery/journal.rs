@@ -14,12 +14,14 @@ use sys::pidfd;
 use sys::proc_text::status_field;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
+use zerocopy::FromBytes;
 
 use super::effects::Effect;
 use super::held_output::{self, HeldOutput};
 use super::outputs::{self, Before, Outputs};
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
+use super::printed::Printed;
 use super::subject::Subject;
 use super::{Admission, Pending};
 use crate::files::watchers;
@@ -36,6 +38,8 @@ pub(crate) struct Journal {
     touched: Vec<(Former, Option<u64>)>,
     outputs: Outputs,
     pub(super) held: HeldOutput,
+    /// What it has written to standard output and error; `None`: such a write is held, or is an effect.
+    pub(super) printed: Option<Printed>,
     /// It has mapped a shared file.
     shares_memory: bool,
     /// Whether it watches files, and would hear that one is taken back. `None`: not checked since the last receipt.
@@ -78,6 +82,28 @@ fn has_locks(deputy: Subject<'_>) -> bool {
 }
 
 impl Journal {
+    /// For a program that starts again if its host is lost.
+    pub(super) fn for_rerun() -> Journal {
+        Journal { printed: Some(Printed::default()), ..Journal::default() }
+    }
+
+    /// Whether a write to `fd` is one that a second run would skip.
+    pub(super) fn prints_to(&self, fd: i32) -> bool {
+        self.printed.is_some() && (1..=2).contains(&fd) && !self.has_touched(fd)
+    }
+
+    fn has_touched(&self, fd: i32) -> bool {
+        self.owns(fd) || self.touched.iter().any(|(of, _)| of.fd == fd)
+    }
+
+    /// Records such a write. Returns `false` if it may announce a file, which its reader would miss after an undo.
+    pub(super) fn note_printed(&mut self, pid: i32, fd: i32, data: &[u8]) -> bool {
+        // A compiler warns while its output is open.
+        let unfinished = Vec::from_iter(self.opened.iter().copied().filter(|_| fd == 2));
+        self.outputs.are_open_as(pid, &unfinished)
+            && self.printed.as_mut().is_some_and(|all| all.add(fd, data))
+    }
+
     pub(super) fn is_full(&self) -> bool {
         let lengths = [
             self.opened.len(),
@@ -97,8 +123,12 @@ impl Journal {
         call: &WireCall<'_>,
     ) -> Option<Undoable> {
         let mut before = None;
+        let effect = match effect {
+            Effect::Writes(fd) if self.owns(fd) && outputs::is_anonymous(deputy.pid, fd) => Effect::Uses(fd),
+            other => other,
+        };
         let is_undoable = match effect {
-            Effect::None | Effect::OpensInput => true,
+            Effect::None | Effect::OpensInput | Effect::Makes | Effect::MakesPipe => true,
             Effect::Uses(fd) | Effect::Duplicates(fd) => self.owns(fd),
             // Programs clear the flag of their standard streams.
             Effect::SetsCloexec(fd, is_set) => {
@@ -131,7 +161,7 @@ impl Journal {
     }
 
     /// Records the `result` of that call. Returns whether it can still be undone.
-    pub(super) fn end(&mut self, deputy: Subject<'_>, undoable: Undoable, result: i64) -> bool {
+    pub(super) fn end(&mut self, deputy: Subject<'_>, undoable: Undoable, (result, response): (i64, impl FnOnce() -> Option<Vec<u8>>)) -> bool {
         let (Undoable(effect, before), pid) = (undoable, deputy.pid);
         self.changes += 1;
         let (is_undoable, made) = match (effect, i32::try_from(result)) {
@@ -148,7 +178,12 @@ impl Journal {
                 before.is_some_and(|before| self.outputs.add(pid, fd, before)),
                 fd,
             ),
-            (Effect::Duplicates(_), Ok(fd @ 0..)) => (true, fd),
+            (Effect::Duplicates(_) | Effect::Makes, Ok(fd @ 0..)) => (true, fd),
+(Effect::MakesPipe, Ok(0)) => {
+    let ends = response().and_then(|data| Some(<[i32; 2]>::read_from_suffix(&data).ok()?.1));
+    self.opened.extend(ends.into_iter().flatten());
+    return ends.is_some();
+}
             _ => return true,
         };
         self.opened.insert(made);
@@ -183,7 +218,8 @@ impl Journal {
             | DeputyCall::Seek { fd, .. }
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
             DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
-            DeputyCall::Write { .. } | DeputyCall::Replace { .. } => return false,
+            DeputyCall::Write { fd, .. } => return self.prints_to(fd) || self.owns(fd),
+DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);
         let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {
@@ -236,8 +272,8 @@ impl Journal {
             self.hold_close(deputy, fd)?;
             Admission::Now(Some(Pending::Undoable(Undoable(Effect::Uses(fd), None))))
         } else {
-            let is_touched = |fd| self.owns(fd) || self.touched.iter().any(|(of, _)| of.fd == fd);
-            let fd = held_output::printed_to(call).filter(|fd| !is_touched(*fd))?;
+            
+            let fd = held_output::printed_to(call).filter(|fd| !self.has_touched(*fd))?;
             Admission::Held(self.held.hold(deputy, fd, call)?)
         };
         // No later call of this thread is the one of the snapshot, even if it has the same bytes.

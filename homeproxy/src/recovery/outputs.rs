@@ -56,6 +56,11 @@ pub(super) fn is_repeatable(pid: i32, fd: i32) -> bool {
     })
 }
 
+/// Whether descriptor `fd` of process `pid` is a pipe, or has no inode of its own as an eventfd does.
+pub(super) fn is_anonymous(pid: i32, fd: i32) -> bool {
+    fs::read_link(link(pid, fd)).is_ok_and(|name| name.is_relative())
+}
+
 impl Before {
     /// Examines `path` of process `pid`.
     pub(super) fn at(pid: i32, path: &Path) -> Option<Before> {
@@ -80,6 +85,13 @@ impl Before {
 impl Outputs {
     pub(super) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// Whether each file that has content is open as one of the descriptors `fds` of process `pid`.
+    pub(super) fn are_open_as(&self, pid: i32, fds: &[i32]) -> bool {
+        let open = fds.iter().filter_map(|fd| fs::metadata(link(pid, *fd)).ok());
+        let open = Vec::from_iter(open.map(|meta| identity(&meta)));
+        self.0.iter().all(|(file, output)| output.length == 0 || open.contains(file))
     }
 
     /// Adds the file that process `pid` has just opened as `fd`. Returns whether that is the one of `before`.

@@ -38,10 +38,10 @@ pub(super) struct Receipt {
     patches: Patches,
 }
 
-/// Whether all that a call changes in its process comes with its result.
+/// Whether all that a call changes in its process comes with its result, or stays in the deputy.
 pub(super) fn can_have_one(call: &WireCall<'_>) -> bool {
     let route = syscalls::row(call.nr).map(|row| row.resolve(&call.args).route);
-    matches!(route, Some(Route::Home | Route::Special)) && !call.is_internal()
+    matches!(route, Some(Route::Home | Route::Special | Route::Both)) && !call.is_internal()
 }
 
 impl Expected {

@@ -25,7 +25,7 @@ pub(crate) enum Progress {
     Done,
     /// A deputy is still in a call, or has a thread too many.
     Busy,
-    /// A deputy can do nothing until it is continued, or until its earlier writes are made.
+    /// A deputy can do nothing until it is continued, its earlier writes are made, or its shared pages are at home.
     Stopped,
 }
 
@@ -58,6 +58,7 @@ impl Tracer {
         };
         // The last calls may have exposed one.
         self.covered_group(&deputy)?;
+if !self.roll_back_pages(&group)? { return Ok(Progress::Stopped); }
         let restored = self.restore_snapshots(&group, &threads, slots, loss);
         restored
             .map(|()| Progress::Done)
@@ -88,7 +89,7 @@ impl Tracer {
         let tids =
             |snapshot: &Snapshot| Vec::from_iter(snapshot.image().threads.iter().map(|of| of.tid));
         let tids = deputy.recovery.with_snapshot(tids)?;
-        let mut is_quiet = true;
+        let mut is_quiet = !deputy.replay.is_under_way();
         for thread in self.job.deputies.threads_of(deputy) {
             let (tid, request) = (thread.tid, thread.request.load(SeqCst));
             let is_idle =
@@ -138,14 +139,15 @@ impl Tracer {
             let pid = deputy.pid;
             let step = |doing| ImageError::step(doing, pid);
             let taken = deputy.recovery.take();
-            let (snapshot, journal) = taken.ok_or(ImageError::Refused("no snapshot".into()))?;
+            let (snapshot, mut journal) = taken.ok_or(ImageError::Refused("no snapshot".into()))?;
             let (mut image, pages) = snapshot.for_restore().map_err(step("read its snapshot"))?;
             let lost = deputy.recovery.with_pace(|pace| pace.age(Instant::now()));
             news.push((deputy, matches!(snapshot, Snapshot::Execve(_)), lost));
             self.recall_without_host(pid, loss, loss.to_owned())
                 .map_err(step("stop it"))?;
             self.processes.keep_amx(pid, &mut image.settings);
-            let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
+self.reruns.begin(pid, journal.printed.take().unwrap_or_default());
+let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
             all.push(Returned {
                 recall: 0,
                 pid,

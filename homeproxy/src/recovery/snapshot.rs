@@ -92,9 +92,6 @@ fn forget_cpu_time(image: &mut Image) {
 
 /// Returns `image` with the pages that came before it among its own. Runs stay apart: each must lie within one mapping.
 fn whole(image: &Image) -> Result<Image, NoSnapshot> {
-    if image.paged_objects().next().is_some() {
-        return Err("it shares memory with processes on other nodes".into());
-    }
     if !image.later.is_empty() {
         return Err("its memory is still in transit".into());
     }

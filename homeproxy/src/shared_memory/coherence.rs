@@ -5,11 +5,12 @@
 //! object is *closed*: its pages come home for good, and its users follow.
 //!
 //! [`lane`] hears a host, [`outbox`] sends to it, [`original`] reads and writes an object at home.
-//! Who uses an object is the business of [`shared_files`](crate::shared_memory::shared_files).
+//! [`staging`] holds pages back for snapshots. Who uses an object is the business of [`shared_files`](crate::shared_memory::shared_files).
 
 pub(crate) mod lane;
 mod original;
 mod outbox;
+mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -43,6 +44,10 @@ struct State {
     objects: BTreeMap<u64, Object>,
     peers: Peers,
     futexes: FutexQueues,
+/// By host.
+stages: BTreeMap<u64, staging::Stage>,
+/// Threads that wait for pages. One may serve a call that keeps its guest from a snapshot.
+waiters: usize,
     /// The last ticket of home.
     ticket: u64,
 }
@@ -343,11 +348,12 @@ impl Coherence {
     }
 
     /// Waits for hosts. One that does not answer is lost in the end, which ends the wait.
-    fn wait_while(&self, state: MutexGuard<'_, State>, waits: impl FnMut(&mut State) -> bool) {
-        drop(
-            self.changed
-                .wait_while(state, waits)
-                .unwrap_or_else(PoisonError::into_inner),
-        );
-    }
+fn wait_while(&self, mut state: MutexGuard<'_, State>, mut waits: impl FnMut(&mut State) -> bool) {
+if waits(&mut state) {
+state.waiters += 1;
+state.release_staged();
+self.changed.notify_all();
+let waited = self.changed.wait_while(state, waits);
+waited.unwrap_or_else(PoisonError::into_inner).waiters -= 1;
+}}
 }

@@ -363,7 +363,7 @@ impl Tracer {
         let deputy = Arc::new(Deputy {
             sharing_parent,
             first_body: caller.map_or(body.number, |caller| caller.deputy.first_body),
-            recovery: Recovery::at_execve(&start),
+            recovery: Recovery::at_execve(&start, self.job.takes_snapshots_on(&host)),
             image: Mutex::new(Some(start)),
             proc_files,
             waiting,

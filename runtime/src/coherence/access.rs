@@ -18,7 +18,7 @@ use crate::guest::Process;
 pub(crate) enum Absent {
     /// It lies behind the end of its object.
     Behind,
-    /// It is at home for good, where its guests are about to go.
+    /// It is at home for good, where its guests are about to go; or the guest is recalled for another reason.
     Closed,
 }
 
@@ -31,8 +31,9 @@ pub(crate) enum Then {
 }
 
 impl Coherence {
-    /// Waits until this host has the page at `spot`, which stays as long as the result lives.
-    fn hold(&self, spot: Spot, access: Access) -> Result<MutexGuard<'_, State>, Absent> {
+    /// Waits until this host has the page at `spot`, which stays as long as the result lives. The wait of
+/// a `restartable` call ends when that process is recalled.
+    fn hold(&self, spot: Spot, access: Access, restartable: Option<&Process>) -> Result<MutexGuard<'_, State>, Absent> {
         let (mut state, page) = (lock(&self.state), spot.offset / PAGE_BYTES);
         loop {
             let object = state
@@ -43,10 +44,11 @@ impl Coherence {
             if object.held.access(page) >= Some(access) {
                 return Ok(state);
             }
-            if object.is_closed {
+            if object.is_closed || restartable.is_some_and(Process::is_leaving) {
                 return Err(Absent::Closed);
             }
-            state.want(spot.object, page, access);
+if self.has_snapshots && restartable.is_none() { state.lane.send(&protocol::messages::coherence::FromHost::Blocked, &[]); }
+state.want(spot.object, page, access);
             state = self.await_message(state);
         }
     }
@@ -55,11 +57,10 @@ impl Coherence {
     pub(crate) fn with_word(
         &self,
         process: &Arc<Process>,
-        word: Spot,
-        access: Access,
+(word, access): (Spot, Access), can_restart: bool,
         decide: impl FnOnce(&mut u32) -> Then,
     ) -> Result<Asked, Absent> {
-        let mut state = self.hold(word, access)?;
+        let mut state = self.hold(word, access, can_restart.then_some(process))?;
         let page = word.offset / PAGE_BYTES;
         if access == Access::Write {
             state
@@ -101,7 +102,7 @@ impl Coherence {
 impl Apart {
     /// Reads from `address` of thread `outer`, where `spot` is mapped, within one page. Returns whether it could.
     pub(crate) fn read(&self, outer: i32, (address, spot): (u64, Spot), into: &mut [u8]) -> bool {
-        match self.coherence.hold(spot, Access::Read) {
+        match self.coherence.hold(spot, Access::Read, None) {
             Ok(_held) => vm::read(outer, address, into).is_ok(),
             Err(Absent::Behind) => false,
             Err(Absent::Closed) => {
@@ -115,7 +116,7 @@ impl Apart {
 
     /// As [`read`](Self::read), but writes.
     pub(crate) fn write(&self, outer: i32, (address, spot): (u64, Spot), from: &[u8]) -> bool {
-        match self.coherence.hold(spot, Access::Write) {
+        match self.coherence.hold(spot, Access::Write, None) {
             Ok(held) => {
                 let page = spot.offset / PAGE_BYTES;
                 if let Some(space) = held.spaces.get(&self.id) {

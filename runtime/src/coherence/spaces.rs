@@ -100,7 +100,12 @@ pub(crate) struct Change(Arc<()>);
 
 impl Drop for Apart {
     fn drop(&mut self) {
-        lock(&self.coherence.state).spaces.remove(&self.id);
+        let mut state = lock(&self.coherence.state);
+state.spaces.remove(&self.id);
+if self.coherence.has_snapshots && state.spaces.is_empty() {
+// No snapshot would bring them home.
+state.give_written();
+}
     }
 }
 

@@ -178,7 +178,7 @@ impl Call<'_> {
     ) -> Result<Asked, i64> {
         match self
             .coherence
-            .with_word(&self.thread.process, word, access, decide)
+            .with_word(&self.thread.process, (word, access), true, decide)
         {
             Ok(asked) => Ok(asked),
             Err(Absent::Behind) => Err(error(libc::EFAULT)),

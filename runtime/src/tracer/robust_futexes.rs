@@ -25,7 +25,7 @@ pub(crate) fn release(thread: &Thread, apart: &Apart) {
         };
         let marked = apart
             .coherence
-            .with_word(&thread.process, word, Access::Write, |value| {
+            .with_word(&thread.process, (word, Access::Write), false, |value| {
                 if is_held(*value) {
                     *value = *value & FUTEX_WAITERS | FUTEX_OWNER_DIED;
                 }

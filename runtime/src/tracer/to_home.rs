@@ -132,7 +132,8 @@ impl Tracer {
         let departure = &mut body.departure;
         (departure.recall, departure.since, departure.waits) =
             (recall, Some(Instant::now()), waits);
-        process.changed();
+process.changed();
+if let Some(apart) = process.apart() { apart.coherence.wake(); }
         for request in std::mem::take(&mut departure.requests) {
             self.grant(process.pid, request.waiter);
         }

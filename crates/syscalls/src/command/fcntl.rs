@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
     number(3, "F_GETFL")
         .does(Effect::Inspects)
         .replays(Replay::Looks),
-    number(4, "F_SETFL"),
+    number(4, "F_SETFL").replays(Replay::Uses),
     pointer(5, "F_GETLK", Arg::InOut(FLOCK)),
     pointer(6, "F_SETLK", Arg::In(FLOCK)).does(Effect::Locks),
     pointer(7, "F_SETLKW", Arg::In(FLOCK)).does(Effect::Locks),

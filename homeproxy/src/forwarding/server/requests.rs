@@ -218,7 +218,7 @@ impl Server<'_> {
             return self.answer(frame, GONE, Some(thread));
         };
         let (job, deputy) = (self.job, &thread.deputy);
-        if job.setup.survive && captured.image.departure != 0 {
+        if job.takes_snapshots_on(self.host) && captured.image.departure != 0 {
             job.keep_snapshot(deputy, Stored::of_departure(&captured));
         }
         let ask = Ask {
@@ -283,7 +283,7 @@ impl Server<'_> {
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
         if matches!(described, Ok(Mappable::Shared { .. })) {
             // If it is too late, no host receives the answer.
-            match self.job.setup.survive {
+            match self.job.takes_snapshots_on(self.host) {
                 true => thread.deputy.recovery.share_memory(),
                 false => _ = thread.deputy.recovery.expose("it has mapped a shared file"),
             }

@@ -18,11 +18,12 @@ impl Tracer {
     /// Decides whether the memory of process `pid` is copied before its host is asked for its
     /// image. It is where it cannot follow the process, or where the user prefers that.
     pub(crate) fn precopy_in_for(&mut self, pid: i32, deputy: &Arc<Deputy>) -> Before {
-        if self.job.setup.survive {
+        if self.job.takes_snapshots_on(&deputy.host) {
             return Before::Unchanged {
                 since: deputy.recovery.with_snapshot(Snapshot::number).unwrap_or(0),
                 number: self.job.next_placement(),
-                bytes_max: self
+stays: self.processes.get(pid).is_some_and(Process::is_in_snapshot),
+bytes_max: self
                     .processes
                     .recall(pid)
                     .map_or(u64::MAX, |recall| recall.bytes_max),

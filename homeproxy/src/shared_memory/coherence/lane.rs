@@ -25,12 +25,12 @@ const WAITING_MAX: usize = LANES_MAX;
 
 impl Coherence {
     /// Serves the lane of `host` until it ends, which loses the host. `maps` is told which objects a guest
-    /// has mapped.
+    /// has mapped, and `staged` that pages wait for a snapshot.
     pub(crate) fn serve(
         &self,
         host: &Arc<Host>,
         (sender, mut receiver): (Sender, Receiver),
-        maps: impl Fn(i32, &[u64]),
+        maps: impl Fn(i32, &[u64]), staged: impl Fn(),
     ) {
         let peer = Peer {
             outbox: Outbox::new(host, sender),
@@ -38,19 +38,13 @@ impl Coherence {
         };
         lock(&self.state).peers.0.insert(host.number, peer);
         let error = loop {
-            let heard = receiver
-                .recv()
-                .and_then(|frame| match decode(frame.payload)? {
-                    (FromHost::Maps { pid, objects }, _) => {
-                        maps(pid, &objects);
-                        Ok(())
-                    }
-                    (message, data) => lock(&self.state).hear(host.number, message, data),
-                });
-            self.changed.notify_all();
-            if let Err(error) = heard {
-                break error;
-            }
+let heard = receiver.recv().and_then(|frame| {
+let (message, data) = decode(frame.payload)?;
+if let FromHost::Maps { pid, objects } = &message { maps(*pid, objects); }
+lock(&self.state).receive(host.number, message, data)
+});
+self.changed.notify_all();
+match heard { Ok(true) => staged(), Ok(false) => {} Err(error) => break error, }
         };
         tracing::debug!(
             "the lane for paged objects of node {} has ended: {error}",
@@ -63,7 +57,7 @@ impl Coherence {
 }
 
 impl State {
-    fn hear(&mut self, host: u64, message: FromHost, data: &[u8]) -> Result<(), LaneError> {
+    pub(super) fn hear(&mut self, host: u64, message: FromHost, data: &[u8]) -> Result<(), LaneError> {
         match message {
             FromHost::Want {
                 object,
@@ -103,7 +97,7 @@ impl State {
                     peer.unapplied = peer.unapplied.saturating_sub(1);
                 }
             }
-            FromHost::Maps { .. } => {}
+            FromHost::Maps { .. } | FromHost::Blocked => {}
         }
         Ok(())
     }
@@ -188,11 +182,16 @@ impl State {
     fn lose(&mut self, host: &Host) {
         self.peers.0.remove(&host.number);
         self.futexes.lose(host.number);
+match self.stages.get_mut(&host.number) {
+Some(stage) => stage.lost = Some(host.name.clone()),
+None => self.lose_pages(host.number, &host.name),
+}}
+
+pub(super) fn lose_pages(&mut self, host: u64, name: &str) {
         for object in self.objects.values_mut() {
-            if object.directory.lose(host.number) {
+            if object.directory.lose(host) {
                 object.loss = Some(format!(
-                    "node {} is lost, which alone had a part of it",
-                    host.name
+                    "node {name} is lost, which alone had a part of it"
                 ));
             }
         }
@@ -227,7 +226,9 @@ impl Object {
         match self.directory.give(host, pages, keeps) {
             // The host was not told of all grants.
             _ if self.loss.is_some() => {}
-            Some(Access::Read) => {}
+// Its guests have been recovered without them.
+None if self.is_closing => {}
+Some(Access::Read) => {}
             Some(Access::Write) if data.len() as u64 == (pages.end - pages.start) * PAGE_BYTES => {
                 if let Err(error) = self.original.take_back(pages, data) {
                     self.loss = Some(format!("it cannot be written: {error}"));

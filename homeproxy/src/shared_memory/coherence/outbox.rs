@@ -91,7 +91,8 @@ impl Outbox {
         }
     }
 
-    fn check(&self, sent: Result<(), LaneError>) {
+    /// Loses the host after an error.
+    pub(super) fn check(&self, sent: Result<(), LaneError>) {
         if let Err(error) = sent {
             tracing::debug!("send pages to node {}: {error}", self.host.name);
             self.host.lanes.close();

@@ -279,7 +279,7 @@ fn send(
         return Ok(Err(Refusal::Ended));
     };
     if let Some(apart) = leader.process.apart() {
-        apart.coherence.write_back();
+        apart.coherence.write_back_for_image();
     }
     leader.process.shortcuts.end();
     match lock(&leader.link).as_mut() {

@@ -103,9 +103,7 @@ impl Tracer {
         {
             return body.departure.called.extend(late);
         }
-        let mut group = vec![pid];
-        group.extend(self.sharers(&process));
-        group.sort_unstable();
+        let group = self.group_of(&process);
         let moving: Vec<i32> = group
             .iter()
             .copied()
