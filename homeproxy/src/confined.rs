@@ -50,3 +50,17 @@ impl Confined {
         }
     }
 }
+
+/// Tells a new program of the job's `directory` for temporary files. Otherwise it would turn to `/tmp`, where the job cannot write.
+pub(crate) fn name_temporary_directory(call: &mut sys::invocation::Invocation, directory: &[u8]) {
+    call.set_default("TMPDIR", directory);
+    let name = call
+        .arguments
+        .first()
+        .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+    if name == Some(b"java") {
+        // Java ignores the variable. A later option of the user's overrides this one.
+        call.arguments
+            .insert(1, [b"-Djava.io.tmpdir=", directory].concat());
+    }
+}

@@ -5,6 +5,7 @@
 
 pub(crate) mod asks;
 pub(crate) mod delegable;
+mod file_servers;
 mod files;
 pub(crate) mod history;
 mod idle;

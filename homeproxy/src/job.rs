@@ -224,7 +224,9 @@ impl Job {
     }
 
     /// Whether the guests of `host` have snapshots. The near host is lost only with home.
-    pub(crate) fn takes_snapshots_on(&self, host: &Host) -> bool { self.setup.survive && !host.is_near() }
+    pub(crate) fn takes_snapshots_on(&self, host: &Host) -> bool {
+        self.setup.survive && !host.is_near()
+    }
 
     /// Returns a number for another migration to a host.
     pub(crate) fn next_placement(&self) -> u64 {

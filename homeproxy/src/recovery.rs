@@ -19,9 +19,9 @@ mod page_store;
 mod paged_users;
 mod printed;
 mod receipts;
-pub(crate) mod reruns;
 pub(crate) mod recover;
 pub(crate) mod replacement;
+pub(crate) mod reruns;
 pub(crate) mod snapshot;
 pub(crate) mod subject;
 pub(crate) mod take_snapshots;
@@ -140,7 +140,9 @@ impl State {
     }
 
     fn prints_to(&self, fd: i32) -> bool {
-        self.journal.as_ref().is_some_and(|journal| journal.prints_to(fd))
+        self.journal
+            .as_ref()
+            .is_some_and(|journal| journal.prints_to(fd))
     }
 
     fn expose(&mut self, why: impl Display) {
@@ -270,7 +272,9 @@ impl Recovery {
     pub(crate) fn at_execve(start: &Arc<Captured>, gets_snapshots: bool) -> Recovery {
         let recovery = Recovery::default();
         recovery.cover(Snapshot::Execve(Arc::clone(start)));
-if !gets_snapshots { lock(&recovery.state).journal = Some(Journal::for_rerun()); }
+        if !gets_snapshots {
+            lock(&recovery.state).journal = Some(Journal::for_rerun());
+        }
         recovery
     }
 
@@ -336,9 +340,10 @@ if !gets_snapshots { lock(&recovery.state).journal = Some(Journal::for_rerun());
         if effect == effects::Effect::None {
             return Admission::Now(None);
         }
-if let Some(fd) = held_output::printed_to(request.call).filter(|fd| state.prints_to(*fd)) {
-return Admission::Now(Some(Pending::Prints(fd))); }
-let journal = state.journal.as_mut();
+        if let Some(fd) = held_output::printed_to(request.call).filter(|fd| state.prints_to(*fd)) {
+            return Admission::Now(Some(Pending::Prints(fd)));
+        }
+        let journal = state.journal.as_mut();
         match journal.and_then(|journal| journal.begin(deputy, effect, request.call)) {
             Some(undoable) => Admission::Now(Some(Pending::Undoable(undoable))),
             None => state.admit_effect(deputy, request, files),
@@ -358,7 +363,9 @@ let journal = state.journal.as_mut();
         let why = format_args!("it called {name}");
         match pending {
             Pending::Undoable(undoable) => {
-                state.note(why, |journal| journal.end(deputy, undoable, (result, response)));
+                state.note(why, |journal| {
+                    journal.end(deputy, undoable, (result, response))
+                });
             }
             _ if effects::had_none(request.call.nr, result) => {
                 state.note(why, |journal| journal.note_attempt(tid));
@@ -372,12 +379,13 @@ let journal = state.journal.as_mut();
                 });
             }
             Pending::Prints(fd) => {
-let data = held_output::data_of(request.call);
-match data.as_ref().and_then(|data| data.get(..result as usize)) {
-Some(data) => state.note_printed(deputy.pid, fd, data),
-None => state.expose(why),
-}}
-Pending::Exposes => state.expose(why),
+                let data = held_output::data_of(request.call);
+                match data.as_ref().and_then(|data| data.get(..result as usize)) {
+                    Some(data) => state.note_printed(deputy.pid, fd, data),
+                    None => state.expose(why),
+                }
+            }
+            Pending::Exposes => state.expose(why),
         }
     }
 
@@ -392,7 +400,10 @@ Pending::Exposes => state.expose(why),
         const WHY: &str = "it wrote over a file's content, or others write that file too";
         if let Some(mut state) = self.unfrozen() {
             let prints = at.is_none() && state.prints_to(fd);
-match prints { true => state.note_printed(deputy.pid, fd, data), false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at)), }
+            match prints {
+                true => state.note_printed(deputy.pid, fd, data),
+                false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at)),
+            }
             // The tracer must not wait for a slow disk.
             state.is_writing = true;
             drop(state);

@@ -49,8 +49,8 @@ use crate::process::table::Processes;
 use crate::process::tracee::{Held, PassingStop, Tracee};
 use crate::recovery::evacuation::state::Evacuation;
 use crate::recovery::host_loss::state::Loss;
-use crate::shared_memory::attachers::state::Attachers;
 use crate::recovery::reruns::Reruns;
+use crate::shared_memory::attachers::state::Attachers;
 use crate::user_message;
 use resume::Resume;
 
@@ -101,8 +101,8 @@ pub(crate) struct Tracer {
     pub(crate) evacuations: Vec<Evacuation>,
     /// Hosts that are lost, and have guests left.
     pub(crate) losses: Vec<Loss>,
-/// Programs that start again after the loss of their host.
-pub(crate) reruns: Reruns,
+    /// Programs that start again after the loss of their host.
+    pub(crate) reruns: Reruns,
     /// The node of the job: the one of its setup, until that is replaced.
     pub(crate) node: u32,
     /// Under `--survive`: the nodes that it has lost.
@@ -154,7 +154,8 @@ impl Tracer {
             beginnings: HashMap::new(),
             attachers: Attachers::default(),
             evacuations: Vec::new(),
-            losses: Vec::new(), reruns: Reruns::default(),
+            losses: Vec::new(),
+            reruns: Reruns::default(),
             node: setup.node,
             lost_nodes: BTreeSet::new(),
             snapshots_until: setup.survive.then(Instant::now),
@@ -320,7 +321,8 @@ impl Tracer {
         };
         self.leaves_children(tid, tracee.thread.as_deref());
         if tracee.pid == tid {
-            self.beginnings.remove(&tid); self.reruns.forget(tid);
+            self.beginnings.remove(&tid);
+            self.reruns.forget(tid);
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);

@@ -43,9 +43,9 @@ pub(crate) struct Coherence {
     events: Epoll,
     /// Rings when a page that home wants may go.
     timer: TimerFd,
-/// Whether home keeps snapshots of the guests.
-has_snapshots: bool,
-files: Arc<LocalFiles>,
+    /// Whether home keeps snapshots of the guests.
+    has_snapshots: bool,
+    files: Arc<LocalFiles>,
     delegations: Arc<crate::files::delegations::Delegations>,
 }
 
@@ -201,15 +201,20 @@ impl Coherence {
         }
     }
 
-/// Returns when home has what an image of a stopped guest depends on: under `--survive` that is every written page.
-pub(crate) fn write_back_for_image(&self) {
-    if !self.has_snapshots { return self.write_back(); }
-    lock(&self.state).give_written();
-    self.ask(Question::Barrier);
-}
+    /// Returns when home has what an image of a stopped guest depends on: under `--survive` that is every written page.
+    pub(crate) fn write_back_for_image(&self) {
+        if !self.has_snapshots {
+            return self.write_back();
+        }
+        lock(&self.state).give_written();
+        self.ask(Question::Barrier);
+    }
 
-/// Has the calls that wait for pages check whether their process is leaving.
-pub(crate) fn wake(&self) { drop(lock(&self.state)); self.heard.notify_all(); }
+    /// Has the calls that wait for pages check whether their process is leaving.
+    pub(crate) fn wake(&self) {
+        drop(lock(&self.state));
+        self.heard.notify_all();
+    }
 
     fn await_message<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         self.heard

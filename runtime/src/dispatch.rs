@@ -3,7 +3,6 @@
 //! [`serve`] decodes it, [answers it here](crate::forwarding::delegated) or [forwards](crate::forwarding::forward) it as the table says, and
 //! replies.
 
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -12,7 +11,7 @@ use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::begun::BegunCall;
 use recorder::Call;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
-use sys::seccomp::{Listener, NOWHERE, Notification};
+use sys::seccomp::{NOWHERE, Notification};
 use sys::thread::lock;
 use syscalls::descriptors;
 use syscalls::filter::LOCK_CALLS;
@@ -23,6 +22,7 @@ use crate::forwarding::delegated::Miss;
 use crate::forwarding::interrupted::Resumed;
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::responder::Responder;
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
 use crate::guest::{Task, Thread};
@@ -36,19 +36,25 @@ pub(crate) fn workers(supervisor: &Arc<Supervisor>) -> Box<dyn Fn() -> Serve + S
     let supervisor = Arc::clone(supervisor);
     Box::new(move || {
         let mut worker = Worker::new(Arc::clone(&supervisor));
-        Box::new(move |listener, notified| serve(&mut worker, listener, notified))
+        Box::new(move |listener, notified| {
+            serve(
+                &mut worker,
+                Responder::Notified(listener, notified.id),
+                notified,
+            )
+        })
     })
 }
 
 /// Serves one notification.
-fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
+pub(crate) fn serve(worker: &mut Worker, responder: Responder, notified: &Notification) {
     let Some(thread) = worker.supervisor.threads.get(notified.tid) else {
         // The thread has ended, and the tracer has reaped it.
-        return drop(listener.answer(notified.id, ENOSYS));
+        return drop(responder.respond(Some(ENOSYS)));
     };
     let is_captured = thread.process.is_captured();
     if is_captured || notified.ip == NOWHERE {
-        return pass_to_tracer(&thread, listener, notified, is_captured);
+        return pass_to_tracer(&thread, responder, notified, is_captured);
     }
     recorder::call(thread.tid, notified.nr as u32, Call::Begins);
     worker.supervisor.objects.has_mapped(thread.tid);
@@ -56,8 +62,8 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     let call = match Resumed::begin(worker, &thread, notified) {
         Ok(call) => call,
         Err(done) => {
-            hold(worker, listener, notified);
-            return drop(listener.answer(notified.id, done as i64));
+            hold(worker, responder, notified);
+            return drop(responder.respond(Some(done as i64)));
         }
     };
     let notified = &call.notified;
@@ -66,7 +72,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     let verdict = match decode(worker, &thread, notified) {
         Ok(row) => {
             let (thread, args) = (&thread, &notified.args);
-            execute(worker, Syscall { thread, row, args }, listener, notified.id)
+            execute(worker, Syscall { thread, row, args }, responder)
         }
         Err(verdict) => verdict,
     };
@@ -80,7 +86,7 @@ fn serve(worker: &mut Worker, listener: &Listener, notified: &Notification) {
     reply(
         worker,
         &thread,
-        listener,
+        responder,
         notified,
         verdict,
         (begun, interrupted),
@@ -108,13 +114,13 @@ fn note_tasks(worker: &Worker, thread: &Thread, notified: &Notification, verdict
 fn reply(
     worker: &Worker,
     thread: &Thread,
-    listener: &Listener,
+    responder: Responder,
     notified: &Notification,
     verdict: Verdict,
     (begun, interrupted): (Option<BegunCall>, Option<Unfinished>),
 ) {
     let (nr, args) = (notified.nr as u32, &notified.args);
-    hold(worker, listener, notified);
+    hold(worker, responder, notified);
     let sent = match verdict {
         Verdict::Answer(result) => {
             if RESTARTS.contains(&result) {
@@ -125,12 +131,12 @@ fn reply(
             }
             recorder::call(thread.tid, nr, Call::Ends(result));
             trace::call(thread, nr, args, Outcome::Result(result), worker.started);
-            listener.answer(notified.id, result)
+            responder.respond(Some(result))
         }
         Verdict::Native => {
             recorder::call(thread.tid, nr, Call::Proceeds);
             trace::call(thread, nr, args, Outcome::Native, worker.started);
-            listener.proceed(notified.id)
+            responder.respond(None)
         }
         Verdict::Gone => Ok(()),
     };
@@ -142,10 +148,10 @@ fn reply(
 
 /// Makes sure that the answer to a call with an effect is not lost. Call this right before the answer:
 /// a thread that is held counts towards the node's load average.
-fn hold(worker: &Worker, listener: &Listener, notified: &Notification) {
+fn hold(worker: &Worker, responder: Responder, notified: &Notification) {
     let only_looks = || row(notified.nr as u32).is_some_and(|row| row.only_looks(&notified.args));
     if worker.supervisor.loses_answers && !only_looks() {
-        listener.hold(notified.id);
+        responder.hold();
     }
 }
 
@@ -153,7 +159,7 @@ fn hold(worker: &Worker, listener: &Listener, notified: &Notification) {
 /// kind gets the file that the tracer has lent.
 fn pass_to_tracer(
     thread: &Thread,
-    listener: &Listener,
+    responder: Responder,
     notified: &Notification,
     is_captured: bool,
 ) {
@@ -162,12 +168,12 @@ fn pass_to_tracer(
     let lent = lock(&thread.state).lent.clone();
     let lent = lent.filter(|_| !is_captured && i64::from(notified.nr) == libc::SYS_mmap);
     if let Some(file) = lent
-        && let Err(error) = listener.install(notified.id, file.as_fd(), notified.args[4] as i32)
+        && let Err(error) = responder.install(&file, notified.args[4] as i32)
     {
         // EBADF: the mapping fails, too.
         tracing::debug!("lend thread {} a file: {error}", thread.tid);
     }
-    drop(listener.proceed(notified.id));
+    drop(responder.respond(None));
 }
 
 /// Has the thread stop behind its call, where the tracer sees to it that the process's calls about
@@ -209,7 +215,7 @@ fn decode(
 }
 
 /// Answers a call here, or has it executed.
-fn execute(worker: &mut Worker, syscall: Syscall, listener: &Listener, id: u64) -> Verdict {
+fn execute(worker: &mut Worker, syscall: Syscall, responder: Responder) -> Verdict {
     let Syscall { thread, row, args } = syscall;
     if i64::from(row.nr) != libc::SYS_mmap {
         worker.supervisor.report_unmapped(thread);
@@ -229,7 +235,7 @@ fn execute(worker: &mut Worker, syscall: Syscall, listener: &Listener, id: u64) 
             (row, args),
             (ask, missed.as_ref()),
             |worker| match done {
-                0 => route(worker, syscall, listener, id),
+                0 => route(worker, syscall, responder),
                 _ => worker.more_pieces(thread, row, args, done),
             },
         )
@@ -249,7 +255,7 @@ fn execute(worker: &mut Worker, syscall: Syscall, listener: &Listener, id: u64) 
 }
 
 /// Executes a call where the table says.
-fn route(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+fn route(worker: &mut Worker, call: Syscall, responder: Responder) -> Verdict {
     let Syscall { thread, row, args } = call;
     let verdict = match row.route {
         Route::Here if LOCK_CALLS.contains(&row.nr) => handlers::mlock::lock(worker, call),
@@ -262,7 +268,7 @@ fn route(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Ve
         }
         Route::Here => Verdict::Native,
         Route::Home => worker.forward(thread, row, args),
-        Route::Both | Route::Special => handlers::handle(worker, call, listener, id),
+        Route::Both | Route::Special => handlers::handle(worker, call, responder),
         Route::GoHome => worker.migrate_home(thread, row.name),
     };
     match verdict {

@@ -12,6 +12,7 @@ pub(crate) mod own_calls;
 pub(crate) mod piped;
 mod receive_all;
 pub(crate) mod remote_call;
+pub(crate) mod responder;
 pub(crate) mod round_trip;
 pub(crate) mod sharing;
 mod socket_timeout;

@@ -29,19 +29,19 @@ mod vmsplice;
 
 use std::sync::atomic::Ordering;
 
-use sys::seccomp::Listener;
 use sys::thread::lock;
 use syscalls::row::Route;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::responder::Responder;
 
 /// Handles a call of route Both or Special, whose notification has this `id`.
-pub(crate) fn handle(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+pub(crate) fn handle(worker: &mut Worker, call: Syscall, responder: Responder) -> Verdict {
     let Syscall { thread, row, args } = call;
     match i64::from(row.nr) {
         libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, call),
         libc::SYS_mmap if args[3] as i32 & libc::MAP_ANONYMOUS != 0 => Verdict::Native,
-        libc::SYS_mmap => mmap::map(worker, call, listener, id),
+        libc::SYS_mmap => mmap::map(worker, call, responder),
         libc::SYS_exit => exit::exit(worker, thread),
         libc::SYS_kcmp => kcmp::compare(worker, call),
         libc::SYS_rt_sigaction => sigaction::set(worker, thread, args),

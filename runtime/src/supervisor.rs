@@ -78,6 +78,8 @@ pub(crate) struct Supervisor {
     pub(crate) guard_pages: GuardPages,
     /// See [`sys::features::loses_answers`].
     pub(crate) loses_answers: bool,
+    /// See [`sys::seccomp::traced`].
+    pub(crate) traces_calls: bool,
     /// Serves page faults of bodies whose pages come later, if this node can.
     pub(crate) userfaults: Option<Arc<File>>,
     pub(crate) files: Arc<LocalFiles>,
@@ -174,6 +176,8 @@ impl Supervisor {
                 here: sys::guard_pages::are_supported()
                     && protocol::fault_injection::point("guard-pages").is_ok(),
             },
+            traces_calls: !sys::features::has_wait_killable()
+                || protocol::fault_injection::point("killable").is_err(),
             loses_answers: sys::features::loses_answers()
                 || protocol::fault_injection::point("answers").is_err(),
             userfaults,

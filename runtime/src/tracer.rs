@@ -19,6 +19,7 @@ mod stopped_call;
 pub(crate) mod tasks;
 pub(crate) mod to_home;
 pub(crate) mod to_host;
+mod traced_calls;
 mod write_watch;
 
 use std::collections::{HashMap, HashSet};
@@ -179,6 +180,14 @@ impl Tracer {
     fn stopped_by_filter(&mut self, outer: i32) -> Result<()> {
         let regs = ptrace::registers(outer)?;
         match self.supervisor.threads.get(outer) {
+            Some(thread)
+                if self.supervisor.traces_calls
+                    && let Some(call) =
+                        sys::seccomp::traced::call(outer, ptrace::event_message(outer)?, &regs) =>
+            {
+                self.hand_to_worker(thread, call);
+                Ok(())
+            }
             Some(thread) if cpu_time::is_read_by(regs.orig_rax) => {
                 let args = stopped_call::arguments(&regs);
                 match row(regs.orig_rax as u32).filter(|row| points_into(&thread, row, &args)) {

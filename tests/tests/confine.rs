@@ -449,3 +449,11 @@ signal.setitimer(signal.ITIMER_REAL, 0)
 in_both_suites! {
     programs_give_the_native_results
 }
+
+#[test]
+fn what_is_done_for_a_job_follows_the_usual_rules() {
+    let Some(site) = Site::new() else { return };
+    let script = r#"for mask in 077 000; do umask $mask; : > /dev/shm/$mask; stat -c %a /dev/shm/$mask; done
+        touch /dev/null && ln -s /bin/echo java && [ "$(./java Job)" = "-Djava.io.tmpdir=$TMPDIR Job" ]"#;
+    assert_eq!(site.run(ELSEWHERE, script).ok(), "600\n666\n");
+}

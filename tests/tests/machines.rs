@@ -39,6 +39,32 @@ fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
     run_scenario(&["losses"], &[], &machines);
 }
 
+#[test]
+fn campaign_the_oldest_kernel_is_home_and_host() {
+    let machines = [
+        ("KERNELS", "5.10 5.10 6.12"),
+        ("CPUS", "max max max"),
+        ("PATIENCE", "900"),
+    ];
+    run_scenario(
+        &["moves", "jumps", "clocks.py"],
+        &["threads_sync", "threads_cancel"],
+        &machines,
+    );
+}
+
+#[test]
+fn campaign_files_are_on_nfs_and_below_an_automounter() {
+    run_scenario(
+        &["nfs", "clocks.py"],
+        &[],
+        &[
+            ("PACKAGES", "nfs-kernel-server autofs"),
+            ("PATIENCE", "900"),
+        ],
+    );
+}
+
 /// The first checkpoint is taken of guests on a host with the newer kernel.
 #[test]
 fn campaign_a_checkpoint_continues_under_a_newer_kernel_and_an_older_one() {

@@ -7,10 +7,11 @@ const MOUNT: &str = r#"set -e
 mkdir -p server/sub mounted
 for n in $(seq 20); do echo old > server/sub/$n; done
 find server | xargs touch -d 2020-01-01
-printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server\n' > sftp; chmod +x sftp
+printf '#!/bin/sh\necho $$ > %s/pid\nexec /usr/lib/openssh/sftp-server\n' $PWD > sftp; chmod +x sftp
 sshfs -o ssh_command=$PWD/sftp,$1 here:$PWD/server mounted
 trap 'umount -l mounted' EXIT
-mosexec --on n2 --lock --report python3 -c "$2" 2> report || { cat report >&2; exit 1; }
+"#;
+const RUN: &str = r#"mosexec --on n2 --lock --report python3 -c "$2" 2> report || { cat report >&2; exit 1; }
 sed -n 's/.*round trips: //p' report
 "#;
 const WARM: &str = "
@@ -22,12 +23,17 @@ for _ in range(50):
 
 /// Runs Python on a host, which opens the files 1,000 times and `then` does more. Returns its round trips.
 fn round_trips(options: &str, then: &str) -> Option<u32> {
+    mounted(options, RUN, &format!("{WARM}{then}"))
+}
+
+/// Runs `script` beside the mount, with `program` as `$2`. Returns the number that it prints.
+fn mounted(options: &str, script: &str, program: &str) -> Option<u32> {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("NOT RUN: mounts need root");
         return None;
     }
-    let (cluster, program) = (Cluster::of(2, ""), format!("{WARM}{then}"));
-    let script = format!("cd {}; {MOUNT}", cluster.directory().display());
+    let (cluster, program) = (Cluster::of(2, ""), program.to_owned());
+    let script = format!("cd {}; {MOUNT}{script}", cluster.directory().display());
     let [script, program] = [script, program].map(|text| text.replace('\'', "'\\''"));
     let said = cluster.node(1).script(&format!(
         "unshare --mount bash -c '{script}' bash {options} '{program}'"
@@ -80,4 +86,23 @@ mapped = mmap.mmap(os.open('mounted/sub/1', os.O_RDONLY), 0, prot=mmap.PROT_READ
 os.write(writer, b'new')
 assert mapped[:3] == b'new'";
     round_trips("rw", changes);
+}
+
+#[test]
+fn a_silent_server_holds_up_no_job_that_has_only_used_it_before() {
+    let script = r#"export HOMENODE_CACHE=$PWD/cache
+mosexec --on n2 python3 -c "$2" mounted > /dev/null
+sleep 1.5; kill -STOP $(cat pid)
+timeout -s KILL 60 mosexec --on n2 python3 -c "$2" server || true
+kill -CONT $(cat pid)"#;
+    let program = "import glob, sys; print(sum(len(open(name).read()) for name in glob.glob(sys.argv[1] + '/sub/*')))";
+    assert!(mounted("rw", script, program).is_none_or(|bytes| bytes == 80));
+}
+
+#[test]
+fn a_host_caches_without_unnamed_files() {
+    let script = r#"export HOMENODE_CACHE=$PWD/mounted/cache HOMENODE_FAULT=local-file
+for run in 1 2; do mosexec --embedded 2 --on 2 busybox true; done
+find server/cache -size $(stat -Lc %s $(command -v busybox))c | wc -l"#;
+    assert!(mounted("rw", script, "").is_none_or(|copies| copies == 1));
 }

@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use homenode_tests::{
-    Case, InSuite, Running, Way, check, guest, guest_program, in_both_suites, mosexec,
+    Case, Holds, InSuite, Running, Way, check, guest, guest_program, in_both_suites, mosexec,
 };
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use testbed::cluster::Cluster;
 
 /// A process has its guard pages there as well, and needs home only to change them.
@@ -167,7 +169,45 @@ fn programs_get_their_signals_where_the_kernel_may_lose_answers(suite: InSuite) 
     }
 }
 
+fn programs_get_their_signals_where_calls_are_traced(suite: InSuite) {
+    for program in [
+        "signal_handler",
+        "threads_cancel",
+        "mmap_file",
+        "threads_sync",
+    ] {
+        let case = guest(program).env("HOMENODE_FAULT", "killable");
+        check(Way::Elsewhere, &case);
+        check(suite(Way::Shuffled), &case);
+    }
+}
+
+/// A signal reaches the body after home has made its mkdir, and before the result does.
+#[test]
+fn a_signal_neither_loses_nor_doubles_a_traced_call() {
+    let program = "\
+import os, signal, time
+signal.signal(signal.SIGUSR1, lambda *_: print('signal')); print('ready', flush=True)
+while not os.path.exists('act'): time.sleep(0.01)
+os.mkdir('once'); print('made')";
+    let (case, holds) =
+        Holds::of(Case::new(["python3", "-BS", "-c", program]).env("HOMENODE_FAULT", "killable"));
+    let running = Running::start(&case, Way::Elsewhere);
+    running.await_output("ready");
+    let held = holds.at(&["node2:", "mkdir", "ends"], || {
+        fs::write(running.work().join("act"), "").expect("a file")
+    });
+    kill(Pid::from_raw(running.pid()), Signal::SIGUSR1).expect("the command");
+    holds.await_events(&[&["node2:", "obey", "Signal"]]);
+    drop(held);
+    assert_eq!(
+        String::from_utf8_lossy(&running.finish().stdout),
+        "ready\nsignal\nmade\n"
+    );
+}
+
 in_both_suites! {
+    programs_get_their_signals_where_calls_are_traced
     guard_pages_go_where_there_are_none
     programs_get_their_signals_where_the_kernel_may_lose_answers
 }

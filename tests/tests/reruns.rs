@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use testbed::cluster::wait_for;
 
-/// Kills the runtime of `case` when the file `ready` is there, and then makes the file `over`.
+/// Kills the runtime of `case` when the file `ready` is there, between making the files `second` and `over`.
 fn lose_host(case: &Case) -> Outcome {
     let running = Running::start(case, Way::Elsewhere);
     let runtime = running.await_processes("homenode-runtime")[0].pid;
@@ -18,6 +18,7 @@ fn lose_host(case: &Case) -> Outcome {
         },
         || "it is not ready".to_owned(),
     );
+    fs::write(running.work().join("second"), "").expect("a file of our own");
     // ESRCH: the program has failed.
     let _ = kill(Pid::from_raw(runtime), Signal::SIGKILL);
     fs::write(running.work().join("over"), "").expect("a file of our own");
@@ -36,7 +37,13 @@ fn between(before: &str, after: &str) -> (i32, String) {
     let case = Case::new(["python3", "-BS", "-c", &program])
         .around(r#": > empty; echo text > full; exec "$@" < full"#);
     let outcome = lose_host(&case);
-    println!("{}", String::from_utf8_lossy(&outcome.stderr));
+    let said = String::from_utf8_lossy(&outcome.stderr).replace('\0', "");
+    assert_eq!(said.matches("node 2 is lost").count(), 1, "{said}");
+    assert_eq!(
+        said.contains("--survive"),
+        outcome.status.as_shell() != 0,
+        "{said}"
+    );
     (
         outcome.status.as_shell(),
         String::from_utf8_lossy(&outcome.stdout).into_owned(),
@@ -64,7 +71,9 @@ for file in files[1:]: file.write(b'once')";
 #[test]
 fn no_effect_is_had_twice() {
     let effects = [
-        "print('once', flush=True)",
+        "open('new', 'w').write('text'); print('new is complete', flush=True)",
+        "os.write(2, bytes(2 << 20))",
+        "print(os.urandom(16).hex(), flush=True)",
         "os.read(0, 1)",
         "os.lseek(0, 1, 0)",
         "os.close(0)",
@@ -121,4 +130,39 @@ fn a_compiler_starts_again() {
         outcome.status.as_shell() == 0 && said.contains("starts again at home"),
         "{outcome:?}"
     );
+}
+
+#[test]
+fn output_appears_once() {
+    // The second run cuts its writes otherwise, and makes the last in a thread.
+    let program = r"
+import os, threading
+for n in range(50): os.write(1, b'%d ' % n); os.writev(2, [b'warning', b'\n'])
+if not os.path.exists('second'):
+    os.write(1, b'first ')
+    os.close(os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+    while True: pass
+threading.Thread(target=lambda: print(os.write(1, b'first second '))).start()";
+    let numbers = String::from_iter((0..50).map(|n| format!("{n} ")));
+    for streams in [r#""$@" 2>&1 | cat"#, r#""$@" >> log 2>&1; cat log"#] {
+        let outcome = lose_host(&Case::new(["python3", "-BS", "-c", program]).around(streams));
+        let said = String::from_utf8_lossy(&outcome.stdout);
+        let (before, after) = said.split_once("mosexec: node 2 is lost").expect("a line");
+        let said = [before, after.split_once('\n').expect("its end").1].concat();
+        assert_eq!(
+            said,
+            numbers.replace(' ', " warning\n") + "first second 13\n"
+        );
+    }
+}
+
+#[test]
+fn what_only_the_process_has_is_no_effect() {
+    let before = "\
+import ctypes, select
+ctypes.CDLL(None).prctl(15, b'named')
+ends, events, counter = os.pipe(), select.epoll(), os.eventfd(0)
+events.register(ends[0]); os.write(ends[1], b'own'); os.eventfd_write(counter, 7)";
+    let after = "print(ends, os.read(ends[0], 9), os.eventfd_read(counter))";
+    assert_eq!(between(before, after), (0, "(3, 4) b'own' 7\n".to_owned()));
 }

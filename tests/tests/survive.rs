@@ -691,3 +691,73 @@ fn a_pool_continues_together() {
 fn a_pool_of_spawned_workers_continues_together() {
     pool("spawn");
 }
+
+#[test]
+fn calls_that_change_only_their_process_expose_nobody() {
+    let before = "\
+import ctypes
+libc = ctypes.CDLL(None)
+libc.prctl(15, b'named'); libc.prctl(29, ctypes.c_long(70000)); libc.personality(0x40000)
+os.umask(0o27); os.setpriority(os.PRIO_PROCESS, 0, 19)";
+    let after = "print(open('/proc/self/comm').read(5), libc.prctl(30), libc.personality(-1), os.umask(0), os.nice(0))";
+    let case = python(before, after).env("HOMENODE_LOG", "debug");
+    let (_, output, said) = lose_host(&case, |_, cut| cut());
+    assert!(said.contains("from its snapshot") && !said.contains("exposed: it called"));
+    assert_eq!(output, "named 70000 262144 23 19\n");
+}
+
+/// Two workers on a host and one at home count under a lock, in shared memory, in their own, and in a file.
+#[test]
+fn a_pool_on_two_nodes_has_each_effect_once() {
+    let program = "\
+import multiprocessing as mp, os, time
+count, results, log = mp.Value('q'), mp.SimpleQueue(), os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+def work(own=0):
+    while not os.path.exists('over'):
+        with count.get_lock(): count.value += 1; own += 1; os.write(log, b'x'); count.value += 1
+        time.sleep(0.02)
+    results.put(own)
+workers = [mp.Process(target=work) for _ in range(3)]
+for worker in workers: worker.start()
+with open('pids', 'w') as file: print(workers[0].pid, workers[1].pid, file=file)
+os.rename('pids', 'ready')
+print(sum(results.get() for _ in workers) * 2 == count.value == os.fstat(log).st_size * 2)";
+    let options = [
+        "--survive",
+        "--verbose",
+        "--apart",
+        "--embedded=2",
+        "--on=1",
+    ];
+    let case = options.iter().fold(
+        Case::new(["python3", "-BS", "-c", program]),
+        |case, option| case.option(option),
+    );
+    let (status, output, said) = lose_host_in(Way::AtHome, &case, |running, cut| {
+        let pids = fs::read_to_string(running.work().join("ready")).expect("its file");
+        for pid in pids.split_whitespace() {
+            wait_for(
+                || homenode_tests::migrate(&[pid, "2"]).0 == Some(0),
+                || why(running.pid()),
+            );
+        }
+        let length = || {
+            fs::metadata(running.work().join("log"))
+                .expect("its file")
+                .len()
+        };
+        let before = length();
+        wait_for(|| length() > before + 30, || "they do not count".to_owned());
+        pids.split_whitespace()
+            .for_each(|pid| await_covered(pid.parse().expect("a pid"), 2));
+        cut();
+    });
+    assert_eq!(
+        (
+            status,
+            output.as_str(),
+            said.matches("from its snapshot").count()
+        ),
+        (0, "True\n", 2)
+    );
+}

@@ -84,3 +84,24 @@ fn the_files_of_a_lost_host_are_named() {
         "{said}"
     );
 }
+
+#[test]
+fn a_watcher_hears_nothing_of_reserved_room() {
+    let around = r#"exec python3 -c '
+import ctypes, os, re, subprocess, sys, tempfile
+libc = ctypes.CDLL(None)
+with tempfile.TemporaryDirectory(dir="/dev/shm") as watched:
+    events = libc.inotify_init()
+    libc.inotify_add_watch(events, watched.encode(), 2 | 8)
+    subprocess.run(sys.argv[1:], cwd=watched, check=True)
+    print(set(re.findall(rb"[#\w]{2,}", os.read(events, 1 << 20))))' "$@""#;
+    let case = Case::new([
+        "dd",
+        "if=/dev/zero",
+        "of=result",
+        "bs=1k",
+        "count=200",
+        "status=none",
+    ]);
+    homenode_tests::check(Way::Elsewhere, &case.around(around));
+}

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
-use nix::sys::stat::Mode;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, umask};
 use node::api::job_setup::{Confinement, Right};
 use sys::seccomp::{Listener, Notification};
 use sys::thread::lock;
@@ -97,6 +98,10 @@ impl Supervisor {
 
     /// Serves until the job's last process has ended.
     pub fn run(&self) {
+        // Only the umask of the caller is to count.
+        if unshare(CloneFlags::CLONE_FS).is_ok() {
+            umask(Mode::empty());
+        }
         let may_lose_answers = sys::features::loses_answers();
         std::thread::scope(|scope| {
             loop {
@@ -202,8 +207,9 @@ impl Call<'_> {
                 let path = caller.path(at)?;
                 let file = caller.open(at, &self.in_own_shm(&path).unwrap_or(path))?;
                 let kind = file.metadata()?.file_type();
-                if kind.is_char_device()
-                    || kind.is_block_device()
+                // A job may write some devices, but not open them to others.
+                let is_device = kind.is_char_device() || kind.is_block_device();
+                if is_device && !matches!(attribute, calls::Attribute::Times(_))
                     || !self.check(&file, &[Right::Write])?
                 {
                     return Err(Errno::EPERM.into());
@@ -282,7 +288,7 @@ impl Call<'_> {
             .or(is_nameless.then(|| self.of.job.tmp.clone().into()))
             .zip(mode)
         {
-            return Some(instead(own, OFlag::O_NOFOLLOW, mode));
+            return Some(instead(own, OFlag::O_NOFOLLOW, mode - umask_of(caller.tid)));
         }
         let rights: &[Right] = match flags & libc::O_ACCMODE {
             libc::O_RDONLY if flags & libc::O_DIRECTORY != 0 => &[Right::List],
@@ -403,6 +409,13 @@ impl Call<'_> {
     fn note(&self, denial: Denial) {
         lock(&self.of.denials).note(denial);
     }
+}
+
+fn umask_of(tid: i32) -> Mode {
+    let status = sys::proc_text::status(tid);
+    let mask = sys::proc_text::status_field(&status, "Umask:")
+        .and_then(|mask| u32::from_str_radix(mask, 8).ok());
+    Mode::from_bits_truncate(mask.unwrap_or(0o077))
 }
 
 /// Whether this process traces thread `tid`.

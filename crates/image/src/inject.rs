@@ -128,6 +128,59 @@ pub fn finish_call(tid: i32) -> io::Result<Registers> {
     ptrace::registers(tid)
 }
 
+/// Waits until a filter stops running thread `tid` before a call. Returns the signals that it would have received meanwhile.
+///
+/// # Errors
+/// The thread has ended.
+fn await_filter(tid: i32) -> io::Result<Vec<i32>> {
+    let mut taken = Vec::new();
+    loop {
+        match ptrace::await_stop(tid)? {
+            Stop::Seccomp => return Ok(taken),
+            Stop::Signal(signal) => taken.push(signal),
+            _ => {}
+        }
+        ptrace::resume(tid, 0)?;
+    }
+}
+
+/// As [`finish_call`], but the call comes from [`NOWHERE`], and nothing interrupts it.
+///
+/// # Errors
+/// The thread has ended.
+pub fn finish_from_nowhere(tid: i32) -> io::Result<Registers> {
+    let (own, mask) = (ptrace::registers(tid)?, ptrace::signal_mask(tid)?);
+    ptrace::set_signal_mask(tid, u64::MAX)?;
+    let mut taken = Vec::new();
+    loop {
+        ptrace::set_registers(
+            tid,
+            &Registers {
+                rip: NOWHERE,
+                ..own
+            },
+        )?;
+        let rax = finish_call(tid)?.rax;
+        if rax as i64 != sys::errno::ERESTARTSYS {
+            ptrace::set_signal_mask(tid, mask)?;
+            resend(tid, &taken)?;
+            return Ok(Registers { rax, ..own });
+        }
+        // SIGSTOP or an interruption was pending.
+        ptrace::set_registers(
+            tid,
+            &Registers {
+                rip: own.rip - 2,
+                rax: own.orig_rax,
+                orig_rax: u64::MAX,
+                ..own
+            },
+        )?;
+        ptrace::resume(tid, 0)?;
+        taken.extend(await_filter(tid)?);
+    }
+}
+
 /// A stopped thread that makes calls for the tracer. [`Injector::end`] restores its state.
 #[must_use = "the thread keeps changed registers until `end`"]
 pub struct Injector {
@@ -199,7 +252,7 @@ impl Injector {
         }
         loop {
             ptrace::step(self.tid)?;
-            if let Some(listener) = listener.take() {
+            if let Some(listener) = listener.take().filter(|of| !of.is_traced) {
                 listener.proceed(listener.receive()?.id)?;
             }
             recorder::event!("inject {} call {nr}", self.tid);

@@ -1,6 +1,6 @@
 //! Files that outlast jobs and can be made again: on a host the content of guests' files, at home what programs have used.
 //!
-//! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves nothing half written. A
+//! An entry is named by 32 bytes, and gets its name when it is complete, so `kill -9` leaves none half written. A
 //! host has one *partition* for each user of each home, and one size limit for all.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -8,11 +8,13 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
 use protocol::transport::key_bytes::to_hex;
+use tempfile::{NamedTempFile, TempPath};
 
 /// Names the directory for a user's jobs at home; empty: none.
 pub const VARIABLE: &str = "HOMENODE_CACHE";
@@ -47,12 +49,21 @@ pub struct Store {
     /// Limit for it and the partitions beside it.
     bytes_max: u64,
     added: AtomicU64,
+    is_local: OnceLock<bool>,
 }
 
 /// The right to fetch an entry, so that several jobs do not do that at once: a lock on a file beside it.
 pub struct Claim {
     file: File,
     path: PathBuf,
+}
+
+/// An entry that is being written.
+pub struct Draft {
+    /// Its content.
+    pub file: File,
+    /// Its temporary name, on a file system without `O_TMPFILE` such as NFS. One that `kill -9` leaves is evicted as an entry is.
+    name: Option<TempPath>,
 }
 
 impl Claim {
@@ -98,6 +109,7 @@ impl Store {
             directory,
             bytes_max,
             added: 0.into(),
+            is_local: OnceLock::new(),
         })
     }
 
@@ -119,34 +131,51 @@ impl Store {
     /// Adds an entry, unless it exists or there is no room.
     pub fn put(&self, name: &[u8; 32], content: &[u8]) {
         if !self.directory.join(to_hex(name)).exists()
-            && let Some(mut file) = self.begin(content.len() as u64)
-            && file.write_all(content).is_ok()
+            && let Some(mut draft) = self.begin(content.len() as u64)
+            && draft.file.write_all(content).is_ok()
         {
-            self.finish(name, &file);
+            self.finish(name, draft);
         }
     }
 
-    /// Returns a file without a name for an entry of so many `bytes`, if there is room.
-    pub fn begin(&self, bytes: u64) -> Option<File> {
+    /// Begins an entry of so many `bytes`, if there is room.
+    pub fn begin(&self, bytes: u64) -> Option<Draft> {
         let disk = nix::sys::statvfs::statvfs(&self.directory).ok()?;
         let has_room =
             disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
         (has_room && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;
-        let mut options = File::options();
-        options
-            .read(true)
-            .write(true)
-            .mode(0o600)
-            .custom_flags(OFlag::O_TMPFILE.bits());
-        options
-            .open(&self.directory)
+        let named = |_| {
+            let (file, name) =
+                NamedTempFile::with_suffix_in(".draft", &self.directory)?.into_parts();
+            Ok(Draft {
+                file,
+                name: Some(name),
+            })
+        };
+        self.unnamed()
+            .map(|file| Draft { file, name: None })
+            .or_else(named)
             .inspect_err(|error| self.log(error))
             .ok()
     }
 
-    /// Makes such a `file` an entry.
-    pub fn finish(&self, name: &[u8; 32], file: &File) {
-        if let Err(error) = self.link(&self.directory.join(to_hex(name)), file) {
+    fn unnamed(&self) -> io::Result<File> {
+        File::options()
+            .read(true)
+            .write(true)
+            .mode(0o600)
+            .custom_flags(OFlag::O_TMPFILE.bits())
+            .open(&self.directory)
+    }
+
+    /// Whether guests may map entries. On a network file system another host could evict one, which would end them.
+    pub fn is_local(&self) -> bool {
+        *self.is_local.get_or_init(|| self.unnamed().is_ok())
+    }
+
+    /// Makes a `draft` an entry.
+    pub fn finish(&self, name: &[u8; 32], draft: Draft) {
+        if let Err(error) = self.link(&self.directory.join(to_hex(name)), draft) {
             self.log(&error);
         }
     }
@@ -155,15 +184,20 @@ impl Store {
         tracing::debug!("add to {}: {error}", self.directory.display());
     }
 
-    fn link(&self, path: &Path, file: &File) -> io::Result<()> {
+    fn link(&self, path: &Path, Draft { file, name }: Draft) -> io::Result<()> {
         let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
-        nix::unistd::linkat(
-            AT_FDCWD,
-            unnamed.as_str(),
-            AT_FDCWD,
-            path,
-            AtFlags::AT_SYMLINK_FOLLOW,
-        )?;
+        match name {
+            // Another host that shares the directory may be reading its own.
+            Some(_) if path.exists() => return Ok(()),
+            Some(name) => name.persist(path)?,
+            None => nix::unistd::linkat(
+                AT_FDCWD,
+                unnamed.as_str(),
+                AT_FDCWD,
+                path,
+                AtFlags::AT_SYMLINK_FOLLOW,
+            )?,
+        }
         let taken = file.metadata()?.len().next_multiple_of(4096);
         if self.added.fetch_add(taken, Relaxed) + taken > self.bytes_max / SLACK_PART {
             self.trim();

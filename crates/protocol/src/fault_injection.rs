@@ -35,8 +35,9 @@ pub const POINTS: &[&str] = &[
     "kernel",
     //
     // The kernel of a host may lose answers to notifications: callers are held first.
-    "answers",
-    //
+    "answers", //
+    // The kernel of a host lets signals interrupt notified calls: calls are traced instead.
+    "killable", //
     // The processors of a host can do more than home's: programs for it begin at home.
     "same-processor",
     //

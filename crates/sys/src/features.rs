@@ -1,8 +1,6 @@
 //! Kernel features that Homenode requires, probed once before the first guest.
 //!
-//! Not listed, since they cannot be probed without a tracee and are older than the listed ones:
-//! `SECCOMP_IOCTL_NOTIF_ADDFD` (5.9), and `PTRACE_GET_RSEQ_CONFIGURATION` (5.13; a kernel built
-//! without rseq needs none).
+//! `SECCOMP_IOCTL_NOTIF_ADDFD` cannot be probed without a tracee. It came with close_range(2), which is listed.
 #![allow(unsafe_code, reason = "raw system calls with harmless arguments")]
 
 use std::fs;
@@ -38,12 +36,7 @@ use Where::{Home, Host};
 /// All of them.
 pub const FEATURES: &[Feature] = &[
     feature("pidfd_getfd", "Linux 5.6", &[Home, Host], has_pidfd_getfd),
-    feature(
-        "what processes need to leave it",
-        "Linux 5.19",
-        &[Home],
-        is_young,
-    ),
+    feature("close_range", "Linux 5.9", &[Home, Host], has_close_range),
     feature(
         "tracing of processes that are no descendants",
         "kernel.yama.ptrace_scope 0 or 1, with 2 only root may",
@@ -62,12 +55,6 @@ pub const FEATURES: &[Feature] = &[
         "Linux 5.0, CONFIG_SECCOMP_FILTER",
         &[Host],
         has_notification,
-    ),
-    feature(
-        "seccomp WAIT_KILLABLE_RECV",
-        "Linux 5.19",
-        &[Host],
-        has_wait_killable,
     ),
     feature("clone3 with set_tid", "Linux 5.5", &[Host], has_set_tid),
     feature(
@@ -274,13 +261,9 @@ fn has_pidfd_getfd() -> bool {
     errno(unsafe { libc::syscall(libc::SYS_pidfd_getfd, -1, -1, 0) }) == libc::EBADF
 }
 
-/// Programs that left Linux 5.10 crashed, though it lacks nothing else that a home is asked for.
-fn is_young() -> bool {
-    /// Since Linux 5.18.
-    const MADV_DONTNEED_LOCKED: libc::c_int = 24;
-    // SAFETY: there is no memory of no length. EINVAL: the kernel does not know this advice.
-    let ret = unsafe { libc::madvise(std::ptr::null_mut(), 0, MADV_DONTNEED_LOCKED) };
-    ret == 0
+fn has_close_range() -> bool {
+    // SAFETY: no pointers are passed. EINVAL: the range is empty, so nothing is closed.
+    errno(unsafe { libc::syscall(libc::SYS_close_range, 1, 0, 0) }) == libc::EINVAL
 }
 
 fn may_trace() -> bool {
@@ -339,7 +322,8 @@ fn has_notification() -> bool {
     errno(unsafe { libc::syscall(libc::SYS_seccomp, operation, 0, &raw const action) }) == 0
 }
 
-fn has_wait_killable() -> bool {
+/// Whether a notified call can wait without being interrupted by signals (Linux 5.19). Otherwise calls are [traced](crate::seccomp::traced).
+pub fn has_wait_killable() -> bool {
     const WAIT_KILLABLE_RECV: libc::c_ulong = 1 << 5;
     let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | WAIT_KILLABLE_RECV;
     let none = std::ptr::null::<libc::c_void>();

@@ -1,5 +1,6 @@
 //! Files of `/proc`: their text, and its fields.
 
+pub mod mountinfo;
 pub mod stat;
 
 use std::fs::File;

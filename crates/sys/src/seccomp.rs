@@ -7,6 +7,7 @@
 #![allow(unsafe_code, reason = "ioctls with raw structures")]
 
 mod search;
+pub mod traced;
 pub mod watch;
 
 use crate::thread::lock;
@@ -358,6 +359,8 @@ pub struct Listener {
     /// end with the last process: two must not poll for one notification, since
     /// the second would then receive for ever.
     polling: Option<Mutex<()>>,
+    /// Whether the filter is a [`traced`] one, which notifies next to nothing.
+    pub is_traced: bool,
 }
 
 impl Listener {
@@ -369,7 +372,11 @@ impl Listener {
         // SAFETY: the request takes its flags by value.
         unsafe { libc::ioctl(fd.as_raw_fd(), SET_FLAGS, 1u64) };
         let polling = (!features::receive_wakes_at_the_end()).then(Mutex::default);
-        Listener { fd, polling }
+        Listener {
+            fd,
+            polling,
+            is_traced: false,
+        }
     }
 
     /// Waits at most `timeout` until a call is notified. Returns whether one is.

@@ -136,7 +136,10 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         seen,
         stay.as_ref().and_then(|stay| stay.refused.as_deref()),
     );
-    let guest = seen.deputy.as_ref().filter(|of| job.takes_snapshots_on(&of.host));
+    let guest = seen
+        .deputy
+        .as_ref()
+        .filter(|of| job.takes_snapshots_on(&of.host));
     let exposed = guest.and_then(|deputy| deputy.recovery.exposure());
     let calls = seen.deputy.as_ref();
     let calls = calls.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));

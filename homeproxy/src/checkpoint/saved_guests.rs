@@ -20,7 +20,13 @@ use crate::tracer::{Result, Tracer};
 impl Tracer {
     /// Has the host of guest `pid` stop it, and send its pages into `spool`; unless it is recalled already.
     pub(crate) fn recall_for_checkpoint(&mut self, pid: i32, spool: &Arc<Spool>) -> Result<()> {
-        let deputy = self.job.deputies.deputy(pid); if deputy.as_ref().is_some_and(|of| self.job.takes_snapshots_on(&of.host)) { return self.begin_snapshot(pid, u64::MAX); }
+        let deputy = self.job.deputies.deputy(pid);
+        if deputy
+            .as_ref()
+            .is_some_and(|of| self.job.takes_snapshots_on(&of.host))
+        {
+            return self.begin_snapshot(pid, u64::MAX);
+        }
         let Some(deputy) = deputy.filter(|_| self.processes.recall(pid).is_none()) else {
             return Ok(());
         };

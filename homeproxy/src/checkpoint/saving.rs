@@ -248,8 +248,8 @@ impl Tracer {
         match () {
             () if !self.has_placed => Some("it has not started"),
             () if self.is_detaching(pid) => Some(crate::tracer::detach::BEGINS_TO_TRACE),
-() if self.reruns.has(pid) => Some(crate::recovery::reruns::REPEATS),
-() if sys::process::has_lost_leader(pid) => Some("its main thread has ended"),
+            () if self.reruns.has(pid) => Some(crate::recovery::reruns::REPEATS),
+            () if sys::process::has_lost_leader(pid) => Some("its main thread has ended"),
             // After vfork(2) the parent does not stop until the child has executed a program.
             () if self
                 .lineage(pid)

@@ -223,7 +223,13 @@ impl Files {
     /// The same for reading its content.
     pub(super) fn readable(&self, id: DelegationId) -> Option<Arc<File>> {
         let copy = self.network.get(&id).and_then(|known| known.copy.clone());
-        copy.or_else(|| self.original(id))
+        copy.or_else(|| self.can_reach(id).then(|| self.original(id))?)
+    }
+
+    fn can_reach(&self, id: DelegationId) -> bool {
+        self.network
+            .get(&id)
+            .is_none_or(|known| self.mounts.can_reach(&known.path))
     }
 
     fn original(&self, id: DelegationId) -> Option<Arc<File>> {
@@ -419,6 +425,7 @@ impl Files {
     }
 
     fn current(&self, id: DelegationId) -> Option<Attrs> {
+        self.can_reach(id).then_some(())?;
         match self.open.get(&id) {
             Some(file) => attrs_of(file),
             None => link_attrs(&self.watched.get(&id)?.path).ok(),
@@ -476,6 +483,7 @@ impl FileSystem for Files {
             .iter()
             .any(|directory| Path::new(os(&path)).starts_with(directory)))
         .then_some(())?;
+        self.mounts.can_reach(&path).then_some(())?;
         let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
         let (mut before, is_absent) = match link_attrs(&path) {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (parent()?, true),
@@ -502,7 +510,7 @@ impl FileSystem for Files {
         let inode = match before.kind() {
             _ if is_absent => None,
             libc::S_IFDIR => {
-                let file = is_busy
+                let file = (is_busy && !mount.is_automounter)
                     .then(|| open_with(&path, libc::O_DIRECTORY | libc::O_NOFOLLOW))
                     .flatten();
                 let check = |_: &mut Files, path: &CStr| {
@@ -551,7 +559,7 @@ impl FileSystem for Files {
     }
 
     fn is_unchanged(&mut self, id: DelegationId) -> bool {
-        self.network.get(&id).is_some_and(NetworkPath::is_unchanged)
+        self.can_reach(id) && self.network.get(&id).is_some_and(NetworkPath::is_unchanged)
     }
 
     fn attrs(&mut self, id: DelegationId) -> Option<Attrs> {
@@ -575,6 +583,7 @@ impl FileSystem for Files {
     }
 
     fn list(&mut self, id: DelegationId, bytes_max: usize) -> Option<Listing> {
+        self.can_reach(id).then_some(())?;
         // A network file system revalidates a listing at the open.
         let opened = match self.network.get(&id) {
             Some(known) => known.open()?.into(),
@@ -594,9 +603,10 @@ impl FileSystem for Files {
     }
 
     fn content(&mut self, id: DelegationId) -> (Content, bool) {
+        let is_reached = self.can_reach(id);
         let file = match self.network.get_mut(&id) {
             Some(known) => known
-                .read()
+                .read(is_reached)
                 .map(Arc::new)
                 .inspect(|_| self.copied_bytes += known.copied_bytes()),
             None => self.original(id),

@@ -116,7 +116,9 @@ fn apply(
         } => {
             if let Some(deputy) = deputy(pid) {
                 let write = || write(job, &deputy, fd, offset, &data);
-                deputy.recovery.write(deputy.subject(), fd, (offset, &data), write);
+                deputy
+                    .recovery
+                    .write(deputy.subject(), fd, (offset, &data), write);
             }
         }
         Op::Truncate { pid, fd, length } => {

@@ -1,15 +1,19 @@
 //! The mounts whose files can be delegated: proc_pid_mountinfo(5).
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
-use std::ffi::CString;
-use std::os::unix::ffi::OsStringExt;
+use std::ffi::{CStr, CString, OsStr};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::{Duration, Instant};
 
+use sys::proc_text::mountinfo;
+
+use super::file_servers::FileServers;
 use super::files::attrs_at;
 use crate::files::writers;
 
 /// File systems that only this kernel changes, so that inotify reports every change.
-const LOCAL: [&str; 10] = [
+pub(super) const LOCAL: [&str; 10] = [
     "ext2", "ext3", "ext4", "xfs", "btrfs", "tmpfs", "f2fs", "zfs", "bcachefs", "overlay",
 ];
 /// Longest time for which a search for writers on overlayfs is used.
@@ -25,6 +29,8 @@ pub(super) struct Mount {
     pub(super) term: Option<Duration>,
     /// Its times do not show every write.
     pub(super) is_fuse: bool,
+    /// Only its root is delegated, as the way to the mounts below it.
+    pub(super) is_automounter: bool,
 }
 
 #[derive(Default)]
@@ -33,23 +39,33 @@ pub(super) struct Mounts {
     known: HashMap<u64, Option<Mount>>,
     /// Mounts that are busy anyway, so that files may stay open there after guests have closed them.
     busy: HashSet<u64>,
-    /// When the inodes were listed that somebody may write through a mapping, and those.
+    servers: RefCell<FileServers>,
+    /// The time of the last search for writable mappings, and the inodes that it has found.
     written: Option<(Instant, HashSet<u64>)>,
 }
 
-fn parse(line: &str) -> Option<Mount> {
-    let (own, system) = line.split_once(" - ")?;
-    let [kind, source, of_system] = *Vec::from_iter(system.split(' ')).first_chunk()?;
-    let [_, _, _, _, point, options] = *Vec::from_iter(own.split(' ')).first_chunk()?;
+fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
+    let (kind, options) = (mount.kind.as_str(), &mount.options);
+    let is_automounter = kind == "autofs"
+        && mount
+            .super_options
+            .split(',')
+            .any(|option| option == "indirect");
     let lacks = |option| options.split(',').all(|given| given != option);
     Some(Mount {
         may_execute: lacks("noexec"),
         follows_links: lacks("nosymfollow"),
         is_overlay: kind == "overlay",
         is_fuse: kind.starts_with("fuse"),
-        term: match LOCAL.contains(&kind) {
+        is_automounter,
+        term: match LOCAL.contains(&kind) || is_automounter {
             true => None,
-            false => Some(super::network_mounts::term(kind, source, point, of_system)?),
+            false => Some(super::network_mounts::term(
+                kind,
+                &mount.source,
+                mount.point.to_str()?,
+                &mount.super_options,
+            )?),
         },
     })
 }
@@ -59,23 +75,29 @@ impl Mounts {
     pub(super) fn get(&mut self, id: u64) -> Option<Mount> {
         if self.known.is_empty() {
             let home = std::env::var_os("HOME").and_then(|home| CString::new(home.into_vec()).ok());
+            let home = home.filter(|home| self.can_reach(home));
             let usual = [c"/", c"/usr", c"/tmp"].into_iter().chain(home.as_deref());
             self.busy
                 .extend(usual.filter_map(attrs_at).map(|attrs| attrs.mount()));
         }
         *self.known.entry(id).or_insert_with(|| {
-            let (text, start) = (
-                sys::proc_text::read("/proc/self/mountinfo").ok()?,
-                format!("{id} "),
-            );
-            text.lines()
-                .find(|line| line.starts_with(&start))
-                .and_then(parse)
+            mountinfo::own()
+                .iter()
+                .find(|mount| mount.id == id)
+                .and_then(delegable)
         })
+    }
+
+    /// Probes whether `path` can be examined without waiting.
+    pub(super) fn can_reach(&self, path: &CStr) -> bool {
+        self.servers
+            .borrow_mut()
+            .answer_for(OsStr::from_bytes(path.to_bytes()).as_ref())
     }
 
     pub(super) fn have_changed(&mut self) {
         self.known.clear();
+        self.servers.take();
     }
 
     /// Records that the job keeps a mount busy.
@@ -105,12 +127,16 @@ mod tests {
     #[test]
     fn only_mounts_that_can_be_cached_are_known() {
         let found = |line| {
-            parse(line).map(|mount| (mount.term.is_some(), mount.may_execute, mount.is_overlay))
+            mountinfo::parse(line)
+                .find_map(|mount| delegable(&mount))
+                .map(|mount| (mount.term.is_some(), mount.may_execute, mount.is_overlay))
         };
         assert_eq!(
             found("36 35 8:1 / /a\\040b rw,noexec shared:1 - ext4 /dev/sda1 rw"),
             Some((false, false, false))
         );
+        assert!(found("9 1 0:7 / /home rw - autofs map rw,indirect").is_some());
+        assert!(found("9 1 0:7 / /data rw - autofs map rw,direct").is_none());
         assert_eq!(
             found("7 1 0:5 / / rw - overlay none rw,noexec"),
             Some((false, true, true))

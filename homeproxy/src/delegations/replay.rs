@@ -269,9 +269,11 @@ fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) -> i64 {
             [fd as u64, at, data.len() as u64]
         }) {
             bytes @ 1.. => {
-let (deputy, written) = (&thread.deputy, data.split_off(..bytes as usize));
-deputy.recovery.note_written(deputy.pid, fd, written.unwrap_or_default());
-}
+                let (deputy, written) = (&thread.deputy, data.split_off(..bytes as usize));
+                deputy
+                    .recovery
+                    .note_written(deputy.pid, fd, written.unwrap_or_default());
+            }
             full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),
             failed => return failed,
         }

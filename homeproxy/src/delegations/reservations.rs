@@ -9,6 +9,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
@@ -16,12 +17,15 @@ use sys::thread::lock;
 
 use super::files::Length;
 use crate::files::file_systems::free_bytes;
+use crate::files::watchers;
 
 /// Credit is granted only while the file system has this much room, and four times what is reserved.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Most credit for one file, and what even a short one in memory may get.
 const CREDIT_MAX: u64 = 256 << 20;
 const MEMORY_CREDIT_MIN: u64 = 4 << 20;
+/// Time for which a search for watchers is used.
+const SEARCH_TERM: Duration = Duration::from_secs(1);
 /// Most open files of a job that have credit.
 const CREDITS_MAX: usize = 1024;
 
@@ -48,6 +52,8 @@ struct State {
     credits: HashMap<(i32, i32), Credit>,
     /// By device: the file, and its length.
     reserved: HashMap<u64, (File, u64)>,
+    /// The time of the last search for watched inodes, and its result.
+    watched: Option<(Instant, Vec<u64>)>,
 }
 
 impl State {
@@ -91,11 +97,15 @@ impl Reservations {
             None => {
                 let is_there =
                     |path: &&Path| fs::metadata(path).is_ok_and(|meta| meta.dev() == device);
-                let places = self
-                    .quiet
-                    .iter()
-                    .map(PathBuf::as_path)
-                    .chain(credit.path.parent());
+                let above = Vec::from_iter(credit.path.ancestors().skip(1).filter(is_there));
+                let unwatched = above.into_iter().rev().filter(|path| {
+                    state.watched.take_if(|(at, _)| at.elapsed() > SEARCH_TERM);
+                    let (_, inodes) = state
+                        .watched
+                        .get_or_insert_with(|| (Instant::now(), watchers::watched_inodes()));
+                    fs::metadata(path).is_ok_and(|meta| !inodes.contains(&meta.ino()))
+                });
+                let places = self.quiet.iter().map(PathBuf::as_path).chain(unwatched);
                 let make = |path| {
                     File::options()
                         .write(true)
@@ -156,7 +166,9 @@ impl Reservations {
 
     /// Closes the unnamed files that no credit needs.
     pub(crate) fn release_unused(&self) {
-        let State { credits, reserved } = &mut *lock(&self.state);
+        let State {
+            credits, reserved, ..
+        } = &mut *lock(&self.state);
         reserved.retain(|device, _| credits.values().any(|credit| credit.meta.dev() == *device));
     }
 

@@ -15,13 +15,16 @@ const CLOSE_WRITE: u64 = 8;
 pub(crate) fn of_close(path: &Path) -> Option<i32> {
     let watched = [Some(path), path.parent()].into_iter().flatten();
     let inodes = Vec::from_iter(watched.filter_map(|path| Some(fs::metadata(path).ok()?.ino())));
-    let watches = |pid: &i32| marks(*pid).any(|marks| has_mark(&marks, &inodes));
-    // Home proxies watch for writers, and find them by other means as well.
-    let is_proxy = |pid: &i32| {
-        let name = sys::proc_text::read(format!("/proc/{pid}/comm"));
-        name.is_ok_and(|name| name == "homenode-homepr\n")
-    };
-    processes().find(|pid| watches(pid) && !is_proxy(pid))
+    let is_meant = |(inode, events)| inodes.contains(&inode) && events & CLOSE_WRITE != 0;
+    processes().find(|pid| watches(*pid).into_iter().any(is_meant))
+}
+
+/// Returns the inodes that other processes watch.
+pub(crate) fn watched_inodes() -> Vec<u64> {
+    processes()
+        .flat_map(watches)
+        .map(|(inode, _)| inode)
+        .collect()
 }
 
 /// Whether process `pid` has a descriptor for such events.
@@ -47,15 +50,26 @@ fn marks(pid: i32) -> impl Iterator<Item = String> {
         })
 }
 
-/// Whether a text of proc_pid_fdinfo(5) has such a watch on one of `inodes`. Its devices are not those of stat(2) on every file system, so
-/// they are not compared.
-fn has_mark(marks: &str, inodes: &[u64]) -> bool {
-    marks.lines().any(|line| {
+/// Returns inode and events of each watch of process `pid`. Its devices are not those of stat(2) on every file system.
+fn watches(pid: i32) -> Vec<(u64, u64)> {
+    let watch = |line: &str| {
         let field = |name| {
-            let digits = line.split(' ').find_map(|field| field.strip_prefix(name))?;
-            u64::from_str_radix(digits, 16).ok()
+            u64::from_str_radix(
+                line.split(' ').find_map(|field| field.strip_prefix(name))?,
+                16,
+            )
+            .ok()
         };
-        field("ino:").is_some_and(|inode| inodes.contains(&inode))
-            && field("mask:").is_some_and(|mask| mask & CLOSE_WRITE != 0)
-    })
+        field("ino:").zip(field("mask:"))
+    };
+    // Home proxies watch for writers, and find them by other means as well.
+    if sys::proc_text::read(format!("/proc/{pid}/comm"))
+        .is_ok_and(|name| name == "homenode-homepr\n")
+    {
+        return Vec::new();
+    }
+    String::from_iter(marks(pid))
+        .lines()
+        .filter_map(watch)
+        .collect()
 }

@@ -152,7 +152,9 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             let shared = &job.mapped.shared;
             let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
             let staged = || job.inbox.order(Order::PagesStaged);
-return shared.coherence.serve(host, (sender, receiver), maps, staged);
+            return shared
+                .coherence
+                .serve(host, (sender, receiver), maps, staged);
         }
         Ok(frame) if frame.kind == Kind::Log => {
             let end = log::serve(job, host, (sender, receiver));

@@ -93,7 +93,10 @@ impl Tracer {
         if all.iter().any(|returned| self.is_for_checkpoint(returned)) {
             return self.hold_for_checkpoint(all);
         }
-        if all.first().is_some_and(|of| self.job.takes_snapshots_on(&of.deputy.host)) {
+        if all
+            .first()
+            .is_some_and(|of| self.job.takes_snapshots_on(&of.deputy.host))
+        {
             all = self.store_images(all)?;
         }
         // The exit of a thread is reported on another connection than the image, and takes a moment.

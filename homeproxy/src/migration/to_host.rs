@@ -36,13 +36,13 @@ use sys::{pidfd, process};
 
 use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
-use crate::recovery::reruns::REPEATS;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
 use crate::process::phases::{Goal, Stopping};
 use crate::process::table::{Phase, Process};
 use crate::process::tracee::{PassingStop, Signals};
 use crate::procfs::open_files::OpenFiles;
+use crate::recovery::reruns::REPEATS;
 use crate::shared_memory::mapping_source::{self, Source};
 use crate::shared_memory::shared_files::paged::GATHERING;
 use crate::shared_memory::shared_files::{Mapper, Wanted};
@@ -114,7 +114,9 @@ impl Tracer {
         if self.saving.is_some() {
             return Err(BEING_SAVED.into());
         }
-if self.reruns.has(pid) { return Err(REPEATS.into()); }
+        if self.reruns.has(pid) {
+            return Err(REPEATS.into());
+        }
         let bound = self.processes.get(pid).and_then(|p| p.bound.as_ref());
         if let Some(bound) = bound.filter(|bound| bound.holds()) {
             return Err(bound.reason.clone());

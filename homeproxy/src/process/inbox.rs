@@ -69,8 +69,8 @@ pub(crate) enum Order {
     SplitPool { worker: i32, done: Done },
     /// This call waits for a snapshot of its process.
     Snapshot { tid: i32, request: u64 },
-/// Shared pages that a host has given back wait for a snapshot of its guests.
-PagesStaged,
+    /// Shared pages that a host has given back wait for a snapshot of its guests.
+    PagesStaged,
     /// Write a checkpoint of a process and its descendants into an empty file.
     Save {
         pid: i32,

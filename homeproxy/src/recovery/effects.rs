@@ -79,7 +79,8 @@ fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
         Replay::Writes => Effect::Writes(arg(0)),
         Replay::SetsCloexec => Effect::SetsCloexec(arg(0), arg(2) != 0),
         Replay::Duplicates => Effect::Duplicates(arg(0)),
-Replay::Makes => Effect::Makes, Replay::MakesPipe => Effect::MakesPipe,
+        Replay::Makes => Effect::Makes,
+        Replay::MakesPipe => Effect::MakesPipe,
         Replay::Opens(0) => open(AT_FDCWD, 0, arg(1)),
         Replay::Opens(path) => open(arg(0), path.into(), arg(path + 1)),
         Replay::SetsLimit(resource) if resource == 0 || arg(0) == 0 => {

@@ -76,7 +76,8 @@ impl Tracer {
             what,
             incomplete,
             killed: Vec::new(),
-            is_told: false, has_rerun: false,
+            is_told: false,
+            has_rerun: false,
             next: now,
             deadline: now + QUIESCE_TIMEOUT,
         });
@@ -111,8 +112,11 @@ impl Tracer {
                 loss.next = now + interval;
                 self.losses.push(loss);
             } else if loss.has_rerun && !loss.is_told {
-self.message(self.command, &format!("{}: its programs start again at home", loss.what));
-}
+                self.message(
+                    self.command,
+                    &format!("{}: its programs start again at home", loss.what),
+                );
+            }
         }
     }
 
@@ -132,9 +136,11 @@ self.message(self.command, &format!("{}: its programs start again at home", loss
             if take_slots(&threads).is_none() && Instant::now() < loss.deadline {
                 return Some(BUSY_INTERVAL);
             }
-// Otherwise the tracer would wait for pages whose fate it has yet to decide.
-let captured = sys::thread::lock(&deputy.image).clone();
-if captured.is_some_and(|of| !self.has_gathered_pages(&of.image)) { return Some(BUSY_INTERVAL); }
+            // Otherwise the tracer would wait for pages whose fate it has yet to decide.
+            let captured = sys::thread::lock(&deputy.image).clone();
+            if captured.is_some_and(|of| !self.has_gathered_pages(&of.image)) {
+                return Some(BUSY_INTERVAL);
+            }
             if let Err(error) = self.bring_back(pid, &loss.what) {
                 tracing::debug!("take process {pid} back: {error}");
             }
@@ -145,7 +151,7 @@ if captured.is_some_and(|of| !self.has_gathered_pages(&of.image)) { return Some(
             // A host that is still there would kill it again.
             Ok(Progress::Done) if loss.only.is_some() => return None,
             Ok(Progress::Done) => {
-loss.has_rerun = !self.job.setup.survive;
+                loss.has_rerun = !self.job.setup.survive;
                 self.send_on(pid, &loss.what);
                 return None;
             }
@@ -180,10 +186,13 @@ loss.has_rerun = !self.job.setup.survive;
                 files.join(", ")
             ),
         };
-let remedy = match self.job.setup.survive { true => "", false => ". With --survive a job outlives its hosts", };
+        let remedy = match self.job.setup.survive {
+            true => "",
+            false => ". With --survive a job outlives its hosts",
+        };
         // A process that is about to end has no standard error any more.
-        loss.is_told =
-            loss.is_told || user_message::write(pid, &format!("{}: {ended}{missing}{remedy}", loss.what));
+        loss.is_told = loss.is_told
+            || user_message::write(pid, &format!("{}: {ended}{missing}{remedy}", loss.what));
         self.job.mapped.release_of(pid);
     }
 }

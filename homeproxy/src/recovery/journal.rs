@@ -19,9 +19,9 @@ use zerocopy::FromBytes;
 use super::effects::Effect;
 use super::held_output::{self, HeldOutput};
 use super::outputs::{self, Before, Outputs};
+use super::printed::Printed;
 pub(crate) use super::receipts::Patches;
 use super::receipts::Receipt;
-use super::printed::Printed;
 use super::subject::Subject;
 use super::{Admission, Pending};
 use crate::files::watchers;
@@ -84,7 +84,10 @@ fn has_locks(deputy: Subject<'_>) -> bool {
 impl Journal {
     /// For a program that starts again if its host is lost.
     pub(super) fn for_rerun() -> Journal {
-        Journal { printed: Some(Printed::default()), ..Journal::default() }
+        Journal {
+            printed: Some(Printed::default()),
+            ..Journal::default()
+        }
     }
 
     /// Whether a write to `fd` is one that a second run would skip.
@@ -124,7 +127,9 @@ impl Journal {
     ) -> Option<Undoable> {
         let mut before = None;
         let effect = match effect {
-            Effect::Writes(fd) if self.owns(fd) && outputs::is_anonymous(deputy.pid, fd) => Effect::Uses(fd),
+            Effect::Writes(fd) if self.owns(fd) && outputs::is_anonymous(deputy.pid, fd) => {
+                Effect::Uses(fd)
+            }
             other => other,
         };
         let is_undoable = match effect {
@@ -161,7 +166,12 @@ impl Journal {
     }
 
     /// Records the `result` of that call. Returns whether it can still be undone.
-    pub(super) fn end(&mut self, deputy: Subject<'_>, undoable: Undoable, (result, response): (i64, impl FnOnce() -> Option<Vec<u8>>)) -> bool {
+    pub(super) fn end(
+        &mut self,
+        deputy: Subject<'_>,
+        undoable: Undoable,
+        (result, response): (i64, impl FnOnce() -> Option<Vec<u8>>),
+    ) -> bool {
         let (Undoable(effect, before), pid) = (undoable, deputy.pid);
         self.changes += 1;
         let (is_undoable, made) = match (effect, i32::try_from(result)) {
@@ -179,11 +189,12 @@ impl Journal {
                 fd,
             ),
             (Effect::Duplicates(_) | Effect::Makes, Ok(fd @ 0..)) => (true, fd),
-(Effect::MakesPipe, Ok(0)) => {
-    let ends = response().and_then(|data| Some(<[i32; 2]>::read_from_suffix(&data).ok()?.1));
-    self.opened.extend(ends.into_iter().flatten());
-    return ends.is_some();
-}
+            (Effect::MakesPipe, Ok(0)) => {
+                let ends =
+                    response().and_then(|data| Some(<[i32; 2]>::read_from_suffix(&data).ok()?.1));
+                self.opened.extend(ends.into_iter().flatten());
+                return ends.is_some();
+            }
             _ => return true,
         };
         self.opened.insert(made);
@@ -219,7 +230,7 @@ impl Journal {
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
             DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
             DeputyCall::Write { fd, .. } => return self.prints_to(fd) || self.owns(fd),
-DeputyCall::Replace { .. } => return false,
+            DeputyCall::Replace { .. } => return false,
         };
         self.opened.extend(made);
         let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {
@@ -272,7 +283,6 @@ DeputyCall::Replace { .. } => return false,
             self.hold_close(deputy, fd)?;
             Admission::Now(Some(Pending::Undoable(Undoable(Effect::Uses(fd), None))))
         } else {
-            
             let fd = held_output::printed_to(call).filter(|fd| !self.has_touched(*fd))?;
             Admission::Held(self.held.hold(deputy, fd, call)?)
         };

@@ -89,9 +89,13 @@ impl Outputs {
 
     /// Whether each file that has content is open as one of the descriptors `fds` of process `pid`.
     pub(super) fn are_open_as(&self, pid: i32, fds: &[i32]) -> bool {
-        let open = fds.iter().filter_map(|fd| fs::metadata(link(pid, *fd)).ok());
+        let open = fds
+            .iter()
+            .filter_map(|fd| fs::metadata(link(pid, *fd)).ok());
         let open = Vec::from_iter(open.map(|meta| identity(&meta)));
-        self.0.iter().all(|(file, output)| output.length == 0 || open.contains(file))
+        self.0
+            .iter()
+            .all(|(file, output)| output.length == 0 || open.contains(file))
     }
 
     /// Adds the file that process `pid` has just opened as `fd`. Returns whether that is the one of `before`.

@@ -20,7 +20,9 @@ impl Printed {
 
     /// Appends a write of the first run. Returns whether it fits.
     pub(super) fn add(&mut self, fd: i32, data: &[u8]) -> bool {
-        let stream = self.stream(fd).filter(|stream| stream.len() + data.len() <= BYTES_MAX);
+        let stream = self
+            .stream(fd)
+            .filter(|stream| stream.len() + data.len() <= BYTES_MAX);
         stream.map(|stream| stream.extend(data)).is_some()
     }
 
@@ -30,7 +32,10 @@ impl Printed {
             return Some(0);
         };
         let bytes = stream.len().min(data.len());
-        stream.drain(..bytes).eq(data[..bytes].iter().copied()).then_some(bytes)
+        stream
+            .drain(..bytes)
+            .eq(data[..bytes].iter().copied())
+            .then_some(bytes)
     }
 }
 

@@ -58,7 +58,9 @@ impl Tracer {
         };
         // The last calls may have exposed one.
         self.covered_group(&deputy)?;
-if !self.roll_back_pages(&group)? { return Ok(Progress::Stopped); }
+        if !self.roll_back_pages(&group)? {
+            return Ok(Progress::Stopped);
+        }
         let restored = self.restore_snapshots(&group, &threads, slots, loss);
         restored
             .map(|()| Progress::Done)
@@ -146,8 +148,9 @@ if !self.roll_back_pages(&group)? { return Ok(Progress::Stopped); }
             self.recall_without_host(pid, loss, loss.to_owned())
                 .map_err(step("stop it"))?;
             self.processes.keep_amx(pid, &mut image.settings);
-self.reruns.begin(pid, journal.printed.take().unwrap_or_default());
-let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
+            self.reruns
+                .begin(pid, journal.printed.take().unwrap_or_default());
+            let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
             all.push(Returned {
                 recall: 0,
                 pid,

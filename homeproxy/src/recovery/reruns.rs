@@ -29,7 +29,13 @@ struct Rerun {
 impl Reruns {
     pub(super) fn begin(&mut self, pid: i32, printed: Printed) {
         if !printed.is_empty() {
-            self.0.insert(pid, Rerun { printed, skipped: HashMap::new() });
+            self.0.insert(
+                pid,
+                Rerun {
+                    printed,
+                    skipped: HashMap::new(),
+                },
+            );
         }
     }
 
@@ -51,7 +57,9 @@ impl Reruns {
         if let Some(bytes) = rerun.skipped.remove(&tid) {
             (regs.rsi, regs.rdx) = (regs.rsi - bytes, regs.rdx + bytes);
             regs.rax = bytes + regs.rax.cast_signed().max(0).cast_unsigned();
-        } else if regs.rax as i64 == -i64::from(libc::ENOSYS) && rerun.enter(tid, &mut regs).is_none() {
+        } else if regs.rax as i64 == -i64::from(libc::ENOSYS)
+            && rerun.enter(tid, &mut regs).is_none()
+        {
             let text = format!(
                 "process {pid} has ended: it was started again after the loss of its host, and has not printed the same. \
                  With --survive it would have continued"
@@ -78,7 +86,11 @@ impl Rerun {
                 let _ = vm::read(tid, regs.rsi, parts.as_mut_bytes());
                 gather(tid, &parts)
             }
-            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat if !self.printed.is_empty() => return None,
+            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat
+                if !self.printed.is_empty() =>
+            {
+                return None;
+            }
             _ => return Some(()),
         };
         match self.printed.repeat(fd, &data)? as u64 {

@@ -29,11 +29,13 @@ impl Tracer {
         if self.snapshots_until.is_none_or(|until| now < until) {
             return;
         }
-        self.snapshots_until = Some(now + CHECK_INTERVAL); self.settle_stages();
+        self.snapshots_until = Some(now + CHECK_INTERVAL);
+        self.settle_stages();
         let guests = self
             .processes
             .pids()
-            .filter_map(|pid| self.job.deputies.deputy(pid)).filter(|deputy| !deputy.host.is_near());
+            .filter_map(|pid| self.job.deputies.deputy(pid))
+            .filter(|deputy| !deputy.host.is_near());
         for deputy in Vec::from_iter(guests) {
             // The processes of a group get their first snapshots one by one.
             if !self.has_image(deputy.pid) && self.stopped_with(&deputy).is_none() {
@@ -57,10 +59,13 @@ impl Tracer {
         let read = |snapshot: &Snapshot| (snapshot.image().group.clone(), snapshot.round());
         let (group, round) = deputy.recovery.with_snapshot(read)?;
         let shared = &self.job.mapped.shared;
-let is_paged = |snapshot: &Snapshot| snapshot.image().paged_objects().next().is_some();
-if deputy.recovery.with_snapshot(is_paged)? || shared.is_apart(deputy.pid) {
-    shared.coherence.is_staging(deputy.host.number, round).then_some(())?;
-}
+        let is_paged = |snapshot: &Snapshot| snapshot.image().paged_objects().next().is_some();
+        if deputy.recovery.with_snapshot(is_paged)? || shared.is_apart(deputy.pid) {
+            shared
+                .coherence
+                .is_staging(deputy.host.number, round)
+                .then_some(())?;
+        }
         if group.is_empty() {
             return shared
                 .belong_to(&[deputy.pid])
@@ -128,7 +133,7 @@ if deputy.recovery.with_snapshot(is_paged)? || shared.is_apart(deputy.pid) {
             let images = Vec::from_iter(all.iter().map(|returned| (returned.pid, &returned.image)));
             self.job.mapped.shared.commit(&images);
         }
-self.commit_pages(&all, Some(round).filter(|_| is_stored && began.is_some()));
+        self.commit_pages(&all, Some(round).filter(|_| is_stored && began.is_some()));
         let spool = all.iter().find_map(|returned| self.spool_for(returned.pid));
         if let Some(spool) = spool.filter(|_| began.is_some()) {
             if is_stored {

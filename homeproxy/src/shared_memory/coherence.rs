@@ -44,10 +44,10 @@ struct State {
     objects: BTreeMap<u64, Object>,
     peers: Peers,
     futexes: FutexQueues,
-/// By host.
-stages: BTreeMap<u64, staging::Stage>,
-/// Threads that wait for pages. One may serve a call that keeps its guest from a snapshot.
-waiters: usize,
+    /// By host.
+    stages: BTreeMap<u64, staging::Stage>,
+    /// Threads that wait for pages. One may serve a call that keeps its guest from a snapshot.
+    waiters: usize,
     /// The last ticket of home.
     ticket: u64,
 }
@@ -348,12 +348,17 @@ impl Coherence {
     }
 
     /// Waits for hosts. One that does not answer is lost in the end, which ends the wait.
-fn wait_while(&self, mut state: MutexGuard<'_, State>, mut waits: impl FnMut(&mut State) -> bool) {
-if waits(&mut state) {
-state.waiters += 1;
-state.release_staged();
-self.changed.notify_all();
-let waited = self.changed.wait_while(state, waits);
-waited.unwrap_or_else(PoisonError::into_inner).waiters -= 1;
-}}
+    fn wait_while(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        mut waits: impl FnMut(&mut State) -> bool,
+    ) {
+        if waits(&mut state) {
+            state.waiters += 1;
+            state.release_staged();
+            self.changed.notify_all();
+            let waited = self.changed.wait_while(state, waits);
+            waited.unwrap_or_else(PoisonError::into_inner).waiters -= 1;
+        }
+    }
 }

@@ -51,11 +51,15 @@ impl Tracer {
         }
         self.has_gathered_pages(image);
         let shared = &self.job.mapped.shared;
-if !shared.coherence.draining().is_empty() {
-// Only this thread could decide about them.
-shared.coherence.stages().iter().for_each(|stage| shared.coherence.end_stage(stage.host));
-}
-shared.coherence.await_drained();
+        if !shared.coherence.draining().is_empty() {
+            // Only this thread could decide about them.
+            shared
+                .coherence
+                .stages()
+                .iter()
+                .for_each(|stage| shared.coherence.end_stage(stage.host));
+        }
+        shared.coherence.await_drained();
         let made = shared_memory::make([image].into_iter(), |number| shared.file(host, number));
         Ok(made
             .map_err(ImageError::step("make shared memory", image.pid))?

@@ -43,8 +43,8 @@ impl Tracer {
     /// Returns the parent of process `pid`, if that has memory which the new program may map on `host`.
     pub(crate) fn sharing_parent(&self, pid: i32, host: &Host) -> Option<i32> {
         let (parent, setup) = (self.placer.as_ref()?.slots().parent(pid)?, &self.job.setup);
-        let may_split = setup.sharers != Some(Sharers::Together)
-            && host.check_shares_pages().is_ok();
+        let may_split =
+            setup.sharers != Some(Sharers::Together) && host.check_shares_pages().is_ok();
         let shares = || match self.is_deputy(parent) {
             true => self.job.mapped.shared.is_apart(parent),
             false => shares_with_strangers(parent),

@@ -50,7 +50,10 @@ impl Tracer {
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);
                     self.journal_birth(child, parent, HOME_NODE);
-                } else if self.reruns.has(pid) { self.watch_calls(child); } else { self.watch_attacher(child);
+                } else if self.reruns.has(pid) {
+                    self.watch_calls(child);
+                } else {
+                    self.watch_attacher(child);
                 }
             }
         }

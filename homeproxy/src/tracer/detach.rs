@@ -126,7 +126,8 @@ impl Tracer {
     /// new, or was on a host until now, where all calls are seen.
     pub(crate) fn watch_calls(&mut self, tid: i32) {
         let pid = self.tracees.get(&tid).map_or(tid, |t| t.pid);
-        let is_watched = self.job.mapped.shared.can_be_attached() || self.reruns.has(pid) || self.can_trace(pid);
+        let is_watched =
+            self.job.mapped.shared.can_be_attached() || self.reruns.has(pid) || self.can_trace(pid);
         let watched = is_watched.then(Watched::anew);
         if let Some(tracee) = self.tracees.get_mut(&tid) {
             tracee.watched = watched;
@@ -174,11 +175,11 @@ impl Tracer {
             postcopy.postponed.push((tid, stop));
             return Ok(true);
         }
-self.reruns.stopped_at_call(pid, tid)?;
-watched.stops_left -= 1;
+        self.reruns.stopped_at_call(pid, tid)?;
+        watched.stops_left -= 1;
         if watched.stops_left == 0 {
             let lasts = self.job.mapped.shared.can_be_attached() || self.reruns.has(pid);
-tracee.watched = lasts.then(Watched::anew);
+            tracee.watched = lasts.then(Watched::anew);
         }
         if is_to_trace {
             if regs.rdi == libc::PTRACE_TRACEME as u64 {

@@ -246,8 +246,7 @@ impl Tracer {
                     *call = told;
                 }
                 if let Some(job) = confinement {
-                    // With a cleaned environment it would turn to `/tmp`, where the job cannot write.
-                    call.set_default("TMPDIR", job.tmp.as_encoded_bytes());
+                    crate::confined::name_temporary_directory(call, job.tmp.as_encoded_bytes());
                 }
             });
         }

@@ -51,8 +51,8 @@ impl Tracer {
             }
             Order::SplitPool { worker, done } => self.split_pool(worker, &done),
             Order::Snapshot { tid, request } => self.snapshot_for(tid, request)?,
-Order::PagesStaged => self.settle_stages(),
-Order::Save {
+            Order::PagesStaged => self.settle_stages(),
+            Order::Save {
                 pid,
                 file,
                 done,

@@ -32,8 +32,13 @@ pub(crate) enum Then {
 
 impl Coherence {
     /// Waits until this host has the page at `spot`, which stays as long as the result lives. The wait of
-/// a `restartable` call ends when that process is recalled.
-    fn hold(&self, spot: Spot, access: Access, restartable: Option<&Process>) -> Result<MutexGuard<'_, State>, Absent> {
+    /// a `restartable` call ends when that process is recalled.
+    fn hold(
+        &self,
+        spot: Spot,
+        access: Access,
+        restartable: Option<&Process>,
+    ) -> Result<MutexGuard<'_, State>, Absent> {
         let (mut state, page) = (lock(&self.state), spot.offset / PAGE_BYTES);
         loop {
             let object = state
@@ -47,8 +52,12 @@ impl Coherence {
             if object.is_closed || restartable.is_some_and(Process::is_leaving) {
                 return Err(Absent::Closed);
             }
-if self.has_snapshots && restartable.is_none() { state.lane.send(&protocol::messages::coherence::FromHost::Blocked, &[]); }
-state.want(spot.object, page, access);
+            if self.has_snapshots && restartable.is_none() {
+                state
+                    .lane
+                    .send(&protocol::messages::coherence::FromHost::Blocked, &[]);
+            }
+            state.want(spot.object, page, access);
             state = self.await_message(state);
         }
     }
@@ -57,7 +66,8 @@ state.want(spot.object, page, access);
     pub(crate) fn with_word(
         &self,
         process: &Arc<Process>,
-(word, access): (Spot, Access), can_restart: bool,
+        (word, access): (Spot, Access),
+        can_restart: bool,
         decide: impl FnOnce(&mut u32) -> Then,
     ) -> Result<Asked, Absent> {
         let mut state = self.hold(word, access, can_restart.then_some(process))?;

@@ -248,10 +248,12 @@ impl State {
         }
     }
 
-/// Gives back all pages that may have been written.
-pub(super) fn give_written(&mut self) {
-for number in Vec::from_iter(self.objects.keys().copied()) { self.give(number, &paging::coherence::ALL_PAGES, true); }
-}
+    /// Gives back all pages that may have been written.
+    pub(super) fn give_written(&mut self) {
+        for number in Vec::from_iter(self.objects.keys().copied()) {
+            self.give(number, &paging::coherence::ALL_PAGES, true);
+        }
+    }
 
     fn try_give(&mut self, number: u64, within: &Pages, keeps: bool) -> io::Result<()> {
         let Some(object) = self.objects.get_mut(&number) else {

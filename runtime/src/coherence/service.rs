@@ -36,7 +36,8 @@ impl Coherence {
     pub(crate) fn start(
         mut lane: Lane,
         files: &Arc<LocalFiles>,
-        delegations: &Arc<Delegations>, has_snapshots: bool,
+        delegations: &Arc<Delegations>,
+        has_snapshots: bool,
     ) -> io::Result<Arc<Coherence>> {
         let events = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?;
@@ -62,7 +63,8 @@ impl Coherence {
             state: state.into(),
             heard: Condvar::new(),
             events,
-timer, has_snapshots,
+            timer,
+            has_snapshots,
             files: Arc::clone(files),
             delegations: Arc::clone(delegations),
         });

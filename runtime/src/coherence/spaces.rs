@@ -101,11 +101,11 @@ pub(crate) struct Change(Arc<()>);
 impl Drop for Apart {
     fn drop(&mut self) {
         let mut state = lock(&self.coherence.state);
-state.spaces.remove(&self.id);
-if self.coherence.has_snapshots && state.spaces.is_empty() {
-// No snapshot would bring them home.
-state.give_written();
-}
+        state.spaces.remove(&self.id);
+        if self.coherence.has_snapshots && state.spaces.is_empty() {
+            // No snapshot would bring them home.
+            state.give_written();
+        }
     }
 }
 

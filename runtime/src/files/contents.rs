@@ -89,7 +89,12 @@ impl Contents {
                 fallocate(entry, FallocateFlags::empty(), 0, wanted.bytes as i64).is_ok()
                     && sys::executable::try_map(entry.as_fd()).is_ok()
             };
-            let direct = entry.as_ref().filter(is_usable);
+            let direct = entry
+                .as_ref()
+                .filter(|_| store.is_some_and(|store| store.is_local()))
+                .map(|draft| &draft.file)
+                .filter(is_usable);
+            let is_direct = direct.is_some();
             let mut copy = direct
                 .map_or_else(in_memory, File::try_clone)
                 .map_err(download::failed)?;
@@ -98,8 +103,8 @@ impl Contents {
                 self.peers.as_ref(),
                 &self.files,
             )?;
-            if let Some((store, mut entry)) = store.zip(entry.as_ref())
-                && (direct.is_some() || io::copy(&mut copy, &mut entry).is_ok())
+            if let Some((store, mut entry)) = store.zip(entry)
+                && (is_direct || io::copy(&mut copy, &mut entry.file).is_ok())
             {
                 store.finish(&wanted.digest, entry);
             }
@@ -143,7 +148,10 @@ impl Contents {
     fn cached(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
         let store = &self.cache.as_ref()?.store;
         let mut stored = store.get(&wanted.digest)?;
-        if sys::executable::try_map(stored.as_fd()).is_err() || self.files.has_other_name(wanted) {
+        if !store.is_local()
+            || sys::executable::try_map(stored.as_fd()).is_err()
+            || self.files.has_other_name(wanted)
+        {
             let mut copy = in_memory().ok()?;
             io::copy(&mut stored, &mut copy).ok()?;
             stored = copy;

@@ -2,7 +2,6 @@
 //! here share, is installed at the guest's descriptor number, and the kernel here executes the call.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use image::process_state::mapped_files::{FileIdentity, Mappable};
@@ -11,7 +10,6 @@ use image::schema::is_paged;
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
 use sys::errno::ERESTARTNOINTR;
-use sys::seccomp::Listener;
 use sys::thread::lock;
 use vfs::messages::{DATA_MAX, Digest};
 
@@ -19,6 +17,7 @@ use crate::coherence::spaces::Change;
 use crate::files::contents;
 use crate::forwarding::client::CallLane;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::responder::Responder;
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
@@ -27,7 +26,7 @@ const PAGE_BYTES: u64 = 4096;
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;
 
-pub(crate) fn map(worker: &mut Worker, call: Syscall, listener: &Listener, id: u64) -> Verdict {
+pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> Verdict {
     let Syscall { thread, args, .. } = call;
     let [_, _, prot, flags, fd, offset] = *args;
     let kind = flags as i32 & libc::MAP_TYPE;
@@ -113,7 +112,7 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, listener: &Listener, id: u
     let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
         && now.0 < syscalls::descriptors::HIGH as i32
         && thread.process.is_alone();
-    if !is_there && let Err(error) = listener.install(id, file.as_fd(), fd as i32) {
+    if !is_there && let Err(error) = responder.install(&file, fd as i32) {
         tracing::debug!(
             "put a file at descriptor {fd} of process {}: {error}",
             thread.process.pid

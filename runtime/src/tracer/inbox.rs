@@ -82,6 +82,8 @@ pub(crate) enum Checked {
 pub(crate) enum Order {
     /// Let a stopped thread continue.
     Resume { outer: i32 },
+    /// End the traced call of this thread with a result; `None`: let it make the call.
+    Respond { outer: i32, result: Option<i64> },
     /// Make a body. An old one of the same pid is replaced.
     Arrive(Box<Arrival>),
     /// Home's answer to a call of the clone family by this thread (outer id), and the lane for its child.
@@ -169,6 +171,7 @@ impl fmt::Debug for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Order::Resume { outer } => write!(f, "Resume {outer}"),
+            Order::Respond { outer, .. } => write!(f, "Respond {outer}"),
             Order::Arrive(arrival) => write!(f, "Arrive {}", arrival.image.pid),
             Order::Born { outer, result, .. } => write!(f, "Born {outer} {result}"),
             Order::Checked { outer, .. } => write!(f, "Checked {outer}"),

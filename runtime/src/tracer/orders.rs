@@ -93,6 +93,7 @@ impl Tracer {
             Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
             Order::Home(message) => self.told_by_home(message),
             Order::Resume { outer } => self.resume(outer, Resume::Run)?,
+            Order::Respond { outer, result } => self.respond(outer, result)?,
             Order::Over => {}
         }
         Ok(())

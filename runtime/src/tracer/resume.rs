@@ -60,7 +60,7 @@ impl Tracer {
     }
 
     /// Whether a thread has tasks for the tracer, is suspended in vain, or its body is recalled or frozen.
-    fn owes_stop(&self, outer: i32) -> bool {
+    pub(super) fn owes_stop(&self, outer: i32) -> bool {
         let Some(thread) = self.supervisor.threads.get(outer) else {
             return false;
         };

@@ -132,8 +132,10 @@ impl Tracer {
         let departure = &mut body.departure;
         (departure.recall, departure.since, departure.waits) =
             (recall, Some(Instant::now()), waits);
-process.changed();
-if let Some(apart) = process.apart() { apart.coherence.wake(); }
+        process.changed();
+        if let Some(apart) = process.apart() {
+            apart.coherence.wake();
+        }
         for request in std::mem::take(&mut departure.requests) {
             self.grant(process.pid, request.waiter);
         }

@@ -182,6 +182,7 @@ impl Tracer {
                     is_apart: arrival.is_apart,
                 })
                 .map_err(ImageError::Refused)?,
+            is_traced: self.supervisor.traces_calls,
             userfaults: self.supervisor.userfaults.as_ref(),
             locks,
         };

@@ -96,9 +96,12 @@ fn capture_thread(thread: &StoppedThread, injector: &mut Injector) -> std::io::R
     let mut regs = *injector.registers();
     // The restart block stays in this kernel, so the call is made again from its arguments.
     from_its_arguments(&mut regs);
-    let rseq = ptrace::rseq(tid).unwrap_or_default();
-    if rseq.address != 0 {
-        leave_critical_section(tid, rseq.address, &mut regs)?;
+    let rseq = match ptrace::rseq(tid) {
+        Ok(rseq) => (rseq.address, rseq.bytes, rseq.signature),
+        Err(_) => find_rseq(injector)?,
+    };
+    if rseq.0 != 0 {
+        leave_critical_section(tid, rseq.0, &mut regs)?;
     }
     Ok(Thread {
         tid: thread.at_home,
@@ -106,7 +109,7 @@ fn capture_thread(thread: &StoppedThread, injector: &mut Injector) -> std::io::R
         xstate: extended_registers::of(tid)?,
         mask: injector.mask(),
         altstack: [stack, flags & 0xffff_ffff & !SS_ONSTACK, bytes],
-        rseq: (rseq.address, rseq.bytes, rseq.signature),
+        rseq,
         robust_list: ptrace::robust_list(tid)?,
         clear_tid,
         spent: cpu_time::ask(injector, libc::RUSAGE_THREAD)?,
@@ -115,6 +118,34 @@ fn capture_thread(thread: &StoppedThread, injector: &mut Injector) -> std::io::R
             .unfinished
             .filter(|unfinished| interrupted_calls::is_about_to_call(&regs, unfinished.nr)),
     })
+}
+
+/// Finds what a thread has registered by rseq(2), which ptrace(2) cannot read before Linux 5.13. If that stayed registered, the
+/// kernel would kill the deputy when its memory is dropped.
+fn find_rseq(thread: &mut Injector) -> std::io::Result<(u64, u32, u32)> {
+    const BYTES: u32 = 32;
+    const SIGNATURE: u32 = 0x5305_3053;
+    /// The offset from the thread pointer in glibc 2.35 to 2.40, and how far from it others are searched.
+    const USUAL: i64 = 0x920;
+    const NEAR: i64 = 4096;
+    let base = thread.registers().fs_base & !u64::from(BYTES - 1);
+    let mut register = |at| thread.call(libc::SYS_rseq, &[at, BYTES.into(), 0, SIGNATURE.into()]);
+    // EINVAL: another address is registered. EBUSY: this very one is.
+    if register(sys::seccomp::NOWHERE)? != -i64::from(libc::EINVAL) {
+        return Ok((0, 0, 0));
+    }
+    for offset in [USUAL]
+        .into_iter()
+        .chain((-NEAR..NEAR).step_by(BYTES as usize))
+    {
+        let at = base.wrapping_add_signed(offset);
+        if register(at)? == -i64::from(libc::EBUSY) {
+            return Ok((at, BYTES, SIGNATURE));
+        }
+    }
+    Err(std::io::Error::other(
+        "it has restartable sequences of its own, which need Linux 5.13",
+    ))
 }
 
 /// A thread that migrates within a restartable sequence must continue at its abort handler,

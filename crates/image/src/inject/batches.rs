@@ -115,8 +115,15 @@ impl<'a> Maker<'a> {
     ) -> Result<i64, ImageError> {
         recorder::event!("inject {} to {doing}", self.tid);
         self.slot.post(&[call]);
+        if listener.is_traced {
+            let passed = super::await_filter(self.tid).and_then(|taken| {
+                self.taken.extend(taken);
+                ptrace::resume(self.tid, 0)
+            });
+            passed.map_err(ImageError::step(doing, self.tid))?;
+        }
         self.await_that(doing, |slot| {
-            if listener.is_notified(LOOK_INTERVAL) {
+            if !listener.is_traced && listener.is_notified(LOOK_INTERVAL) {
                 // ENOENT: a signal has interrupted the call, which the thread repeats.
                 let _ = listener
                     .receive()

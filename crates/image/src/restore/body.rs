@@ -32,7 +32,6 @@ use crate::restore::remove_window::{borrowed_instruction, unmap_from_outside};
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, MemorySettings, PageRun, SignalAction, Thread};
 
-const SECCOMP_FLAGS: u64 = 8 | 32; // NEW_LISTENER | WAIT_KILLABLE_RECV
 const SECCOMP_ALL_THREADS: u64 = 1 | 16; // TSYNC | TSYNC_ESRCH
 
 /// A body, stopped before the first instruction of the image.
@@ -59,6 +58,8 @@ impl Body {
 pub struct Ground<'a> {
     /// The bodies' filter, from [`sys::seccomp::assemble`].
     pub filter: &'a [[u8; 8]],
+    /// Whether calls are to be [traced](sys::seccomp::traced) instead of notified.
+    pub is_traced: bool,
     /// An open [`sys::userfault::DEVICE`]; without it no pages can arrive later.
     pub userfaults: Option<&'a Arc<File>>,
     /// Which memory locks (mlock) of the process are held here.
@@ -226,7 +227,7 @@ impl Builder {
         self.make_threads(init, leader, &image.threads[1..])?;
         image.cpu_timers.arm(leader)?;
         finish_thread(leader, &image.threads[0]);
-        let listener = self.install_filter(leader, ground.filter)?;
+        let listener = self.install_filter(leader, ground)?;
         self.close_listener(leader, &listener)?;
         self.remove_window(image)?;
         for (thread, (tid, _)) in image.threads.iter().zip(&self.threads) {
@@ -273,13 +274,21 @@ impl Builder {
     fn install_filter(
         &self,
         leader: &mut Maker<'_>,
-        filter: &[[u8; 8]],
+        ground: Ground<'_>,
     ) -> Result<Listener, ImageError> {
         let step = |doing| ImageError::step(doing, self.pid);
+        let (filter, mut flags) = match ground.is_traced {
+            // Without SPEC_ALLOW such old kernels slow the process down by mitigations of speculation.
+            true => (
+                &*sys::seccomp::traced::filter(ground.filter),
+                libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW,
+            ),
+            false => (ground.filter, libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV),
+        };
         let program = leader.lend(filter.as_flattened());
         // struct sock_fprog.
         let at = leader.lend_words(&[filter.len() as u64, program]);
-        let mut flags = SECCOMP_FLAGS;
+        flags |= libc::SECCOMP_FILTER_FLAG_NEW_LISTENER;
         if self.threads.len() > 1 {
             flags |= SECCOMP_ALL_THREADS;
         }
@@ -288,7 +297,9 @@ impl Builder {
         let process = pidfd::open(self.pid).map_err(step("open the new process"))?;
         let listener =
             pidfd::getfd(process.as_fd(), fd as i32).map_err(step("fetch the listener"))?;
-        Ok(Listener::new(listener))
+        let mut listener = Listener::new(listener);
+        listener.is_traced = ground.is_traced;
+        Ok(listener)
     }
 
     /// Makes the body close its own end of the listener: the first call under the filter.

@@ -83,8 +83,8 @@ pub enum FromHost {
     },
     /// The host has applied one more [`FromHome::Describe`].
     Described,
-/// A call waits for a page and cannot be interrupted, so its guest can have no snapshot before that page comes.
-Blocked,
+    /// A call waits for a page and cannot be interrupted, so its guest can have no snapshot before that page comes.
+    Blocked,
     /// A guest has exactly these objects mapped.
     Maps {
         /// Its pid at home.

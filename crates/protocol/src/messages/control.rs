@@ -213,8 +213,8 @@ pub enum Before {
         number: u64,
         /// With more bytes of written pages the process stays, for the reason [`Refusal::TooLarge`].
         bytes_max: u64,
-/// Whether the process stays afterwards. Then all guests of the host that have paged objects belong to its group.
-stays: bool,
+        /// Whether the process stays afterwards. Then all guests of the host that have paged objects belong to its group.
+        stays: bool,
     },
 }
 

@@ -59,7 +59,11 @@ pub(super) const COMMANDS: &[Command] = &[
         nr::PRCTL,
         15,
         "PR_SET_NAME",
-        Arg::InSome(Size::Bytes(16)), Route::Both, "").replays(Replay::Repeats),
+        Arg::InSome(Size::Bytes(16)),
+        Route::Both,
+        "",
+    )
+    .replays(Replay::Repeats),
     // Any thread may rename another by its file in /proc, at home.
     home_out(16, "PR_GET_NAME", 16).replays(Replay::Repeats),
     here(19, "PR_GET_ENDIAN"),

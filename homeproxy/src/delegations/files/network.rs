@@ -21,7 +21,7 @@ pub(super) const COPIES_BYTES_MAX: u64 = 512 << 20;
 
 /// What a path named when it was delegated.
 pub(super) struct NetworkPath {
-    path: CString,
+    pub(super) path: CString,
     /// `None`: nothing.
     attrs: Option<Attrs>,
     /// Of a symbolic link.
@@ -95,8 +95,9 @@ impl NetworkPath {
     }
 
     /// Opens a regular file whose content is about to be delegated, and copies it if it is small.
-    pub(super) fn read(&mut self) -> Option<File> {
+    pub(super) fn read(&mut self, server_answers: bool) -> Option<File> {
         self.is_read = true;
+        server_answers.then_some(())?;
         let (file, bytes) = (self.open()?, self.attrs?.size());
         if bytes <= DATA_MAX {
             let mut copy = sys::memfd::create(c"homenode-copy").ok()?;

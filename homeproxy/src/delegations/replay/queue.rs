@@ -35,7 +35,9 @@ impl Replay {
     }
 
     /// Whether a lane has the deputy make calls.
-    pub(crate) fn is_under_way(&self) -> bool { self.making.try_lock().is_err() }
+    pub(crate) fn is_under_way(&self) -> bool {
+        self.making.try_lock().is_err()
+    }
 
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.queue).is_empty()

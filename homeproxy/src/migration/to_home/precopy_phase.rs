@@ -22,8 +22,8 @@ impl Tracer {
             return Before::Unchanged {
                 since: deputy.recovery.with_snapshot(Snapshot::number).unwrap_or(0),
                 number: self.job.next_placement(),
-stays: self.processes.get(pid).is_some_and(Process::is_in_snapshot),
-bytes_max: self
+                stays: self.processes.get(pid).is_some_and(Process::is_in_snapshot),
+                bytes_max: self
                     .processes
                     .recall(pid)
                     .map_or(u64::MAX, |recall| recall.bytes_max),

@@ -16,8 +16,8 @@ pub(crate) struct Loss {
     pub(super) incomplete: Vec<String>,
     /// Guests that end with the host.
     pub(super) killed: Vec<i32>,
-/// Whether a program has started again.
-pub(super) has_rerun: bool,
+    /// Whether a program has started again.
+    pub(super) has_rerun: bool,
     pub(super) is_told: bool,
     pub(super) next: Instant,
     pub(super) deadline: Instant,

@@ -30,7 +30,8 @@ impl Coherence {
         &self,
         host: &Arc<Host>,
         (sender, mut receiver): (Sender, Receiver),
-        maps: impl Fn(i32, &[u64]), staged: impl Fn(),
+        maps: impl Fn(i32, &[u64]),
+        staged: impl Fn(),
     ) {
         let peer = Peer {
             outbox: Outbox::new(host, sender),
@@ -38,13 +39,19 @@ impl Coherence {
         };
         lock(&self.state).peers.0.insert(host.number, peer);
         let error = loop {
-let heard = receiver.recv().and_then(|frame| {
-let (message, data) = decode(frame.payload)?;
-if let FromHost::Maps { pid, objects } = &message { maps(*pid, objects); }
-lock(&self.state).receive(host.number, message, data)
-});
-self.changed.notify_all();
-match heard { Ok(true) => staged(), Ok(false) => {} Err(error) => break error, }
+            let heard = receiver.recv().and_then(|frame| {
+                let (message, data) = decode(frame.payload)?;
+                if let FromHost::Maps { pid, objects } = &message {
+                    maps(*pid, objects);
+                }
+                lock(&self.state).receive(host.number, message, data)
+            });
+            self.changed.notify_all();
+            match heard {
+                Ok(true) => staged(),
+                Ok(false) => {}
+                Err(error) => break error,
+            }
         };
         tracing::debug!(
             "the lane for paged objects of node {} has ended: {error}",
@@ -57,7 +64,12 @@ match heard { Ok(true) => staged(), Ok(false) => {} Err(error) => break error, }
 }
 
 impl State {
-    pub(super) fn hear(&mut self, host: u64, message: FromHost, data: &[u8]) -> Result<(), LaneError> {
+    pub(super) fn hear(
+        &mut self,
+        host: u64,
+        message: FromHost,
+        data: &[u8],
+    ) -> Result<(), LaneError> {
         match message {
             FromHost::Want {
                 object,
@@ -182,17 +194,16 @@ impl State {
     fn lose(&mut self, host: &Host) {
         self.peers.0.remove(&host.number);
         self.futexes.lose(host.number);
-match self.stages.get_mut(&host.number) {
-Some(stage) => stage.lost = Some(host.name.clone()),
-None => self.lose_pages(host.number, &host.name),
-}}
+        match self.stages.get_mut(&host.number) {
+            Some(stage) => stage.lost = Some(host.name.clone()),
+            None => self.lose_pages(host.number, &host.name),
+        }
+    }
 
-pub(super) fn lose_pages(&mut self, host: u64, name: &str) {
+    pub(super) fn lose_pages(&mut self, host: u64, name: &str) {
         for object in self.objects.values_mut() {
             if object.directory.lose(host) {
-                object.loss = Some(format!(
-                    "node {name} is lost, which alone had a part of it"
-                ));
+                object.loss = Some(format!("node {name} is lost, which alone had a part of it"));
             }
         }
         let numbers: Vec<u64> = self.objects.keys().copied().collect();
@@ -226,9 +237,9 @@ impl Object {
         match self.directory.give(host, pages, keeps) {
             // The host was not told of all grants.
             _ if self.loss.is_some() => {}
-// Its guests have been recovered without them.
-None if self.is_closing => {}
-Some(Access::Read) => {}
+            // Its guests have been recovered without them.
+            None if self.is_closing => {}
+            Some(Access::Read) => {}
             Some(Access::Write) if data.len() as u64 == (pages.end - pages.start) * PAGE_BYTES => {
                 if let Err(error) = self.original.take_back(pages, data) {
                     self.loss = Some(format!("it cannot be written: {error}"));

@@ -37,7 +37,12 @@ pub(crate) struct StageSummary {
 
 impl State {
     /// Hears a message of `host`, or stages it. Returns whether a snapshot has become necessary.
-    pub(super) fn receive(&mut self, host: u64, message: FromHost, data: &[u8]) -> Result<bool, LaneError> {
+    pub(super) fn receive(
+        &mut self,
+        host: u64,
+        message: FromHost,
+        data: &[u8],
+    ) -> Result<bool, LaneError> {
         let Some(stage) = self.stages.get_mut(&host) else {
             return self.hear(host, message, data).map(|()| false);
         };
@@ -45,14 +50,26 @@ impl State {
         let (is_staged, cannot_wait) = match &message {
             FromHost::Give { object, pages, .. } if is_first => {
                 let at = pages.start.saturating_mul(PAGE_BYTES);
-                let known = self.objects.get(object).and_then(|of| of.original.read(at, data.len()).ok());
+                let known = self
+                    .objects
+                    .get(object)
+                    .and_then(|of| of.original.read(at, data.len()).ok());
                 (known.is_some_and(|known| known != data), false)
             }
             // The directory must hear these in order.
             FromHost::Give { .. } | FromHost::Want { .. } => (!is_first, false),
-            FromHost::Ask { question: Question::Write(_), .. } if stage.is_rolled_back => return Ok(false),
-            FromHost::Maps { pid, objects } => (false, !objects.is_empty() || stage.users.contains(pid)),
-            FromHost::Blocked | FromHost::Ask { question: Question::Write(_) | Question::Sync(_), .. } => (false, true),
+            FromHost::Ask {
+                question: Question::Write(_),
+                ..
+            } if stage.is_rolled_back => return Ok(false),
+            FromHost::Maps { pid, objects } => {
+                (false, !objects.is_empty() || stage.users.contains(pid))
+            }
+            FromHost::Blocked
+            | FromHost::Ask {
+                question: Question::Write(_) | Question::Sync(_),
+                ..
+            } => (false, true),
             _ => (false, false),
         };
         let is_full = stage.bytes > BYTES_MAX || stage.messages.len() > MESSAGES_MAX;
@@ -71,7 +88,10 @@ impl State {
         let Some(stage) = self.stages.remove(&host) else {
             return;
         };
-        let heard = stage.messages.into_iter().try_for_each(|(message, data)| self.hear(host, message, &data));
+        let heard = stage
+            .messages
+            .into_iter()
+            .try_for_each(|(message, data)| self.hear(host, message, &data));
         if let Some(peer) = self.peers.0.get(&host) {
             peer.outbox.check(heard);
         }
@@ -82,7 +102,10 @@ impl State {
 
     /// Ends the stages that have pages, because home is about to wait in a way that prevents snapshots.
     pub(super) fn release_staged(&mut self) {
-        let waiting = self.stages.iter().filter(|(_, of)| !of.messages.is_empty() && of.lost.is_none() && !of.is_rolled_back);
+        let waiting = self
+            .stages
+            .iter()
+            .filter(|(_, of)| !of.messages.is_empty() && of.lost.is_none() && !of.is_rolled_back);
         for host in Vec::from_iter(waiting.map(|(host, _)| *host)) {
             self.end_stage(host);
         }
@@ -92,7 +115,14 @@ impl State {
 impl Coherence {
     /// Begins to stage for `host`, whose `users` of paged objects are stopped and have snapshots of this `round`.
     pub(crate) fn begin_stage(&self, host: u64, round: u64, users: Vec<i32>) {
-        lock(&self.state).stages.insert(host, Stage { round, users, ..Stage::default() });
+        lock(&self.state).stages.insert(
+            host,
+            Stage {
+                round,
+                users,
+                ..Stage::default()
+            },
+        );
     }
 
     /// Releases what is staged for `host`.
@@ -103,7 +133,10 @@ impl Coherence {
 
     /// Whether no write of `host` has been released since the snapshots of this `round`.
     pub(crate) fn is_staging(&self, host: u64, round: u64) -> bool {
-        lock(&self.state).stages.get(&host).is_some_and(|stage| stage.round == round)
+        lock(&self.state)
+            .stages
+            .get(&host)
+            .is_some_and(|stage| stage.round == round)
     }
 
     pub(crate) fn stages(&self) -> Vec<StageSummary> {

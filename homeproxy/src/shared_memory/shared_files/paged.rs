@@ -200,8 +200,14 @@ impl SharedFiles {
 
     /// Guest `pid` on `host` has exactly the paged `objects` mapped, as that host says.
     pub(crate) fn set_mapped(&self, host: &Arc<Host>, pid: i32, objects: &[u64]) {
-        let Some(deputy) = self.deputies.deputy_at(host, pid) else { return; };
-if !objects.is_empty() { deputy.recovery.expose("its memory that other nodes share has changed"); }
+        let Some(deputy) = self.deputies.deputy_at(host, pid) else {
+            return;
+        };
+        if !objects.is_empty() {
+            deputy
+                .recovery
+                .expose("its memory that other nodes share has changed");
+        }
         for number in objects
             .iter()
             .filter(|number| self.coherence.is_usable(**number, host.number))

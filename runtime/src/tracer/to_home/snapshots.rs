@@ -11,9 +11,9 @@ use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
 use crate::guest::Process;
+use crate::guest::phase::Phase;
 use crate::tracer::Tracer;
 use crate::tracer::body::Body;
-use crate::guest::phase::Phase;
 
 /// Smaller mappings are not tracked, nor are those of files and the stack. Their pages are compared instead.
 const WATCHED_BYTES_MIN: u64 = 16 << 10;
@@ -54,22 +54,35 @@ impl Tracer {
         }
     }
 
-/// Returns the processes that are captured with `process`, itself included, in the order of their pids.
-pub(super) fn group_of(&self, process: &Process) -> Vec<i32> {
-    let mut group = BTreeSet::from([process.pid]);
-    group.extend(self.sharers(process));
-    let is_paged = |of: &Process| of.apart().is_some_and(|apart| !apart.areas(of.outer, 0, u64::MAX).is_empty());
-    let stays = |body: &Body| matches!(body.departure.recall.apart.before, Before::Unchanged { stays: true, .. });
-    let mut members = group.iter().filter_map(|pid| self.bodies.get(pid));
-    if members.any(|body| stays(body) && is_paged(&body.process)) {
-        let can_join = |body: &&Body| body.phase() < Phase::Stopping || stays(body);
-        for body in self.bodies.values().filter(can_join).filter(|body| is_paged(&body.process)) {
-            group.insert(body.process.pid);
-            group.extend(self.sharers(&body.process));
+    /// Returns the processes that are captured with `process`, itself included, in the order of their pids.
+    pub(super) fn group_of(&self, process: &Process) -> Vec<i32> {
+        let mut group = BTreeSet::from([process.pid]);
+        group.extend(self.sharers(process));
+        let is_paged = |of: &Process| {
+            of.apart()
+                .is_some_and(|apart| !apart.areas(of.outer, 0, u64::MAX).is_empty())
+        };
+        let stays = |body: &Body| {
+            matches!(
+                body.departure.recall.apart.before,
+                Before::Unchanged { stays: true, .. }
+            )
+        };
+        let mut members = group.iter().filter_map(|pid| self.bodies.get(pid));
+        if members.any(|body| stays(body) && is_paged(&body.process)) {
+            let can_join = |body: &&Body| body.phase() < Phase::Stopping || stays(body);
+            for body in self
+                .bodies
+                .values()
+                .filter(can_join)
+                .filter(|body| is_paged(&body.process))
+            {
+                group.insert(body.process.pid);
+                group.extend(self.sharers(&body.process));
+            }
         }
+        group.into_iter().collect()
     }
-    group.into_iter().collect()
-}
 
     fn baseline(&mut self, pid: i32) -> Option<&mut Baseline> {
         self.bodies.get_mut(&pid)?.baseline.as_mut()
@@ -81,7 +94,8 @@ pub(super) fn group_of(&self, process: &Process) -> Vec<i32> {
             Before::Unchanged {
                 since,
                 number,
-bytes_max, ..
+                bytes_max,
+                ..
             } => Some((since, number, bytes_max)),
             _ => None,
         }
