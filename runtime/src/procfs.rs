@@ -83,7 +83,12 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
         Some(thread) => carry_out(supervisor, thread, question, data),
         None => Err(io::Error::from_raw_os_error(libc::ESRCH)),
     };
+    let is_in_traced_call = supervisor.traces_calls
+        && thread.is_some_and(|thread| lock(&thread.state).making.is_some());
     let (errno, bytes, text) = match done {
+        Ok(Done::Read(text)) if is_in_traced_call => {
+            (0, text.len() as u64, shown_asleep(question.file, text))
+        }
         Ok(Done::Read(text)) => (0, text.len() as u64, text),
         Ok(Done::Wrote(bytes)) => (0, bytes as u64, Vec::new()),
         Err(error) => (error.raw_os_error().unwrap_or(libc::EIO), 0, Vec::new()),
@@ -94,6 +99,22 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
         bytes,
     };
     (answer, text)
+}
+
+/// Shows a thread that is stopped for a [traced](sys::seccomp::traced) call as one that waits for a notification.
+fn shown_asleep(file: BodyFile, mut text: Vec<u8>) -> Vec<u8> {
+    let stopped: &[u8] = match file {
+        BodyFile::Stat => b") t",
+        BodyFile::Status => b"\nState:\tt",
+        _ => return text,
+    };
+    if let Some(at) = text
+        .windows(stopped.len())
+        .rposition(|part| part == stopped)
+    {
+        text[at + stopped.len() - 1] = b'S';
+    }
+    text
 }
 
 enum Done {

@@ -98,11 +98,3 @@ kill -CONT $(cat pid)"#;
     let program = "import glob, sys; print(sum(len(open(name).read()) for name in glob.glob(sys.argv[1] + '/sub/*')))";
     assert!(mounted("rw", script, program).is_none_or(|bytes| bytes == 80));
 }
-
-#[test]
-fn a_host_caches_without_unnamed_files() {
-    let script = r#"export HOMENODE_CACHE=$PWD/mounted/cache HOMENODE_FAULT=local-file
-for run in 1 2; do mosexec --embedded 2 --on 2 busybox true; done
-find server/cache -size $(stat -Lc %s $(command -v busybox))c | wc -l"#;
-    assert!(mounted("rw", script, "").is_none_or(|copies| copies == 1));
-}

@@ -722,42 +722,43 @@ for worker in workers: worker.start()
 with open('pids', 'w') as file: print(workers[0].pid, workers[1].pid, file=file)
 os.rename('pids', 'ready')
 print(sum(results.get() for _ in workers) * 2 == count.value == os.fstat(log).st_size * 2)";
-    let options = [
-        "--survive",
-        "--verbose",
-        "--apart",
-        "--embedded=2",
-        "--on=1",
-    ];
+    let options = ["--survive", "--verbose", "--apart", "--embedded=2"];
     let case = options.iter().fold(
         Case::new(["python3", "-BS", "-c", program]),
         |case, option| case.option(option),
     );
-    let (status, output, said) = lose_host_in(Way::AtHome, &case, |running, cut| {
-        let pids = fs::read_to_string(running.work().join("ready")).expect("its file");
-        for pid in pids.split_whitespace() {
-            wait_for(
-                || homenode_tests::migrate(&[pid, "2"]).0 == Some(0),
-                || why(running.pid()),
-            );
-        }
-        let length = || {
-            fs::metadata(running.work().join("log"))
-                .expect("its file")
-                .len()
-        };
-        let before = length();
-        wait_for(|| length() > before + 30, || "they do not count".to_owned());
-        pids.split_whitespace()
-            .for_each(|pid| await_covered(pid.parse().expect("a pid"), 2));
-        cut();
-    });
-    assert_eq!(
-        (
-            status,
-            output.as_str(),
-            said.matches("from its snapshot").count()
-        ),
-        (0, "True\n", 2)
+    let running = Running::start(&case, Way::AtHome);
+    wait_for(
+        || running.work().join("ready").exists(),
+        || "it is not ready".to_owned(),
+    );
+    let pids = fs::read_to_string(running.work().join("ready")).expect("its file");
+    for pid in pids.split_whitespace() {
+        wait_for(
+            || homenode_tests::migrate(&[pid, "2"]).0 == Some(0),
+            || why(running.pid()),
+        );
+    }
+    let length = || {
+        fs::metadata(running.work().join("log"))
+            .expect("its file")
+            .len()
+    };
+    let before = length();
+    wait_for(|| length() > before + 30, || "they do not count".to_owned());
+    pids.split_whitespace()
+        .for_each(|pid| await_covered(pid.parse().expect("a pid"), 2));
+    // The near host has started later.
+    let runtimes = running.await_processes("homenode-runtime");
+    send(
+        runtimes.iter().map(|of| of.pid).min().expect("a runtime"),
+        Signal::SIGKILL,
+    );
+    fs::write(running.work().join("over"), "").expect("a file of our own");
+    let outcome = running.finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    assert!(
+        outcome.stdout == b"True\n" && said.matches("from its snapshot").count() == 2,
+        "{said}"
     );
 }

@@ -144,7 +144,7 @@ impl Store {
         let has_room =
             disk.blocks_available().saturating_mul(disk.fragment_size()) > bytes + SPARED_BYTES;
         (has_room && bytes <= self.bytes_max / ENTRY_PART).then_some(())?;
-        let named = |_| {
+        let named = || {
             let (file, name) =
                 NamedTempFile::with_suffix_in(".draft", &self.directory)?.into_parts();
             Ok(Draft {
@@ -152,11 +152,11 @@ impl Store {
                 name: Some(name),
             })
         };
-        self.unnamed()
-            .map(|file| Draft { file, name: None })
-            .or_else(named)
-            .inspect_err(|error| self.log(error))
-            .ok()
+        let draft = match self.is_local() {
+            true => self.unnamed().map(|file| Draft { file, name: None }),
+            false => named(),
+        };
+        draft.inspect_err(|error| self.log(error)).ok()
     }
 
     fn unnamed(&self) -> io::Result<File> {
@@ -265,6 +265,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn entries_are_made_without_unnamed_files() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().join("one"), 1 << 20).unwrap();
+        store.is_local.set(false).unwrap();
+        let (late, abandoned) = (store.begin(1).unwrap(), store.begin(1).unwrap());
+        store.put(&[0; 32], b"first");
+        store.finish(&[0; 32], late);
+        drop(abandoned);
+        assert_eq!(
+            io::read_to_string(store.get(&[0; 32]).unwrap()).unwrap(),
+            "first"
+        );
+        assert_eq!(entries(&store.directory).count(), 1);
+    }
 
     #[test]
     fn partitions_share_a_limit_but_no_entries() {

@@ -202,7 +202,11 @@ impl Tracer {
         let is_slow = deputy
             .recovery
             .with_pace(|pace| pace.record(Instant::now(), pause));
-        match is_slow && self.job.setup.kept != Kept::Locked {
+        let is_forced = self
+            .processes
+            .get(pid)
+            .is_some_and(|of| of.sharing.is_forced);
+        match is_slow && !is_forced && self.job.setup.kept != Kept::Locked {
             true => self.recall_home(pid, TOO_SLOW.to_owned(), true),
             false => Ok(()),
         }
