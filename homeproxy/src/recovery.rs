@@ -402,7 +402,7 @@ impl Recovery {
             let prints = at.is_none() && state.prints_to(fd);
             match prints {
                 true => state.note_printed(deputy.pid, fd, data),
-                false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at)),
+                false => state.note(WHY, |journal| journal.begin_write(deputy, fd, at, data)),
             }
             // The tracer must not wait for a slow disk.
             state.is_writing = true;

@@ -762,3 +762,25 @@ print(sum(results.get() for _ in workers) * 2 == count.value == os.fstat(log).st
         "{said}"
     );
 }
+
+#[test]
+fn a_header_that_is_overwritten_is_taken_back() {
+    let program = "\
+import os, time
+file, count = os.open('own', os.O_RDWR | os.O_CREAT | os.O_EXCL), 0
+for _ in range(64): os.write(file, bytes(8))
+os.mkdir('ready')
+for count in range(9):
+    assert os.pread(file, 1, 0)[0] == count
+    os.pwrite(file, bytes([count + 1]), 0); os.getpgid(0)
+while not os.path.exists('over'): time.sleep(0.01)";
+    let case = surviving(["python3", "-BS", "-c", program]).env("HOMENODE_LOG", "debug");
+    let (status, _, said) = lose_host(&case, |running, cut| {
+        wait_for(
+            || fs::read(running.work().join("own")).is_ok_and(|own| own[0] == 9),
+            || "it does not count".to_owned(),
+        );
+        cut();
+    });
+    assert!(status == 0 && !said.contains("it wrote over"));
+}

@@ -291,6 +291,9 @@ pub fn ids() -> Ids {
     Ids { uid, gid }
 }
 
+/// The program of the guests' init, which has to remove this name. TOMOYO on older kernels lets no file without a name be executed.
+pub const INIT_PATH: &CStr = c"/homenode-init";
+
 /// Parameters of the init of a guest's namespaces.
 pub struct InitSpec<'a> {
     /// Ids the guest sees.
@@ -534,14 +537,14 @@ fn become_init(spec: &InitSpec<'_>, up: &mut File) -> Step<std::convert::Infalli
         // whose action cannot be set.
         unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, &raw const default, 0, 8) };
     }
-    let program = empty_root(spec.program)?;
+    empty_root(spec.program)?;
     // Everything moves up first, so that no dup2 below overwrites a source.
     let base = 200;
     let sources: Vec<RawFd> = spec
         .fds
         .iter()
         .map(AsRawFd::as_raw_fd)
-        .chain([program.as_raw_fd(), up.as_raw_fd()])
+        .chain([up.as_raw_fd()])
         .collect();
     for (index, fd) in sources.iter().enumerate() {
         // SAFETY: plain numbers; this process has one thread and exec follows.
@@ -558,38 +561,26 @@ fn become_init(spec: &InitSpec<'_>, up: &mut File) -> Step<std::convert::Infalli
     let ret = unsafe { libc::syscall(libc::SYS_close_range, count, base + count - 1, 0) };
     step("close descriptors", ret)?;
     // SAFETY: as above.
-    let ret = unsafe { libc::syscall(libc::SYS_close_range, base + count + 2, u32::MAX, 0) };
+    let ret = unsafe { libc::syscall(libc::SYS_close_range, base + count + 1, u32::MAX, 0) };
     step("close descriptors", ret)?;
-    let (program, up_fd) = (base + count, base + count + 1);
-    for fd in [program, up_fd] {
-        // SAFETY: no pointers are passed.
-        let ret = unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
-        step("close on exec", i64::from(ret))?;
-    }
-    // SAFETY: two bytes of a live literal.
-    unsafe { libc::write(up_fd, b"X\n".as_ptr().cast(), 2) };
+    // SAFETY: the descriptor is open, and has no other owner.
+    let moved = unsafe { File::from_raw_fd(base + count) };
+    // The former descriptor is closed already.
+    std::mem::forget(std::mem::replace(up, moved));
+    let told =
+        set_inheritable(std::os::fd::AsFd::as_fd(up), false).and_then(|()| up.write_all(b"X\n"));
+    told.map_err(|error| ("tell the parent", error))?;
     let none: [*const libc::c_char; 1] = [std::ptr::null()];
-    const EMPTY: &CStr = c"";
-    // SAFETY: empty path with AT_EMPTY_PATH names the descriptor; both arrays
-    // are null-terminated.
-    let ret = unsafe {
-        libc::syscall(
-            libc::SYS_execveat,
-            program,
-            EMPTY.as_ptr(),
-            none.as_ptr(),
-            none.as_ptr(),
-            libc::AT_EMPTY_PATH,
-        )
-    };
+    // SAFETY: a valid C string; both arrays are null-terminated.
+    let ret = unsafe { libc::execve(INIT_PATH.as_ptr(), none.as_ptr(), none.as_ptr()) }.into();
     step("execute the stub program", ret)?;
     Err(("execute the stub program", io::Error::other("returned")))
 }
 
-/// Makes an empty, read-only tmpfs the root; nothing else is mounted. Returns `program` as a file
-/// that has been there: no other place is sure to allow executing a written file. /tmp may be
+/// Makes a tmpfs the root, with nothing but `program`; nothing else is mounted. No other place
+/// is sure to allow executing a written file. /tmp may be
 /// mounted `noexec`, and `vm.memfd_noexec` may forbid it for memory files.
-fn empty_root(program: &[u8]) -> Step<File> {
+fn empty_root(program: &[u8]) -> Step<()> {
     let mount = |source: &CStr, target: &CStr, kind: &CStr, flags: libc::c_ulong| {
         // SAFETY: valid C strings, no data argument.
         i64::from(unsafe {
@@ -638,35 +629,13 @@ fn empty_root(program: &[u8]) -> Step<File> {
     // SAFETY: a valid C string.
     let ret = unsafe { libc::chdir(c"/".as_ptr()) };
     step("enter the empty root", i64::from(ret))?;
-    let program = nameless_program(program).map_err(|error| ("write the stub program", error))?;
-    step(
-        "make the root read-only",
-        mount(
-            c"none",
-            c"/",
-            c"",
-            libc::MS_REMOUNT | libc::MS_RDONLY | libc::MS_BIND,
-        ),
-    )?;
-    Ok(program)
-}
-
-/// A file with this content that can be executed. It has no name any more, but the kernel shows the
-/// one that it had.
-fn nameless_program(content: &[u8]) -> io::Result<File> {
-    const NAME: &str = "/homenode-init";
-    let mut options = File::options();
-    let mut file = options
+    let file = File::options()
         .write(true)
         .create_new(true)
         .mode(0o500)
-        .open(NAME)?;
-    file.write_all(content)?;
-    // ETXTBSY: nothing is executed that is open for writing.
-    drop(file);
-    let program = File::open(NAME)?;
-    std::fs::remove_file(NAME)?;
-    Ok(program)
+        .open(&*INIT_PATH.to_string_lossy());
+    file.and_then(|mut file| file.write_all(program))
+        .map_err(|error| ("write the stub program", error))
 }
 
 /// Duplicates `fd` at number `to`, inherited over exec.

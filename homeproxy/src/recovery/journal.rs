@@ -202,7 +202,13 @@ impl Journal {
     }
 
     /// Prepares for a write from the log, `at` an offset. Returns whether it can be undone.
-    pub(super) fn begin_write(&mut self, deputy: Subject<'_>, fd: i32, at: Option<u64>) -> bool {
+    pub(super) fn begin_write(
+        &mut self,
+        deputy: Subject<'_>,
+        fd: i32,
+        at: Option<u64>,
+        data: &[u8],
+    ) -> bool {
         self.changes += 1;
         if self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd) {
             return true;
@@ -211,7 +217,7 @@ impl Journal {
             .touch(deputy, fd)
             .map(|former| Arc::clone(&former.file));
         at.zip(file)
-            .is_some_and(|(at, file)| self.outputs.extend(file, at))
+            .is_some_and(|(at, file)| self.outputs.extend(file, at, data))
     }
 
     pub(super) fn end_write(&mut self, deputy: Subject<'_>, fd: i32) -> bool {

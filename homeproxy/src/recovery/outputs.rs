@@ -1,9 +1,9 @@
-//! Files that a process has written since its snapshot. Only what it has added to a file can be taken back.
+//! Files that a process has written since its snapshot. What it has added can be taken back, and small overwrites.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,6 +12,11 @@ use crate::files::file_systems::is_local_at;
 
 /// `/dev/null`, `/dev/zero`, `/dev/random` and `/dev/urandom`.
 const HARMLESS_DEVICES: [(u32, u32); 4] = [(1, 3), (1, 5), (1, 8), (1, 9)];
+
+/// Most overwrites of one file, and most bytes of each.
+const OVERWRITES_MAX: usize = 64;
+const OVERWRITE_BYTES_MAX: usize = 64 << 10;
+const CHANGED: &str = "another process has changed the file";
 
 /// What a path named before a program opened it for writing. Former content could not be brought back.
 #[derive(Clone, Copy)]
@@ -29,6 +34,26 @@ struct Output {
     origin: Origin,
     /// Length after the last write of the process. Another one means that somebody else has written.
     length: u64,
+    /// The content of the snapshot that it has replaced, in that order.
+    overwrites: Vec<Overwrite>,
+}
+
+/// Such as the header that a compiler fills in last.
+struct Overwrite {
+    at: u64,
+    former: Vec<u8>,
+    written: Vec<u8>,
+}
+
+impl Overwrite {
+    fn undo(&self, file: &File) -> io::Result<()> {
+        let mut now = vec![0; self.written.len()];
+        file.read_exact_at(&mut now, self.at)?;
+        match now == self.written {
+            true => file.write_all_at(&self.former, self.at),
+            false => Err(io::Error::other(CHANGED)),
+        }
+    }
 }
 
 enum Origin {
@@ -111,6 +136,7 @@ impl Outputs {
         let output = self.0.entry(identity(&meta)).or_insert(Output {
             origin: Origin::Opened(path, before),
             length: 0,
+            overwrites: Vec::new(),
         });
         let is_opened = matches!(output.origin, Origin::Opened(..)) && output.length == 0;
         is_meant && is_opened && meta.is_file() && is_local_at(&link)
@@ -126,7 +152,7 @@ impl Outputs {
     }
 
     /// Prepares for a write `at` an offset of a `file` that was open in the snapshot. Returns whether it can be undone.
-    pub(super) fn extend(&mut self, file: Arc<File>, at: u64) -> bool {
+    pub(super) fn extend(&mut self, file: Arc<File>, at: u64, data: &[u8]) -> bool {
         let Ok((meta, modified)) = file
             .metadata()
             .and_then(|meta| Ok((meta.clone(), meta.modified()?)))
@@ -136,8 +162,24 @@ impl Outputs {
         let output = self.0.entry(identity(&meta)).or_insert(Output {
             origin: Origin::Open(file, meta.len(), modified),
             length: meta.len(),
+            overwrites: Vec::new(),
         });
-        output.length == meta.len() && matches!(output.origin, Origin::Open(_, end, _) if end <= at)
+        let (Origin::Open(file, end, _), true) = (&output.origin, output.length == meta.len())
+        else {
+            return false;
+        };
+        let mut former = vec![0; data.len().min(end.saturating_sub(at) as usize)];
+        if former.is_empty() {
+            return true;
+        }
+        let fits = former.len() <= OVERWRITE_BYTES_MAX && output.overwrites.len() < OVERWRITES_MAX;
+        let is_saved = fits && file.read_exact_at(&mut former, at).is_ok();
+        output.overwrites.push(Overwrite {
+            at,
+            written: data[..former.len()].to_vec(),
+            former,
+        });
+        is_saved
     }
 
     /// Records the length of a file behind a write of process `pid`. Returns whether the file is known.
@@ -156,7 +198,7 @@ impl Outputs {
                 Origin::Open(file, ..) => file.metadata()?,
             };
             if (identity(&meta), meta.len()) != (*known, output.length) {
-                return Err(io::Error::other("another process has changed the file"));
+                return Err(io::Error::other(CHANGED));
             }
         }
         let cut =
@@ -166,7 +208,14 @@ impl Outputs {
             Origin::Opened(path, Before::Empty(_, modified)) => {
                 cut(&File::options().write(true).open(path)?, 0, *modified)
             }
-            Origin::Open(file, length, modified) => cut(file, *length, *modified),
+            Origin::Open(file, length, modified) => {
+                output
+                    .overwrites
+                    .iter()
+                    .rev()
+                    .try_for_each(|of| of.undo(file))?;
+                cut(file, *length, *modified)
+            }
         })
     }
 }

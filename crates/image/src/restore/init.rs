@@ -43,7 +43,6 @@ pub(crate) const THREAD_FLAGS: u64 = (libc::CLONE_VM
     | libc::CLONE_SIGHAND
     | libc::CLONE_THREAD
     | libc::CLONE_SYSVSEM) as u64;
-/// Options for tracing bodies and init.
 /// Tracing options of init and of all bodies.
 pub const BODY_OPTIONS: i32 = options::NEWBORN | options::SECCOMP | options::EXITKILL;
 
@@ -95,8 +94,19 @@ impl Init {
         init.slot.data()[8..32].fill(0);
         let at = init.data_address();
         let ignore = Call::new(libc::SYS_rt_sigaction, &[libc::SIGCHLD as u64, at, 0, 8]);
-        init.slot.post(&[ignore]);
-        if !init.slot.wait(Some(BATCH_TIMEOUT)) || init.slot.result(0) != 0 {
+        let paths = [b"/\0", process::INIT_PATH.to_bytes_with_nul()].concat();
+        init.slot.data()[32..][..paths.len()].copy_from_slice(&paths);
+        let (root, program) = (at + 32, at + 34);
+        let read_only = libc::MS_REMOUNT | libc::MS_RDONLY | libc::MS_BIND;
+        let calls = [
+            ignore,
+            Call::new(libc::SYS_unlink, &[program]),
+            Call::new(libc::SYS_mount, &[0, root, 0, read_only, 0]),
+        ];
+        init.slot.post(&calls);
+        if !init.slot.wait(Some(BATCH_TIMEOUT))
+            || (0..calls.len()).any(|call| init.slot.result(call) != 0)
+        {
             return Err(io::Error::other(
                 "the init of the guest's namespaces does not answer",
             ));
