@@ -489,8 +489,9 @@ fn a_process_whose_memory_comes_home_is_moved_once_and_ends_with_its_host() {
     use nix::sys::signal::{Signal::SIGKILL, kill};
     use nix::unistd::Pid;
 
+    // Without an effect it would start again.
     let script = "memory = bytes(range(1, 251)) * 1000000\n\
-                  print('ready', flush=True)\n\
+                  import os; os.chdir('.'); print('ready', flush=True)\n\
                   while True: pass";
     let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Unhurried);

@@ -178,7 +178,8 @@ fn the_user_learns_what_a_lost_host_had_not_sent() {
     let said = stderr(&outcome);
     assert!(said.starts_with("mosexec: node 2 is lost"), "{said}");
     assert!(
-        said.contains("last may be missing in /") && said.ends_with("/counters\n"),
+        said.contains("last may be missing in /")
+            && said.ends_with("/counters. With --survive a job outlives its hosts\n"),
         "{said}"
     );
 }

@@ -91,10 +91,6 @@ const OPTIONS: &[(&str, [&[&str]; 4])] = &[
         [&[], &[], &[], &["SystemCallFilter=seccomp"]],
     ),
     (
-        "seccomp WAIT_KILLABLE_RECV",
-        [&[], &[], &[], &["SystemCallFilter=seccomp"]],
-    ),
-    (
         "user namespaces",
         [
             &["--security-opt seccomp=unconfined"],

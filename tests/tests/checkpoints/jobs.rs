@@ -595,7 +595,7 @@ fn a_host_that_is_lost_during_a_checkpoint_leaves_a_whole_file_or_none() {
         for moment in stopped amid-image sent answered; do
             rm -f out saved over
             start env HOMENODE_FAULT=$moment:1 mosexec --embedded 2 --on 2 -- \
-                sh -c 'echo ready; until [ -e over ]; do :; done; echo end' 2> lost
+                sh -c 'cd .; echo ready; until [ -e over ]; do :; done; echo end' 2> lost
             await 'grep -qs ready out'
             migrate $job checkpoint saved 2> said || [ -s said -a ! -e saved ]
             status=0; wait $job || status=$?
