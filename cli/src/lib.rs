@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `mosctl.rs`, `mosmigrate.rs`, `mosps.rs`, `mostop.rs` | the programs and their command lines |
 //! | `processes.rs` | processes of jobs: listed, put in rows and columns, explained |
-//! | `why_word.rs` | the word in the column `WHY` |
 //! | `guests.rs` | processes of other nodes that run here |
 //! | `table.rs` | aligned columns |
 //! | `top.rs` | `mostop`: nodes and processes on a terminal |
@@ -18,4 +17,3 @@ pub mod mostop;
 pub mod processes;
 pub mod table;
 pub mod top;
-mod why_word;

@@ -137,6 +137,7 @@ mod tests {
                 cpu: 61.5,
                 memory: Some(3 << 19),
                 why: why.map(str::to_owned),
+                why_word: why.map(|_| "mapped-file".to_owned()),
                 command: "sleep\u{1b}[2J 1".to_owned(),
                 ..Process::default()
             },

@@ -11,8 +11,6 @@ use node::api::job::{self, Client, HOME_NODE, Kept, Listing, Process};
 use node::api::{daemon, reason};
 use serde::Serialize;
 
-use crate::why_word;
-
 /// Longest time that one job may take to answer.
 const JOB_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time limit for an answer of the node daemon.
@@ -165,7 +163,10 @@ impl Column {
             Column::Migr if process.node == HOME_NODE => "-".to_owned(),
             Column::Migr => format!(">{}", process.host),
             Column::Nmigs => process.moves.to_string(),
-            Column::Why => process.why.as_deref().map_or("-", why_word::of).to_owned(),
+            Column::Why => match (&process.why, &process.why_word) {
+                (None, _) => "-".to_owned(),
+                (Some(_), word) => word.as_deref().unwrap_or(reasons::OTHER).to_owned(),
+            },
             Column::Cpu => format!("{:.1}", row.percent_cpu),
             Column::Rss => process.memory.map_or_else(|| "?".to_owned(), size),
             Column::Fwd => format!("{:.0}", row.forwarded_per_second),

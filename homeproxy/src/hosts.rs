@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use node::api::job_setup::Setup;
+use reasons::Reason;
 use sys::thread::lock;
 
 pub(crate) use host::Host;
@@ -23,7 +24,7 @@ pub(crate) struct Hosts {
     /// The nodes.
     pub(crate) nodes: Nodes,
     /// Why no host may be started.
-    refusal: Option<String>,
+    refusal: Option<Reason>,
     known: Mutex<Known>,
 }
 
@@ -38,7 +39,7 @@ struct Known {
 
 impl Hosts {
     /// Creates an empty list; `refusal`: why no host may ever be started.
-    pub(crate) fn of(setup: &Setup, refusal: Option<String>) -> Hosts {
+    pub(crate) fn of(setup: &Setup, refusal: Option<Reason>) -> Hosts {
         Hosts {
             nodes: Nodes::of(setup),
             refusal,
@@ -49,17 +50,16 @@ impl Hosts {
     /// Returns the host on `node`, if it takes guests.
     ///
     /// # Errors
-    /// In words, why there is none.
-    pub(crate) fn ready(&self, node: u32) -> Result<Arc<Host>, String> {
+    /// Why there is none.
+    pub(crate) fn ready(&self, node: u32) -> Result<Arc<Host>, Reason> {
         let host = lock(&self.known).by_node.get(&node).cloned();
-        let host =
-            host.ok_or_else(|| format!("node {} has not been started", self.nodes.name(node)))?;
+        let host = host.ok_or_else(|| Reason::NodeNotStarted(self.nodes.name(node)))?;
         host.check().map(|()| host)
     }
 
     /// Returns why no node but home may be used.
-    pub(crate) fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+    pub(crate) fn refusal(&self) -> Option<&Reason> {
+        self.refusal.as_ref()
     }
 
     /// Returns all hosts that take guests, by node.
@@ -98,16 +98,17 @@ impl Hosts {
     }
 
     /// Returns the host on `node`, in any state, and whether it has yet to be started.
-    pub(crate) fn enter(&self, node: u32) -> anyhow::Result<(Arc<Host>, bool)> {
+    pub(crate) fn enter(&self, node: u32) -> Result<(Arc<Host>, bool), Reason> {
         if let Some(refusal) = &self.refusal {
-            anyhow::bail!("{refusal}");
+            return Err(refusal.clone());
         }
         let mut known = lock(&self.known);
         if let Some(host) = known.by_node.get(&node).filter(|host| !host.is_lost()) {
             return Ok((Arc::clone(host), false));
         }
         known.count += 1;
-        let host = Arc::new(Host::new(node, &self.nodes, known.count)?);
+        let host = Host::new(node, &self.nodes, known.count);
+        let host = Arc::new(host.map_err(|error| Reason::Failed(format!("{error:#}")))?);
         known.by_node.insert(node, Arc::clone(&host));
         Ok((host, true))
     }

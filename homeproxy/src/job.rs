@@ -10,6 +10,7 @@ use std::time::Instant;
 use image::postcopy::working_set::LATER_BYTES_MIN;
 use image::process_state::mapped_files::Digests;
 use node::api::job_setup::Setup;
+use reasons::Reason;
 use sys::ready::Bell;
 use sys::thread::Ranked;
 
@@ -110,7 +111,7 @@ impl Job {
     pub(crate) fn new(
         setup: Setup,
         bell: Bell,
-        refusal: Option<String>,
+        refusal: Option<Reason>,
         confined: Option<Confined>,
     ) -> Job {
         let inbox = Arc::new(Inbox::new(bell));
@@ -202,7 +203,7 @@ impl Job {
 
     /// Tells the user that process `pid` moves to `node`, and counts that for the report. Call this before the journal learns of it.
     /// `forced`: why it has had to come home.
-    pub(crate) fn announce_move(&self, pid: i32, node: u32, forced: Option<&str>) {
+    pub(crate) fn announce_move(&self, pid: i32, node: u32, forced: Option<&Reason>) {
         // To its user the near host is home.
         let Some(from) = self
             .journal

@@ -11,6 +11,7 @@ use anyhow::Context;
 use cluster::load::JOBS_VERSION;
 use image::process_state::vdso::Vdso;
 use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
+use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::hosts::host::Host;
@@ -29,26 +30,25 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// Why it takes no guests.
-pub(crate) fn reach(job: &Arc<Job>, node: u32) -> anyhow::Result<Arc<Host>> {
+pub(crate) fn reach(job: &Arc<Job>, node: u32) -> Result<Arc<Host>, Reason> {
     let (host, is_new) = job.hosts.enter(node)?;
     if is_new {
         begin(job, &host);
     } else {
         host.await_start(START_TIMEOUT);
     }
-    host.check().map_err(anyhow::Error::msg)?;
-    Ok(host)
+    host.check().map(|()| host)
 }
 
 /// Returns the host on `node`, which is started if there is none. Waits for it until its start has taken `longest`.
 ///
 /// # Errors
-/// In words, why it takes no guests now.
+/// Why it takes no guests now.
 pub(crate) fn ready_within(
     job: &Arc<Job>,
     node: u32,
     longest: Duration,
-) -> Result<Arc<Host>, String> {
+) -> Result<Arc<Host>, Reason> {
     let host = enter(job, node)?;
     host.await_start(longest.saturating_sub(host.began.elapsed()));
     host.check().map(|()| host)
@@ -57,9 +57,9 @@ pub(crate) fn ready_within(
 /// Starts a new host, or marks it as lost. Returns when it takes guests.
 fn begin(job: &Arc<Job>, host: &Arc<Host>) {
     if let Err(error) = start(job, host) {
-        let why = format!("node {} cannot take guests: {error:#}", host.name);
+        let why = Reason::NodeUnable(host.name.clone(), format!("{error:#}"));
         tracing::warn!("{why}");
-        host.lose(&why);
+        host.lose(why);
     }
 }
 
@@ -78,16 +78,16 @@ pub(crate) fn start_soon(job: &Arc<Job>, node: u32) {
 }
 
 /// Returns the host on `node`. If it is new, a thread has begun to start it.
-fn enter(job: &Arc<Job>, node: u32) -> Result<Arc<Host>, String> {
-    let (host, is_new) = job
-        .hosts
-        .enter(node)
-        .map_err(|error| format!("{error:#}"))?;
+fn enter(job: &Arc<Job>, node: u32) -> Result<Arc<Host>, Reason> {
+    let (host, is_new) = job.hosts.enter(node)?;
     if is_new {
         let (own, new) = (Arc::clone(job), Arc::clone(&host));
         let begin = move || begin(&own, &new);
         if let Err(error) = sys::thread::spawn("start-host", SMALL_STACK_BYTES, begin) {
-            host.lose(&format!("no thread to start node {}: {error}", host.name));
+            host.lose(Reason::NodeUnable(
+                host.name.clone(),
+                format!("no thread to start it: {error}"),
+            ));
         }
     }
     Ok(host)

@@ -79,7 +79,7 @@ pub fn run() -> anyhow::Result<()> {
     }
     let mut why = String::new();
     if setup.jobs.is_some() {
-        setup.first_reason = Some(parallelism::DRIVES.to_owned());
+        setup.first_reason = Some(reasons::Reason::Drives.to_string());
     } else if setup.best && refusal.is_none() {
         let nodes = hosts::nodes::Nodes::of(&setup);
         let (node, reason) = placement::ask_daemon::first(&setup, &nodes);
@@ -105,7 +105,7 @@ pub fn run() -> anyhow::Result<()> {
                     is_reached = false;
                     Ok(())
                 }
-                reached => reached.map(drop),
+                reached => Ok(reached.map(drop)?),
             },
         })
         .and_then(|()| {

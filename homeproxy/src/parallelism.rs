@@ -42,8 +42,6 @@ use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
 
-/// Reason why a tool runs at home.
-pub(crate) const DRIVES: &str = "it starts the programs of a parallel job";
 /// Time for which a runner waits for others that are started with it.
 const GATHER_FOR: Duration = Duration::from_millis(150);
 /// Interval at which waiting programs are checked for signals.

@@ -2,6 +2,7 @@
 //! command. The proxy raises its own as far as it may; where that is not enough the job runs at
 //! home, natively, within unchanged limits.
 
+use reasons::Reason;
 use sys::limits::{self, Resource, UNLIMITED};
 
 /// Requirement of the home proxy for one limit.
@@ -43,17 +44,14 @@ const fn need(resource: Resource, name: &'static str, wanted: u64, least: u64) -
 /// Raises our limits. The runtime inherits them.
 ///
 /// # Errors
-/// Why no guest can be served, in words.
-pub(crate) fn raise() -> Result<(), String> {
+/// Why no guest can be served.
+pub(crate) fn raise() -> Result<(), Reason> {
     for need in NEEDS {
         // Fails only for limits that this kernel does not know.
         let _ = limits::raise(0, need.resource, need.wanted);
         let soft = limits::get(0, need.resource).map_or(UNLIMITED, |limit| limit.soft);
         if soft < need.least {
-            return Err(format!(
-                "the limit of {} is {soft}, guests need {}",
-                need.name, need.least
-            ));
+            return Err(Reason::ProxyLimit(need.name.to_owned(), soft, need.least));
         }
     }
     Ok(())

@@ -30,7 +30,7 @@ use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::{self, Unfinished, wait_start};
 use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
 use sys::ptrace::{self, Change, Stop, options};
 use sys::stub;
@@ -333,9 +333,8 @@ impl Tracer {
                 .for_each(|all| all.ended(tid, libc::WIFSIGNALED(status)));
             let is_last = self.tracees.is_empty();
             self.job.journal.ended(tid, status, is_last);
-            let why = "it has ended";
-            self.cancel(tid, why);
-            self.stayed(tid, why);
+            self.cancel(tid, &Reason::Ended);
+            self.stayed(tid, Reason::Ended);
             self.processes.remove_thread(tid, tid);
             self.refuse_groups_of(tid);
             self.act_without(tid);
@@ -384,7 +383,7 @@ impl Tracer {
             interrupted_calls::keep_endless(tid)?;
             self.resume(tid, Resume::Listen)?;
             // Whoever is to continue it may be waiting for it, as processes that share memory do.
-            self.cancel_stop(pid, &Refusal::Stopped);
+            self.cancel_stop(pid, &Reason::Stopped);
             self.act_without(pid);
             return Ok(());
         }

@@ -7,6 +7,7 @@
 
 use std::time::Instant;
 
+use reasons::HomeCall;
 use sys::ptrace::Registers;
 use sys::seccomp::NOWHERE;
 use syscalls::marshal::Marshalled;
@@ -126,11 +127,17 @@ impl Birth {
             return Err(Refusal::Errno(libc::EINVAL));
         }
         if birth.flags & (ONLY_AT_HOME | INTO_CGROUP) != 0 {
-            return Err(Refusal::GoHome("clone with new namespaces"));
+            return Err(Refusal::GoHome(HomeCall::described(
+                "clone",
+                "clone with new namespaces",
+            )));
         }
         if birth.flags & UNTRACED != 0 && birth.shares_memory() && !birth.is_thread() {
             // LeakSanitizer: the child traces its parent.
-            return Err(Refusal::GoHome("clone for a process that traces it"));
+            return Err(Refusal::GoHome(HomeCall::described(
+                "clone",
+                "clone for a process that traces it",
+            )));
         }
         birth.flags &= !UNTRACED;
         Ok(birth)
@@ -167,7 +174,10 @@ impl Birth {
             tls,
         ] = std::array::from_fn(word);
         if word(9) != 0 {
-            return Err(Refusal::GoHome("clone3 with a chosen pid"));
+            return Err(Refusal::GoHome(HomeCall::described(
+                "clone3",
+                "clone3 with a chosen pid",
+            )));
         }
         if signal > 64
             || flags & SIGNAL != 0
@@ -308,5 +318,5 @@ pub(crate) enum Refusal {
     /// The kernel would return this errno.
     Errno(i32),
     /// The call works only at home.
-    GoHome(&'static str),
+    GoHome(HomeCall),
 }

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::begun::BegunCall;
+use reasons::HomeCall;
 use recorder::Call;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::seccomp::{NOWHERE, Notification};
@@ -203,7 +204,10 @@ fn decode(
         return Err(Verdict::Answer(ENOSYS));
     }
     if !notified.is_native() {
-        return Err(worker.migrate_home(thread, "a 32-bit system call (int 0x80)"));
+        return Err(worker.migrate_home(
+            thread,
+            HomeCall::described("32-bit", "a 32-bit system call (int 0x80)"),
+        ));
     }
     // Newer than the table: as on a kernel that does not have it.
     let row = row(notified.nr as u32).ok_or(Verdict::Answer(ENOSYS))?;
@@ -269,10 +273,19 @@ fn route(worker: &mut Worker, call: Syscall, responder: Responder) -> Verdict {
         Route::Here => Verdict::Native,
         Route::Home => worker.forward(thread, row, args),
         Route::Both | Route::Special => handlers::handle(worker, call, responder),
-        Route::GoHome => worker.migrate_home(thread, row.name),
+        Route::GoHome => worker.migrate_home(thread, home_call(row)),
     };
     match verdict {
         Verdict::Native => handlers::paged_memory::check(worker, call),
         verdict => verdict,
+    }
+}
+
+/// Describes the call of a `row` that works only at home.
+fn home_call(row: &syscalls::Row) -> HomeCall {
+    let call = HomeCall::named(row.name);
+    match i64::from(row.nr) {
+        libc::SYS_iopl | libc::SYS_ioperm | libc::SYS_modify_ldt => call.for_good(),
+        _ => call,
     }
 }

@@ -29,6 +29,7 @@ mod vmsplice;
 
 use std::sync::atomic::Ordering;
 
+use reasons::HomeCall;
 use sys::thread::lock;
 use syscalls::row::Route;
 
@@ -102,7 +103,7 @@ fn prctl(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict
         libc::PR_SET_SECCOMP => {
             return match args[1] {
                 FILTER => seccomp::install(worker, thread, 0, args[2], row.name),
-                STRICT => worker.migrate_home(thread, row.name),
+                STRICT => worker.migrate_home(thread, HomeCall::named(row.name)),
                 _ => Verdict::Answer(-i64::from(libc::EINVAL)),
             };
         }
@@ -116,7 +117,7 @@ fn prctl(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict
     }
     match row.resolve(args).route {
         Route::Here => Verdict::Native,
-        Route::GoHome => worker.migrate_home(thread, "prctl"),
+        Route::GoHome => worker.migrate_home(thread, HomeCall::named("prctl").for_good()),
         Route::Home | Route::Special => worker.forward(thread, row, args),
         Route::Both => match worker.forward(thread, row, args) {
             Verdict::Answer(result) if result >= 0 => Verdict::Native,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use node::resources::cpu_quota;
 use protocol::Receiver;
 use protocol::messages::control::{self, BodyId, ToHome, ToHost};
+use reasons::Reason;
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
@@ -67,14 +68,14 @@ fn place(supervisor: &Arc<Supervisor>, body: BodyId) {
             Ok(arrival) => own.inbox.send(Order::Arrive(Box::new(arrival))),
             Err(error) => own.home.tell(&ToHome::Cannot {
                 body,
-                reason: error.to_string(),
+                reason: Reason::failed(error),
             }),
         }
     };
     if let Err(error) = sys::thread::spawn("migrate-in", STACK_BYTES, fetch) {
         supervisor.home.tell(&ToHome::Cannot {
             body,
-            reason: format!("cannot start a thread: {error}"),
+            reason: Reason::Failed(format!("cannot start a thread: {error}")),
         });
     }
 }

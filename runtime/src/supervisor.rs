@@ -15,6 +15,7 @@ use node::resources::cpu_quota;
 use protocol::messages::control::{HIGH_DESCRIPTORS, RUNS_APART, ToHome};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::{LaneError, Receiver};
+use reasons::{HomeCall, Reason};
 use sys::process::Ids;
 use sys::processor;
 use sys::ready::Bell;
@@ -341,23 +342,21 @@ impl Supervisor {
     }
 
     /// Asks for the migration home of a process whose call works only there. Returns the decision.
-    pub(crate) fn migrate_home(&self, process: &Process, what: &str) -> Decision {
+    pub(crate) fn migrate_home(&self, process: &Process, call: HomeCall) -> Decision {
         let (decided, decision) = mpsc::channel();
         self.inbox.send(Order::GoHome {
             body: process.body,
-            reason: format!("it called {what}"),
+            reason: Reason::Called(call),
             decided,
         });
         // The sender is dropped if the process ends meanwhile.
-        decision
-            .recv()
-            .unwrap_or_else(|_| Decision::Remains("it is ending".into()))
+        decision.recv().unwrap_or(Decision::Remains(Reason::Ended))
     }
 
     /// Tells the guest's user, once, of a call that works only at home, where the process cannot
     /// go.
-    pub(crate) fn say_remains(&self, process: &Process, what: &str, why: &str) {
-        if lock(&process.said).insert(what.to_owned()) {
+    pub(crate) fn say_remains(&self, process: &Process, what: &HomeCall, why: &Reason) {
+        if lock(&process.said).insert(what.to_string()) {
             let pid = process.pid;
             let text = format!(
                 "process {pid} calls {what}, which works only at home, and cannot go there since \

@@ -192,7 +192,7 @@ impl Tracer {
                 let args = stopped_call::arguments(&regs);
                 match row(regs.orig_rax as u32).filter(|row| points_into(&thread, row, &args)) {
                     Some(_) if thread.process.is_leaving() => self.repeat_call(outer, regs),
-                    Some(row) => self.park(outer, &thread, &reason(row)),
+                    Some(row) => self.park(outer, &thread, reason(row)),
                     None => self.read_cpu_time(outer, &thread),
                 }
             }

@@ -251,6 +251,7 @@ fn bytes(pid: i32) -> Option<(u64, u64)> {
 
 /// A guest of another node, which runs on the node `here`.
 fn entry(guest: Guest, here: &str, names: &mut Names) -> Entry {
+    let why = reasons::Reason::Guest(guest.home.clone(), guest.home_pid);
     let process = Process {
         pid: guest.pid,
         parent: guest.parent,
@@ -265,10 +266,8 @@ fn entry(guest: Guest, here: &str, names: &mut Names) -> Entry {
         nice: guest.nice,
         state: guest.state,
         threads: guest.threads,
-        why: Some(format!(
-            "its home is node {}, as process {}",
-            guest.home, guest.home_pid
-        )),
+        why: Some(why.to_string()),
+        why_word: Some(why.word().to_owned()),
         ..Process::default()
     };
     let row = Row {

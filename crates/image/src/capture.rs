@@ -10,6 +10,7 @@ mod threads;
 
 use std::fs::File;
 
+use reasons::Reason;
 use sys::proc_text::set_field;
 use sys::proc_text::stat::{Field, Stat};
 use sys::ptrace;
@@ -122,8 +123,7 @@ pub fn running(
         let regs = ptrace::registers(thread.tid).map_err(step("read the registers"))?;
         // The registers show neither the original call nor what is left of it.
         if regs.orig_rax as i64 == libc::SYS_restart_syscall && (regs.rax as i64) < 0 {
-            let tid = thread.tid;
-            let reason = format!("thread {tid} is in a call that was interrupted before");
+            let reason = Reason::InRestartedCall(thread.tid);
             return Err(ImageError::Stays { pid, reason });
         }
     }
@@ -132,10 +132,7 @@ pub fn running(
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     for thread in threads {
         if vdso::leave(pid, thread.tid, &lines)?.is_inside {
-            let reason = format!(
-                "thread {} does not return from reading a clock",
-                thread.at_home
-            );
+            let reason = Reason::InVdso(thread.at_home);
             return Err(ImageError::Stays { pid, reason });
         }
     }
@@ -148,7 +145,7 @@ pub fn running(
     looked?;
     let holds_tiles = |thread: &&Thread| extended_registers::hold_tiles(&thread.xstate);
     if let Some(thread) = image.threads.iter().find(holds_tiles) {
-        let reason = format!("thread {} has data in its AMX registers", thread.tid);
+        let reason = Reason::Amx(thread.tid);
         return Err(ImageError::Stays { pid, reason });
     }
     let survey = survey.map_err(step("read the mappings"))?;

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use reasons::Reason;
 use sys::limits::{self, Raised, UNLIMITED};
 use sys::pidfd;
 use sys::ptrace::{self, Registers, Stop};
@@ -112,9 +113,9 @@ pub fn deputise(
     image: &Image,
     future: Option<(u64, u64)>,
 ) -> Result<Deputised, ImageError> {
-    let address = place(image, 1, future).ok_or_else(|| ImageError::Stays {
+    let address = place(image, 1, future).ok_or(ImageError::Stays {
         pid,
-        reason: "its address space has no room for the window".into(),
+        reason: Reason::NoRoomForWindow,
     })?;
     let step = |doing| ImageError::step(doing, pid);
     let _limits = raise_limits(pid)?;
@@ -197,9 +198,9 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
     // As long as the process has its memory, there must be room for further windows beside it.
     let first = place(image, WINDOWS_MAX, None)
         .or_else(|| place(image, count as u64, None))
-        .ok_or_else(|| ImageError::Stays {
+        .ok_or(ImageError::Stays {
             pid,
-            reason: "its address space has no room for the window".into(),
+            reason: Reason::NoRoomForWindow,
         })?;
     let _limits = raise_limits(pid)?;
     let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
@@ -370,10 +371,8 @@ pub(crate) fn map_window_by(
 fn no_window(pid: i32, doing: &str, errno: i64) -> ImageError {
     let reason = match io::Error::from_raw_os_error(-errno as i32) {
         // The file is our own, so only a rule against executable memory can deny this.
-        error if error.kind() == io::ErrorKind::PermissionDenied => {
-            "it forbids new executable memory (PR_SET_MDWE)".to_owned()
-        }
-        error => format!("{doing}: {error}"),
+        error if error.kind() == io::ErrorKind::PermissionDenied => Reason::Mdwe,
+        error => Reason::Failed(format!("{doing}: {error}")),
     };
     ImageError::Stays { pid, reason }
 }
@@ -416,10 +415,7 @@ pub fn raise_limits(pid: i32) -> Result<Vec<Raised>, ImageError> {
     match limits::get(pid, limits::RLIMIT_FSIZE) {
         Ok(limit) if limit.soft < bytes => Err(ImageError::Stays {
             pid,
-            reason: format!(
-                "its limit of file size is {}, a window has {bytes} bytes",
-                limit.soft
-            ),
+            reason: Reason::FileSizeLimit(limit.soft, bytes),
         }),
         _ => Ok(raised),
     }
@@ -453,7 +449,7 @@ fn map_window(
     if n != saved.len() {
         return Err(ImageError::Stays {
             pid,
-            reason: "its entry point is at the end of a mapping".into(),
+            reason: Reason::EntryAtEnd,
         });
     }
     ptrace::poke(pid, old.rip, &code).map_err(step("write to the entry point"))?;

@@ -9,6 +9,7 @@ pub(crate) mod batches;
 
 use std::io;
 
+use reasons::Reason;
 use sys::confinement;
 use sys::ptrace::{self, Registers, Stop};
 use sys::seccomp::{Listener, NOWHERE};
@@ -43,10 +44,7 @@ impl Loan {
     /// # Errors
     /// [`ImageError::Stays`] if the process has no such instruction or memory.
     pub fn of(pid: i32, lines: &[Line]) -> Result<Loan, ImageError> {
-        let stays = |what| ImageError::Stays {
-            pid,
-            reason: format!("its address space has no {what}"),
-        };
+        let stays = |reason| ImageError::Stays { pid, reason };
         let executable = |line: &&Line| line.prot & libc::PROT_EXEC != 0;
         let vdso = lines.iter().filter(|line| line.name == "[vdso]");
         let others = lines.iter().filter(|line| line.name != "[vdso]");
@@ -63,8 +61,8 @@ impl Loan {
             .map(|line| line.start)
             .next();
         Ok(Loan {
-            instruction: instruction.ok_or_else(|| stays("system call instruction"))?,
-            scratch: scratch.ok_or_else(|| stays("writable memory"))?,
+            instruction: instruction.ok_or_else(|| stays(Reason::NoSyscallInstruction))?,
+            scratch: scratch.ok_or_else(|| stays(Reason::NoWritableMemory))?,
             from_nowhere: has_own_filters(pid),
         })
     }

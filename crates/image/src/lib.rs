@@ -4,6 +4,8 @@
 //! is left of it into a deputy; [`restore`] makes a body from the image under
 //! the stub of another node. All of it runs on the tracer's thread.
 
+use reasons::Reason;
+
 pub mod capacity;
 pub mod capture;
 pub mod checkpoint;
@@ -39,12 +41,10 @@ pub enum ImageError {
     Stays {
         /// Pid on this node.
         pid: i32,
-        /// Reason, for the user.
-        reason: String,
+        /// Why.
+        reason: Reason,
     },
-    /// As [`Stays`](ImageError::Stays), for a reason that passes by itself.
-    #[error("{0}")]
-    Busy(String),
+
     /// The image is damaged, of another version, or no image.
     #[error("image refused: {0}")]
     Refused(String),
@@ -61,11 +61,11 @@ impl ImageError {
         matches!(self, ImageError::Step { source, .. } if source.raw_os_error() == Some(libc::ESRCH))
     }
 
-    /// Reason for the user, without the process id.
-    pub fn reason(&self) -> String {
+    /// Why the process stays because of this error.
+    pub fn reason(&self) -> Reason {
         match self {
             ImageError::Stays { reason, .. } => reason.clone(),
-            other => other.to_string(),
+            other => Reason::failed(other),
         }
     }
 }

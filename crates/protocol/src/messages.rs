@@ -9,7 +9,6 @@ pub mod map_query;
 pub mod pages;
 pub mod pipes;
 pub mod procfs;
-pub mod refusal;
 pub mod shared_objects;
 pub mod supervisor_setup;
 pub mod waited;

@@ -7,8 +7,8 @@ use protocol::messages::control::{
     Apart, BUCKETS_MAX, Before, BodyId, CONTROL_BYTES_MAX, Follow, Latencies, SIGINFO_BYTES,
     ToHome, ToHost, decode, encode,
 };
-use protocol::messages::refusal::Refusal;
 use protocol::messages::shared_objects::FromHost;
+use reasons::Reason;
 
 const BODY: BodyId = BodyId {
     pid: i32::MIN,
@@ -19,11 +19,11 @@ fn body() -> impl Strategy<Value = BodyId> {
     any::<(i32, u64)>().prop_map(|(pid, number)| BodyId { pid, number })
 }
 
-fn refusal() -> impl Strategy<Value = Refusal> {
+fn refusal() -> impl Strategy<Value = Reason> {
     prop_oneof![
-        Just(Refusal::Stopped),
-        ".*".prop_map(Refusal::Busy),
-        ".*".prop_map(Refusal::Obstacle)
+        Just(Reason::Stopped),
+        ".*".prop_map(Reason::FailedForNow),
+        ".*".prop_map(|why| Reason::Sharer(7, Reason::Failed(why).cause()))
     ]
 }
 
@@ -107,10 +107,10 @@ fn to_home() -> impl Strategy<Value = ToHome> {
         (body(), int()).prop_map(|(body, tid)| ToHome::ThreadExited { body, tid }),
         (int(), int()).prop_map(|(pid, signal)| ToHome::StopSelf { pid, signal }),
         (int(), int()).prop_map(|(pid, signal)| ToHome::Undelivered { pid, signal }),
-        (body(), ".*").prop_map(|(body, reason)| ToHome::Cannot { body, reason }),
+        (body(), refusal()).prop_map(|(body, reason)| ToHome::Cannot { body, reason }),
         body().prop_map(|body| ToHome::Running { body }),
         (int(), ".*").prop_map(|(pid, text)| ToHome::Say { pid, text }),
-        (body(), ".*").prop_map(|(body, reason)| ToHome::AskReturn { body, reason }),
+        (body(), refusal()).prop_map(|(body, reason)| ToHome::AskReturn { body, reason }),
         (body(), any::<u64>(), refusal()).prop_map(|(body, recall, refusal)| ToHome::Remains {
             body,
             recall,
@@ -230,7 +230,7 @@ fn too_long_a_message_is_not_encoded() {
     let mut out = b"before".to_vec();
     let message = ToHome::Cannot {
         body: BODY,
-        reason: "x".repeat(CONTROL_BYTES_MAX),
+        reason: Reason::Failed("x".repeat(CONTROL_BYTES_MAX)),
     };
     assert!(matches!(
         encode(&message, &mut out),
@@ -267,7 +267,7 @@ fn numbers_of_messages_do_not_change() {
         ToHost::Remain {
             body,
             recall: None,
-            refusal: Refusal::Ended,
+            refusal: Reason::Ended,
         },
         ToHost::Waits {
             pid,
@@ -296,7 +296,7 @@ fn numbers_of_messages_do_not_change() {
         ToHome::StopSelf { pid, signal: 0 },
         ToHome::Cannot {
             body,
-            reason: String::new(),
+            reason: Reason::Ended,
         },
         ToHome::Running { body },
         ToHome::Statistics {
@@ -310,16 +310,16 @@ fn numbers_of_messages_do_not_change() {
         },
         ToHome::AskReturn {
             body,
-            reason: String::new(),
+            reason: Reason::Ended,
         },
         ToHome::Remains {
             body,
             recall,
-            refusal: Refusal::Ended,
+            refusal: Reason::Ended,
         },
         ToHome::Starved {
             body,
-            reason: String::new(),
+            reason: Reason::Ended,
         },
         ToHome::Used {
             pid,
@@ -356,7 +356,7 @@ fn numbers_of_messages_do_not_change() {
 #[test]
 fn longest_message_round_trip() {
     let longest = (0..32).find_map(|less| {
-        let reason = "x".repeat(CONTROL_BYTES_MAX - less);
+        let reason = Reason::Failed("x".repeat(CONTROL_BYTES_MAX - less));
         let message = ToHome::Cannot { body: BODY, reason };
         let mut bytes = Vec::new();
         encode(&message, &mut bytes).ok().map(|()| (message, bytes))

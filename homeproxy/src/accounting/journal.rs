@@ -16,6 +16,7 @@ use node::api::job_setup::Setup;
 use protocol::Traffic;
 use protocol::log::CALL;
 use protocol::messages::control::Latencies;
+use reasons::Reason;
 use sys::thread::lock;
 
 use crate::accounting::profile::{Profile, cpu_time_us};
@@ -56,7 +57,7 @@ pub(crate) struct Stay {
     /// Number of earlier moves.
     pub(crate) moves: u32,
     /// Reason why the latest attempt to move it failed.
-    pub(crate) refused: Option<String>,
+    pub(crate) refused: Option<Reason>,
 }
 
 impl Journal {
@@ -189,9 +190,9 @@ impl Journal {
     }
 
     /// Records that a process was to move, and continues where it was.
-    pub(crate) fn refused(&self, pid: i32, why: &str) {
+    pub(crate) fn refused(&self, pid: i32, why: &Reason) {
         if let Some(stay) = lock(&self.stays).get_mut(&pid) {
-            stay.refused = Some(why.to_owned());
+            stay.refused = Some(why.clone());
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use node::api::job::{HOME_NODE, Migrated, Sharers};
-use protocol::messages::refusal::Refusal;
+use reasons::{Outlook, Reason};
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
@@ -81,7 +81,7 @@ fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> M
 
 /// Has the tracer move processes, and returns the outcome for each. One that is to leave others behind
 /// waits while it is moving because of them.
-fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Refusal>)> {
+fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Reason>)> {
     let since = Instant::now();
     loop {
         let (done, outcomes) = mpsc::channel();
@@ -92,13 +92,8 @@ fn order(job: &Job, who: Movers, to: &Destination) -> Vec<(i32, Result<(), Refus
         });
         // Ends when the tracer has dropped every sender.
         let outcomes: Vec<_> = outcomes.into_iter().collect();
-        let is_busy = matches!(
-            &outcomes[..],
-            [(
-                _,
-                Err(Refusal::Busy(_) | Refusal::GroupChanged | Refusal::NoBody)
-            )]
-        );
+        let is_busy =
+            matches!(&outcomes[..], [(_, Err(why))] if why.outlook() == Outlook::Momentary);
         if !is_busy || who.sharers == Sharers::Together || since.elapsed() > BUSY_MAX {
             return outcomes;
         }
@@ -119,7 +114,7 @@ fn destination(job: &Arc<Job>, pid: i32, to: &str) -> Result<Destination, String
     let reached = launch::reach(job, node);
     reached
         .map(Destination::Host)
-        .map_err(|error| format!("{error:#}"))
+        .map_err(|why| why.to_string())
 }
 
 /// Copies the files that process `pid`, or any of the job, has mapped to host `to`. Returns when

@@ -12,6 +12,7 @@ use image::{ImageError, capture};
 use nix::time::{ClockId, clock_gettime};
 use node::api::job::HOME_NODE;
 use node::api::job::{Description, Kept, Listing, PROCESSES_MAX, Process, Stay, TEXT_BYTES_MAX};
+use reasons::Reason;
 
 use crate::hosts::Host;
 use crate::job::Job;
@@ -22,6 +23,9 @@ use crate::procfs::status::{self, TICKS_PER_SECOND, Usage};
 const TRACER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time that hosts may take to report what their bodies use.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Most characters of the word of a reason, which a host may have chosen.
+const WORD_MAX: usize = 32;
 
 /// Lists all processes of the job.
 ///
@@ -134,7 +138,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     let why = why(
         job,
         seen,
-        stay.as_ref().and_then(|stay| stay.refused.as_deref()),
+        stay.as_ref().and_then(|stay| stay.refused.as_ref()),
     );
     let guest = seen
         .deputy
@@ -163,7 +167,10 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         better: seen.better.map(|node| job.hosts.nodes.name(node)),
         sharing: seen.sharing.clone(),
         exposed: exposed.map(|why| cut(&why)),
-        why: why.map(|why| cut(&why)),
+        why_word: why
+            .as_ref()
+            .map(|why| why.word().chars().take(WORD_MAX).collect()),
+        why: why.map(|why| cut(&why.to_string())),
         cpu: home.cpu + abroad.map_or(0.0, |usage| usage.cpu) + left,
         cpu_there: there.map(|usage| usage.cpu),
         memory: there.map(|usage| usage.memory),
@@ -180,34 +187,34 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
 }
 
 /// Returns why the process cannot migrate, or not everywhere, or could not at the last attempt.
-fn why(job: &Job, seen: &Seen, refused: Option<&str>) -> Option<String> {
+fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
     if let Some(bound) = &seen.bound {
         return Some(bound.clone());
     }
     if seen.is_stopped {
-        return Some("it is stopped".to_owned());
+        return Some(Reason::Stopped);
     }
     if seen.deputy.is_some() {
         let locked = job.setup.kept == Kept::Locked;
         return locked
-            .then(|| "it is locked (--lock)".to_owned())
+            .then_some(Reason::Locked)
             .or_else(|| seen.refused.clone())
-            .or_else(|| refused.map(str::to_owned));
+            .or_else(|| refused.cloned());
     }
     if let Some(refusal) = job.hosts.refusal() {
-        return Some(refusal.to_owned());
+        return Some(refusal.clone());
     }
     match job.setup.kept {
         Kept::Free => {}
-        Kept::Home => return Some("it was started with --home".to_owned()),
-        Kept::Locked => return Some("it is locked (--lock)".to_owned()),
+        Kept::Home => return Some(Reason::HomeOnly),
+        Kept::Locked => return Some(Reason::Locked),
     }
     if sys::process::has_lost_leader(seen.pid) {
-        return Some("its main thread has ended".to_owned());
+        return Some(Reason::LostLeader);
     }
     match capture::may_leave(seen.pid, job.accounts.counts(seen.pid)) {
         Err(ImageError::Stays { reason, .. }) => Some(reason),
-        _ => seen.refused.clone().or_else(|| refused.map(str::to_owned)),
+        _ => seen.refused.clone().or_else(|| refused.cloned()),
     }
 }
 

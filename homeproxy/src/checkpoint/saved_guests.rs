@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::thread::lock;
 
 use crate::checkpoint::guests::{Guest, is_self_contained};
@@ -30,7 +30,7 @@ impl Tracer {
         let Some(deputy) = deputy.filter(|_| self.processes.recall(pid).is_none()) else {
             return Ok(());
         };
-        self.recall_to(pid, Purpose::new(Refusal::Snapshot, None))?;
+        self.recall_to(pid, Purpose::new(Reason::Snapshot, None))?;
         if let Some(recall) = self.processes.recall_mut(pid) {
             let intake = spool.intake();
             *lock(&deputy.intake) = Arc::downgrade(&intake);

@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use node::api::job::MOVE_TIMEOUT;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 
 use crate::checkpoint::descriptors::check_kinds;
@@ -27,8 +27,6 @@ use crate::process::table::Process;
 use crate::tracer::Tracer;
 use crate::tracer::detach::parent_of;
 
-/// Reason why a process stays at home.
-pub(crate) const BEING_SAVED: &str = "a checkpoint is being taken";
 /// Longest wait for processes that cannot come home or be stopped yet, while none is in transit.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time that processes are stopped while others are not.
@@ -168,7 +166,7 @@ impl Tracer {
         };
         if let Some(pid) = pids.iter().copied().find(|pid| !is_held(*pid)) {
             let why = self.obstacle_to_stop(pid);
-            let why = saving.about(pid, why.unwrap_or("one of its threads does not stop"));
+            let why = saving.about(pid, why.unwrap_or(Reason::DoesNotStop));
             return self.wait_for(saving, &pids, why, STOP_TIMEOUT);
         }
         // An orphan whose birth has not been reported is adopted soon.
@@ -229,12 +227,12 @@ impl Tracer {
     }
 
     /// Returns why process `pid` keeps all processes from being stopped now.
-    fn obstacle_to_begin(&self, saving: &Saving, pid: i32) -> Option<&'static str> {
+    fn obstacle_to_begin(&self, saving: &Saving, pid: i32) -> Option<Reason> {
         let process = self.processes.get(pid)?;
         match () {
-            () if process.is_busy() && !process.is_in_snapshot() => Some("it is in transit"),
+            () if process.is_busy() && !process.is_in_snapshot() => Some(Reason::InTransit),
             () if !process.is_away() => self.obstacle_to_stop(pid),
-            () => self.has_to_come(saving, pid).then_some("it is in transit"),
+            () => self.has_to_come(saving, pid).then_some(Reason::InTransit),
         }
     }
 
@@ -244,19 +242,19 @@ impl Tracer {
     }
 
     /// Returns why process `pid`, which runs at home, is not to be stopped now.
-    fn obstacle_to_stop(&self, pid: i32) -> Option<&'static str> {
+    fn obstacle_to_stop(&self, pid: i32) -> Option<Reason> {
         match () {
-            () if !self.has_placed => Some("it has not started"),
-            () if self.is_detaching(pid) => Some(crate::tracer::detach::BEGINS_TO_TRACE),
-            () if self.reruns.has(pid) => Some(crate::recovery::reruns::REPEATS),
-            () if sys::process::has_lost_leader(pid) => Some("its main thread has ended"),
+            () if !self.has_placed => Some(Reason::NotStarted),
+            () if self.is_detaching(pid) => Some(Reason::BeginsToTrace),
+            () if self.reruns.has(pid) => Some(Reason::Repeats),
+            () if sys::process::has_lost_leader(pid) => Some(Reason::LostLeader),
             // After vfork(2) the parent does not stop until the child has executed a program.
             () if self
                 .lineage(pid)
                 .nth(1)
                 .is_some_and(|parent| twin(pid, &[parent]).is_some()) =>
             {
-                Some("it has the memory of its parent")
+                Some(Reason::MemoryOfParent)
             }
             () => None,
         }
@@ -288,8 +286,8 @@ impl Tracer {
     }
 
     /// Notes why the host of guest `pid` has not stopped it for the checkpoint.
-    pub(crate) fn note_refusal(&mut self, pid: i32, why: &Refusal) {
-        if let Some(saving) = self.saving.as_mut().filter(|_| *why != Refusal::Snapshot) {
+    pub(crate) fn note_refusal(&mut self, pid: i32, why: &Reason) {
+        if let Some(saving) = self.saving.as_mut().filter(|_| *why != Reason::Snapshot) {
             saving.refusal = Some((pid, why.to_string()));
         }
     }
@@ -321,7 +319,7 @@ impl Tracer {
         self.release_guests();
         for pid in self.processes.pids().collect::<Vec<_>>() {
             if self.is_held_for_checkpoint(pid) {
-                self.cancel_stop(pid, &"the checkpoint is over".into());
+                self.cancel_stop(pid, &Reason::BeingSaved);
             }
         }
     }

@@ -21,6 +21,7 @@ use image::process_state::shared_memory::{self, Group};
 use image::process_state::vdso::Vdso;
 use image::schema::{FIRST_AT_HOME, READ_ONLY, segment_number, segment_of};
 use paging::shared_objects::Contents;
+use reasons::Reason;
 use sys::segments::Attached;
 
 use super::descriptors::OpenFiles;
@@ -287,11 +288,13 @@ impl Taking<'_> {
                 {
                     Ok(Behind::Memory)
                 }
-                Source::Memory => Err("other shared memory has the same inode number".to_owned()),
+                Source::Memory => Err(Reason::failed(
+                    "other shared memory has the same inode number",
+                )),
                 Source::Segment(id) => Ok(Behind::Home(segment_number(id, 0))),
                 Source::File(file) => match self.open.files.add(&link_to(&file), Use::Map) {
                     Ok(index) => Ok(Behind::Home(FIRST_AT_HOME | u64::from(index))),
-                    Err(error) => Err(error.to_string()),
+                    Err(error) => Err(Reason::failed(error)),
                 },
             }
         };

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use protocol::messages::batch;
 use protocol::{Kind, LaneError, Receiver, Sender};
+use reasons::Reason;
 use sys::maps::MappedInode;
 use sys::pidfd;
 use sys::thread::{SMALL_STACK_BYTES, lock};
@@ -137,7 +138,7 @@ fn apply(
                 .and_then(|file| job.mapped.hold_again(pid, &file, &hash, watcher))
                 .is_none()
             {
-                let why = "a process writes a file that it has mapped".to_owned();
+                let why = Reason::MappedFileWritten;
                 job.inbox.order(Order::FileChanges { pid, why });
             }
             if deputy(pid).is_none() {

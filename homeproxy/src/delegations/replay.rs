@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use reasons::Reason;
 use sys::errno::RESTARTS;
 use sys::limits::{RLIMIT_NOFILE, Raised};
 use sys::ptrace;
@@ -154,7 +155,7 @@ fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64
         // opening files.
         job.inbox.order(Order::FileChanges {
             pid,
-            why: "its limit of open files has been lowered".to_owned(),
+            why: Reason::FilesLimit,
         });
         let _raised = Raised::to(pid, RLIMIT_NOFILE, fd as u64 + 1);
         result = attempt();

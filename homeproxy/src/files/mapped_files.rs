@@ -29,6 +29,7 @@ use std::time::Duration;
 use image::Image;
 use image::process_state::mapped_files::{self, Digests, FileIdentity, Mappable};
 use nix::fcntl::{FcntlArg, fcntl};
+use reasons::{HomeCall, Reason};
 use sys::lease;
 use sys::limits;
 use sys::maps::MappedInode;
@@ -166,7 +167,12 @@ impl Mapped {
             executed,
         } = wish;
         let errno = |error: io::Error| error.raw_os_error().unwrap_or(libc::ENODEV);
-        let home = |what: &str| Ok(Mappable::AtHome(format!("mmap of {what}")));
+        let home = |what: &str| {
+            Ok(Mappable::AtHome(HomeCall::described(
+                "mmap",
+                format!("mmap of {what}"),
+            )))
+        };
         let flags = fcntl(file, FcntlArg::F_GETFL).map_err(|errno| errno as i32)?;
         if flags & libc::O_PATH != 0 {
             return Err(libc::EBADF);
@@ -205,7 +211,7 @@ impl Mapped {
         match self.hold(by.pid, Arc::new(own), anyway, by.watcher) {
             Ok(identity) => Ok(Mappable::Copied(identity)),
             Err(WRITTEN) if shared => Ok(self.share(by, Wanted::File(file), is_read_only)),
-            Err(why) => Ok(Mappable::AtHome(format!("mmap of a file: {why}"))),
+            Err(why) => home(&format!("a file: {why}")),
         }
     }
 
@@ -227,8 +233,11 @@ impl Mapped {
                 // Guests on another node have to be home before this one maps it there.
                 self.shared.await_release(wanted);
                 Mappable::AtHome(match wanted {
-                    Wanted::File(_) => format!("mmap of a file, shared and writable: {why}"),
-                    Wanted::Segment(_) => format!("shmat: {why}"),
+                    Wanted::File(_) => HomeCall::described(
+                        "mmap",
+                        format!("mmap of a file, shared and writable: {why}"),
+                    ),
+                    Wanted::Segment(_) => HomeCall::described("shmat", format!("shmat: {why}")),
                 })
             }
         }
@@ -421,7 +430,7 @@ impl Mapped {
             }
         }
         for pid in pids {
-            let why = "a process writes a file that it has mapped".to_owned();
+            let why = Reason::MappedFileWritten;
             self.inbox.order(Order::FileChanges { pid, why });
         }
     }

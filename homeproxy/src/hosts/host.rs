@@ -19,6 +19,7 @@ use protocol::messages::shared_objects::FromHome;
 use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{SILENCE_MAX, Secret};
+use reasons::Reason;
 use sys::thread::{Ranked, lock};
 
 use super::body_queries::Inspector;
@@ -120,7 +121,7 @@ enum State {
     /// It is about to end, and its guests leave.
     Closing,
     /// The host is lost, for this reason.
-    Lost(String),
+    Lost(Reason),
 }
 
 impl fmt::Debug for Host {
@@ -218,27 +219,23 @@ impl Host {
     /// Checks that its guests can share memory with guests of other hosts.
     ///
     /// # Errors
-    /// In words, why they cannot.
-    pub(crate) fn check_shares_pages(&self) -> Result<(), String> {
+    /// Why they cannot.
+    pub(crate) fn check_shares_pages(&self) -> Result<(), Reason> {
         match self.abilities().is_some_and(|can| can.shares_pages) {
             true => self.check(),
-            false => Err(format!(
-                "node {} cannot share memory with other nodes: that needs userfaultfd, and shared \
-                 memory in small pages",
-                self.name
-            )),
+            false => Err(Reason::SharesNoPages(self.name.clone())),
         }
     }
 
     /// Checks that it takes guests.
     ///
     /// # Errors
-    /// In words, why it does not.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Why it does not.
+    pub(crate) fn check(&self) -> Result<(), Reason> {
         match &*lock(&self.state) {
-            State::Starting => Err(format!("node {} is starting", self.name)),
+            State::Starting => Err(Reason::NodeStarting(self.name.clone())),
             State::Ready => Ok(()),
-            State::Closing => Err(format!("node {} sends its guests away", self.name)),
+            State::Closing => Err(Reason::NodeClosing(self.name.clone())),
             State::Lost(why) => Err(why.clone()),
         }
     }
@@ -276,7 +273,7 @@ impl Host {
     /// Gives the host up, because its node is no member any more.
     pub(crate) fn revoke(&self) {
         self.is_revoked.store(true, Ordering::SeqCst);
-        self.lose(&format!("node {} was revoked", self.name));
+        self.lose(Reason::NodeRevoked(self.name.clone()));
     }
 
     /// Whether the host is lost: it never takes guests again.
@@ -295,10 +292,10 @@ impl Host {
 
     /// Marks it as lost for the reason `why`, unless it is lost already: it takes no guests any
     /// more.
-    pub(crate) fn lose(&self, why: &str) {
+    pub(crate) fn lose(&self, why: Reason) {
         let mut state = lock(&self.state);
         if !matches!(*state, State::Lost(_)) {
-            *state = State::Lost(why.to_owned());
+            *state = State::Lost(why);
         }
         drop(state);
         self.changed.notify_all();

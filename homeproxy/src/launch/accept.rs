@@ -9,6 +9,7 @@ use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
 use protocol::messages::pages::Opening;
 use protocol::{Kind, Lane, LaneError, Receiver, Sender};
+use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::heartbeat;
@@ -251,7 +252,7 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
             Err(error) => break error.to_string(),
         }
     };
-    host.lose(&format!("node {} is lost ({reason})", host.name));
+    host.lose(Reason::NodeLost(host.name.clone(), reason.clone()));
     let host = Arc::clone(host);
     job.inbox.order(Order::HostLost { host, reason });
 }

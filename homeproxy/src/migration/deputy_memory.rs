@@ -128,7 +128,7 @@ fn map(
     let kept = &thread.deputy.kept;
     // Raise the limits only with the slot locked: a migration home raises them, too, and locks all
     // slots for that.
-    let _limits = raise_limits(thread.deputy.pid).map_err(|error| error.reason())?;
+    let _limits = raise_limits(thread.deputy.pid).map_err(|error| error.reason().to_string())?;
     kept.begin_map();
     for part in areas.chunks(BATCH_CALLS_MAX / 2) {
         let calls: Vec<Call> = part.iter().flat_map(map_for_no_child).collect();

@@ -16,11 +16,11 @@ use image::process_state::memory_locks::Right;
 use image::process_state::resend_signals::resend;
 use image::process_state::rlimits;
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::thread::{RankedGuard, lock};
 use sys::window::Slot;
 
-use super::to_home::{IN_A_CALL, returning};
+use super::to_home::returning;
 use crate::hosts::Host;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread};
@@ -42,7 +42,7 @@ impl Tracer {
         let pid = returned.pid;
         let pidfd = match Self::may_migrate_onward(&returned, to, threads) {
             Ok(pidfd) => pidfd,
-            Err(reason) => return self.refuse(returned, Refusal::Busy(reason)),
+            Err(reason) => return self.refuse(returned, reason),
         };
         let held = returned.deputy.waiting.set();
         let mut asked = returning(threads, &mut slots);
@@ -165,13 +165,13 @@ impl Tracer {
         returned: &Returned,
         to: &Host,
         threads: &[Arc<DeputyThread>],
-    ) -> Result<OwnedFd, String> {
+    ) -> Result<OwnedFd, Reason> {
         to.check()?;
         let busy = |thread: &Arc<DeputyThread>| thread.place.window.is_busy(thread.slot_index);
         if threads.iter().any(busy) {
-            return Err(IN_A_CALL.to_owned());
+            return Err(Reason::InCall);
         }
         let pidfd = returned.deputy.pidfd.try_clone();
-        pidfd.map_err(|error| error.to_string())
+        pidfd.map_err(|error| Reason::FailedForNow(error.to_string()))
     }
 }

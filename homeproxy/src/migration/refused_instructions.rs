@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use node::api::job::HOME_NODE;
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::processor;
 use sys::ptrace::Stop;
 use sys::refused_instruction::{self, Code};
@@ -90,13 +90,12 @@ impl Tracer {
                 host.tell(&ToHost::Remain {
                     body,
                     recall: None,
-                    refusal: Refusal::NoProcessor,
+                    refusal: Reason::NoProcessor,
                 });
                 return Ok(());
             }
         };
-        let node = &host.name;
-        let reason = format!("the processors of node {node} lack an instruction of its program");
+        let reason = Reason::LacksInstruction(host.name.clone());
         self.recall_to(pid, Purpose::new(reason, to))
     }
 
@@ -142,26 +141,23 @@ impl Tracer {
     /// Checks that the processors at a destination have not refused instructions of a process.
     ///
     /// # Errors
-    /// In words, that they have.
-    pub(crate) fn check_processor(&self, pid: i32, to: &Destination) -> Result<(), String> {
+    /// They have.
+    pub(crate) fn check_processor(&self, pid: i32, to: &Destination) -> Result<(), Reason> {
         let node = match to {
             Destination::Home => HOME_NODE,
             Destination::Host(host) => host.node,
         };
         let process = self.processes.get(pid);
         match process.filter(|process| process.refused.nodes().contains(&node)) {
-            Some(process) => Err(self.refusing_nodes(process).unwrap_or_default()),
+            Some(process) => self.refusing_nodes(process).map_or(Ok(()), Err),
             None => Ok(()),
         }
     }
 
     /// Says which nodes cannot run a process, if there are some.
-    pub(crate) fn refusing_nodes(&self, process: &Process) -> Option<String> {
+    pub(crate) fn refusing_nodes(&self, process: &Process) -> Option<Reason> {
         let nodes = process.refused.nodes().into_iter();
         let names: Vec<String> = nodes.map(|node| self.job.hosts.nodes.name(node)).collect();
-        (!names.is_empty()).then(|| {
-            let names = names.join(", ");
-            format!("its program uses instructions that the processors of node {names} lack")
-        })
+        (!names.is_empty()).then(|| Reason::RefusedBy(names.join(", ")))
     }
 }

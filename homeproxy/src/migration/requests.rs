@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use cluster::random::below;
 use node::api::job::Sharers;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 
 use crate::process::inbox::{Destination, Done, Movers};
 use crate::process::phases::{Goal, Purpose};
 use crate::process::table::{Phase, Process};
 use crate::tracer::Tracer;
-
-/// Reason of a migration home on request.
-pub(crate) const ASKED: &str = "it was asked to";
 
 impl Tracer {
     /// Migrates a process for a tool, or all of the job that are not there already.
@@ -42,25 +39,24 @@ impl Tracer {
         }
     }
 
-    pub(crate) fn start_move(&mut self, pid: i32, to: &Destination) -> Result<(), Refusal> {
+    pub(crate) fn start_move(&mut self, pid: i32, to: &Destination) -> Result<(), Reason> {
         let leader = self.tracees.get(&pid);
         if leader.is_none_or(|leader| leader.pid != pid) {
-            return Err("there is no such process in the job".into());
+            return Err(Reason::NoSuchProcess);
         }
         if let Some(to) = self.processes.get(pid).and_then(Process::leaves_for) {
             return Err(match to {
-                None => "it is migrating home already".to_owned(),
-                Some(host) => format!("it is migrating to node {} already", host.name),
-            }
-            .into());
+                None => Reason::MigratingHome,
+                Some(host) => Reason::MigratingTo(host.name.clone()),
+            });
         }
         if self.is_there(pid, to) {
-            return Err("it is there already".into());
+            return Err(Reason::ThereAlready);
         }
         self.check_processor(pid, to)?;
         let to = match to {
             Destination::Host(host) if !self.is_deputy(pid) => {
-                return Ok(self.migrate_out(pid, host)?);
+                return self.migrate_out(pid, host);
             }
             Destination::Host(host) => {
                 host.check()?;
@@ -69,14 +65,13 @@ impl Tracer {
             Destination::Home => None,
         };
         if self.has_image(pid) {
-            return Err("it is in transit already".into());
+            return Err(Reason::InTransitAlready);
         }
         if self.tracees.get(&pid).is_some_and(|leader| leader.stopped) {
-            return Err(Refusal::Stopped);
+            return Err(Reason::Stopped);
         }
-        let reason = ASKED.to_owned();
-        self.recall_to(pid, Purpose::new(reason, to))
-            .map_err(|error| error.to_string())?;
+        self.recall_to(pid, Purpose::new(Reason::Asked, to))
+            .map_err(Reason::failed)?;
         if let Some(recall) = self.processes.recall_mut(pid) {
             // Memory that is copied ahead goes by way of home, where paged objects would be closed.
             recall.can_wait = !self.job.mapped.shared.is_apart(pid);
@@ -101,13 +96,12 @@ impl Tracer {
     }
 
     /// Notifies them that it stays where it is.
-    pub(crate) fn stayed(&mut self, pid: i32, why: impl Into<Refusal>) {
-        let why = why.into();
-        self.job.journal.refused(pid, &why.to_string());
+    pub(crate) fn stayed(&mut self, pid: i32, why: Reason) {
+        self.job.journal.refused(pid, &why);
         self.answer_movers(pid, &Err(why));
     }
 
-    fn answer_movers(&mut self, pid: i32, result: &Result<(), Refusal>) {
+    fn answer_movers(&mut self, pid: i32, result: &Result<(), Reason>) {
         let Some(process) = self.processes.get_mut(pid) else {
             return;
         };
@@ -120,7 +114,7 @@ impl Tracer {
 
     /// Cancels whatever is being done with process `pid`, because it has ended, executed another
     /// program, or lost its host. Returns whether it was to migrate.
-    pub(crate) fn cancel(&mut self, pid: i32, reason: &str) -> bool {
+    pub(crate) fn cancel(&mut self, pid: i32, reason: &Reason) -> bool {
         self.job.precopies.end(pid);
         match self.processes.settle(pid, reason) {
             Some(Phase::Stopping(stopping)) => {
@@ -136,7 +130,7 @@ impl Tracer {
                 true
             }
             Some(Phase::Recalled(recall)) => {
-                self.cancel_recall(pid, recall, &Refusal::Busy(reason.to_owned()));
+                self.cancel_recall(pid, recall, &Reason::RecallOver);
                 true
             }
             _ => false,

@@ -31,14 +31,13 @@ use image::restore::pages::Pages;
 use image::restore::remove_window;
 use image::{Image, ImageError};
 use protocol::messages::control::ToHost;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace::{self, options};
 use sys::seccomp;
 use sys::thread::{RankedGuard, lock};
 use sys::userfault::Userfault;
 use sys::window::Slot;
 
-use super::requests::ASKED;
 use crate::placement::bound::Bound;
 use crate::process::captured::Contents;
 use crate::process::deputy::DeputyThread;
@@ -52,7 +51,6 @@ use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer, home_options};
 use postcopy::{Arrival, Offer};
 
-pub(crate) const IN_A_CALL: &str = "one of its threads is in a call";
 /// Longest wait for the first calls of a new deputy, which do not block.
 const FIRST_CALLS_MAX: Duration = Duration::from_secs(2);
 /// Longest time that a lane may hold a slot of a process whose image has arrived.
@@ -80,9 +78,7 @@ impl Tracer {
             || !self.processes.recall(pid).is_some_and(is_asked)
         {
             // Fails if its lane is gone.
-            let _ = returned
-                .answer
-                .send(Err(Refusal::Busy("its recall is over".to_owned())));
+            let _ = returned.answer.send(Err(Reason::RecallOver));
             return Ok(());
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
@@ -101,8 +97,8 @@ impl Tracer {
         }
         // The exit of a thread is reported on another connection than the image, and takes a moment.
         let delay = all.iter().find_map(|r| match () {
-            () if self.has_other_threads(r) => Some("one of its threads is still exiting"),
-            () if r.deputy.recovery.is_writing() => Some("its output is still being written"),
+            () if self.has_other_threads(r) => Some(Reason::ThreadExiting),
+            () if r.deputy.recovery.is_writing() => Some(Reason::Writing),
             () => None,
         });
         if let Some(why) = delay {
@@ -125,15 +121,14 @@ impl Tracer {
         let slots: Option<Vec<_>> = threads.iter().map(|own| take_slots(own)).collect();
         let Some(mut slots) = slots else {
             // A lane that has just answered, or drops retained memory, is about to release the slot.
-            return self.postpone(all, IN_A_CALL);
+            return self.postpone(all, Reason::InCall);
         };
         let lacks_memory = |r: &Returned| {
             let recall = self.processes.recall(r.pid);
             !r.image.later.is_empty() && recall.is_none_or(|recall| recall.offer.is_none())
         };
         if all.iter().any(lacks_memory) {
-            let why = "its memory is still in transit";
-            return self.refuse_all(all, Refusal::Busy(why.to_owned()));
+            return self.refuse_all(all, Reason::MemoryInTransit);
         }
         let to = all
             .iter()
@@ -167,9 +162,9 @@ impl Tracer {
     }
 
     /// Handles these images again in a moment, or refuses them because of `why` if they have waited for too long.
-    fn postpone(&mut self, all: Vec<Returned>, why: &str) -> Result<()> {
+    fn postpone(&mut self, all: Vec<Returned>, why: Reason) -> Result<()> {
         if all.iter().all(|r| r.since.elapsed() > LET_GO_MAX) {
-            return self.refuse_all(all, Refusal::Busy(why.to_owned()));
+            return self.refuse_all(all, why);
         }
         thread::sleep(LET_GO_LOOK);
         self.retry(all)
@@ -184,7 +179,7 @@ impl Tracer {
     }
 
     /// Refuses an image: the process stays on its host.
-    pub(crate) fn refuse(&mut self, returned: Returned, reason: Refusal) -> Result<()> {
+    pub(crate) fn refuse(&mut self, returned: Returned, reason: Reason) -> Result<()> {
         let remains = self.stay_on_host(returned.pid, &reason);
         // Fails if its lane is gone, and the body with it.
         let _ = returned.answer.send(Err(reason));
@@ -197,7 +192,7 @@ impl Tracer {
     }
 
     /// Refuses all of these images.
-    fn refuse_all(&mut self, all: Vec<Returned>, reason: Refusal) -> Result<()> {
+    fn refuse_all(&mut self, all: Vec<Returned>, reason: Reason) -> Result<()> {
         let refuse = |returned| self.refuse(returned, reason.clone());
         all.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
@@ -362,13 +357,16 @@ impl Tracer {
         self.job.mapped.shared.runs_at_home(pid);
         // A recovery has a message of its own.
         if !threads.iter().any(|of| of.deputy.recovery.is_frozen()) {
-            let forced = Some(recall.purpose.reason.as_str()).filter(|why| *why != ASKED);
+            let forced = Some(&recall.purpose.reason).filter(|why| **why != Reason::Asked);
             self.job
                 .announce_move(pid, node::api::job::HOME_NODE, forced);
         }
-        self.job
-            .journal
-            .came_home(pid, &recall.purpose.reason, page_bytes, recall.asked);
+        self.job.journal.came_home(
+            pid,
+            &recall.purpose.reason.to_string(),
+            page_bytes,
+            recall.asked,
+        );
         self.has_arrived(pid);
         if recall.purpose.to.is_none() {
             self.moved(pid);
@@ -419,13 +417,13 @@ impl Tracer {
     pub(crate) fn recall_without_host(
         &mut self,
         pid: i32,
-        reason: &str,
-        why: String,
+        reason: &Reason,
+        why: Reason,
     ) -> Result<()> {
         let recall = self.processes.recall_mut(pid);
         let mut stops = recall.map_or_else(Vec::new, |recall| std::mem::take(&mut recall.stops));
         self.cancel(pid, reason);
-        self.stayed(pid, reason);
+        self.stayed(pid, reason.clone());
         for tid in self.processes.threads_of(pid) {
             if let Some(tracee) = self.tracees.get_mut(&tid) {
                 (tracee.signals, tracee.own_mask) = (Signals::Leave, None);
@@ -458,7 +456,7 @@ impl Tracer {
     }
 
     /// Restores a process at home that was in transit to a host which cannot run it.
-    pub(crate) fn bring_back(&mut self, pid: i32, reason: &str) -> Result<()> {
+    pub(crate) fn bring_back(&mut self, pid: i32, reason: &Reason) -> Result<()> {
         let Some(thread) = self.deputy_thread(pid).cloned() else {
             return Ok(());
         };
@@ -469,7 +467,7 @@ impl Tracer {
         thread.deputy.host.tell(&ToHost::Kill { pid });
         Self::withdraw(&thread.deputy.host, &captured.image);
         tracing::warn!("process {pid} cannot run on its host: {reason}");
-        self.recall_without_host(pid, reason, format!("its host could not run it: {reason}"))?;
+        self.recall_without_host(pid, reason, Reason::HostFailed(reason.cause()))?;
         let mut image = captured.image.clone();
         image
             .pending
@@ -607,7 +605,7 @@ impl Tracer {
             let file = self.job.mapped.find(wanted);
             file.ok_or_else(|| ImageError::Stays {
                 pid: image.pid,
-                reason: format!("{} has changed since it was mapped", wanted.path),
+                reason: Reason::MappedFileChanged(wanted.path.clone()),
             })
         };
         image.files.iter().map(find).collect()
@@ -650,13 +648,13 @@ fn await_slots(threads: &[Arc<DeputyThread>]) -> Result<Vec<RankedGuard<'_, Slot
             None => thread::sleep(LET_GO_LOOK),
         }
     }
-    Err(ImageError::Refused(IN_A_CALL.to_owned()))
+    Err(ImageError::Refused(Reason::InCall.to_string()))
 }
 
 /// Returns why processes stay on their host, after an `error` with one of them.
-fn refusal(error: &ImageError) -> Refusal {
+fn refusal(error: &ImageError) -> Reason {
     match error.has_ended() {
-        true => Refusal::GroupChanged,
-        false => Refusal::Obstacle(error.reason()),
+        true => Reason::GroupChanged,
+        false => error.reason(),
     }
 }

@@ -15,7 +15,6 @@ pub(crate) mod precopy;
 pub(crate) mod precopy_phase;
 pub(crate) mod retained_memory;
 
-use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -30,11 +29,10 @@ use image::interrupted_calls::{self, Unfinished};
 use image::process_state::shared_memory::{self, Group};
 use image::{Image, ImageError};
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace::{self, options};
 use sys::{pidfd, process};
 
-use crate::checkpoint::saving::BEING_SAVED;
 use crate::hosts::Host;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
@@ -42,12 +40,12 @@ use crate::process::phases::{Goal, Stopping};
 use crate::process::table::{Phase, Process};
 use crate::process::tracee::{PassingStop, Signals};
 use crate::procfs::open_files::OpenFiles;
-use crate::recovery::reruns::REPEATS;
+
 use crate::shared_memory::mapping_source::{self, Source};
-use crate::shared_memory::shared_files::paged::GATHERING;
+
 use crate::shared_memory::shared_files::{Mapper, Wanted};
 use crate::signals::pending::set::{self, Waiting};
-use crate::tracer::detach::BEGINS_TO_TRACE;
+
 use crate::tracer::{Tracer, home_options};
 use retained_memory::Kept;
 
@@ -57,8 +55,6 @@ const STILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a leading thread that has not stopped is checked: it may have ended, which is
 /// reported only after the end of the others.
 const LEADER_LOOK: Duration = Duration::from_millis(20);
-/// Reason for a process to stay where it is.
-const LOST_LEADER: &str = "its main thread has ended";
 /// Reason for [`Phase::Stopped`].
 pub(crate) const ALL_STOPPED: &str = "all of its threads are stopped";
 
@@ -66,21 +62,21 @@ impl Tracer {
     /// Migrates a process from home to `to`.
     ///
     /// # Errors
-    /// In words, why it does not.
-    pub(crate) fn migrate_out(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), String> {
+    /// Why it does not.
+    pub(crate) fn migrate_out(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), Reason> {
         let is_leaving = match self.processes.get(pid).map(Process::phase) {
             Some(Phase::Stopping(stopping)) => match stopping.goal {
-                Goal::Save => return Err(BEING_SAVED.into()),
+                Goal::Save => return Err(Reason::BeingSaved),
                 Goal::Leave(..) | Goal::Precopy(_) => true,
                 Goal::Relax => false,
             },
             Some(Phase::PrecopyOut(_)) => true,
             Some(Phase::PostcopyIn(postcopy)) => postcopy.next.is_some(),
-            Some(Phase::Detaching) => return Err(BEGINS_TO_TRACE.into()),
+            Some(Phase::Detaching) => return Err(Reason::BeginsToTrace),
             _ => false,
         };
         if is_leaving {
-            return Err("it is leaving already".into());
+            return Err(Reason::LeavingAlready);
         }
         self.may_migrate_out(pid, to)?;
         let to = Arc::clone(to);
@@ -99,23 +95,23 @@ impl Tracer {
     /// Checks whether a process may migrate from home to `to`.
     ///
     /// # Errors
-    /// In words, why not.
-    pub(crate) fn may_migrate_out(&self, pid: i32, to: &Host) -> Result<(), String> {
+    /// Why not.
+    pub(crate) fn may_migrate_out(&self, pid: i32, to: &Host) -> Result<(), Reason> {
         to.check()?;
         let Some(leader) = self.tracees.get(&pid).filter(|t| t.pid == pid) else {
-            return Err("there is no such process in the job".into());
+            return Err(Reason::NoSuchProcess);
         };
         if leader.thread.is_some() {
-            return Err("it is there already".into());
+            return Err(Reason::ThereAlready);
         }
         if self.is_detaching(pid) {
-            return Err(BEGINS_TO_TRACE.into());
+            return Err(Reason::BeginsToTrace);
         }
         if self.saving.is_some() {
-            return Err(BEING_SAVED.into());
+            return Err(Reason::BeingSaved);
         }
         if self.reruns.has(pid) {
-            return Err(REPEATS.into());
+            return Err(Reason::Repeats);
         }
         let bound = self.processes.get(pid).and_then(|p| p.bound.as_ref());
         if let Some(bound) = bound.filter(|bound| bound.holds()) {
@@ -123,11 +119,11 @@ impl Tracer {
         }
         let threads = self.processes.threads_of(pid);
         if threads.iter().any(|tid| self.tracees[tid].stopped) {
-            return Err("it is stopped".into());
+            return Err(Reason::Stopped);
         }
         self.job.deputies.check_room(threads.len())?;
         if sys::process::has_lost_leader(pid) {
-            return Err(LOST_LEADER.into());
+            return Err(Reason::LostLeader);
         }
         capture::may_leave(pid, self.job.accounts.counts(pid)).map_err(|error| error.reason())
     }
@@ -257,10 +253,9 @@ impl Tracer {
         self.job.mapped.shared.withdraw(pid);
         self.job.mapped.release_of(pid);
         match error {
-            ImageError::Stays { .. } | ImageError::Busy(_) => {
-                let reason = refusal_of(&error);
+            ImageError::Stays { reason, .. } => {
                 tracing::info!("process {pid} stays at home: {reason}");
-                self.processes.settle(pid, &reason.to_string());
+                self.processes.settle(pid, &reason);
                 self.stayed(pid, reason);
                 self.resume_threads(&self.processes.threads_of(pid), &stopping.unfinished);
             }
@@ -285,7 +280,7 @@ impl Tracer {
             stopping.is_some_and(|stopping| stopping.since + STILL_TIMEOUT <= now)
         };
         for pid in self.processes.busy_in(is_late) {
-            self.cancel_stop(pid, &"one of its threads does not stop".into());
+            self.cancel_stop(pid, &Reason::DoesNotStop);
         }
         let lacks_leader = |(pid, process): (i32, &Process)| {
             let stopping = process.phase().stopping()?;
@@ -294,15 +289,13 @@ impl Tracer {
         };
         let lost: Vec<i32> = self.processes.busy().filter_map(lacks_leader).collect();
         for pid in lost {
-            self.cancel_stop(pid, &LOST_LEADER.into());
+            self.cancel_stop(pid, &Reason::LostLeader);
         }
     }
 
     /// Resumes a process whose threads are being stopped.
-    pub(crate) fn cancel_stop(&mut self, pid: i32, reason: &Refusal) {
-        let stopping = self
-            .processes
-            .end_stopping(pid, Phase::Home, &reason.to_string());
+    pub(crate) fn cancel_stop(&mut self, pid: i32, reason: &Reason) {
+        let stopping = self.processes.end_stopping(pid, Phase::Home, reason);
         let Some(mut stopping) = stopping else {
             return;
         };
@@ -476,7 +469,7 @@ impl Tracer {
         if let Some(other) = twin(pid, &others) {
             return Err(ImageError::Stays {
                 pid,
-                reason: format!("it has the memory of process {other}"),
+                reason: Reason::MemoryOf(other),
             });
         }
         if !others.is_empty() && mapping_source::shares_with_strangers(pid) {
@@ -486,7 +479,7 @@ impl Tracer {
         let pids = pids.unwrap_or_default();
         let precopy = stopping.precopy();
         let watched = precopy.map(|copy| copy.areas().clone()).unwrap_or_default();
-        let is_busy = Cell::new(false);
+
         let mut surroundings = Surroundings {
             identify: &mut |line| {
                 let found = capture::at_home(line, &self.job.digests);
@@ -503,10 +496,7 @@ impl Tracer {
             },
             behind: &mut |line| {
                 self.behind(pid, pids, line, stopping)
-                    .unwrap_or_else(|refusal| {
-                        is_busy.set(refusal.is_transient());
-                        Behind::Stays(refusal.to_string())
-                    })
+                    .unwrap_or_else(Behind::Stays)
             },
             watched: &watched,
             group: memory,
@@ -520,12 +510,9 @@ impl Tracer {
         };
         protocol::fault_injection::point("capture").map_err(|error| ImageError::Stays {
             pid,
-            reason: error.to_string(),
+            reason: Reason::failed(error),
         })?;
-        capture::running(&stopped, &mut surroundings).map_err(|error| match is_busy.get() {
-            true => ImageError::Busy(error.reason()),
-            false => still_whole(pid, error),
-        })
+        capture::running(&stopped, &mut surroundings).map_err(|error| still_whole(pid, error))
     }
 }
 
@@ -538,15 +525,15 @@ impl Tracer {
         along: &[i32],
         line: &Line,
         stopping: &Stopping,
-    ) -> Result<Behind, Refusal> {
+    ) -> Result<Behind, Reason> {
         if self.job.mapped.shared.is_gathering(line.mapped()) {
-            return Err(Refusal::Busy(GATHERING.to_owned()));
+            return Err(Reason::Gathering);
         }
         if shared_memory::is_anonymous(line) {
             return Ok(Behind::Memory);
         }
         let (Goal::Leave(to, _) | Goal::Precopy(to)) = &stopping.goal else {
-            return Err("others may write it".into());
+            return Err(Reason::Unshareable("others may write it".into()));
         };
         let by = Mapper {
             pid,
@@ -595,17 +582,6 @@ fn still_whole(pid: i32, error: ImageError) -> ImageError {
 }
 
 /// Returns the error of a process that is unchanged, and stays at home.
-pub(crate) fn stays(pid: i32, why: impl Into<Refusal>) -> ImageError {
-    match why.into() {
-        Refusal::Obstacle(reason) => ImageError::Stays { pid, reason },
-        transient => ImageError::Busy(transient.to_string()),
-    }
-}
-
-/// The inverse of [`stays`].
-pub(crate) fn refusal_of(error: &ImageError) -> Refusal {
-    match error {
-        ImageError::Busy(why) => Refusal::Busy(why.clone()),
-        other => Refusal::Obstacle(other.reason()),
-    }
+pub(crate) fn stays(pid: i32, reason: Reason) -> ImageError {
+    ImageError::Stays { pid, reason }
 }

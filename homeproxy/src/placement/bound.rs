@@ -6,24 +6,19 @@
 
 use std::time::{Duration, Instant};
 
+use reasons::Reason;
+
 /// Shortest and longest stay at home.
 const STAY_MIN: Duration = Duration::from_secs(1);
 pub(crate) const STAY_MAX: Duration = Duration::from_secs(300);
 /// The stay is reset when a process needs home again only after this multiple of its last stay.
 const SOON: u32 = 16;
-/// Calls whose lasting effect cannot be seen from outside, and does not migrate.
-const FOR_GOOD: [&str; 4] = [
-    "it called iopl",
-    "it called ioperm",
-    "it called modify_ldt",
-    "it called prctl",
-];
 
 /// Reason that keeps a process at home.
 #[derive(Debug, Clone)]
 pub(crate) struct Bound {
     /// Why it came.
-    pub(crate) reason: String,
+    pub(crate) reason: Reason,
     /// When it may leave; `None`: when it executes another program.
     pub(crate) until: Option<Instant>,
     /// How long it stays.
@@ -37,14 +32,14 @@ pub(crate) struct Bound {
 impl Bound {
     /// Returns that of a process that has come home for `reason` now, and for `before` the last
     /// time.
-    pub(crate) fn now(reason: String, before: Option<&Bound>) -> Bound {
+    pub(crate) fn now(reason: Reason, before: Option<&Bound>) -> Bound {
         let now = Instant::now();
         let last = before.and_then(|before| Some((before.until?, before.stay)));
         let stay = match last {
             Some((until, stay)) if now < until + stay * SOON => (stay * 2).min(STAY_MAX),
             _ => STAY_MIN,
         };
-        let lasts = FOR_GOOD.contains(&reason.as_str());
+        let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good());
         Bound {
             reason,
             until: (!lasts).then(|| now + stay),
@@ -55,7 +50,7 @@ impl Bound {
     }
 
     /// Returns that of a process that has come home for `reason`, and may leave at once.
-    pub(crate) fn over(reason: String) -> Bound {
+    pub(crate) fn over(reason: Reason) -> Bound {
         Bound {
             until: Some(Instant::now()),
             ..Bound::now(reason, None)
@@ -81,11 +76,13 @@ impl Bound {
 
 #[cfg(test)]
 mod tests {
+    use reasons::HomeCall;
+
     use super::*;
 
     #[test]
     fn a_process_that_returns_soon_stays_longer() {
-        let reason = || "it called io_uring_setup".to_owned();
+        let reason = || Reason::Called(HomeCall::named("io_uring_setup"));
         let mut bound = Bound::now(reason(), None);
         assert!(bound.holds() && bound.rests().is_some_and(|left| left <= 1.0));
         for stay in [2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
@@ -95,7 +92,7 @@ mod tests {
         bound.until = Instant::now().checked_sub(STAY_MAX * SOON);
         assert!(!bound.holds());
         assert_eq!(Bound::now(reason(), Some(&bound)).stay, STAY_MIN);
-        let lasting = Bound::now("it called iopl".to_owned(), None);
+        let lasting = Bound::now(Reason::Called(HomeCall::named("iopl").for_good()), None);
         assert!(lasting.holds() && lasting.rests().is_none());
     }
 }

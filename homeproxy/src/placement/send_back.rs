@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use node::api::job::{HOME_NODE, Kept};
+use reasons::Reason;
 
 use super::bound::{Bound, STAY_MAX};
 use crate::accounting::profile::cpu_time_us;
@@ -38,13 +39,13 @@ impl Tracer {
     }
 
     /// Has process `pid`, which has just come home because of the `loss` of its host, sent to the node of the job.
-    pub(crate) fn send_on(&mut self, pid: i32, loss: &str) {
+    pub(crate) fn send_on(&mut self, pid: i32, loss: &Reason) {
         self.check_bound_soon();
         let is_wanted = self.job.setup.survive && self.sends_back();
         if let Some(process) = self.processes.get_mut(pid).filter(|_| is_wanted) {
             process
                 .bound
-                .get_or_insert_with(|| Bound::over(loss.to_owned()))
+                .get_or_insert_with(|| Bound::over(loss.clone()))
                 .retry_now();
         }
     }
@@ -83,11 +84,9 @@ impl Tracer {
                 continue;
             }
             let host = self.job.hosts.ready(self.node);
-            let sent = host
-                .map_err(Into::into)
-                .and_then(|host| self.start_move(pid, &Destination::Host(host)));
+            let sent = host.and_then(|host| self.start_move(pid, &Destination::Host(host)));
             if let Err(why) = &sent {
-                self.job.journal.refused(pid, &why.to_string());
+                self.job.journal.refused(pid, why);
             }
         }
         let free = self.bound().filter(|(_, bound)| bound.until.is_some());

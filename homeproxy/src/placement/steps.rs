@@ -8,18 +8,16 @@ use std::time::Duration;
 use cluster::load::NodeId;
 use cluster::slots::{Slots, Start, Step};
 use node::api::job::{HOME_NODE, Sharers};
+use reasons::Reason;
 use sys::thread::lock;
 
 use super::placer::Placer;
-use crate::parallelism::DRIVES;
+
 use crate::process::deputy::DeputyThread;
 use crate::process::inbox::Destination;
 use crate::signals::pending::set::has_due_signal;
 use crate::tracer::Tracer;
 use crate::tracer::exec::Choice;
-
-/// Reason for the node of a process.
-const HAS_SLOT: &str = "it computes, and finishes soonest there";
 
 impl Tracer {
     /// Tells the placer of an event, if the job has one.
@@ -42,7 +40,7 @@ impl Tracer {
         // Only a guest's call or exit can report a write that has failed late.
         let owes_error = caller.is_some_and(|caller| caller.deputy.write_errors.has_any());
         let usual = if drives && self.has_placed && !owes_error {
-            Choice::Home(DRIVES)
+            Choice::Home(Reason::Drives)
         } else {
             Choice::Usual
         };
@@ -67,14 +65,14 @@ impl Tracer {
     fn choice_for(&mut self, pid: i32, start: Start) -> Option<Choice> {
         let why = match start {
             Start::Helper => return Some(Choice::Helper),
-            Start::NoHost => "no other node accepts guests",
-            Start::Probe => "the program is new, so it is measured at home first",
+            Start::NoHost => Reason::NoHost,
+            Start::Probe => Reason::Probe,
             Start::Slot(node) => match self.destination(node) {
-                Some(Destination::Home) => HAS_SLOT,
+                Some(Destination::Home) => Reason::HasSlot,
                 Some(Destination::Host(host)) => {
-                    self.job
-                        .narrator
-                        .say_of(pid, || format!("is placed on {}: {HAS_SLOT}", host.name));
+                    self.job.narrator.say_of(pid, || {
+                        format!("is placed on {}: {}", host.name, Reason::HasSlot)
+                    });
                     return Some(Choice::Host(host));
                 }
                 None => {
@@ -138,8 +136,11 @@ impl Tracer {
             return;
         };
         match self.start_move_with(pid, Sharers::Trial, &to) {
-            Ok(()) => self.job.narrator.set_reason(Some(pid), Some(HAS_SLOT)),
-            Err(why) => self.job.journal.refused(pid, &why.to_string()),
+            Ok(()) => self
+                .job
+                .narrator
+                .set_reason(Some(pid), Some(&Reason::HasSlot.to_string())),
+            Err(why) => self.job.journal.refused(pid, &why),
         }
     }
 
@@ -160,7 +161,7 @@ impl Tracer {
             if placer.slots().is_waiting(pid) {
                 if process.is_busy() || self.saving.is_some() || has_due_signal(pid, None) {
                     placer.report(|slots, now| slots.release(pid, false, now));
-                    self.start_waiting(pid, Choice::Home("it could not wait for a slot"));
+                    self.start_waiting(pid, Choice::Home(Reason::CannotWait));
                 }
             } else if !process.is_busy() && !self.beginnings.contains_key(&pid) {
                 let node = NodeId(

@@ -22,7 +22,7 @@ use node::api::job::{Kept, Listing, Process};
 use node::api::reason;
 use node::resources::memory::{Counted, Meter};
 use node::supervisor_process;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 
 use crate::api::process_list;
 use crate::job::Job;
@@ -89,7 +89,7 @@ struct Usher {
     random: Random,
     /// Receives the outcome of each order.
     done: Done,
-    landed: mpsc::Receiver<(i32, Result<(), Refusal>)>,
+    landed: mpsc::Receiver<(i32, Result<(), Reason>)>,
 }
 
 impl Usher {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use image::capacity;
 use protocol::messages::control::{BodyId, MORE_SIGNALS, ToHost};
+use reasons::Reason;
 use sys::thread::{Ranked, lock};
 
 use super::deputy::{Deputy, DeputyThread};
@@ -49,11 +50,11 @@ impl Deputies {
     /// Checks that this many more threads can be served.
     ///
     /// # Errors
-    /// The reason why not, for the user.
-    pub(crate) fn check_room(&self, threads: usize) -> Result<(), String> {
+    /// They cannot.
+    pub(crate) fn check_room(&self, threads: usize) -> Result<(), Reason> {
         match capacity::suffices_for(lock(&self.threads).count() + threads) {
             true => Ok(()),
-            false => Err(format!("its job would have {}", capacity::OUTGROWN)),
+            false => Err(Reason::TooManyThreads),
         }
     }
 

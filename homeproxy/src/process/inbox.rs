@@ -11,7 +11,7 @@ use cluster::slots::{Offer, Terms};
 use image::Image;
 use node::api::job::Sharers;
 use protocol::messages::control::ToHome;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ready::Bell;
 use sys::thread::lock;
 
@@ -44,8 +44,8 @@ pub(crate) enum Order {
     EndThread { tid: i32 },
     /// A host has sent a message about a process.
     Said { host: Arc<Host>, message: ToHome },
-    /// Another process may write a file that the process may have mapped. The reason, for the user.
-    FileChanges { pid: i32, why: String },
+    /// Another process may write a file that the process may have mapped.
+    FileChanges { pid: i32, why: Reason },
     /// Move a process, or all of the job.
     Move {
         who: Movers,
@@ -135,7 +135,7 @@ pub(crate) struct Returned {
     /// When the whole image had arrived.
     pub(crate) since: Instant,
     /// Receives whether the process runs elsewhere.
-    pub(crate) answer: Sender<Result<(), Refusal>>,
+    pub(crate) answer: Sender<Result<(), Reason>>,
 }
 
 impl fmt::Debug for Returned {
@@ -174,7 +174,7 @@ pub(crate) enum Destination {
 }
 
 /// Receives the outcome of a migration: pid, and why the process stays where it was.
-pub(crate) type Done = Sender<(i32, Result<(), Refusal>)>;
+pub(crate) type Done = Sender<(i32, Result<(), Reason>)>;
 
 /// Outcome of [`Order::Save`].
 pub(crate) struct Taken {
@@ -191,7 +191,7 @@ pub(crate) struct Seen {
     /// If its user code is elsewhere.
     pub(crate) deputy: Option<Arc<Deputy>>,
     /// Reason why the process has come home and may not leave yet.
-    pub(crate) bound: Option<String>,
+    pub(crate) bound: Option<Reason>,
     /// Seconds until it may leave again; `None`: it has to execute another program first.
     pub(crate) rests: Option<f64>,
     /// How it shares memory with processes on other nodes, in words.
@@ -201,7 +201,7 @@ pub(crate) struct Seen {
     /// The node on which the job has a much better slot for it.
     pub(crate) better: Option<u32>,
     /// Why there are nodes where the process cannot run, if there are.
-    pub(crate) refused: Option<String>,
+    pub(crate) refused: Option<Reason>,
     /// Whether the process is in a group-stop.
     pub(crate) is_stopped: bool,
     /// Whether the process, or its memory, is in transit.

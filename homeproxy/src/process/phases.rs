@@ -9,6 +9,7 @@ use image::capture::StoppedThread;
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::wait_start::Seen;
 use image::process_state::resend_signals::STOPS;
+use reasons::Reason;
 use sys::ptrace::Stop;
 
 use super::inbox::Returned;
@@ -94,7 +95,7 @@ impl PostcopyIn {
 /// Why a process is recalled, and where it is to run then.
 #[derive(Clone)]
 pub(crate) struct Purpose {
-    pub(crate) reason: String,
+    pub(crate) reason: Reason,
     /// Whether it has to stay at home for a while at least.
     pub(crate) binds: bool,
     /// Where it resumes; `None`: at home.
@@ -103,9 +104,12 @@ pub(crate) struct Purpose {
 
 impl Purpose {
     /// The process goes to `to`, or home, and is free to leave again.
-    pub(crate) fn new(reason: impl ToString, to: Option<Arc<Host>>) -> Purpose {
-        let (reason, binds) = (reason.to_string(), false);
-        Purpose { reason, binds, to }
+    pub(crate) fn new(reason: Reason, to: Option<Arc<Host>>) -> Purpose {
+        Purpose {
+            reason,
+            binds: false,
+            to,
+        }
     }
 }
 

@@ -21,6 +21,7 @@
 //! change sides; a process at home that begins to trace others is `Detaching`.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt::Display;
 use std::mem;
 use std::sync::Arc;
 
@@ -315,7 +316,7 @@ impl Processes {
     }
 
     /// Process `pid` enters its next phase. Returns the last one; `None`: there is no such process.
-    pub(crate) fn enter(&mut self, pid: i32, next: Phase, why: &str) -> Option<Phase> {
+    pub(crate) fn enter(&mut self, pid: i32, next: Phase, why: impl Display) -> Option<Phase> {
         let process = self.by_pid.get_mut(&pid)?;
         let (from, to) = (process.phase.name(), next.name());
         debug_assert!(
@@ -333,7 +334,7 @@ impl Processes {
 
     /// Whatever is being done with process `pid` is over: it enters `Home` or `Away`, where its
     /// user code is. Returns the last phase, unless it was at rest.
-    pub(crate) fn settle(&mut self, pid: i32, why: &str) -> Option<Phase> {
+    pub(crate) fn settle(&mut self, pid: i32, why: impl Display) -> Option<Phase> {
         let process = self.get(pid).filter(|process| process.is_busy())?;
         let rest = match process.is_away() {
             true => Phase::Away,
@@ -355,7 +356,12 @@ impl Processes {
     }
 
     /// Ends the phase `Stopping` of process `pid`, if it is in that.
-    pub(crate) fn end_stopping(&mut self, pid: i32, next: Phase, why: &str) -> Option<Stopping> {
+    pub(crate) fn end_stopping(
+        &mut self,
+        pid: i32,
+        next: Phase,
+        why: impl Display,
+    ) -> Option<Stopping> {
         self.stopping(pid)?;
         match self.enter(pid, next, why) {
             Some(Phase::Stopping(stopping)) => Some(stopping),
@@ -388,7 +394,12 @@ impl Processes {
     }
 
     /// Ends the phase `Recalled` of process `pid`, if it is in that.
-    pub(crate) fn end_recall(&mut self, pid: i32, next: Phase, why: &str) -> Option<Recall> {
+    pub(crate) fn end_recall(
+        &mut self,
+        pid: i32,
+        next: Phase,
+        why: impl Display,
+    ) -> Option<Recall> {
         self.recall(pid)?;
         match self.enter(pid, next, why) {
             Some(Phase::Recalled(recall)) => Some(recall),
@@ -412,7 +423,10 @@ mod tests {
     }
 
     fn recalled() -> Phase {
-        Phase::Recalled(Recall::new(crate::process::phases::Purpose::new(WHY, None)))
+        Phase::Recalled(Recall::new(crate::process::phases::Purpose::new(
+            reasons::Reason::Asked,
+            None,
+        )))
     }
 
     #[test]

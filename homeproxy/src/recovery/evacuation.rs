@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHost;
+use reasons::Reason;
 
 use crate::hosts::Host;
 use crate::recovery::evacuation::state::Evacuation;
@@ -50,11 +51,7 @@ impl Tracer {
             for pid in guests {
                 if self.can_be_recalled(pid) {
                     // It binds, so that all its memory comes at once. ESRCH: it has ended.
-                    let _ = self.recall_home(
-                        pid,
-                        format!("node {} sends its guests away", host.name),
-                        true,
-                    );
+                    let _ = self.recall_home(pid, Reason::NodeClosing(host.name.clone()), true);
                 }
             }
             evacuation.next =

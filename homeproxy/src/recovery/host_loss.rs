@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHost;
+use reasons::Reason;
 use sys::ptrace;
 
 use super::recover::Progress;
@@ -27,7 +28,7 @@ impl Tracer {
     pub(crate) fn host_lost(&mut self, host: &Arc<Host>, reason: &str) {
         let mut incomplete = self.job.delegations.lose(host);
         incomplete.extend(self.job.mapped.shared.host_lost(host));
-        let what = format!("node {} is lost ({reason})", host.name);
+        let what = Reason::NodeLost(host.name.clone(), reason.to_owned());
         tracing::info!("{what}");
         self.cancel_precopies_to(host, &what);
         self.replace(host);
@@ -58,7 +59,7 @@ impl Tracer {
         for pid in &pids {
             host.tell(&ToHost::Kill { pid: *pid });
         }
-        let what = format!("node {} has lost process {pid} ({reason})", host.name);
+        let what = Reason::BodyLost(host.name.clone(), pid, reason.to_owned());
         self.begin_loss(host, Some(pids), what, Vec::new());
     }
 
@@ -66,7 +67,7 @@ impl Tracer {
         &mut self,
         host: &Arc<Host>,
         only: Option<Vec<i32>>,
-        what: String,
+        what: Reason,
         incomplete: Vec<String>,
     ) {
         let now = Instant::now();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use image::ImageError;
 use node::api::daemon::{Client, Request};
+use reasons::Reason;
 use sys::ptrace;
 use sys::thread::{RankedGuard, SMALL_STACK_BYTES};
 use sys::window::Slot;
@@ -36,7 +37,7 @@ impl Tracer {
     ///
     /// # Errors
     /// Why it cannot continue, for the user.
-    pub(crate) fn recover(&mut self, pid: i32, loss: &str) -> Result<Progress, String> {
+    pub(crate) fn recover(&mut self, pid: i32, loss: &Reason) -> Result<Progress, String> {
         let deputy = self.job.deputies.deputy(pid).ok_or("it has ended")?;
         deputy.recovery.freeze();
         let group = self.covered_group(&deputy)?;
@@ -64,7 +65,7 @@ impl Tracer {
         let restored = self.restore_snapshots(&group, &threads, slots, loss);
         restored
             .map(|()| Progress::Done)
-            .map_err(|error| error.reason())
+            .map_err(|error| error.reason().to_string())
     }
 
     /// Returns the processes that continue together with `deputy`.
@@ -126,7 +127,7 @@ impl Tracer {
         group: &[Arc<Deputy>],
         threads: &[Threads],
         mut slots: Vec<Vec<RankedGuard<'_, Slot>>>,
-        loss: &str,
+        loss: &Reason,
     ) -> Result<(), ImageError> {
         let (answer, answers) = mpsc::channel();
         let (mut all, mut news) = (Vec::new(), Vec::new());
@@ -145,7 +146,7 @@ impl Tracer {
             let (mut image, pages) = snapshot.for_restore().map_err(step("read its snapshot"))?;
             let lost = deputy.recovery.with_pace(|pace| pace.age(Instant::now()));
             news.push((deputy, matches!(snapshot, Snapshot::Execve(_)), lost));
-            self.recall_without_host(pid, loss, loss.to_owned())
+            self.recall_without_host(pid, loss, loss.clone())
                 .map_err(step("stop it"))?;
             self.processes.keep_amx(pid, &mut image.settings);
             self.reruns
@@ -166,10 +167,7 @@ impl Tracer {
         self.restore_all(all, threads, slots)
             .map_err(ImageError::step("restore it", first))?;
         if let Some(reason) = answers.try_iter().find_map(Result::err) {
-            return Err(ImageError::Stays {
-                pid: first,
-                reason: reason.to_string(),
-            });
+            return Err(ImageError::Stays { pid: first, reason });
         }
         for (deputy, starts_again, lost) in news {
             self.announce(deputy, starts_again, lost, loss);
@@ -178,7 +176,7 @@ impl Tracer {
     }
 
     /// Tells the user and the node's daemon of a recovery, which has `lost` that much work.
-    fn announce(&self, deputy: &Deputy, starts_again: bool, lost: Duration, loss: &str) {
+    fn announce(&self, deputy: &Deputy, starts_again: bool, lost: Duration, loss: &Reason) {
         let pid = deputy.pid;
         self.job.narrator.say_of(pid, || match starts_again {
             true => format!("starts again at home: {loss}"),

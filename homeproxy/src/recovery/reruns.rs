@@ -13,9 +13,6 @@ use zerocopy::IntoBytes;
 use super::printed::{BYTES_MAX, Printed};
 use crate::user_message;
 
-/// Reason why such a program stays at home.
-pub(crate) const REPEATS: &str = "it repeats the work of a lost node";
-
 /// The reruns that have not caught up with their first run, by pid.
 #[derive(Default)]
 pub(crate) struct Reruns(HashMap<i32, Rerun>);

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 
 use crate::job::Job;
 use crate::process::deputy::Deputy;
@@ -19,8 +19,6 @@ use crate::user_message;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Reason why the other processes of a group get no snapshot.
 const OTHER_HAS_NONE: &str = "a process that shares its memory can have no snapshot";
-/// Reason why a process comes home.
-const TOO_SLOW: &str = "its snapshots take over a quarter of its time (--survive)";
 
 impl Tracer {
     /// Begins the snapshots that are due.
@@ -92,7 +90,7 @@ impl Tracer {
     /// Recalls a guest for a snapshot of at most so many bytes, unless it is recalled already.
     pub(crate) fn begin_snapshot(&mut self, pid: i32, bytes_max: u64) -> Result<()> {
         if self.processes.recall(pid).is_none() {
-            self.recall_to(pid, Purpose::new(Refusal::Snapshot, None))?;
+            self.recall_to(pid, Purpose::new(Reason::Snapshot, None))?;
             if let Some(recall) = self.processes.recall_mut(pid) {
                 (recall.snapshot, recall.bytes_max) = (Some(Instant::now()), bytes_max);
             }
@@ -101,17 +99,18 @@ impl Tracer {
     }
 
     /// Process `pid`, which was recalled for a snapshot, resumes on its host for `reason`.
-    pub(crate) fn end_snapshot(&self, pid: i32, reason: &Refusal) {
+    pub(crate) fn end_snapshot(&self, pid: i32, reason: &Reason) {
         let Some(deputy) = self.job.deputies.deputy(pid) else {
             return;
         };
-        if *reason == Refusal::TooLarge {
+        if *reason == Reason::TooLarge {
             tracing::debug!("process {pid} gets no snapshot: {reason}");
             deputy
                 .recovery
                 .with_pace(|pace| pace.put_off(Instant::now()));
-        } else if let Refusal::Busy(reason) | Refusal::Obstacle(reason) = reason {
-            self.job.keep_snapshot(&deputy, Err(reason.as_str().into()));
+        } else if is_failure(reason) {
+            self.job
+                .keep_snapshot(&deputy, Err(NoSnapshot::Process(reason.to_string())));
         }
     }
 
@@ -147,7 +146,7 @@ impl Tracer {
             for (returned, began) in all.into_iter().zip(began) {
                 let (deputy, bytes) = (Arc::clone(&returned.deputy), returned.pages.len());
                 self.release_unneeded(&deputy);
-                self.refuse(returned, Refusal::Snapshot)?;
+                self.refuse(returned, Reason::Snapshot)?;
                 if is_stored {
                     self.count_snapshot(&deputy, began.elapsed(), bytes)?;
                 } else if !deputy.recovery.is_failing() {
@@ -174,10 +173,7 @@ impl Tracer {
         }
         for returned in &all {
             if let Some(recall) = self.processes.recall_mut(returned.pid) {
-                recall.leave_instead(Purpose::new(
-                    "it shares memory with a process that leaves",
-                    None,
-                ));
+                recall.leave_instead(Purpose::new(Reason::SomeSharerLeaves, None));
             }
             if !is_partial && self.has_other_threads(returned) {
                 // Its snapshot needs threads that have to end now.
@@ -207,7 +203,7 @@ impl Tracer {
             .get(pid)
             .is_some_and(|of| of.sharing.is_forced);
         match is_slow && !is_forced && self.job.setup.kept != Kept::Locked {
-            true => self.recall_home(pid, TOO_SLOW.to_owned(), true),
+            true => self.recall_home(pid, Reason::SlowSnapshots, true),
             false => Ok(()),
         }
     }
@@ -250,4 +246,24 @@ impl Job {
         }
         false
     }
+}
+
+/// Whether a guest that resumes for this reason has failed to get its snapshot. Otherwise it has one, or is asked again at once.
+fn is_failure(reason: &Reason) -> bool {
+    use Reason::{
+        Ended, GroupChanged, GroupInterrupted, GroupStopped, NoBody, NoProcessor, Precopy,
+        Snapshot, Stopped,
+    };
+    !matches!(
+        reason,
+        Snapshot
+            | NoBody
+            | Ended
+            | Stopped
+            | GroupInterrupted
+            | GroupStopped
+            | GroupChanged
+            | Precopy
+            | NoProcessor
+    )
 }

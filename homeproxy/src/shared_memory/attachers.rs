@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls::{Unfinished, wait_start};
+use reasons::Reason;
 use sys::ptrace::{self, Registers};
 
 use super::shared_files::attachers::Attached;
@@ -83,7 +84,7 @@ impl Tracer {
             attacher.objects.retain(|number| shared.is_in_use(*number));
             if attacher.next_recall <= now {
                 attacher.next_recall = now + INTERVAL;
-                let why = format!("process {tid} at home maps its shared memory, too");
+                let why = Reason::AttachingAtHome(*tid);
                 for number in &attacher.objects {
                     shared.recall(*number, &why);
                 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use image::process_state::shared_memory;
 use image::{Image, ImageError};
 use node::api::job::HOME_NODE;
+use reasons::Reason;
 use sys::ptrace;
 
 use super::shared_files::paged::Use;
@@ -26,10 +27,7 @@ impl Tracer {
     /// Brings the pages of a process's paged objects home, and recalls their other users. Returns whether the
     /// pages are here.
     pub(crate) fn has_gathered_pages(&mut self, image: &Image) -> bool {
-        let why = format!(
-            "it shares memory with process {}, which has migrated home",
-            image.pid
-        );
+        let why = Reason::SharerCameHome(image.pid);
         for pid in self.job.mapped.shared.close_for(image, &why) {
             self.gather_guest(pid, &why);
         }
@@ -67,8 +65,8 @@ impl Tracer {
     }
 
     /// Recalls a guest, unless it is moving or stopped: the next look finds it again. Returns whether it did.
-    fn gather_guest(&mut self, pid: i32, why: &str) -> bool {
-        self.can_be_recalled(pid) && self.recall_home(pid, why.to_owned(), false).is_ok()
+    fn gather_guest(&mut self, pid: i32, why: &Reason) -> bool {
+        self.can_be_recalled(pid) && self.recall_home(pid, why.clone(), false).is_ok()
     }
 
     /// Returns when to look at the processes that run apart.
@@ -133,9 +131,9 @@ impl Tracer {
                 continue;
             };
             if process.sharing.is_too_slow(looks.get(&pid).copied(), now) {
-                self.gather_guest(pid, "its shared memory thrashes between nodes");
+                self.gather_guest(pid, &Reason::Thrashes);
             } else if is_near_host_idle && guests.get(&pid) == Some(&HOME_NODE) {
-                self.gather_guest(pid, "it shares no memory with other nodes any more");
+                self.gather_guest(pid, &Reason::SharesNoMore);
             }
             self.follow_memory(pid, &uses);
         }

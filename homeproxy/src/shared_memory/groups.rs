@@ -14,12 +14,12 @@ use std::sync::Arc;
 use image::process_state::shared_memory::{self, Group};
 use image::{Image, ImageError, capture};
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::thread::RankedGuard;
 use sys::window::Slot;
 
 use crate::hosts::Host;
-use crate::migration::to_host::{ALL_STOPPED, refusal_of, stays, twin};
+use crate::migration::to_host::{ALL_STOPPED, stays, twin};
 use crate::process::deputy::DeputyThread;
 use crate::process::inbox::Returned;
 use crate::process::phases::{Goal, Purpose, Recall, Stopping};
@@ -54,8 +54,7 @@ impl Tracer {
         }
         if let Some(parent) = twin(pid, &group).filter(|twin| !self.is_stopped(*twin)) {
             // The parent of a child of vfork(2) stops only when the child has given the memory back.
-            let why = format!("it has the memory of process {parent}");
-            self.cancel_stop(pid, &why.into());
+            self.cancel_stop(pid, &Reason::MemoryOf(parent));
             return true;
         }
         if let Some(stopping) = self.processes.stopping_mut(pid) {
@@ -66,7 +65,7 @@ impl Tracer {
             .chain([&pid])
             .map(|pid| self.processes.threads_of(*pid).len());
         if let Err(why) = self.job.deputies.check_room(threads.sum()) {
-            self.cancel_stop(pid, &why.into());
+            self.cancel_stop(pid, &why);
             return true;
         }
         let is_apart = self.splits(pid, &group);
@@ -75,11 +74,8 @@ impl Tracer {
                 true => self.host_when_apart(*other),
                 false => Ok(Arc::clone(&to)),
             };
-            if let Err(why) = along
-                .map_err(Refusal::from)
-                .and_then(|to| self.migrate_out_along(*other, &to))
-            {
-                self.cancel_stop(pid, &why.of_sharer(*other));
+            if let Err(why) = along.and_then(|to| self.migrate_out_along(*other, &to)) {
+                self.cancel_stop(pid, &Reason::Sharer(*other, why.cause()));
                 return true;
             }
         }
@@ -127,24 +123,18 @@ impl Tracer {
     }
 
     /// Stops a process, so that it leaves with another one whose memory it shares.
-    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), Refusal> {
+    fn migrate_out_along(&mut self, pid: i32, to: &Arc<Host>) -> Result<(), Reason> {
         match self.processes.stopping(pid).map(|stopping| &stopping.goal) {
             Some(Goal::Leave(other, _) | Goal::Precopy(other)) if Arc::ptr_eq(other, to) => Ok(()),
             Some(Goal::Leave(..) | Goal::Precopy(_)) => {
                 // The process that is stopped first decides.
-                let why = format!(
-                    "it migrates to node {} with others, whose memory it shares",
-                    to.name
-                );
-                self.stayed(pid, why);
+                self.stayed(pid, Reason::TakenAlong(to.name.clone()));
                 self.cancel_precopy_out(pid);
                 self.stop_all(pid, Goal::Leave(Arc::clone(to), None));
                 Ok(())
             }
-            Some(_) => Err(Refusal::Busy("that is busy".to_owned())),
-            None if self.processes.postcopy_in(pid).is_some() => {
-                Err(Refusal::Busy("that has just come".to_owned()))
-            }
+            Some(_) => Err(Reason::SharerBusy),
+            None if self.processes.postcopy_in(pid).is_some() => Err(Reason::SharerJustCame),
             None => {
                 self.may_migrate_out(pid, to)?;
                 self.cancel_precopy_out(pid);
@@ -192,7 +182,7 @@ impl Tracer {
         departing: &[(i32, Stopping)],
         (of, error): (i32, ImageError),
     ) {
-        let why = refusal_of(&error).of_sharer(of);
+        let why = Reason::Sharer(of, error.reason().cause());
         let mut error = Some(error);
         for (pid, stopping) in departing {
             let own = error.take_if(|_| *pid == of);
@@ -220,7 +210,7 @@ impl Tracer {
                 false => self
                     .become_deputy(image, departing.since, to, 0)
                     .map(|()| self.send_to(pid, to)),
-                true => Err(stays(pid, Refusal::GroupChanged)),
+                true => Err(stays(pid, Reason::GroupChanged)),
             };
             if let Err(error) = sent {
                 lost = true;
@@ -274,13 +264,13 @@ impl Tracer {
         let spool = recall.intake.as_ref().map(|of| Arc::clone(&of.spool));
         let leader = self.tracees.get(&pid).filter(|leader| leader.stopped);
         if let Some(thread) = leader.and_then(|leader| leader.thread.as_ref()) {
-            let (recall, refusal) = (Some(recall.number), Refusal::GroupStopped);
+            let (recall, refusal) = (Some(recall.number), Reason::GroupStopped);
             thread.deputy.host.tell(&ToHost::Remain {
                 body,
                 recall,
                 refusal,
             });
-            return self.stay_on_host(with, &Refusal::GroupStopped);
+            return self.stay_on_host(with, &Reason::GroupStopped);
         }
         if let Some(spool) = spool {
             return self.recall_for_checkpoint(pid, &spool);
@@ -288,7 +278,7 @@ impl Tracer {
         if is_snapshot {
             return self.begin_snapshot(pid, u64::MAX);
         }
-        let reason = format!("it shares memory with process {with}, which leaves");
+        let reason = Reason::SharerLeaves(with);
         let to = self.split_on_host(with).or(to);
         self.recall_to(pid, Purpose::new(reason, to))
     }
@@ -349,7 +339,7 @@ impl Tracer {
 
     fn refuse_group(&mut self, group: &[i32]) -> Result<()> {
         let here = self.take_returned(group);
-        let refuse = |returned| self.refuse(returned, Refusal::GroupChanged);
+        let refuse = |returned| self.refuse(returned, Reason::GroupChanged);
         here.into_iter().map(refuse).fold(Ok(()), Result::and)
     }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use image::capture::maps::{self, Line};
 use image::process_state::{mapped_files, shared_memory};
+use reasons::Reason;
 use sys::maps::mapped_inode;
 
 use crate::files::writers::{Identity, may_be_written};
@@ -33,8 +34,8 @@ pub(crate) enum Source {
 /// `along`.
 ///
 /// # Errors
-/// The reason why it cannot be found, for the user.
-pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, String> {
+/// The reason why it cannot be found.
+pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Reason> {
     let is_it = |file: &File| mapped_inode(file.as_fd()).is_ok_and(|found| found == line.mapped());
     let is_nameless = line.name.ends_with(NAMELESS);
     if is_nameless && line.name.starts_with(SYSTEM_V) {
@@ -44,7 +45,7 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
         let named = mapped_files::open(&line.name).ok().filter(is_it);
         return named
             .map(Source::File)
-            .ok_or_else(|| "another file has its name now".to_owned());
+            .ok_or_else(|| Reason::Unshareable("another file has its name now".to_owned()));
     }
     let renamed = other_name(&line.name, line.inode).and_then(|path| mapped_files::open(path).ok());
     if let Some(file) = renamed.filter(is_it) {
@@ -57,7 +58,9 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
     if line.name.starts_with(MEMORY_FILE) || is_in_memory(line.device) {
         let leaves = |other| other == pid || along.contains(&other);
         return match Identity::in_memory(line.mapped()).writer(leaves) {
-            Some(other) => Err(format!("process {other} has it open, too")),
+            Some(other) => Err(Reason::Unshareable(format!(
+                "process {other} has it open, too"
+            ))),
             None => Ok(Source::Memory),
         };
     }
@@ -66,7 +69,7 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Strin
     let mapped = mapped_files::open(mapped).ok().filter(is_it);
     mapped
         .map(Source::File)
-        .ok_or_else(|| "it has no name any more".to_owned())
+        .ok_or_else(|| Reason::Unshareable("it has no name any more".to_owned()))
 }
 
 /// Whether process `pid` has memory that an unrelated process could map, too: a System V segment, or a shared

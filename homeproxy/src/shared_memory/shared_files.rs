@@ -43,6 +43,7 @@ use image::schema::{READ_ONLY, is_paged};
 use nix::sys::inotify::Inotify;
 use paging::shared_objects::{COPY_BYTES_MAX, Contents};
 use protocol::messages::shared_objects::FromHost;
+use reasons::Reason;
 use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
@@ -57,9 +58,6 @@ use object::{Object, Reach, State};
 
 /// Most bytes of all that is shared: there are three copies of it.
 const BYTES_MAX: u64 = COPY_BYTES_MAX as u64;
-/// Reasons for guests to come home.
-const GROWN: &str = "a file in shared memory has grown too large";
-const BUSY: &str = "synchronising its shared memory at each system call is too slow";
 /// Most files that are shared at a time.
 const FILES_MAX: usize = 4096;
 /// Longest time that a guest's call waits for processes that have to migrate home first.
@@ -95,7 +93,7 @@ pub(crate) enum Wanted<'a> {
 impl Wanted<'_> {
     /// Opens it again: whatever a host sends is written by this way. A host can write it only if a guest
     /// there may: we may be allowed more than the guest is.
-    fn open(&self, is_written: bool) -> Result<Contents, String> {
+    fn open(&self, is_written: bool) -> Result<Contents, Reason> {
         match self {
             Wanted::File(file) => Ok(Contents::File(Arc::new(open_again(file, is_written)?))),
             Wanted::Segment(id) => segments::attach(*id, is_written),
@@ -208,7 +206,7 @@ impl SharedFiles {
         let told = host.objects.told();
         drop(turn);
         for (number, why) in costly {
-            self.recall(number, why);
+            self.recall(number, &why);
         }
         told
     }
@@ -267,7 +265,7 @@ impl SharedFiles {
         drop(state);
         match news {
             FromHost::Current => self.released.notify_all(),
-            FromHost::Costly => self.recall(number, BUSY),
+            FromHost::Costly => self.recall(number, &Reason::SharingTooSlow),
             _ => {}
         }
         if let Some((pid, path, error)) = report {
@@ -411,7 +409,7 @@ fn wake_sleepers(contents: &Contents) {
     };
     let wake = |contents: Contents| match (contents.bytes()?, contents) {
         // It is read whole.
-        (BYTES_MAX.., _) => Err(io::Error::other(GROWN)),
+        (BYTES_MAX.., _) => Err(io::Error::other(Reason::SharedFileGrown)),
         (_, Contents::File(file)) => futex::wake_in_file(&file),
         (_, Contents::Segment(segment)) => segment.wake_sleepers(),
     };
@@ -431,13 +429,13 @@ fn link_to(file: &File) -> String {
 }
 
 /// Opens a file of a guest again.
-fn open_again(file: &File, is_written: bool) -> Result<File, String> {
+fn open_again(file: &File, is_written: bool) -> Result<File, Reason> {
     File::options()
         .read(true)
         .write(is_written)
         .custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY)
         .open(link_to(file))
-        .map_err(|error| format!("it cannot be opened again: {error}"))
+        .map_err(|error| Reason::Unshareable(format!("it cannot be opened again: {error}")))
 }
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
@@ -534,7 +532,7 @@ mod tests {
         file.as_file().set_len(1 << 40).unwrap();
         files.tell_changes(&host);
         let refused = files.share(Wanted::File(file.as_file()), true, &mapper, &[]);
-        assert_eq!(refused, Err(GROWN.into()));
+        assert_eq!(refused, Err(Reason::SharedFileGrown));
         files.release_of(mapper.pid);
     }
 

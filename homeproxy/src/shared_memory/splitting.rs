@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use image::process_state::shared_memory;
 use image::{Image, ImageError};
 use node::api::job::{HOME_NODE, Sharers};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 
 use super::shared_files::Mapper;
 use crate::hosts::Host;
@@ -31,19 +31,19 @@ impl Tracer {
         pid: i32,
         asked: Sharers,
         to: &Destination,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Reason> {
         let mut sharers = self.job.setup.sharers.unwrap_or(asked);
         if let Destination::Host(host) = to
             && let Err(why) = host.check_shares_pages()
         {
             if sharers == Sharers::Apart {
-                return Err(why.into());
+                return Err(why);
             }
             sharers = Sharers::Together;
         }
         match (asked, sharers) {
             (Sharers::Apart, Sharers::Together) => {
-                return Err("it was started with --together".into());
+                return Err(Reason::Together);
             }
             (_, Sharers::Together) => return self.start_move(pid, to),
             _ => {}
@@ -53,7 +53,7 @@ impl Tracer {
             || self.processes.recall(pid).is_some()
             || self.has_image(pid);
         if is_taken_along {
-            return Err(Refusal::Busy("it is moving already".to_owned()));
+            return Err(Reason::Moving);
         }
         match to {
             Destination::Home if is_apart => {
@@ -69,7 +69,7 @@ impl Tracer {
     }
 
     /// Returns the near host, which is started if there is none.
-    pub(super) fn near_host(&self) -> Result<Arc<Host>, String> {
+    pub(super) fn near_host(&self) -> Result<Arc<Host>, Reason> {
         let host = launch::ready_within(&self.job, HOME_NODE, START_MAX)?;
         host.check_shares_pages().map(|()| host)
     }
@@ -88,7 +88,7 @@ impl Tracer {
     }
 
     /// Returns where a process at home goes when its group splits.
-    pub(crate) fn host_when_apart(&self, pid: i32) -> Result<Arc<Host>, String> {
+    pub(crate) fn host_when_apart(&self, pid: i32) -> Result<Arc<Host>, Reason> {
         let own = self.processes.stopping(pid).and_then(host_of);
         own.map_or_else(|| self.near_host(), Ok)
     }
@@ -146,7 +146,7 @@ impl Tracer {
     }
 
     /// Turns the anonymous shared memory of the images into paged objects, as their capture has done with files.
-    fn make_paged(&mut self, images: &mut [Image], hosts: &[Arc<Host>]) -> Result<(), Refusal> {
+    fn make_paged(&mut self, images: &mut [Image], hosts: &[Arc<Host>]) -> Result<(), Reason> {
         hosts
             .iter()
             .try_for_each(|host| host.check_shares_pages())?;
@@ -155,11 +155,11 @@ impl Tracer {
                 if let Some(process) = self.processes.get_mut(image.pid) {
                     process.sharing.has_locks = true;
                 }
-                return Err(format!("process {} {why}", image.pid).into());
+                return Err(Reason::Unshareable(format!("process {} {why}", image.pid)));
             }
         }
         let files = shared_memory::extract(images)
-            .map_err(|error| format!("copy its shared memory: {error}"))?;
+            .map_err(|error| Reason::Unshareable(format!("copy its shared memory: {error}")))?;
         for (image, host) in images.iter_mut().zip(hosts) {
             let by = Mapper {
                 pid: image.pid,
@@ -189,7 +189,7 @@ impl Tracer {
             self.job.mapped.shared.withdraw(*pid);
         }
         for (pid, _) in &departing[..deputies] {
-            if let Err(error) = self.bring_back(*pid, &Refusal::GroupChanged.to_string()) {
+            if let Err(error) = self.bring_back(*pid, &Reason::GroupChanged) {
                 tracing::debug!("take process {pid} back: {error}");
             }
         }

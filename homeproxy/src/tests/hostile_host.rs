@@ -456,7 +456,7 @@ fn no_more_files_than_are_allowed_are_remembered() {
         match describe(&mut lane, request, files[index].as_raw_fd()) {
             Ok(Mappable::Copied(_)) => true,
             Ok(Mappable::AtHome(why)) => {
-                assert!(why.contains("too many"), "{why}");
+                assert!(why.to_string().contains("too many"), "{why}");
                 false
             }
             other => panic!("{other:?}"),

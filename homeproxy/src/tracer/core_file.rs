@@ -7,11 +7,6 @@ const BYTES_MIN: u64 = 4096;
 /// With this limit the kernel runs no program for it.
 const NO_PROGRAM: u64 = 1;
 
-/// Reason why such a process migrates home.
-pub(crate) const REASON: &str = "a signal ends it, which leaves a core file";
-/// Reason why another one does not.
-pub(crate) const NONE: &str = "it leaves no core file";
-
 /// Returns whether process `pid` would leave a core file.
 pub(crate) fn is_left_by(pid: i32) -> bool {
     let pattern = std::fs::read("/proc/sys/kernel/core_pattern").unwrap_or_default();

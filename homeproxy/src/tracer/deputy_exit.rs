@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 use sys::stub;
 use sys::thread::SMALL_STACK_BYTES;
@@ -66,7 +66,7 @@ impl Tracer {
         if self.processes.recall(pid).is_some() {
             // The thread's signals are deferred: release them first, and end it at its next stop.
             tracee.ending = Some(ending);
-            return self.stay_on_host(pid, &Refusal::Ended);
+            return self.stay_on_host(pid, &Reason::Ended);
         }
         if let Some(mut slot) = thread.slot.try_lock()
             && !thread.place.window.is_busy(thread.slot_index)

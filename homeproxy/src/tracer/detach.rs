@@ -13,6 +13,7 @@
 
 use image::Image;
 use image::interrupted_calls::{self, Unfinished};
+use reasons::Reason;
 use sys::proc_text::status_field;
 use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Stop};
@@ -21,9 +22,6 @@ use super::{Result, Tracer};
 use crate::process::table::Phase;
 use crate::process::tracee::{Tracee, Watched};
 use crate::tracer::debuggers;
-
-/// Reason for [`Phase::Detaching`].
-pub(crate) const BEGINS_TO_TRACE: &str = "it begins to trace";
 
 impl Tracer {
     /// Detaches a process that has come home to trace or to be traced, so that its children are not
@@ -43,7 +41,7 @@ impl Tracer {
             .is_some_and(|p| !p.movers.is_empty())
         {
             // The process was to migrate to another host through home.
-            self.stayed(pid, BEGINS_TO_TRACE);
+            self.stayed(pid, Reason::BeginsToTrace);
         }
         for thread in &image.threads {
             self.forget(thread.tid);
@@ -102,10 +100,10 @@ impl Tracer {
 
     /// Detaches all threads of a process, each at its next stop.
     fn detach_all(&mut self, pid: i32) {
-        let why = BEGINS_TO_TRACE;
-        self.cancel_stop(pid, &why.into());
+        let why = Reason::BeginsToTrace;
+        self.cancel_stop(pid, &why);
         self.cancel_precopy_out(pid);
-        self.stayed(pid, why);
+        self.stayed(pid, why.clone());
         self.job.journal.released(pid);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {

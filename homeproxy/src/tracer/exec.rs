@@ -11,15 +11,16 @@ use image::process_state::own_filters;
 use image::process_state::resend_signals::resend;
 use node::api::job::HOME_NODE;
 use protocol::messages::control::{BodyId, ToHost};
+use reasons::Reason;
 use sys::pidfd;
 use sys::ptrace::{self, options};
 use sys::thread::lock;
 
 use super::resume::Resume;
 use super::{Result, Tracer, home_options, options_at_home};
-use crate::checkpoint::saving::BEING_SAVED;
+
 use crate::hosts::Host;
-use crate::migration::to_host::beginning::BEGINS;
+
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
 use crate::process::table::Phase;
@@ -27,19 +28,13 @@ use crate::procfs::open_files::OpenFiles;
 use crate::recovery::Recovery;
 use crate::signals::pending::set::{self, Waiting};
 
-/// Reason why a program runs at home that was not sent to a host.
-const HOME_REASON: &str = "home is where it was asked to run";
-
-/// Reason why a [`Choice::Helper`] runs at home.
-const HELPS: &str = "serving it on another node would cost home about as much as running it";
-
 /// Where a new program starts.
 pub(crate) enum Choice {
     /// A guest on its host, any other on the node of the job.
     Usual,
     Host(Arc<Host>),
     /// At home, for this reason.
-    Home(&'static str),
+    Home(Reason),
     /// At home, and nothing is learned from its end.
     Helper,
 }
@@ -109,11 +104,11 @@ impl Tracer {
             ptrace::set_signal_mask(pid, mask)?;
         }
         self.job.mapped.release_of(pid);
-        let why = "it has executed another program meanwhile";
+
         let recall = self.processes.recall_mut(pid);
         let stops = recall.map(|recall| std::mem::take(&mut recall.stops));
-        if self.cancel(pid, why) {
-            self.stayed(pid, why);
+        if self.cancel(pid, &Reason::Executed) {
+            self.stayed(pid, Reason::Executed);
         }
         self.act_without(pid);
         self.beginnings.remove(&pid);
@@ -148,7 +143,7 @@ impl Tracer {
         choice: Choice,
     ) -> Result<()> {
         let choice = match self.processes.stopping(pid) {
-            Some(_) if caller.is_none() => Choice::Home("it was asked to move, or to be saved"),
+            Some(_) if caller.is_none() => Choice::Home(Reason::StoppedAtExecve),
             _ => choice,
         };
         let is_helper = matches!(choice, Choice::Helper);
@@ -164,7 +159,7 @@ impl Tracer {
             _ => None,
         };
         let placed = match better {
-            Some(_) => Err(BEGINS.to_owned()),
+            Some(_) => Err(Reason::BeginsAtHome),
             None => placed,
         };
         match self.send_away(pid, caller.as_deref(), placed) {
@@ -194,13 +189,13 @@ impl Tracer {
                 ptrace::kill(pid, libc::SIGKILL)
             }
             Err(error) => {
-                self.job.journal.stays(pid, &error.reason());
+                self.job.journal.stays(pid, &error.reason().to_string());
                 self.job.mapped.shared.runs_at_home(pid);
                 if pid == self.job.setup.target && self.job.setup.node != HOME_NODE {
                     let narrator = &self.job.narrator;
                     narrator.say(|| format!("the command runs at home: {}", error.reason()));
                 }
-                self.adopt_at_home(pid, caller.as_deref(), &error.reason());
+                self.adopt_at_home(pid, caller.as_deref(), &error.reason().to_string());
                 if let Some(caller) = caller {
                     let filters = lock(&caller.deputy.filters).clone();
                     if let Err(error) = own_filters::restore(pid, &filters, true, None) {
@@ -272,12 +267,12 @@ impl Tracer {
         &mut self,
         caller: Option<&DeputyThread>,
         choice: Choice,
-    ) -> Result<Arc<Host>, String> {
+    ) -> Result<Arc<Host>, Reason> {
         let chosen = match choice {
             Choice::Usual => None,
             Choice::Host(host) => Some(host),
-            Choice::Home(why) => return Err(why.to_owned()),
-            Choice::Helper => return Err(HELPS.to_owned()),
+            Choice::Home(why) => return Err(why),
+            Choice::Helper => return Err(Reason::Helper),
         };
         if let Some(caller) = caller {
             return Ok(Arc::clone(&caller.deputy.host));
@@ -286,15 +281,15 @@ impl Tracer {
         // The command was placed before it started.
         let is_first = !std::mem::replace(&mut self.has_placed, true);
         match (chosen, self.node) {
-            _ if self.saving.is_some() && !is_first => Err(BEING_SAVED.to_owned()),
+            _ if self.saving.is_some() && !is_first => Err(Reason::BeingSaved),
             (Some(host), _) => host.check().map(|()| host),
             (None, HOME_NODE) => Err(self
                 .job
                 .hosts
                 .refusal()
-                .or(self.job.setup.first_reason.as_deref())
-                .unwrap_or(HOME_REASON)
-                .to_owned()),
+                .cloned()
+                .or_else(|| self.job.setup.first_reason.clone().map(Reason::Chosen))
+                .unwrap_or(Reason::AskedHome)),
             (None, node) => self.job.hosts.ready(node),
         }
     }
@@ -305,7 +300,7 @@ impl Tracer {
         &mut self,
         pid: i32,
         caller: Option<&DeputyThread>,
-        placed: Result<Arc<Host>, String>,
+        placed: Result<Arc<Host>, Reason>,
     ) -> Result<Arc<DeputyThread>, ImageError> {
         let host = placed.map_err(|reason| ImageError::Stays { pid, reason })?;
         let mut image = capture::after_exec(pid, &self.job.digests, self.job.accounts.counts(pid))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use image::process_state::cpu_time::CpuTime;
 use protocol::messages::control::{ToHome, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 
 use super::orphans::end_orphan;
@@ -88,7 +88,7 @@ impl Tracer {
             ToHome::Cannot { body, reason }
                 if self.outlives_body(body.pid) && !self.has_image(body.pid) =>
             {
-                self.body_lost(body.pid, host, &reason);
+                self.body_lost(body.pid, host, &reason.to_string());
             }
             ToHome::BodyExited { body, wait_status } => {
                 let pid = body.pid;
@@ -111,9 +111,9 @@ impl Tracer {
             ToHome::Closing => self.evacuate(host),
             ToHome::Crashed { body } => {
                 if core_file::is_left_by(body.pid) {
-                    return self.recall_home(body.pid, core_file::REASON.to_owned(), true);
+                    return self.recall_home(body.pid, Reason::CoreFile, true);
                 }
-                let refusal = Refusal::Obstacle(core_file::NONE.to_owned());
+                let refusal = Reason::NoCoreFile;
                 host.tell(&ToHost::Remain {
                     body,
                     recall: None,
@@ -194,7 +194,7 @@ impl Tracer {
     }
 
     /// Handles a process that cannot run on its host.
-    fn cannot(&mut self, pid: i32, reason: &str) -> Result<()> {
+    fn cannot(&mut self, pid: i32, reason: &Reason) -> Result<()> {
         self.job.precopies.end(pid);
         if self.has_image(pid) {
             return self.bring_back(pid, reason);

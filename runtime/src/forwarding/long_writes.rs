@@ -1,6 +1,7 @@
 //! Writes to files that are longer than a forwarded call. The kernel makes each in one piece, so that no other writer of the
 //! file gets in between.
 
+use reasons::HomeCall;
 use syscalls::Marshalled;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
@@ -45,7 +46,8 @@ impl Worker {
                 row.name,
                 WHOLE_BYTES_MAX >> 20
             );
-            if let Decision::Leaves = self.supervisor.migrate_home(&thread.process, &what) {
+            let call = HomeCall::described(row.name, what);
+            if let Decision::Leaves = self.supervisor.migrate_home(&thread.process, call) {
                 return Verdict::Answer(sys::errno::ERESTARTNOINTR);
             }
         }

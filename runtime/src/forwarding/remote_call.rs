@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE, ToHome};
 use protocol::{Kind, LaneError};
+use reasons::{HomeCall, Reason};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
 use sys::thread::lock;
 use syscalls::errno::Errno;
@@ -112,7 +113,7 @@ impl Worker {
             .marshal(row, args, memory)
             .map_err(|error| match error {
                 MarshalError::Errno(Errno(errno)) => Verdict::Answer(-i64::from(errno)),
-                MarshalError::GoHome(reason) => self.migrate_home(thread, &with_gap(row, reason)),
+                MarshalError::GoHome(reason) => self.migrate_home(thread, with_gap(row, reason)),
             })
     }
 
@@ -217,17 +218,17 @@ impl Worker {
     pub(crate) fn lost(&self, thread: &Thread, error: &LaneError) -> Verdict {
         self.supervisor.home.tell(&ToHome::Cannot {
             body: thread.process.body,
-            reason: format!("the connection of thread {}: {error}", thread.tid),
+            reason: Reason::Failed(format!("the connection of thread {}: {error}", thread.tid)),
         });
         Verdict::Gone
     }
 
     /// Migrates the process home, where it repeats a call that works only there.
-    pub(crate) fn migrate_home(&self, thread: &Thread, what: &str) -> Verdict {
-        match self.supervisor.migrate_home(&thread.process, what) {
+    pub(crate) fn migrate_home(&self, thread: &Thread, call: HomeCall) -> Verdict {
+        match self.supervisor.migrate_home(&thread.process, call.clone()) {
             Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),
             Decision::Remains(why) => {
-                self.supervisor.say_remains(&thread.process, what, &why);
+                self.supervisor.say_remains(&thread.process, &call, &why);
                 Verdict::Answer(-i64::from(libc::ENOSYS))
             }
         }
@@ -235,7 +236,7 @@ impl Worker {
 }
 
 /// Name of a call with the reason why it works only at home, `gap` of its row or command.
-pub(crate) fn with_gap(row: &Row, gap: &str) -> String {
+pub(crate) fn with_gap(row: &Row, gap: &str) -> HomeCall {
     let why = gap.trim_start_matches("brings the process home: ");
-    format!("{} ({why})", row.name)
+    HomeCall::described(row.name, format!("{} ({why})", row.name))
 }

@@ -7,6 +7,7 @@ use std::sync::mpsc;
 
 use protocol::Kind;
 use protocol::messages::control::ToHome;
+use reasons::Reason;
 use sys::thread::lock;
 
 use crate::forwarding::client::{EXECUTED, STAYS};
@@ -97,7 +98,7 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
                 }
                 Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {
                     body: process.body,
-                    reason: error.to_string(),
+                    reason: Reason::failed(error),
                 }),
             }
             Verdict::Gone

@@ -10,6 +10,7 @@ use image::process_state::clocks::Clocks;
 use libc::{FUTEX_OWNER_DIED, FUTEX_TID_MASK, FUTEX_WAITERS};
 use nix::time::{ClockId, clock_gettime};
 use protocol::messages::coherence::{Access, Question, Spot};
+use reasons::HomeCall;
 use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS};
 use sys::thread::lock;
 use syscalls::GuestMemory;
@@ -82,7 +83,10 @@ pub(super) fn call(
         }
         _ => worker.migrate_home(
             thread,
-            "futex for its own threads, in memory that it shares with other nodes",
+            HomeCall::described(
+                "futex",
+                "futex for its own threads, in memory that it shares with other nodes",
+            ),
         ),
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
     let asked = [args[0], LITERAL, 0, 0, 0, 0];
     match worker.internal_call(thread, &STATUS, &asked, &status) {
         Verdict::Answer(0) if status.is_device() => {
-            worker.migrate_home(thread, &with_gap(row, resolved.gap))
+            worker.migrate_home(thread, with_gap(row, resolved.gap))
         }
         Verdict::Answer(0) => {
             let memory = thread.memory();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::guard_pages::{INSTALL, REMOVE};
 use syscalls::row::Row;
@@ -20,7 +21,10 @@ pub(crate) fn advise(worker: &Worker, thread: &Arc<Thread>, row: &Row, args: &[u
     if !known.at_home {
         return unknown;
     }
-    match worker.supervisor.migrate_home(&thread.process, row.name) {
+    match worker
+        .supervisor
+        .migrate_home(&thread.process, HomeCall::named(row.name))
+    {
         Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),
         // It cannot go: as on a kernel without them, which programs expect.
         Decision::Remains(_) => unknown,

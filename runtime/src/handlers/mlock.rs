@@ -1,6 +1,7 @@
 //! mlock(2) and its relatives, where a body may lock less memory than its deputy: what the kernel here would refuse is done
 //! at home.
 
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::limits;
 use sys::proc_text::status_field;
@@ -14,7 +15,10 @@ pub(crate) fn lock(worker: &Worker, Syscall { thread, row, args }: Syscall) -> V
     if process.unheld_locks.is_none() && is_within_limit(thread.outer, row, args) {
         return Verdict::Native;
     }
-    match worker.supervisor.migrate_home(process, row.name) {
+    match worker
+        .supervisor
+        .migrate_home(process, HomeCall::named(row.name))
+    {
         Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),
         // It cannot go: as far as this node allows.
         Decision::Remains(_) => Verdict::Native,

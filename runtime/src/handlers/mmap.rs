@@ -9,6 +9,7 @@ use image::process_state::shared_memory;
 use image::schema::is_paged;
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
 use vfs::messages::{DATA_MAX, Digest};
@@ -55,7 +56,10 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
     if let Ok(Mappable::AtHome(what)) = &described
         && wrong.is_none()
     {
-        let Decision::Remains(why) = worker.supervisor.migrate_home(&thread.process, what) else {
+        let Decision::Remains(why) = worker
+            .supervisor
+            .migrate_home(&thread.process, what.clone())
+        else {
             return Verdict::Answer(ERESTARTNOINTR);
         };
         let what = what.clone();
@@ -78,7 +82,10 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
     if is_paged && flags as i32 & libc::MAP_LOCKED != 0 {
         return worker.migrate_home(
             thread,
-            "mmap of locked memory that it shares with other nodes",
+            HomeCall::described(
+                "mmap",
+                "mmap of locked memory that it shares with other nodes",
+            ),
         );
     }
     let is_timed = matches!(described, Ok(Mappable::Shared { object, is_read_only: false })
@@ -93,7 +100,7 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             object,
             is_read_only,
         }) => object_file(worker, thread, object, is_read_only),
-        Ok(Mappable::AtHome(what)) => return worker.migrate_home(thread, &what),
+        Ok(Mappable::AtHome(what)) => return worker.migrate_home(thread, what),
         Err(errno) => return Verdict::Answer(-i64::from(errno)),
     };
     let file = match found {
@@ -216,11 +223,15 @@ fn copy(worker: &Worker, thread: &Thread, wanted: &FileIdentity) -> Result<Arc<F
         .supervisor
         .file(link, wanted)
         .map_err(|error| match error {
-            LaneError::Io { source, .. } if wanted.is_large() => {
-                worker.migrate_home(thread, &format!("mmap of a file over 1 GiB ({source})"))
-            }
+            LaneError::Io { source, .. } if wanted.is_large() => worker.migrate_home(
+                thread,
+                HomeCall::described("mmap", format!("mmap of a file over 1 GiB ({source})")),
+            ),
             // The file has changed since it was described.
-            LaneError::Io { .. } => worker.migrate_home(thread, "mmap of a file that changes"),
+            LaneError::Io { .. } => worker.migrate_home(
+                thread,
+                HomeCall::described("mmap", "mmap of a file that changes"),
+            ),
             error => worker.lost(thread, &error),
         })
 }
@@ -245,8 +256,12 @@ pub(super) fn object_file(
         return Ok(file);
     }
     // The mapping must not be made writable later.
-    shared_memory::read_only(&file)
-        .map_err(|error| worker.migrate_home(thread, &format!("shared memory to read ({error})")))
+    shared_memory::read_only(&file).map_err(|error| {
+        worker.migrate_home(
+            thread,
+            HomeCall::described("shared-memory", format!("shared memory to read ({error})")),
+        )
+    })
 }
 
 /// Returns the error that the kernel finds in these arguments before it looks at more of the file

@@ -3,6 +3,7 @@
 
 use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::Question;
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
 use syscalls::GuestMemory;
@@ -28,7 +29,7 @@ pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
     let is_read_only =
         || lock(&apart.read_only).overlaps(&(args[0]..args[0].saturating_add(args[1].max(1))));
-    if would_pin(thread, row, args) && leaves_before(worker, thread, row.name) {
+    if would_pin(thread, row, args) && leaves_before(worker, thread, row.name, row.name) {
         return Verdict::Answer(ERESTARTNOINTR);
     }
     let needs_home = match i64::from(row.nr) {
@@ -67,7 +68,7 @@ pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         _ => points_into(thread, row, args),
     };
     match needs_home {
-        true => worker.migrate_home(thread, &reason(row)),
+        true => worker.migrate_home(thread, reason(row)),
         false => Verdict::Native,
     }
 }
@@ -86,22 +87,25 @@ fn would_pin(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
     }
 }
 
-/// A thread is about to do `what`, after which its process could not follow its shared memory home. So a process
+/// A thread is about to do `what` by the call `name`, after which its process could not follow its shared memory home. So a process
 /// that runs apart migrates home now. Returns whether it does: the thread then repeats its call there.
-pub(crate) fn leaves_before(worker: &Worker, thread: &Thread, what: &str) -> bool {
+pub(crate) fn leaves_before(worker: &Worker, thread: &Thread, name: &str, what: &str) -> bool {
     let leave = || {
         let what = format!("{what} while it shares memory with other nodes");
-        worker.supervisor.migrate_home(&thread.process, &what)
+        worker
+            .supervisor
+            .migrate_home(&thread.process, HomeCall::described(name, what))
     };
     thread.process.apart().is_some() && matches!(leave(), Decision::Leaves)
 }
 
 /// Names a call of the clone family that a process which runs apart makes at home.
-pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<&'static str> {
+pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<HomeCall> {
     thread.process.apart()?;
     let is_twin = birth.shares_memory() && !birth.is_thread() && !birth.is_vfork();
     let uses_paged = birth.addresses().iter().any(|at| is_paged(thread, *at, 1));
-    (is_twin || uses_paged).then_some("clone with memory that it shares with other nodes")
+    (is_twin || uses_paged)
+        .then(|| HomeCall::described("clone", "clone with memory that it shares with other nodes"))
 }
 
 /// Whether some of the `bytes` from address `at` on belong to a paged object.
@@ -126,8 +130,11 @@ pub(crate) fn points_into(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
 }
 
 /// Names a call that brings its process home, for the user.
-pub(crate) fn reason(row: &Row) -> String {
-    format!("{} with memory that it shares with other nodes", row.name)
+pub(crate) fn reason(row: &Row) -> HomeCall {
+    HomeCall::described(
+        row.name,
+        format!("{} with memory that it shares with other nodes", row.name),
+    )
 }
 
 /// Has the mappings listed again behind the call.

@@ -49,7 +49,7 @@ pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
     };
     if paged_memory::is_paged(thread, at, bytes) {
         // The kernel here would read the mask for rt_sigsuspend.
-        return worker.migrate_home(thread, &paged_memory::reason(row));
+        return worker.migrate_home(thread, paged_memory::reason(row));
     }
     const NEVER_BLOCKED: u64 = 1 << (libc::SIGKILL - 1) | 1 << (libc::SIGSTOP - 1);
     let temporary = TemporaryMask {

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use reasons::HomeCall;
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 
@@ -25,12 +26,12 @@ const EINVAL: i64 = -(libc::EINVAL as i64);
 pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let [pid, own_at, own_count, other_at, other_count, flags] = *args;
     let Some(other) = worker.supervisor.threads.at_home(pid as i32) else {
-        return worker.migrate_home(thread, row.name);
+        return worker.migrate_home(thread, HomeCall::named(row.name));
     };
     if other.process.is_leaving()
         || worker.supervisor.survive && other.process.pid != thread.process.pid
     {
-        return worker.migrate_home(thread, row.name);
+        return worker.migrate_home(thread, HomeCall::named(row.name));
     }
     if flags != 0 {
         return Verdict::Answer(EINVAL);

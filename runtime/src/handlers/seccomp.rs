@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use image::process_state::own_filters::{FILTERS_MAX, Filter, KNOWN_FLAGS};
+use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::own_calls::{ACTION_KNOWN, GET_CAPABILITIES, LISTENER_SIZES, NOTE_FILTER};
@@ -26,7 +27,7 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
     let memory = thread.memory();
     match args[0] as u32 {
         libc::SECCOMP_SET_MODE_FILTER => install(worker, thread, args[1], args[2], row.name),
-        libc::SECCOMP_SET_MODE_STRICT => worker.migrate_home(thread, row.name),
+        libc::SECCOMP_SET_MODE_STRICT => worker.migrate_home(thread, HomeCall::named(row.name)),
         libc::SECCOMP_GET_ACTION_AVAIL => {
             worker.internal_call(thread, &ACTION_KNOWN, args, &memory)
         }
@@ -51,7 +52,7 @@ pub(crate) fn install(
     // The kernel checks the flags first, and a listener works only at home.
     let is_known = flags & !KNOWN_FLAGS == 0;
     if !is_known || !is_for_all || lock(&process.filters).len() >= FILTERS_MAX {
-        return worker.migrate_home(thread, call);
+        return worker.migrate_home(thread, HomeCall::named(call));
     }
     let memory = thread.memory();
     let mut head = [0; 16];
@@ -74,7 +75,7 @@ pub(crate) fn install(
         return Verdict::Answer(EFAULT);
     }
     let Some(filter) = Filter::new(program, flags) else {
-        return worker.migrate_home(thread, call);
+        return worker.migrate_home(thread, HomeCall::named(call));
     };
     thread.add_task(Task::Install(filter));
     if !worker.supervisor.stop_behind_call(thread) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use image::capture::maps;
 use image::process_state::mapped_files::Mappable;
 use image::schema::segment_of;
+use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
@@ -48,8 +49,10 @@ pub(crate) fn attach(worker: &mut Worker, Syscall { thread, row, args }: Syscall
         Ok(Ok(Mappable::Shared { object, .. })) => {
             object_file(worker, thread, object, is_read_only)
         }
-        Ok(Ok(Mappable::AtHome(what))) => return worker.migrate_home(thread, &what),
-        Ok(Ok(Mappable::Copied(_))) => return worker.migrate_home(thread, row.name),
+        Ok(Ok(Mappable::AtHome(what))) => return worker.migrate_home(thread, what),
+        Ok(Ok(Mappable::Copied(_))) => {
+            return worker.migrate_home(thread, HomeCall::named(row.name));
+        }
         Ok(Err(errno)) => return Verdict::Answer(-i64::from(errno)),
         Err(verdict) => return verdict,
     };

@@ -1,6 +1,7 @@
 //! semctl(2) for all semaphores of a set: how many there are is asked first.
 
 use protocol::Kind;
+use reasons::HomeCall;
 
 use crate::forwarding::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
@@ -27,7 +28,7 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
         Verdict::Answer(0) => {}
         // A set that the caller may write, but not read.
         Verdict::Answer(errno) if errno == -i64::from(libc::EACCES) && args[2] as i32 == SETALL => {
-            return worker.migrate_home(thread, row.name);
+            return worker.migrate_home(thread, HomeCall::named(row.name));
         }
         other => return other,
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::HELD_MAX;
+use reasons::HomeCall;
 use sys::ptrace::SignalFields;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
@@ -25,7 +26,10 @@ const LITERAL: u64 = 0x1000;
 pub(crate) fn hold(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     if i64::from(row.nr) == libc::SYS_timer_create && is_cpu_clock(args[0] as i32) {
         // The deputy cannot have this timer: it would measure its own CPU time, not the body's.
-        return worker.migrate_home(thread, "timer_create of CPU time");
+        return worker.migrate_home(
+            thread,
+            HomeCall::described("timer_create", "timer_create of CPU time"),
+        );
     }
     let verdict = worker.forward(thread, row, args);
     // Home defers these signals from before the call on, whatever the result.

@@ -12,6 +12,7 @@ use paging::{Halves, PagesError};
 use protocol::messages::control::ToHome;
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError};
+use reasons::Reason;
 use sys::{pidfd, ptrace};
 
 use crate::background::STACK_BYTES;
@@ -62,7 +63,7 @@ fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) 
 fn starved(supervisor: &Supervisor, process: &Process, error: &str) {
     supervisor.home.tell(&ToHome::Starved {
         body: process.body,
-        reason: format!("its memory cannot be fetched from home: {error}"),
+        reason: Reason::Failed(format!("its memory cannot be fetched from home: {error}")),
     });
 }
 

@@ -50,8 +50,9 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
     if let Err(error) = keep(supervisor, &shortcut, &mut lane) {
         // Nobody may go on as if the lost data had never been written. ESRCH: it has ended.
         for owner in &owners {
-            let reason =
-                format!("data in its pipe are lost ({error}); run it with --no-write-behind");
+            let reason = reasons::Reason::Failed(format!(
+                "data in its pipe are lost ({error}); run it with --no-write-behind"
+            ));
             supervisor.home.tell(&ToHome::Cannot {
                 body: owner.body,
                 reason,

@@ -8,7 +8,7 @@ use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::wait_start::Seen;
 use image::schema::PageRun;
 use protocol::messages::control::Apart;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace::SignalInfo;
 
 use super::to_home::precopy::Preceding;
@@ -25,7 +25,7 @@ pub(crate) struct Body {
     /// A recall that begins when home has answered the last image, and all pages of the body have arrived.
     pub(crate) next_recall: Option<Recall>,
     /// Why the last attempt to migrate for a call has failed, unless that was transient.
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) refusal: Option<Reason>,
     /// Memory that is being pre-copied home.
     pub(crate) precopy: Option<Preceding>,
     /// The last snapshot that home has of it.

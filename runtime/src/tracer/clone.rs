@@ -11,6 +11,7 @@ use std::time::Instant;
 use image::capacity;
 use protocol::Kind;
 use protocol::messages::control::ToHome;
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
@@ -62,12 +63,20 @@ impl Tracer {
             && fork_memory::is_refused(outer)
             && self.obstacle(&thread.process).is_none()
         {
-            return self.park(outer, &thread, "fork with more memory than its host has");
+            return self.park(
+                outer,
+                &thread,
+                HomeCall::described("fork", "fork with more memory than its host has"),
+            );
         }
         if self.supervisor.survive && !birth.is_thread() && self.obstacle(&thread.process).is_none()
         {
             // No snapshot shows a child before it exists.
-            return self.park(outer, &thread, "fork under --survive");
+            return self.park(
+                outer,
+                &thread,
+                HomeCall::described("fork", "fork under --survive"),
+            );
         }
         if let Some(what) = paged_memory::hinders_birth(&thread, &birth)
             && self.obstacle(&thread.process).is_none()
@@ -246,7 +255,10 @@ impl Tracer {
             Ok(link) => link,
             Err(error) => {
                 // Home ends the deputy, and with it the body.
-                let reason = format!("there is no connection for thread {}: {error}", birth.pid);
+                let reason = reasons::Reason::Failed(format!(
+                    "there is no connection for thread {}: {error}",
+                    birth.pid
+                ));
                 let body = process.body;
                 self.supervisor.home.tell(&ToHome::Cannot { body, reason });
                 // A process without a lane is not tracked here, so kill its body. A thread ends

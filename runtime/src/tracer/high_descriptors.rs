@@ -78,7 +78,7 @@ impl Tracer {
                 return Err(error);
             }
             // Mostly because the program's own filters are as long as the kernel allows.
-            let reason = format!("it has many descriptors, and no room for a filter: {error}");
+            let reason = reasons::Reason::NoRoomForFilter(error.to_string());
             // The process migrates home, or continues here: nobody waits for the decision.
             let (decided, _) = mpsc::channel();
             self.asked_to_return(process, reason, decided);

@@ -12,7 +12,8 @@ use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::HomeCall;
+use reasons::Reason;
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
@@ -57,7 +58,7 @@ pub(crate) enum Decision {
     /// Yes: its threads have been told to stop.
     Leaves,
     /// No, for this reason.
-    Remains(String),
+    Remains(Reason),
 }
 
 /// The rest of a call that home has checked, mostly about memory policy.
@@ -75,7 +76,7 @@ pub(crate) enum Checked {
     /// Check whether the policy of an address takes a home node.
     TakesHomeNode,
     /// Migrate the process home: the host's kernel cannot keep such a policy.
-    GoHome(&'static str),
+    GoHome(HomeCall),
 }
 
 /// A request to the tracer.
@@ -113,13 +114,13 @@ pub(crate) enum Order {
     /// Migrate this process home; the sender receives the decision.
     GoHome {
         body: BodyId,
-        reason: String,
+        reason: Reason,
         decided: Sender<Decision>,
     },
     /// Home has taken over a process, or has refused: then it resumes here.
     Returned {
         body: BodyId,
-        result: Result<(), Refusal>,
+        result: Result<(), Reason>,
     },
     /// Make a body that waits for the image of this process (pid at home), with room in `areas` for
     /// pre-copied memory; the sender receives where that goes.

@@ -10,6 +10,7 @@ use std::time::Instant;
 use image::inject::finish_call;
 use image::interrupted_calls::SCRATCH_BELOW;
 use image::process_state::memory_policy::{ANSWER_BYTES, MPOL_F_ADDR, NODES_MAX, Place, Policy};
+use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Registers};
 use syscalls::memory::GuestMemory;
@@ -63,7 +64,8 @@ impl Tracer {
             Checked::Set(policy) => {
                 let result = self.set_policy(&thread, &regs, policy)?;
                 if policy.is_some() && result != 0 && result != EFAULT {
-                    let what = "mbind, which its host's kernel refuses";
+                    let what =
+                        HomeCall::described("mbind", "mbind, which its host's kernel refuses");
                     ptrace::set_registers(outer, &regs)?;
                     return self.park(outer, &thread, what);
                 }
@@ -308,7 +310,10 @@ fn check_bind(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<C
     let fits = |policy: &Option<Policy>| policy.is_none_or(|p| p.arguments(Place::Host).is_some());
     Some(match policy.filter(fits) {
         Some(policy) => Checked::Set(policy),
-        None => Checked::GoHome("mbind to more nodes than a host can remember"),
+        None => Checked::GoHome(HomeCall::described(
+            "mbind",
+            "mbind to more nodes than a host can remember",
+        )),
     })
 }
 

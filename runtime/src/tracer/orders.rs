@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use protocol::messages::control::{BodyId, ToHost};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 
 use super::body::Recall;
@@ -29,7 +29,7 @@ impl Tracer {
         {
             // Whoever waits for another order sees its channel close.
             if let Order::Home(ToHost::CallHome { recall, .. }) = order {
-                self.refuse_recall(body, recall, &Refusal::NoBody);
+                self.refuse_recall(body, recall, &Reason::NoBody);
             }
             return Ok(());
         }

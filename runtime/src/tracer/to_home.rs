@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use image::interrupted_calls;
 use image::interrupted_calls::wait_start;
 use protocol::messages::control::{Before, BodyId, ToHome};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::process::has_lost_leader;
 use sys::ptrace;
 use sys::thread::lock;
@@ -47,19 +47,17 @@ const STILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a leading thread that has not stopped is checked: it may have ended, which is
 /// reported only after the end of the others.
 const LEADER_LOOK: Duration = Duration::from_millis(20);
-/// Reason for a process to stay where it is.
-const LOST_LEADER: &str = "its main thread has ended";
 
 impl Tracer {
     /// Returns what prevents a process from migrating home now, as far as that is known without a capture.
-    pub(crate) fn present_obstacle(&self, process: &Process) -> Option<Refusal> {
+    pub(crate) fn present_obstacle(&self, process: &Process) -> Option<Reason> {
         if let Some(why) = self
             .supervisor
             .keeps
             .as_ref()
             .filter(|_| process.began_here)
         {
-            return Some(Refusal::Obstacle(why.clone()));
+            return Some(Reason::BeganOnHost(why.clone()));
         }
         // A child of vfork is no obstacle to its parent, which stops only when the memory has been
         // given back.
@@ -69,10 +67,7 @@ impl Tracer {
                 && Arc::ptr_eq(&other.memory_shared, &process.memory_shared)
         };
         let other = self.processes().find(shared)?;
-        Some(Refusal::Obstacle(format!(
-            "it has the memory of process {}",
-            other.pid
-        )))
+        Some(Reason::MemoryOf(other.pid))
     }
 
     /// Home defers the signals of a process and recalls it: stops its threads.
@@ -90,8 +85,8 @@ impl Tracer {
         }
         let process = Arc::clone(&body.process);
         let refusal = match () {
-            () if self.frozen.contains_key(&process.body) => Some(Refusal::Stopped),
-            () if has_lost_leader(process.outer) => Some(Refusal::Obstacle(LOST_LEADER.to_owned())),
+            () if self.frozen.contains_key(&process.body) => Some(Reason::Stopped),
+            () if has_lost_leader(process.outer) => Some(Reason::LostLeader),
             () => self.present_obstacle(&process),
         };
         if let Some(refusal) = refusal {
@@ -150,7 +145,7 @@ impl Tracer {
         }
     }
 
-    pub(crate) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Refusal) {
+    pub(crate) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Reason) {
         let refusal = refusal.clone();
         self.supervisor.home.tell(&ToHome::Remains {
             body,
@@ -160,7 +155,7 @@ impl Tracer {
     }
 
     /// Home has cancelled the `recall` with this number, or without one has refused a request.
-    pub(crate) fn cancelled(&mut self, pid: i32, recall: Option<u64>, refusal: &Refusal) {
+    pub(crate) fn cancelled(&mut self, pid: i32, recall: Option<u64>, refusal: &Reason) {
         let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
@@ -202,9 +197,9 @@ impl Tracer {
                 && lacks_leader(body)
                 && has_lost_leader(body.process.outer)
             {
-                Refusal::Obstacle(LOST_LEADER.to_owned())
+                Reason::LostLeader
             } else if waited > STILL_TIMEOUT {
-                Refusal::Busy("one of its threads does not stop".to_owned())
+                Reason::DoesNotStop
             } else {
                 return None;
             };
@@ -225,18 +220,18 @@ impl Tracer {
 
     /// Process `pid` is about to stop for a signal: neither it nor those that wait for it migrate.
     pub(crate) fn leave_not_with(&mut self, pid: i32) {
-        self.give_up(&self.waiting_for(pid), &Refusal::GroupInterrupted);
+        self.give_up(&self.waiting_for(pid), &Reason::GroupInterrupted);
         if self
             .bodies
             .get(&pid)
             .is_some_and(|body| body.phase().is_preparing())
         {
-            self.give_up(&[pid], &Refusal::Stopped);
+            self.give_up(&[pid], &Reason::Stopped);
         }
     }
 
     /// Resumes these processes here, and others that were stopped only to migrate with one of them.
-    pub(crate) fn give_up(&mut self, group: &[i32], refusal: &Refusal) {
+    pub(crate) fn give_up(&mut self, group: &[i32], refusal: &Reason) {
         let mut group = group.to_vec();
         while let Some(pid) = group.pop() {
             group.extend(self.waiting_for(pid));
@@ -254,7 +249,7 @@ impl Tracer {
     }
 
     /// Home has decided about a process that was sent.
-    pub(crate) fn returned(&mut self, pid: i32, result: Result<(), Refusal>) {
+    pub(crate) fn returned(&mut self, pid: i32, result: Result<(), Reason>) {
         let Some(body) = self.bodies.get_mut(&pid) else {
             return;
         };
@@ -274,7 +269,7 @@ impl Tracer {
     }
 
     /// Ends the departure of process `pid`, which resumes here.
-    pub(crate) fn remain(&mut self, pid: i32, refusal: &Refusal) {
+    pub(crate) fn remain(&mut self, pid: i32, refusal: &Reason) {
         let is_departing =
             |body: &&mut Body| !matches!(body.phase(), Phase::Running | Phase::Retired);
         let Some(body) = self.bodies.get_mut(&pid).filter(is_departing) else {
@@ -283,7 +278,7 @@ impl Tracer {
         let (process, was_sent) = (Arc::clone(&body.process), body.phase() == Phase::Sent);
         process.is_owed_signal.store(false, Ordering::SeqCst);
         let departure = body.enter(Phase::Running);
-        if departure.needs_home && !refusal.is_transient() {
+        if departure.needs_home && refusal.is_lasting() {
             body.refusal = Some(refusal.clone());
         }
         if was_sent {

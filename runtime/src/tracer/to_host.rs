@@ -20,7 +20,7 @@ use image::restore::init::BODY_OPTIONS;
 use image::schema::{Backing, Mapping, READ_ONLY, SignalAction};
 use image::{Image, ImageError};
 use protocol::messages::control::{BodyId, ToHome};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 use sys::thread::lock;
 use vfs::client::Caller;
@@ -87,7 +87,7 @@ impl Tracer {
             return self.make_bodies(vec![*arrival]);
         }
         if self.withdrawn.contains(&departure) {
-            return self.cannot_make(&[arrival.body()], &Refusal::GroupChanged.to_string());
+            return self.cannot_make(&[arrival.body()], &Reason::GroupChanged);
         }
         let here = self.gathering.entry(departure).or_default();
         here.push(*arrival);
@@ -103,7 +103,7 @@ impl Tracer {
         self.withdrawn.insert(departure);
         let here = self.gathering.remove(&departure).unwrap_or_default();
         let ids = Vec::from_iter(here.iter().map(Arrival::body));
-        self.cannot_make(&ids, &Refusal::GroupChanged.to_string());
+        self.cannot_make(&ids, &Reason::GroupChanged);
     }
 
     /// Makes the bodies and starts them; none starts if one cannot be made.
@@ -111,15 +111,14 @@ impl Tracer {
         let ids = Vec::from_iter(all.iter().map(Arrival::body));
         let threads: usize = all.iter().map(|arrival| arrival.links.len()).sum();
         if !capacity::suffices_for(self.supervisor.threads.count() + threads) {
-            let reason = format!("its job would have {}", capacity::OUTGROWN);
-            return self.cannot_make(&ids, &reason);
+            return self.cannot_make(&ids, &Reason::TooManyThreads);
         }
         let images = all.iter().map(|arrival| &arrival.image);
         let at_home = |number| self.supervisor.object_file(number);
         let objects = match shared_memory::make(images, at_home) {
             Ok(objects) => objects,
             Err(error) => {
-                let reason = format!("create its shared memory: {error}");
+                let reason = Reason::Failed(format!("create its shared memory: {error}"));
                 return self.cannot_make(&ids, &reason);
             }
         };
@@ -139,7 +138,7 @@ impl Tracer {
                     for (_, body) in made {
                         body.discard();
                     }
-                    return self.cannot_make(&ids, &error.to_string());
+                    return self.cannot_make(&ids, &error.reason());
                 }
             }
         }
@@ -148,12 +147,12 @@ impl Tracer {
         }
     }
 
-    fn cannot_make(&self, bodies: &[BodyId], reason: &str) {
+    fn cannot_make(&self, bodies: &[BodyId], reason: &Reason) {
         for body in bodies {
             self.supervisor.objects.has_mapped(body.pid);
             self.supervisor.home.tell(&ToHome::Cannot {
                 body: *body,
-                reason: reason.to_owned(),
+                reason: reason.clone(),
             });
         }
     }

@@ -59,11 +59,7 @@ const DECODERS: &[fn(&[u8])] = &[
     updates,
     ::daemon::fuzzing::daemon_message,
     ::daemon::fuzzing::tunnel_packets,
-    |bytes| {
-        drop(control::decode::<
-            Result<(), protocol::messages::refusal::Refusal>,
-        >(bytes))
-    },
+    |bytes| drop(control::decode::<Result<(), reasons::Reason>>(bytes)),
 ];
 
 /// Decodes one input of the fuzzer.

@@ -388,7 +388,7 @@ fn main() {
             }
         }
     }
-    let (other, reason) = (victim as i32, String::new());
+    let (other, reason) = (victim as i32, reasons::Reason::Ended);
     for message in [
         ToHome::StopSelf {
             pid: other,

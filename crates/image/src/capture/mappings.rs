@@ -1,5 +1,6 @@
 //! Mappings of a captured process: their backing, and which of their pages travel with the image.
 
+use reasons::Reason;
 use sys::vm;
 
 use crate::ImageError;
@@ -35,8 +36,8 @@ pub enum Behind {
     Memory,
     /// A file of home, by the number of its shared object: [`FIRST_AT_HOME`] or a higher one.
     Home(u64),
-    /// A file that others may use. The reason why it keeps the process, for the user.
-    Stays(String),
+    /// A file that others may use. The reason why it keeps the process.
+    Stays(Reason),
 }
 
 /// Reason why a mapped file cannot be identified for another node.
@@ -72,7 +73,7 @@ pub(crate) fn add_mappings(
     if bytes > PAGES_BYTES_MAX {
         return Err(ImageError::Stays {
             pid,
-            reason: format!("{} MiB would have to be moved", bytes >> 20),
+            reason: Reason::TooMuchMemory(bytes >> 20),
         });
     }
     Ok(())
@@ -97,20 +98,17 @@ fn add_mapping(
     mapped: &mut Mapped<'_, '_>,
 ) -> Result<(), ImageError> {
     let pid = mapped.pid;
-    let stays = |reason: String| ImageError::Stays { pid, reason };
+    let stays = |reason| ImageError::Stays { pid, reason };
     let mut watched = mapped.surroundings.watched.iter();
     // The mapping may have grown since.
     let is_watched = watched.any(|(start, end)| *start < line.end && line.start < *end);
     let is_ours = |flag: &[u8; 2]| is_watched && (flag == WATCHED || line.shared && flag == b"um");
     let mut staying = STAYING.iter().filter(|(flag, _)| !is_ours(flag));
-    if let Some((_, what)) = staying.find(|(flag, _)| line.has(flag)) {
-        return Err(stays(format!("it has {what} in its memory")));
+    if let Some((_, reason)) = staying.find(|(flag, _)| line.has(flag)) {
+        return Err(stays(reason.clone()));
     }
     if line.start < LOWEST_ADDRESS {
-        return Err(stays(
-            "it has memory at addresses that only a privileged process may use (MMAP_PAGE_ZERO)"
-                .into(),
-        ));
+        return Err(stays(Reason::PageZero));
     }
     let backing = match line.name.as_str() {
         "[vsyscall]" => return Ok(()),
@@ -126,14 +124,14 @@ fn add_mapping(
             },
             Err(Unidentified::Shipped) => Backing::Anonymous,
             Err(Unidentified::Stays(why)) => {
-                return Err(stays(format!("it has mapped {}: {why}", line.name)));
+                return Err(stays(Reason::MappedFile(line.name.clone(), why)));
             }
         },
     };
     if !matches!(backing, Backing::Vdso | Backing::Vvar) {
         let (map, start, end) = (&mapped.page_map, line.start, line.end);
         let step = |error: std::io::Error| match error.kind() {
-            std::io::ErrorKind::Unsupported => stays(error.to_string()),
+            std::io::ErrorKind::Unsupported => stays(Reason::failed(error)),
             _ => ImageError::step("read the page map", pid)(error),
         };
         let runs = match (backing, mapped.loan) {
@@ -162,7 +160,7 @@ fn add_mapping(
                 image.guards.append(&mut written.guards);
                 let is_hidden = line.prot & libc::PROT_READ == 0 && !vm::shows_protected();
                 if is_hidden && !written.there.is_empty() {
-                    return Err(stays(HIDDEN.to_owned()));
+                    return Err(stays(Reason::Hidden));
                 }
                 written.there
             }
@@ -189,24 +187,17 @@ fn add_mapping(
     Ok(())
 }
 
-/// Reason why memory cannot be read that is to be sent.
-const HIDDEN: &str = "it has data in memory without read access, which this kernel hides \
-     (boot option proc_mem.force_override)";
-
 /// Flag of memory whose writes are tracked by a userfaultfd.
 const WATCHED: &[u8; 2] = b"uw";
 
-/// Flags of mappings that keep a process at home, with their reasons for the user.
-const STAYING: &[(&[u8; 2], &str)] = &[
-    (b"ss", "a shadow stack"),
-    (b"sl", "sealed mappings"),
-    (b"um", "pages that the program itself fills (userfaultfd)"),
-    (
-        WATCHED,
-        "pages that the program itself watches (userfaultfd)",
-    ),
-    (b"ui", "pages that the program itself fills (userfaultfd)"),
-    (b"ht", "reserved huge pages (hugetlbfs)"),
+/// Flags of mappings that keep a process at home, with their reasons.
+const STAYING: &[(&[u8; 2], Reason)] = &[
+    (b"ss", Reason::ShadowStack),
+    (b"sl", Reason::Sealed),
+    (b"um", Reason::FillsPages),
+    (WATCHED, Reason::WatchesPages),
+    (b"ui", Reason::FillsPages),
+    (b"ht", Reason::HugePages),
 ];
 
 /// Backing of a shared mapping that can migrate: a file that can only be read, one that has its
@@ -217,9 +208,9 @@ fn shared_backing(
     mapped: &mut Mapped<'_, '_>,
 ) -> Result<Backing, ImageError> {
     let pid = mapped.pid;
-    let stays = |reason: String| ImageError::Stays { pid, reason };
+    let stays = |reason| ImageError::Stays { pid, reason };
     if line.flags.is_empty() || line.has(b"io") || line.has(b"pf") {
-        return Err(stays(format!("it has shared memory ({})", line.name)));
+        return Err(stays(Reason::DeviceMemory(line.name.clone())));
     }
     if !shared_memory::is_anonymous(line)
         && let Ok(identity) = identify(line, mapped)
@@ -233,13 +224,10 @@ fn shared_backing(
         Behind::Home(number) if line.has(b"mw") => number,
         Behind::Home(number) => number | READ_ONLY,
         Behind::Stays(why) => {
-            let name = &line.name;
-            return Err(stays(format!(
-                "it shares memory with a file ({name}): {why}"
-            )));
+            return Err(stays(Reason::SharesFile(line.name.clone(), why.cause())));
         }
         Behind::Memory => match (mapped.surroundings.sharer)(line) {
-            Some(other) => return Err(stays(format!("it shares memory with process {other}"))),
+            Some(other) => return Err(stays(Reason::SharesWith(other))),
             None if mapped.surroundings.group.is_some() => line.inode,
             None => return Ok(Backing::Anonymous),
         },

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 
+use reasons::Reason;
 use sys::confinement;
 use sys::proc_text::status_field;
 
@@ -28,15 +29,15 @@ pub fn may_leave(pid: i32, is_counted: bool) -> Result<(), ImageError> {
 
 /// Returns what binds process `pid` to its home: an object that acts only on the node where the
 /// process runs.
-fn ties(pid: i32) -> Option<String> {
+fn ties(pid: i32) -> Option<Reason> {
     let link = |of: &str, name: &str| std::fs::read_link(format!("/proc/{of}/{name}")).ok();
     let own = |name: &str| link(&pid.to_string(), name);
     if own("ns/pid_for_children") != own("ns/pid") {
-        return Some("its children are in another pid namespace".to_owned());
+        return Some(Reason::ChildrenNamespace);
     }
     let clocks = link("self", "ns/time");
     if own("ns/time") != clocks || own("ns/time_for_children") != clocks {
-        return Some("it has a time namespace of its own".to_owned());
+        return Some(Reason::TimeNamespace);
     }
     let timers = proc_file(pid, "timers").unwrap_or_default();
     let of_cpu_time = |line: &str| {
@@ -54,39 +55,31 @@ fn ties(pid: i32) -> Option<String> {
         .find_map(of_cpu_time)
         .is_some()
     {
-        return Some("it has a timer of CPU time".to_owned());
+        return Some(Reason::CpuTimer);
     }
     let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     open.flatten().find_map(|file| {
         let target = std::fs::read_link(file.path()).ok()?;
-        let (_, what) = ACTING_HERE
-            .iter()
+        let (_, reason) = ACTING_HERE
+            .into_iter()
             .find(|(name, _)| target.as_os_str() == *name)?;
-        Some(format!("it has {what} open"))
+        Some(reason)
     })
 }
 
 /// Descriptors, as /proc shows them, that act on the memory or the processor of their owner.
-const ACTING_HERE: [(&str, &str); 3] = [
-    ("anon_inode:[io_uring]", "an io_uring"),
-    (
-        "anon_inode:[perf_event]",
-        "a counter of events (perf_event_open)",
-    ),
-    ("anon_inode:[userfaultfd]", "a userfaultfd"),
+const ACTING_HERE: [(&str, Reason); 3] = [
+    ("anon_inode:[io_uring]", Reason::IoUring),
+    ("anon_inode:[perf_event]", Reason::PerfEvent),
+    ("anon_inode:[userfaultfd]", Reason::Userfaultfd),
 ];
 
 /// Refuses programs that must stay: other ABIs, gained privileges, own filters.
 pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result<(), ImageError> {
-    let stays = |reason: &str| ImageError::Stays {
-        pid,
-        reason: reason.to_owned(),
-    };
+    let stays = |reason| ImageError::Stays { pid, reason };
     // On a host that pid is taken by the first process of the guests' namespace.
     if pid == 1 {
-        return Err(stays(
-            "it is process 1 of a container; start that with --init",
-        ));
+        return Err(stays(Reason::IsInit));
     }
     let auxv =
         proc_file(pid, "auxv").map_err(ImageError::step("read the auxiliary vector", pid))?;
@@ -104,9 +97,7 @@ pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result
                 break;
             }
             (AT_SECURE, 1) => {
-                return Err(stays(
-                    "it runs with privileges gained from its file (setuid)",
-                ));
+                return Err(stays(Reason::Setuid));
             }
             _ => {}
         }
@@ -116,20 +107,20 @@ pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result
     let class = File::open(format!("/proc/{pid}/exe"))
         .and_then(|mut f| std::io::Read::read_exact(&mut f, &mut magic).map(|()| magic[4]));
     if !ended || matches!(class, Ok(1)) {
-        return Err(stays("it is a 32-bit program"));
+        return Err(stays(Reason::Is32Bit));
     }
     if status_field(status, "NSpid:").is_some_and(|pids| pids.split_whitespace().count() > 1) {
-        return Err(stays("it is in a pid namespace of its own"));
+        return Err(stays(Reason::PidNamespace));
     }
     let user = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user"));
     if user(&pid.to_string()).ok() != user("self").ok() {
-        return Err(stays("it is in a user namespace of its own"));
+        return Err(stays(Reason::UserNamespace));
     }
     let is_filtered = status_field(status, "Seccomp:").is_some_and(|mode| mode != "0");
     // Those of a container are everybody's here, and go on to apply to the calls that are made here.
     let others = confinement::filters() + u32::from(is_counted);
     if is_filtered && confinement::filters_in(status) != Some(others) {
-        return Err(stays("it runs under a seccomp filter of its own"));
+        return Err(stays(Reason::Seccomp));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Mutex;
 
+use reasons::Reason;
 use sys::page_map::Writes;
 use sys::pidfd;
 use sys::thread::lock;
@@ -39,7 +40,7 @@ impl Tracker {
         let watch = watch(pid, pid, Loan::of(pid, &lines)?)?;
         let areas = register(&watch, &lines, bytes_min);
         if areas.is_empty() {
-            let reason = "it has no memory that can be copied before it migrates".to_owned();
+            let reason = Reason::NothingToPrecopy;
             return Err(ImageError::Stays { pid, reason });
         }
         Ok(Tracker {

@@ -96,8 +96,8 @@ pub enum Mappable {
         /// The guest's descriptor is open for reading only.
         is_read_only: bool,
     },
-    /// The file can be mapped only at home; the reason, for the user.
-    AtHome(String),
+    /// The file can be mapped only at home, by this call.
+    AtHome(reasons::HomeCall),
 }
 
 /// Facts that hold as long as a file's [`Version`] is the same.

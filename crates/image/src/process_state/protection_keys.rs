@@ -5,6 +5,8 @@
 
 use std::io;
 
+use reasons::Reason;
+
 use crate::ImageError;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, ask_main_thread};
@@ -96,7 +98,7 @@ impl Keys {
             true => Ok(()),
             false => Err(ImageError::Stays {
                 pid: maker.tid,
-                reason: "its memory protection keys are in use there".into(),
+                reason: Reason::KeysInUse,
             }),
         }
     }

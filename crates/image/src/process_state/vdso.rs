@@ -174,9 +174,9 @@ impl HomeVdso {
             others.all(|m| m.end <= *place || place + bytes <= m.start)
         };
         let place = (0..PLACES.len()).find(|index| is_free(&PLACES[*index]));
-        let place = place.ok_or_else(|| ImageError::Stays {
+        let place = place.ok_or(ImageError::Stays {
             pid: image.pid,
-            reason: "its address space has no room for another vDSO".into(),
+            reason: reasons::Reason::NoRoomForVdso,
         })?;
         let first = image.files.len() as u32;
         for (identity, file) in [&self.data, &self.code[place]] {

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
+use reasons::Reason;
 use sys::pidfd;
 use sys::userfault::Userfault;
 use sys::window::Slot;
@@ -125,7 +126,7 @@ impl Returning<'_> {
             None => Ok(()),
             Some(m) => Err(ImageError::Stays {
                 pid,
-                reason: format!("it has mapped {:x}, where its window is at home", m.start),
+                reason: Reason::MapsWindow(m.start),
             }),
         }
     }
@@ -401,9 +402,9 @@ impl Returning<'_> {
         for thread in &self.threads {
             stop(thread.tid, &mut stops)?;
         }
-        let at = borrowed_instruction(pid, image).ok_or_else(|| ImageError::Stays {
+        let at = borrowed_instruction(pid, image).ok_or(ImageError::Stays {
             pid,
-            reason: "its address space has no system call instruction".into(),
+            reason: Reason::NoSyscallInstruction,
         })?;
         for window in &self.windows {
             unmap_from_outside(pid, at, *window, GEOMETRY.bytes() as u64, &mut stops)?;

@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use reasons::Reason;
 use sys::limits::{self, UNLIMITED};
 use sys::pidfd;
 use sys::ptrace;
@@ -323,9 +324,9 @@ impl Builder {
         let pid = self.pid;
         ptrace::interrupt(pid).map_err(ImageError::step("stop the new process", pid))?;
         wait_stopped(pid)?;
-        let at = borrowed_instruction(pid, image).ok_or_else(|| ImageError::Stays {
+        let at = borrowed_instruction(pid, image).ok_or(ImageError::Stays {
             pid: image.pid,
-            reason: "its address space has no system call instruction".into(),
+            reason: Reason::NoSyscallInstruction,
         })?;
         let mut stops = Vec::new();
         unmap_from_outside(pid, at, self.place, GEOMETRY.bytes() as u64, &mut stops)?;

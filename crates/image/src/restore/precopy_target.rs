@@ -1,5 +1,6 @@
 //! Bodies that wait for their images, while pages arrive for them: [`crate::precopy`].
 
+use reasons::Reason;
 use sys::window::Slot;
 
 use crate::ImageError;
@@ -71,7 +72,7 @@ impl Prepared {
             true => Ok(self.place),
             false => Err(ImageError::Stays {
                 pid,
-                reason: "its memory now overlaps the window".into(),
+                reason: Reason::OverlapsWindow,
             }),
         }
     }
@@ -86,9 +87,9 @@ impl Prepared {
 pub(crate) fn place_beside(ranges: &[(u64, u64)], pid: i32) -> Result<u64, ImageError> {
     let mut places = PLACES.into_iter();
     let place = places.find(|place| is_beside(*place, ranges));
-    place.ok_or_else(|| ImageError::Stays {
+    place.ok_or(ImageError::Stays {
         pid,
-        reason: "its address space has no room for the window".into(),
+        reason: Reason::NoRoomForWindow,
     })
 }
 

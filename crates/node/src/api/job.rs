@@ -261,6 +261,9 @@ pub struct Process {
     pub moving: bool,
     /// Reason why the process cannot move, or could not at the last attempt; `None`: it may move.
     pub why: Option<String>,
+    /// The word for that reason in the column `WHY`. A job of an earlier release has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_word: Option<String>,
     /// Whether that reason holds now, whatever is tried.
     pub bound: bool,
     /// Seconds that the process still stays after it has come home for a call. `None`: until it
@@ -326,6 +329,7 @@ mod tests {
             moves: u32::MAX,
             stay: 1.0 / 3.0,
             moving: false,
+            why_word: Some(text[..32].to_owned()),
             why: Some(text),
             bound: false,
             rests: Some(1.0 / 3.0),

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::LaneError;
-use crate::messages::refusal::Refusal;
 use crate::messages::shared_objects::{FromHome, FromHost};
+use reasons::Reason;
 
 /// Largest encoded message in bytes.
 pub const CONTROL_BYTES_MAX: usize = 64 * 1024;
@@ -144,7 +144,7 @@ pub enum ToHost {
         /// Number of the recall that home cancels; `None`: it refuses a request of the host.
         recall: Option<u64>,
         /// The reason.
-        refusal: Refusal,
+        refusal: Reason,
     },
     /// A signal waits at home, where it is to be taken when the body is open for it.
     Waits {
@@ -211,7 +211,7 @@ pub enum Before {
         since: u64,
         /// Number of this one.
         number: u64,
-        /// With more bytes of written pages the process stays, for the reason [`Refusal::TooLarge`].
+        /// With more bytes of written pages the process stays, for the reason [`Reason::TooLarge`].
         bytes_max: u64,
         /// Whether the process stays afterwards. Then all guests of the host that have paged objects belong to its group.
         stays: bool,
@@ -278,8 +278,8 @@ pub enum ToHome {
     Cannot {
         /// The body.
         body: BodyId,
-        /// Failed step and its reason, in words for the user.
-        reason: String,
+        /// Why not.
+        reason: Reason,
     },
     /// The body has been made and runs.
     Running {
@@ -307,8 +307,8 @@ pub enum ToHome {
     AskReturn {
         /// The body.
         body: BodyId,
-        /// Reason, in words for the user.
-        reason: String,
+        /// Why.
+        reason: Reason,
     },
     /// This process, which was recalled, continues where it is.
     Remains {
@@ -317,14 +317,14 @@ pub enum ToHome {
         /// Number of the recall.
         recall: u64,
         /// The reason.
-        refusal: Refusal,
+        refusal: Reason,
     },
     /// The pages of this process, which runs, do not come.
     Starved {
         /// The body.
         body: BodyId,
-        /// Reason, in words for the user.
-        reason: String,
+        /// Why.
+        reason: Reason,
     },
     /// A body has ended, and has used this CPU time since it arrived. Sent before its end is
     /// reported, and if the process continues because it has executed a program. Also sent for a
@@ -379,7 +379,7 @@ pub enum ToHome {
     },
     /// The processor does not know an instruction of this process, whose thread is stopped there. Home
     /// recalls the process if another node may execute it, and answers
-    /// [`Remain`](ToHost::Remain) with [`Refusal::NoProcessor`] if none does.
+    /// [`Remain`](ToHost::Remain) with [`Reason::NoProcessor`] if none does.
     Refused {
         /// The body.
         body: BodyId,

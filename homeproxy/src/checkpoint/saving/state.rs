@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Instant;
 
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 
 use crate::checkpoint::spool::Spool;
 use crate::hosts::Host;
@@ -34,7 +34,7 @@ pub(crate) struct Saving {
     /// Hosts of the processes that have been guests meanwhile.
     pub(super) hosts: HashMap<i32, Arc<Host>>,
     /// Outcomes of recalls home.
-    pub(super) outcomes: Receiver<(i32, Result<(), Refusal>)>,
+    pub(super) outcomes: Receiver<(i32, Result<(), Reason>)>,
     /// Their sender.
     pub(super) recalled: Done,
     /// The last guest that its host has not sent, and why.
@@ -43,9 +43,9 @@ pub(crate) struct Saving {
 
 impl Saving {
     /// Says of process `pid` what is wrong with it.
-    pub(super) fn about(&self, pid: i32, why: &str) -> String {
+    pub(super) fn about(&self, pid: i32, why: impl std::fmt::Display) -> String {
         match pid == self.first {
-            true => why.to_owned(),
+            true => why.to_string(),
             false => format!("process {pid}: {why}"),
         }
     }

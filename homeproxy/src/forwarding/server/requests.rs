@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::Mappable;
 use protocol::messages::control;
-use protocol::messages::refusal::Refusal;
 use protocol::{Frame, Kind};
+use reasons::Reason;
 use sys::thread::lock;
 use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
 use vfs::messages::Ask;
@@ -269,7 +269,7 @@ impl Server<'_> {
             answer,
         })));
         // The tracer ends with the job.
-        let decision = decision.recv().unwrap_or(Err(Refusal::Ended));
+        let decision = decision.recv().unwrap_or(Err(Reason::Ended));
         control::encode(&decision, self.sender.begin())?;
         Ok(self.sender.send(Kind::Returned, frame.request)?)
     }

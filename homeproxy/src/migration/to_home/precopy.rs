@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use image::precopy::{Areas, Came};
 use paging::Halves;
 use paging::precopy::{Incoming, take_before};
+use reasons::Reason;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::hosts::host::Host;
@@ -28,7 +29,7 @@ pub(crate) struct Approach {
     /// Number of the transfer, which opens its lane.
     pub(crate) number: u64,
     /// Reason why the process migrates home.
-    pub(crate) reason: String,
+    pub(crate) reason: Reason,
     /// The host to which it migrates from home.
     pub(crate) to: Option<Arc<Host>>,
     deputy: Arc<Deputy>,
@@ -57,7 +58,7 @@ impl Approach {
     /// Creates the pre-copy of the process of `deputy`.
     pub(crate) fn new(
         number: u64,
-        reason: String,
+        reason: Reason,
         to: Option<Arc<Host>>,
         deputy: &Arc<Deputy>,
     ) -> Approach {

@@ -82,7 +82,10 @@ impl Tracer {
             self.stayed(pid, why);
             return Ok(());
         }
-        self.recall_now(pid, Purpose::new(&approach.reason, approach.to.clone()))
+        self.recall_now(
+            pid,
+            Purpose::new(approach.reason.clone(), approach.to.clone()),
+        )
     }
 
     /// Ends the pre-copy of a process whose image is here. Returns what has been copied.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use image::process_state::resend_signals::resend;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace;
 
 use crate::process::inbox::Returned;
@@ -27,7 +27,7 @@ impl Tracer {
     }
 
     /// Recalls a process home. `binds`: it stays there for a while, or as long as it needs to.
-    pub(crate) fn recall_home(&mut self, pid: i32, reason: String, binds: bool) -> Result<()> {
+    pub(crate) fn recall_home(&mut self, pid: i32, reason: Reason, binds: bool) -> Result<()> {
         let to = None;
         let purpose = Purpose { reason, binds, to };
         let Some(recall) = self.processes.recall_mut(pid) else {
@@ -36,7 +36,7 @@ impl Tracer {
         recall.leave_instead(purpose.clone());
         recall.can_wait = false;
         if recall.purpose.to.is_some() {
-            let diverted = format!("it has to migrate home: {}", purpose.reason);
+            let diverted = Reason::Diverted(purpose.reason.cause());
             recall.purpose = purpose;
             self.stayed(pid, diverted);
         } else if binds && !recall.purpose.binds {
@@ -52,7 +52,7 @@ impl Tracer {
             let (copy, reason) = (Arc::clone(copy), &purpose.reason);
             self.processes.settle(pid, reason);
             if !copy.goes_to(purpose.to.as_ref()) {
-                self.stayed(pid, format!("it cannot go there now: {reason}"));
+                self.stayed(pid, Reason::Overtaken(reason.cause()));
             }
             self.cancel_precopy_in(pid, copy);
         }
@@ -95,11 +95,8 @@ impl Tracer {
     }
 
     /// A recalled process resumes on its host.
-    pub(crate) fn stay_on_host(&mut self, pid: i32, reason: &Refusal) -> Result<()> {
-        let Some(recall) = self
-            .processes
-            .end_recall(pid, Phase::Away, &reason.to_string())
-        else {
+    pub(crate) fn stay_on_host(&mut self, pid: i32, reason: &Reason) -> Result<()> {
+        let Some(recall) = self.processes.end_recall(pid, Phase::Away, reason) else {
             return Ok(());
         };
         if recall.snapshot.is_some() {
@@ -110,7 +107,7 @@ impl Tracer {
             let stops = self.cancel_recall(pid, recall, reason);
             return self.resume_on_host(pid, &stops);
         }
-        if *reason == Refusal::TooLarge && self.job.setup.survive {
+        if *reason == Reason::TooLarge && self.job.setup.survive {
             // Its host was asked for a snapshot before it had to leave.
             let purpose = recall.purpose.clone();
             let stops = self.cancel_recall(pid, recall, reason);
@@ -131,12 +128,12 @@ impl Tracer {
             let leaves = recall.snapshot.replace(Instant::now()).is_none();
             leaves.then(|| recall.purpose.clone())
         });
-        self.refuse(returned, Refusal::Snapshot)?;
+        self.refuse(returned, Reason::Snapshot)?;
         leaves.map_or(Ok(()), |purpose| self.recall_to(pid, purpose))
     }
 
     /// Releases what was prepared for a recalled process. Returns its deferred signals.
-    pub(crate) fn cancel_recall(&self, pid: i32, recall: Recall, reason: &Refusal) -> Vec<i32> {
+    pub(crate) fn cancel_recall(&self, pid: i32, recall: Recall, reason: &Reason) -> Vec<i32> {
         if let Some(copy) = recall.precopy {
             self.cancel_precopy_in(pid, copy);
         }

@@ -20,9 +20,6 @@ use crate::process::inbox::Destination;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
 
-/// Reason for the statistics why such a program is at home.
-pub(crate) const BEGINS: &str =
-    "it starts at home, since its node has other CPU features, and then migrates there";
 /// Time that a program without a dynamic loader is given to begin.
 const UNSEEN: Duration = Duration::from_millis(100);
 
@@ -51,7 +48,7 @@ impl Tracer {
         if let Some(Beginning { host, .. }) = self.beginnings.remove(&pid)
             && let Err(why) = self.start_move(pid, &Destination::Host(host))
         {
-            self.job.journal.refused(pid, &why.to_string());
+            self.job.journal.refused(pid, &why);
         }
     }
 

@@ -7,6 +7,7 @@ use image::ImageError;
 use image::precopy::dirty_tracker::Tracker;
 use image::precopy::resident_bytes;
 use protocol::messages::control::ToHost;
+use reasons::Reason;
 use sys::userfault::watches_writes;
 
 use super::precopy::{Precopy, has_direct_files};
@@ -88,14 +89,14 @@ impl Tracer {
 
     /// Cancels every pre-copy to a host that is lost. A process that is being stopped already finds
     /// out when it is to leave.
-    pub(crate) fn cancel_precopies_to(&mut self, host: &Arc<Host>, why: &str) {
+    pub(crate) fn cancel_precopies_to(&mut self, host: &Arc<Host>, why: &Reason) {
         let goes_there = |phase: &Phase| {
             let copy = phase.precopy_out();
             copy.is_some_and(|copy| Arc::ptr_eq(&copy.to, host))
         };
         for pid in self.processes.busy_in(goes_there) {
             self.cancel_precopy_out(pid);
-            self.stayed(pid, why);
+            self.stayed(pid, why.clone());
         }
     }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use reasons::Reason;
+
 use crate::hosts::Host;
 
 /// Lost bodies whose deputies are left.
@@ -10,8 +12,7 @@ pub(crate) struct Loss {
     pub(super) host: Arc<Host>,
     /// The processes; `None`: all guests of the host.
     pub(super) only: Option<Vec<i32>>,
-    /// In words.
-    pub(super) what: String,
+    pub(super) what: Reason,
     /// Files that may lack what guests have written last.
     pub(super) incomplete: Vec<String>,
     /// Guests that end with the host.

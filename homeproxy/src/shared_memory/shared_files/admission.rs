@@ -7,14 +7,12 @@ use std::sync::{Arc, PoisonError};
 
 use image::schema::is_paged;
 use paging::shared_objects::Contents;
-use protocol::messages::refusal::Refusal;
 use protocol::messages::shared_objects::{FromHome, is_watchable};
+use reasons::Reason;
 use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
-use super::{
-    BYTES_MAX, FILES_MAX, GROWN, Mapper, SharedFiles, WAIT_MAX, Wanted, link_to, open_again,
-};
+use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, WAIT_MAX, Wanted, link_to, open_again};
 use crate::files::file_systems::is_local;
 use crate::files::watchers;
 use crate::files::writers::Identity;
@@ -25,14 +23,14 @@ impl SharedFiles {
     /// object. `is_written`: the guest may write it. `along`: processes that leave home with the guest.
     ///
     /// # Errors
-    /// Reason why it can be mapped only at home, for the user.
+    /// Reason why it can be mapped only at home.
     pub(crate) fn share(
         self: &Arc<Self>,
         wanted: Wanted<'_>,
         is_written: bool,
         by: &Mapper<'_>,
         along: &[i32],
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, Reason> {
         let _adding = lock(&self.adding);
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);
@@ -45,7 +43,7 @@ impl SharedFiles {
             let is_current = object.is_at(by.host) && !object.rollback.is_applied;
             if is_current && !(by.is_apart && object.by.is_empty()) {
                 if object.bytes() > BYTES_MAX {
-                    return Err(GROWN.into());
+                    return Err(Reason::SharedFileGrown);
                 }
                 if is_written && !object.is_written {
                     object.copy.reopen(wanted.open(true)?);
@@ -61,9 +59,9 @@ impl SharedFiles {
             if let Some(host) = object.host().filter(|_| !object.by.is_empty()) {
                 let node = host.name.clone();
                 drop(state);
-                let why = format!("processes on node {node} have it mapped, too");
+                let why = Reason::MappedOn(node);
                 self.recall(number, &why);
-                return Err(why.into());
+                return Err(why);
             }
             state.remove(number);
         }
@@ -113,22 +111,26 @@ impl SharedFiles {
         is_written: bool,
         by: &Mapper<'_>,
         along: &[i32],
-    ) -> Result<(Contents, Origin), String> {
-        let meta = file.metadata().map_err(|error| error.to_string())?;
+    ) -> Result<(Contents, Origin), Reason> {
+        let meta = file.metadata().map_err(Reason::failed)?;
         if !is_local(file) {
-            return Err("other machines may write it, or its file system is not known".to_owned());
+            return Err(Reason::Unshareable(
+                "other machines may write it, or its file system is not known".to_owned(),
+            ));
         }
         if may_be_written_by_others(&meta) {
-            return Err("other users may write it".to_owned());
+            return Err(Reason::Unshareable("other users may write it".to_owned()));
         }
         self.check_room(meta.len(), by)?;
         let path = std::fs::read_link(link_to(file)).unwrap_or_default();
         let is_watchable = is_written && is_watchable(&path.to_string_lossy());
         if let Some(other) = is_watchable.then(|| watchers::of_close(&path)).flatten() {
-            return Err(format!("process {other} watches for it to be closed"));
+            return Err(Reason::Unshareable(format!(
+                "process {other} watches for it to be closed"
+            )));
         }
         let own = open_again(file, is_written)?;
-        let identity = Identity::of(&own).map_err(|error| error.to_string())?;
+        let identity = Identity::of(&own).map_err(Reason::failed)?;
         // Watch before the check: whoever opens it in between is noticed.
         let watch = match meta.nlink() {
             0 => None,
@@ -137,7 +139,9 @@ impl SharedFiles {
         let is_guest =
             |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.only_host(), pid);
         if let Some(other) = identity.writer(is_guest) {
-            return Err(format!("process {other} has it open, too"));
+            return Err(Reason::Unshareable(format!(
+                "process {other} has it open, too"
+            )));
         }
         let path = path.to_string_lossy().into_owned();
         // A lease does not tell who has such a file open: lease::take_whole.
@@ -154,17 +158,19 @@ impl SharedFiles {
     }
 
     /// Checks that so many bytes more can be shared.
-    pub(crate) fn check_room(&self, bytes: u64, by: &Mapper<'_>) -> Result<(), String> {
+    pub(crate) fn check_room(&self, bytes: u64, by: &Mapper<'_>) -> Result<(), Reason> {
         let state = lock(&self.state);
         if state.objects.len() >= FILES_MAX {
-            return Err("too many other files are shared".to_owned());
+            return Err(Reason::Unshareable(
+                "too many other files are shared".to_owned(),
+            ));
         }
         match by.is_apart || state.bytes().saturating_add(bytes) <= BYTES_MAX {
             true => Ok(()),
-            false => Err(format!(
+            false => Err(Reason::Unshareable(format!(
                 "with others it is larger than {} MiB",
                 BYTES_MAX >> 20
-            )),
+            ))),
         }
     }
 

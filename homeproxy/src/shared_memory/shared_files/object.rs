@@ -12,12 +12,13 @@ use nix::sys::inotify::WatchDescriptor;
 use paging::comparison_budget::Budget;
 use paging::shared_objects::{Contents, ObjectCopy};
 use protocol::messages::shared_objects::{BLOCK_BYTES, Changes, FromHome};
+use reasons::Reason;
 use sys::lease;
 
 use super::other_users::{CHECKS, Watch};
 use super::paged::Paged;
 use super::rollback::Rollback;
-use super::{BUSY, BYTES_MAX, GROWN, Wanted};
+use super::{BYTES_MAX, Wanted};
 use crate::files::writers::Identity;
 use crate::hosts::host::Host;
 
@@ -109,7 +110,7 @@ pub(crate) struct State {
 }
 
 /// Number of an object whose users have to come home, and the reason.
-type Costly = (u64, &'static str);
+type Costly = (u64, Reason);
 
 impl Default for State {
     fn default() -> State {
@@ -239,7 +240,7 @@ impl State {
             });
             let bytes = object.copy.bytes();
             if bytes > former_bytes {
-                grown.push((*number, GROWN));
+                grown.push((*number, Reason::SharedFileGrown));
             }
             let bytes_compared = object.copy.take_compared();
             compared += bytes_compared;
@@ -266,7 +267,7 @@ impl State {
         if !self.budget.spend(compared, Instant::now())
             && let Some((_, number)) = largest
         {
-            grown.push((number, BUSY));
+            grown.push((number, Reason::SharingTooSlow));
         }
         (news, grown)
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use image::schema::{READ_ONLY, segment_of};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use protocol::messages::shared_objects::FromHome;
+use reasons::Reason;
 use sys::lease;
 use sys::thread::{RankedGuard, SMALL_STACK_BYTES, lock};
 
@@ -39,9 +40,10 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Has `inotify` report who opens the file behind `link`.
-    pub(crate) fn new(inotify: Arc<Inotify>, link: &str) -> Result<Watch, String> {
+    pub(crate) fn new(inotify: Arc<Inotify>, link: &str) -> Result<Watch, Reason> {
         let number = inotify.add_watch(link, AddWatchFlags::IN_OPEN);
-        let number = number.map_err(|error| format!("it cannot be watched: {error}"))?;
+        let number = number
+            .map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
         Ok(Watch { inotify, number })
     }
 }
@@ -55,19 +57,20 @@ impl Drop for Watch {
 
 impl SharedFiles {
     /// Reports from now on who opens the file behind `link`.
-    pub(crate) fn watch(self: &Arc<Self>, link: &str) -> Result<Watch, String> {
+    pub(crate) fn watch(self: &Arc<Self>, link: &str) -> Result<Watch, Reason> {
         let mut openers = lock(&self.openers);
         let inotify = match &*openers {
             Some(inotify) => Arc::clone(inotify),
             None => {
                 let made = Inotify::init(InitFlags::IN_CLOEXEC);
-                let made =
-                    Arc::new(made.map_err(|error| format!("it cannot be watched: {error}"))?);
+                let made = Arc::new(made.map_err(|error| {
+                    Reason::Unshareable(format!("it cannot be watched: {error}"))
+                })?);
                 let (own, read) = (Arc::clone(self), Arc::clone(&made));
                 sys::thread::spawn("openers", SMALL_STACK_BYTES, move || {
                     own.heed_openers(&read)
                 })
-                .map_err(|error| format!("it cannot be watched: {error}"))?;
+                .map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
                 Arc::clone(openers.insert(made))
             }
         };
@@ -113,10 +116,7 @@ impl SharedFiles {
                 let is_guest = |pid| self.is_guest(object.host.as_ref(), pid);
                 if let Some(pid) = object.identity.writer(is_guest) {
                     let path = &object.path;
-                    self.recall_for_other_user(
-                        *number,
-                        &format!("process {pid} at home has {path} open"),
-                    );
+                    self.recall_for_other_user(*number, &Reason::OpenAtHome(pid, path.clone()));
                 }
             }
         }
@@ -163,10 +163,7 @@ impl SharedFiles {
         for (number, object) in mapped {
             if object.identity.is_written_by(pid) {
                 let path = &object.path;
-                self.recall_for_other_user(
-                    number,
-                    &format!("process {pid} may have passed {path} on"),
-                );
+                self.recall_for_other_user(number, &Reason::PassedOn(pid, path.clone()));
             }
         }
     }
@@ -244,7 +241,7 @@ impl SharedFiles {
         }
         for (number, host, path) in awaited {
             if self.opening.load(Ordering::SeqCst) == 0 {
-                self.recall_for_other_user(number, &format!("a process at home opens {path}"));
+                self.recall_for_other_user(number, &Reason::OpenedAtHome(path.clone()));
                 continue;
             }
             if let Some(object) = lock(&self.state).objects.get_mut(&number) {
@@ -295,10 +292,7 @@ impl SharedFiles {
         for (number, object) in mapped {
             // No descriptor stands for a segment.
             if segment_of(number).is_none() && object.identity.is_written_by(pid) {
-                self.recall_for_other_user(
-                    number,
-                    &format!("process {pid} at home has {} open", object.path),
-                );
+                self.recall_for_other_user(number, &Reason::OpenAtHome(pid, object.path.clone()));
             }
         }
     }
@@ -316,7 +310,7 @@ impl SharedFiles {
     }
 
     /// Recalls the guests of an object in which a process at home may go to sleep before they are there.
-    pub(crate) fn recall_for_other_user(&self, number: u64, why: &str) {
+    pub(crate) fn recall_for_other_user(&self, number: u64, why: &Reason) {
         if let Some(object) = lock(&self.state).objects.get_mut(&number) {
             object.has_company = true;
         }
@@ -324,7 +318,7 @@ impl SharedFiles {
     }
 
     /// Recalls the guests that have an object mapped.
-    pub(crate) fn recall(&self, number: u64, why: &str) {
+    pub(crate) fn recall(&self, number: u64, why: &Reason) {
         let mut state = lock(&self.state);
         let object = state.objects.get_mut(&number);
         let by = object.map(|object| {
@@ -337,7 +331,7 @@ impl SharedFiles {
         for pid in by.into_iter().flatten() {
             self.inbox.order(Order::FileChanges {
                 pid,
-                why: why.to_owned(),
+                why: why.clone(),
             });
         }
     }

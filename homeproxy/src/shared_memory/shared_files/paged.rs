@@ -12,7 +12,7 @@ use image::schema::{PAGED, is_paged};
 use nix::sys::inotify::{InitFlags, Inotify};
 use paging::shared_objects::Contents;
 use protocol::messages::coherence::Description;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::maps::MappedInode;
 use sys::thread::lock;
 
@@ -23,9 +23,6 @@ use crate::files::writers::Identity;
 use crate::hosts::Host;
 use crate::shared_memory::coherence::Coherence;
 
-/// Reason why a process cannot leave home for a moment.
-pub(crate) const GATHERING: &str = "processes that share its memory are coming home";
-
 /// The state of a paged object. Hosts discard the object when this is dropped.
 pub(crate) struct Paged {
     coherence: Arc<Coherence>,
@@ -33,7 +30,7 @@ pub(crate) struct Paged {
     /// Whether anybody can read it when no guest has it mapped.
     pub(crate) is_kept: bool,
     /// Why its users have to come home.
-    closed: Option<String>,
+    closed: Option<Reason>,
     /// Reports who opens it.
     pub(crate) watch: Option<Watch>,
     /// When a process at home was last seen to open it, as long as that may still write it.
@@ -42,8 +39,8 @@ pub(crate) struct Paged {
 
 impl Paged {
     /// Brings its pages home for good, for the reason `why`.
-    pub(crate) fn close(&mut self, why: &str) {
-        self.closed.get_or_insert_with(|| why.to_owned());
+    pub(crate) fn close(&mut self, why: &Reason) {
+        self.closed.get_or_insert_with(|| why.clone());
         self.coherence.close(self.number);
     }
 }
@@ -61,7 +58,7 @@ pub(crate) struct Use {
     /// Guests that have it mapped.
     pub(crate) by: BTreeSet<i32>,
     /// Why they have to come home.
-    pub(crate) closed: Option<String>,
+    pub(crate) closed: Option<Reason>,
     /// Why they cannot continue.
     pub(crate) loss: Option<String>,
     /// How long they have waited for pages that go to and fro, since the last look.
@@ -76,7 +73,7 @@ impl SharedFiles {
         (contents, origin): (Contents, Origin),
         is_written: bool,
         by: &Mapper<'_>,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, Reason> {
         let visits = self.visits()?;
         let watch = match wanted {
             Wanted::File(file) if origin.watch.is_some() => {
@@ -86,7 +83,7 @@ impl SharedFiles {
         };
         let MappedInode { device, inode } = origin.identity.mapped();
         let description = Description {
-            bytes: contents.bytes().map_err(|error| error.to_string())?,
+            bytes: contents.bytes().map_err(Reason::failed)?,
             path: origin.path.clone(),
             device,
             inode,
@@ -111,12 +108,13 @@ impl SharedFiles {
         }))
     }
 
-    fn visits(&self) -> Result<Arc<Inotify>, String> {
+    fn visits(&self) -> Result<Arc<Inotify>, Reason> {
         if let Some(visits) = self.visits.get() {
             return Ok(Arc::clone(visits));
         }
         let made = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
-        let made = made.map_err(|error| format!("it cannot be watched: {error}"))?;
+        let made =
+            made.map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
         Ok(Arc::clone(self.visits.get_or_init(|| made.into())))
     }
 
@@ -127,20 +125,17 @@ impl SharedFiles {
         (number, wanted): (u64, Wanted<'_>),
         is_written: bool,
         by: &Mapper<'_>,
-    ) -> Result<u64, Refusal> {
-        let object = state
-            .objects
-            .get_mut(&number)
-            .ok_or_else(|| Refusal::Busy(GATHERING.to_owned()))?;
+    ) -> Result<u64, Reason> {
+        let object = state.objects.get_mut(&number).ok_or(Reason::Gathering)?;
         if !by.is_apart || object.paged().is_some_and(|paged| paged.closed.is_some()) {
-            let why = format!("process {} maps {} at home", by.pid, object.origin.path);
+            let why = Reason::MappedAtHome(by.pid, object.origin.path.clone());
             drop(state);
             match wanted {
                 Wanted::File(_) => self.recall_for_other_user(number, &why),
                 // The process waits behind its shmat(2).
                 Wanted::Segment(_) => self.recall(number, &why),
             }
-            return Err(Refusal::Busy(GATHERING.to_owned()));
+            return Err(Reason::Gathering);
         }
         if is_written && !object.is_written {
             object.copy.reopen(wanted.open(true)?);
@@ -156,17 +151,17 @@ impl SharedFiles {
     /// paged object.
     ///
     /// # Errors
-    /// In words, why it cannot be shared.
-    pub(crate) fn share_memory(&self, file: &Arc<File>, by: &Mapper<'_>) -> Result<u64, Refusal> {
+    /// Why it cannot be shared.
+    pub(crate) fn share_memory(&self, file: &Arc<File>, by: &Mapper<'_>) -> Result<u64, Reason> {
         let (wanted, state) = (Wanted::File(file), lock(&self.state));
         if let Some(number) = state.number_of(wanted) {
             return self.join_paged(state, (number, wanted), true, by);
         }
         drop(state);
         self.check_room(0, by)?;
-        let meta = file.metadata().map_err(|error| error.to_string())?;
+        let meta = file.metadata().map_err(Reason::failed)?;
         let origin = Origin {
-            identity: Identity::of(file).map_err(|error| error.to_string())?,
+            identity: Identity::of(file).map_err(Reason::failed)?,
             inode: Some((meta.dev(), meta.ino())),
             path: "/dev/zero (deleted)".to_owned(),
             watch: None,
@@ -238,7 +233,7 @@ impl SharedFiles {
 
     /// Closes the paged objects of a process that is about to run at home. Returns the other users of those that
     /// were open.
-    pub(crate) fn close_for(&self, image: &Image, why: &str) -> BTreeSet<i32> {
+    pub(crate) fn close_for(&self, image: &Image, why: &Reason) -> BTreeSet<i32> {
         let (mut state, mut others) = (lock(&self.state), BTreeSet::new());
         for number in image.paged_objects() {
             if let Some(object) = state.objects.get_mut(&number)

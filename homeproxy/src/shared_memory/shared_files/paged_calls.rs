@@ -7,6 +7,7 @@ use std::time::Instant;
 use image::schema::is_paged;
 use paging::shared_objects::Contents;
 use protocol::messages::coherence::Access;
+use reasons::Reason;
 use sys::thread::lock;
 use syscalls::wire::WireCall;
 
@@ -109,10 +110,7 @@ impl SharedFiles {
         }
         for (number, identity, path) in visited {
             if let Some(pid) = identity.any_writer(|pid| self.is_guest(None, pid)) {
-                self.recall_for_other_user(
-                    number,
-                    &format!("process {pid} at home has {path} open"),
-                );
+                self.recall_for_other_user(number, &Reason::OpenAtHome(pid, path));
             }
         }
         for number in changed {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use image::capture::maps;
 use image::schema::segment_of;
 use paging::shared_objects::Contents;
+use reasons::Reason;
 use sys::segments::Attached;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
@@ -21,9 +22,10 @@ use crate::files::writers::Identity;
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// Attaches segment `id` for a guest.
-pub(crate) fn attach(id: i32, is_written: bool) -> Result<Contents, String> {
+pub(crate) fn attach(id: i32, is_written: bool) -> Result<Contents, Reason> {
     let attached = Attached::new(id, !is_written);
-    let attached = attached.map_err(|error| format!("it cannot be attached: {error}"))?;
+    let attached =
+        attached.map_err(|error| Reason::Unshareable(format!("it cannot be attached: {error}")))?;
     Ok(Contents::Segment(Arc::new(attached)))
 }
 
@@ -35,26 +37,30 @@ impl SharedFiles {
         is_written: bool,
         by: &Mapper<'_>,
         along: &[i32],
-    ) -> Result<(Contents, Origin), String> {
+    ) -> Result<(Contents, Origin), Reason> {
         let ipc = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/ipc")).ok();
         if ipc("self") != ipc(&by.pid.to_string()) {
-            return Err("it belongs to another IPC namespace".to_owned());
+            return Err(Reason::Unshareable(
+                "it belongs to another IPC namespace".to_owned(),
+            ));
         }
         let contents = attach(id, is_written)?;
         let Contents::Segment(segment) = &contents else {
-            return Err("it is no segment".to_owned());
+            return Err(Reason::Unshareable("it is no segment".to_owned()));
         };
         self.check_room(segment.bytes(), by)?;
-        let lines = maps::read(std::process::id() as i32).map_err(|error| error.to_string())?;
+        let lines = maps::read(std::process::id() as i32).map_err(Reason::failed)?;
         let own = lines.iter().find(|line| line.start == segment.address());
-        let own = own.ok_or("it is not in our list of mappings")?;
+        let own = own.ok_or_else(|| Reason::failed("it is not in our list of mappings"))?;
         let identity = Identity::in_memory(own.mapped());
         let is_guest =
             |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.only_host(), pid);
         if segment.count().is_ok_and(|count| count > 1)
             && let Some(other) = identity.writer(is_guest)
         {
-            return Err(format!("process {other} has it attached, too"));
+            return Err(Reason::Unshareable(format!(
+                "process {other} has it attached, too"
+            )));
         }
         self.watch_segments()?;
         let origin = Origin {
@@ -68,7 +74,7 @@ impl SharedFiles {
     }
 
     /// Has a thread check who attaches segments, as long as there are any.
-    fn watch_segments(self: &Arc<Self>) -> Result<(), String> {
+    fn watch_segments(self: &Arc<Self>) -> Result<(), Reason> {
         if self.are_segments_watched.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
@@ -84,7 +90,7 @@ impl SharedFiles {
         });
         spawned.map(drop).map_err(|error| {
             self.are_segments_watched.store(false, Ordering::SeqCst);
-            format!("nobody can watch who else attaches it: {error}")
+            Reason::Unshareable(format!("nobody can watch who else attaches it: {error}"))
         })
     }
 
@@ -119,7 +125,7 @@ impl SharedFiles {
             }
             match identity.writer(|pid| by.contains(&pid)) {
                 Some(pid) => {
-                    let why = format!("process {pid} at home has its shared memory attached, too");
+                    let why = Reason::AttachedAtHome(pid);
                     self.recall_for_other_user(number, &why);
                 }
                 None => drop(harmless.insert(number, count)),

@@ -6,8 +6,8 @@ use image::process_state::clocks::Clocks;
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::fault_injection::crash_point;
 use protocol::messages::control;
-use protocol::messages::refusal::Refusal;
 use protocol::{Kind, LaneError};
+use reasons::Reason;
 
 use super::CallLane;
 
@@ -75,10 +75,10 @@ impl CallLane {
         image: &Image,
         outer: i32,
         seen: Clocks,
-    ) -> Result<Result<(), Refusal>, LaneError> {
+    ) -> Result<Result<(), Reason>, LaneError> {
         let encoded = match image.encode() {
             Ok(encoded) => encoded,
-            Err(error) => return Ok(Err(Refusal::Obstacle(error.to_string()))),
+            Err(error) => return Ok(Err(Reason::failed(error))),
         };
         self.begin_request();
         let request = self.request;

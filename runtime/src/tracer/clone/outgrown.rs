@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use image::capacity;
 use protocol::messages::control::ToHome;
+use reasons::HomeCall;
 use sys::ptrace;
 use sys::thread::lock;
 
@@ -24,12 +25,12 @@ impl Tracer {
         if thread.process.is_leaving() {
             return self.repeat_call(outer, regs);
         }
-        let what = format!("clone, for {}", capacity::OUTGROWN);
+        let what = HomeCall::described("clone", format!("clone, for {}", capacity::OUTGROWN));
         let Some(why) = self.obstacle(&thread.process) else {
-            return self.park(outer, &thread, &what);
+            return self.park(outer, &thread, what);
         };
         let pid = thread.process.pid;
-        if lock(&thread.process.said).insert(what.clone()) {
+        if lock(&thread.process.said).insert(what.to_string()) {
             let text = format!(
                 "process {pid} calls {what}, and cannot migrate home since {why}: answered EAGAIN (run it with --home)"
             );

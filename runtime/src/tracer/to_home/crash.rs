@@ -9,6 +9,7 @@ use std::sync::Arc;
 use image::process_state::fatal_signals;
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHome;
+use reasons::Reason;
 use sys::ptrace;
 use sys::ptrace::SignalFields;
 
@@ -47,7 +48,7 @@ impl Tracer {
             return Ok(false);
         }
         let body = thread.process.body;
-        let reason = "it has a stack in memory that it shares with other nodes".to_owned();
+        let reason = Reason::PagedStack;
         self.receive_at_home(outer, thread, ToHome::AskReturn { body, reason })
     }
 

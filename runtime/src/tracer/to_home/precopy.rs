@@ -8,7 +8,7 @@ use image::precopy::dirty_tracker::Tracker;
 use image::precopy::resident_bytes;
 use paging::precopy::Outgoing;
 use protocol::messages::control::{Before, Follow, ToHome};
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::userfault::watches_writes;
 
 use crate::guest::Process;
@@ -81,7 +81,7 @@ impl Tracer {
         self.supervisor
             .home
             .tell(&ToHome::Precedes { body, number });
-        self.remain(pid, &Refusal::Precopy);
+        self.remain(pid, &Reason::Precopy);
         // Ignore the error: the runtime ends.
         let _ = goes_on.send(());
     }

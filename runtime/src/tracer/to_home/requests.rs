@@ -3,7 +3,7 @@
 use std::sync::mpsc::Sender;
 
 use protocol::messages::control::ToHome;
-use protocol::messages::refusal::Refusal;
+use reasons::{HomeCall, Reason};
 use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
 use sys::refused_instruction::Code;
@@ -53,8 +53,8 @@ impl Tracer {
         body.departure.requests.push(Request { message, waiter });
     }
 
-    /// As [`request`](Self::request), with a `reason` for the user.
-    pub(crate) fn ask_to_return(&mut self, process: &Process, reason: String, waiter: Waiter) {
+    /// As [`request`](Self::request), for this `reason`.
+    pub(crate) fn ask_to_return(&mut self, process: &Process, reason: Reason, waiter: Waiter) {
         let body = process.body;
         self.request(process, ToHome::AskReturn { body, reason }, waiter);
     }
@@ -77,15 +77,15 @@ impl Tracer {
     }
 
     /// Answers a request of a `process` that stays here. After a transient refusal the request is made again.
-    pub(crate) fn deny(&mut self, process: &Process, request: Request, refusal: &Refusal) {
+    pub(crate) fn deny(&mut self, process: &Process, request: Request, refusal: &Reason) {
         // Errors: the thread has been killed.
         match request.waiter {
-            Waiter::Worker(_) | Waiter::Signal(..) if refusal.is_transient() => {
+            Waiter::Worker(_) | Waiter::Signal(..) if !refusal.is_lasting() => {
                 self.request(process, request.message, request.waiter)
             }
-            Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.to_string()))),
+            Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.clone()))),
             Waiter::Signal(outer, info) => drop(self.resume(outer, Resume::Signal(info.signal()))),
-            Waiter::Instruction(_, code) if *refusal == Refusal::NoProcessor => {
+            Waiter::Instruction(_, code) if *refusal == Reason::NoProcessor => {
                 super::refused_instruction::remember(process, code);
                 self.grant(process.pid, request.waiter);
             }
@@ -95,10 +95,10 @@ impl Tracer {
     }
 
     /// Returns why a thread of `process` need not ask to migrate home.
-    pub(crate) fn obstacle(&mut self, process: &Process) -> Option<Refusal> {
+    pub(crate) fn obstacle(&mut self, process: &Process) -> Option<Reason> {
         let last = &mut self.bodies.get_mut(&process.pid)?.refusal;
         // The stopped process may have been continued by the next call.
-        let once = last.take_if(|refusal| *refusal == Refusal::GroupStopped);
+        let once = last.take_if(|refusal| *refusal == Reason::GroupStopped);
         once.or_else(|| last.clone())
             .or_else(|| self.present_obstacle(process))
     }
@@ -107,24 +107,24 @@ impl Tracer {
     pub(crate) fn asked_to_return(
         &mut self,
         process: &Process,
-        reason: String,
+        reason: Reason,
         decided: Sender<Decision>,
     ) {
         match self.obstacle(process) {
             // Fails if the worker is gone.
-            Some(obstacle) => drop(decided.send(Decision::Remains(obstacle.to_string()))),
+            Some(obstacle) => drop(decided.send(Decision::Remains(obstacle))),
             None => self.ask_to_return(process, reason, Waiter::Worker(decided)),
         }
     }
 
     /// A thread is stopped before a call that works only at home. It stays there until home has decided.
-    pub(crate) fn park(&mut self, outer: i32, thread: &Thread, what: &str) -> Result<()> {
+    pub(crate) fn park(&mut self, outer: i32, thread: &Thread, what: HomeCall) -> Result<()> {
         let process = &thread.process;
         if let Some(why) = self.obstacle(process) {
-            self.supervisor.say_remains(process, what, &why.to_string());
+            self.supervisor.say_remains(process, &what, &why);
             return self.answer_call(outer, ptrace::registers(outer)?, -i64::from(libc::ENOSYS));
         }
-        self.ask_to_return(process, format!("it called {what}"), Waiter::Call(outer));
+        self.ask_to_return(process, Reason::Called(what), Waiter::Call(outer));
         Ok(())
     }
 
@@ -136,8 +136,11 @@ impl Tracer {
         if self.obstacle(&thread.process).is_some() {
             return self.repeat_call(outer, ptrace::registers(outer)?);
         }
-        let reason = "its program can trace, and called vfork".to_owned();
-        self.ask_to_return(&thread.process, reason, Waiter::Vfork(outer));
+        self.ask_to_return(
+            &thread.process,
+            Reason::VforkOfDebugger,
+            Waiter::Vfork(outer),
+        );
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use image::process_state::vdso;
 use image::{Image, ImageError};
 use protocol::LaneError;
 use protocol::messages::control::ToHome;
-use protocol::messages::refusal::Refusal;
+use reasons::Reason;
 use sys::ptrace::SignalFields;
 use sys::thread::lock;
 
@@ -44,7 +44,7 @@ impl Tracer {
         for pid in group {
             let threads = self.supervisor.threads.of(*pid);
             let Some(process) = threads.first().map(|leader| Arc::clone(&leader.process)) else {
-                return self.give_up(group, &Refusal::GroupChanged);
+                return self.give_up(group, &Reason::GroupChanged);
             };
             // The process may have created a child with the same memory before it stopped.
             if let Some(reason) = self.present_obstacle(&process) {
@@ -53,9 +53,9 @@ impl Tracer {
             match self.capture(&process, &threads, group, &mut memory) {
                 Ok(image) => images.push((process, threads, image)),
                 Err(error) if error.has_ended() => {
-                    return self.give_up(group, &Refusal::GroupChanged);
+                    return self.give_up(group, &Reason::GroupChanged);
                 }
-                Err(error) => return self.give_up(group, &Refusal::Obstacle(error.reason())),
+                Err(error) => return self.give_up(group, &error.reason()),
             }
         }
         let large = images
@@ -68,7 +68,7 @@ impl Tracer {
                 .is_some_and(|body| body.departure.needs_home)
         };
         if has_large && !group.iter().any(asks) {
-            return self.give_up(group, &Refusal::TooLarge);
+            return self.give_up(group, &Reason::TooLarge);
         }
         for (process, threads, image) in images {
             self.send(&process, threads, image);
@@ -143,7 +143,9 @@ impl Tracer {
                     tracing::debug!("send process {pid} home: {error}");
                     supervisor.home.tell(&ToHome::Cannot {
                         body,
-                        reason: format!("its connection failed during the migration: {error}"),
+                        reason: Reason::Failed(format!(
+                            "its connection failed during the migration: {error}"
+                        )),
                     });
                     return;
                 }
@@ -274,9 +276,9 @@ fn send(
     threads: &[Arc<Thread>],
     image: &Image,
     seen: Clocks,
-) -> Result<Result<(), Refusal>, LaneError> {
+) -> Result<Result<(), Reason>, LaneError> {
     let [leader, ..] = threads else {
-        return Ok(Err(Refusal::Ended));
+        return Ok(Err(Reason::Ended));
     };
     if let Some(apart) = leader.process.apart() {
         apart.coherence.write_back_for_image();
@@ -287,6 +289,6 @@ fn send(
             link.put_after_changes(supervisor.objects.tell_all(&supervisor.home))?;
             link.send_home(image, leader.process.outer, seen)
         }
-        None => Ok(Err(Refusal::Obstacle("its connection is lost".to_owned()))),
+        None => Ok(Err(Reason::failed("its connection is lost"))),
     }
 }
