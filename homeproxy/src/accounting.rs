@@ -3,7 +3,6 @@
 pub(crate) mod advice;
 pub(crate) mod call_counts;
 pub(crate) mod cpu_time;
-pub(crate) mod cpu_time_calls;
 pub(crate) mod idle_time;
 pub(crate) mod journal;
 pub(crate) mod lane_meter;

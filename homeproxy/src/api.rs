@@ -4,4 +4,3 @@ mod dump;
 pub(crate) mod migrate;
 pub(crate) mod process_list;
 pub(crate) mod server;
-pub(crate) mod tracer_list;

@@ -2,21 +2,22 @@
 //!
 //! Each kind of open file has a module that saves it and makes it again.
 
-pub(crate) mod descriptors;
-pub(crate) mod guests;
+mod descriptors;
+mod guests;
+mod held_guests;
 mod home_state;
-pub(crate) mod on_signal;
-pub(crate) mod origin;
+mod on_signal;
+mod origin;
 mod owners;
-pub(crate) mod periodic;
-pub(crate) mod reopen;
-pub(crate) mod restart;
+mod periodic;
+mod reopen;
+mod restart;
 mod sandbox;
-pub(crate) mod saved_guests;
-pub(crate) mod saving;
+mod saver;
+mod saving;
 mod segments;
 pub(crate) mod spool;
-pub(crate) mod take;
+mod take;
 mod temporary;
 mod write;
 
@@ -27,93 +28,110 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
+use std::time::Instant;
 
-use anyhow::Context;
+use image::process_state::mapped_files::Digests;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use reasons::Reason;
 use sys::pidfd;
-use sys::thread::lock;
 
-use crate::hosts::Host;
+use crate::accounting::cpu_time::Accounts;
 use crate::job::Job;
-use crate::process::inbox::{Destination, Movers, Order, Taken};
+use crate::shared_memory::shared_files::SharedFiles;
+use crate::tracer::{Core, Event, Feature, Gone};
+use origin::Origin;
+pub(crate) use reopen::Restarted;
+pub(crate) use saver::Saver;
+use saving::Saving;
 
-/// Processes that stay stopped after their checkpoint. They resume when this is dropped.
-pub(crate) struct Held(mpsc::Sender<()>);
-
-impl Held {
-    pub(crate) fn kill(self) {
-        // Fails if the job has ended.
-        let _ = self.0.send(());
-    }
+/// The checkpoints of one job, on the tracer's thread.
+pub(crate) struct Checkpoints {
+    sources: Sources,
+    saver: Arc<Saver>,
+    /// The checkpoint that the command resumes from, until it has executed its program.
+    restart: Option<Restarted>,
+    /// The checkpoint that is being taken.
+    saving: Option<Saving>,
 }
 
-/// Takes a checkpoint of process `pid` and writes it to `path`. Returns the processes if it is to `hold` them.
-///
-/// # Errors
-/// In words. The processes resume, and the file at `path` is unchanged.
-pub(crate) fn save(job: &Job, pid: i32, path: &Path, hold: bool) -> Result<Option<Held>, String> {
-    // One at a time. The end of the job waits for it.
-    let _turn = lock(&job.saving);
-    let unwritten = |error: anyhow::Error| format!("write {}: {error:#}", path.display());
-    let draft = write::Draft::beside(path).map_err(unwritten)?;
-    let file = draft
-        .file
-        .try_clone()
-        .context("keep it open")
-        .map_err(unwritten)?;
-    let (done, answer) = mpsc::channel();
-    let (held, kill) = hold.then(mpsc::channel).unzip();
-    job.inbox.order(Order::Save {
-        pid,
-        file,
-        done,
-        kill,
-    });
-    let Taken {
-        outputs,
-        mut guests,
-    } = answer.recv().map_err(|_| "it has ended")?;
-    if !hold {
-        send_back(job, std::mem::take(&mut guests));
-    }
-    let written = outputs.and_then(|outputs| {
-        outputs.iter().try_for_each(flush)?;
-        draft.replace(path).map_err(unwritten)
-    });
-    let held = written.map(|()| held.map(Held));
-    if held.is_err() {
-        send_back(job, guests);
-    }
-    held
+/// All that a checkpoint uses of its job.
+struct Sources {
+    /// What mosexec was started with.
+    origin: Origin,
+    accounts: Arc<Accounts>,
+    digests: Arc<Digests>,
+    shared: Arc<SharedFiles>,
+    /// The signal of `--checkpoint-on`.
+    trigger: Option<i32>,
+    /// Whether the job has `--survive`.
+    survives: bool,
+    /// Whether a restarted job has namespaces in which its ids continue.
+    keeps_ids: bool,
 }
 
-/// Flushes a file that the job writes: after a power cut it must not be shorter than the checkpoint says.
-fn flush(output: &File) -> Result<(), String> {
-    match output.sync_data() {
-        // EINVAL: its file system keeps nothing.
-        Err(error) if error.raw_os_error() != Some(libc::EINVAL) => {
-            Err(format!("flush a file that it writes: {error}"))
+impl Checkpoints {
+    /// The command has not been executed yet.
+    pub(crate) fn new(
+        job: &Job,
+        core: &mut Core,
+        saver: &Arc<Saver>,
+        restart: Option<Restarted>,
+    ) -> Checkpoints {
+        let sources = Sources {
+            origin: Origin::of(&job.setup, restart.as_ref().map(|of| &of.checkpoint)),
+            accounts: Arc::clone(&job.accounts),
+            digests: Arc::clone(&job.digests),
+            shared: Arc::clone(&job.mapped.shared),
+            trigger: job.setup.checkpoint.as_ref().and_then(|of| of.signal),
+            survives: job.setup.survive,
+            keeps_ids: job.setup.keeps_ids,
+        };
+        if let Some(signal) = sources.trigger {
+            core.reserve_signal(signal);
         }
-        _ => Ok(()),
+        Checkpoints {
+            sources,
+            saver: Arc::clone(saver),
+            restart,
+            saving: None,
+        }
     }
 }
 
-/// Migrates processes to their hosts, and waits for the outcome.
-fn send_back(job: &Job, guests: Vec<(i32, Arc<Host>)>) {
-    let (done, outcomes) = mpsc::channel();
-    for (pid, host) in guests {
-        job.inbox.order(Order::Move {
-            who: Movers::with(pid),
-            to: Destination::Host(host),
-            done: done.clone(),
-        });
-    }
-    drop(done);
-    for (pid, outcome) in outcomes {
-        if let Err(why) = outcome {
-            tracing::info!("process {pid} is not sent back after its checkpoint: {why}");
+impl Feature for Checkpoints {
+    fn hear(&mut self, _: &mut Core, event: &Event) {
+        match event {
+            Event::ReservedSignal { pid, signal } => self.saver.save_on_signal(*pid, *signal),
+            Event::Resumed {
+                deputy,
+                reason,
+                was_snapshot,
+            } => {
+                let was_wanted = deputy.replace_intake(None).is_some() && *was_snapshot;
+                if let Some(saving) = self
+                    .saving
+                    .as_mut()
+                    .filter(|_| was_wanted && *reason != Reason::Snapshot)
+                {
+                    saving.note_refusal(deputy.pid, reason.to_string());
+                }
+            }
+            _ => {}
         }
+    }
+
+    fn forget(&mut self, gone: Gone) {
+        if let (Gone::Process { pid, .. }, Some(saving)) = (gone, &mut self.saving) {
+            saving.forget(pid);
+        }
+    }
+
+    fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        self.saving = self.saving.take()?.advance(core, &self.sources);
+        self.saving
+            .as_ref()
+            .map(|_| Instant::now() + saving::INTERVAL)
     }
 }
 

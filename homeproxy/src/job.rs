@@ -1,10 +1,10 @@
 //! The job: one command and all its descendants.
 //!
-//! It composes the state of all features, and no feature knows it. Above it stand the threads that
-//! serve the job: the tracer, the lanes of its hosts, and the socket for tools.
+//! It composes the services that its threads share: the tracer, the lanes of its hosts, and the socket for tools. State that
+//! only the tracer's thread uses belongs to a [feature](crate::features).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use image::postcopy::working_set::LATER_BYTES_MIN;
@@ -12,7 +12,6 @@ use image::process_state::mapped_files::Digests;
 use node::api::job_setup::Setup;
 use reasons::Reason;
 use sys::ready::Bell;
-use sys::thread::Ranked;
 
 use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::IdleTime;
@@ -25,19 +24,20 @@ use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
-use crate::forwarding::counted_moves::state::CountedMoves;
+use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::{Host, Hosts};
-use crate::lock_order::SAVING;
+use crate::user_message;
+
+use crate::debuggers;
+use crate::inbox::Inbox;
 use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
 use crate::process::deputies::Deputies;
-use crate::process::inbox::Inbox;
 use crate::procfs::Procfs;
 use crate::shared_memory::shared_files::SharedFiles;
 use crate::signals::pending::SignalWatch;
-use crate::tracer::debuggers;
 
 /// The state of a job.
 pub(crate) struct Job {
@@ -100,10 +100,6 @@ pub(crate) struct Job {
     pub(crate) precopies: Precopies,
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
-    /// While the checkpoint of `--checkpoint-on` is taken: the processes that have not been given their signal.
-    pub(crate) trigger: Mutex<Option<Vec<i32>>>,
-    /// Locked while a checkpoint is taken and written.
-    pub(crate) saving: Ranked<()>,
 }
 
 impl Job {
@@ -171,8 +167,7 @@ impl Job {
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
-            trigger: Mutex::default(),
-            saving: Ranked::new(&SAVING, ()),
+
             inbox,
             deputies,
             accounts,
@@ -182,6 +177,17 @@ impl Job {
             delegations,
             lease_breaks,
             setup,
+        }
+    }
+
+    /// Writes the statistics and the report of the command, which ends with `status`.
+    pub(crate) fn report(&self, status: i32, idle: Option<&IdleTime>) {
+        if let Some(confined) = &self.confined {
+            confined.command_ends(status != 0 || self.setup.verbose);
+        }
+        self.finish_profile(idle.filter(|_| libc::WIFEXITED(status)));
+        if let Err(error) = self.journal.finish(self.setup.target, status) {
+            user_message::write(self.setup.target, &error);
         }
     }
 

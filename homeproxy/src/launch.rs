@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use cluster::load::JOBS_VERSION;
 use image::process_state::vdso::Vdso;
+use node::api::job::HOME_NODE;
 use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
@@ -40,18 +41,16 @@ pub(crate) fn reach(job: &Arc<Job>, node: u32) -> Result<Arc<Host>, Reason> {
     host.check().map(|()| host)
 }
 
-/// Returns the host on `node`, which is started if there is none. Waits for it until its start has taken `longest`.
+/// Returns the near host, which is started if there is none. That mostly takes milliseconds, so the tracer may wait for it.
 ///
 /// # Errors
-/// Why it takes no guests now.
-pub(crate) fn ready_within(
-    job: &Arc<Job>,
-    node: u32,
-    longest: Duration,
-) -> Result<Arc<Host>, Reason> {
-    let host = enter(job, node)?;
-    host.await_start(longest.saturating_sub(host.began.elapsed()));
-    host.check().map(|()| host)
+/// Why it takes no guests now that share memory.
+pub(crate) fn near_host(job: &Arc<Job>) -> Result<Arc<Host>, Reason> {
+    const START_MAX: Duration = Duration::from_millis(1500);
+    let host = enter(job, HOME_NODE)?;
+    host.await_start(START_MAX.saturating_sub(host.began.elapsed()));
+    host.check()?;
+    host.check_shares_pages().map(|()| host)
 }
 
 /// Starts a new host, or marks it as lost. Returns when it takes guests.

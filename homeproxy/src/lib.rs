@@ -1,27 +1,29 @@
 //! The home proxy: the process at home that traces one job and serves its lanes.
 //!
-//! Each feature has one folder, with its state and with its part of the tracer (`impl Tracer`).
-//!
-//! | module | |
-//! |---|---|
-//! | `tracer` | the one thread that traces all processes: its loop, births, execs and exits |
-//! | `launch`, `forwarding`, `api` | the other threads: they start hosts, serve their lanes, and answer tools |
-//! | `job` | composes the state of all features |
-//! | `process`, `hosts` | data: processes, deputies and the tracer's inbox; the machines that run guests |
-//! | `migration`, `placement` | moves to a host, home and onward; where programs run |
-//! | `recovery`, `checkpoint` | snapshots, from which guests continue when their host is lost; jobs in a file |
-//! | `delegations`, `files`, `shared_memory` | what hosts may do with files; mapped files and pipes; memory that processes share |
-//! | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
-//! | `confined`, `parallelism` | `--confine` and `--jobs` |
+//! | layer | modules | |
+//! |---|---|---|
+//! | features | `placement`, `parallelism` | where programs run; `--jobs` |
+//! | | `checkpoint`, `recovery` | jobs in a file; snapshots, from which guests continue when their host is lost |
+//! | | `shared_memory` | memory that processes share |
+//! | | `features` | hands them the notices of the core |
+//! | core | `tracer`, `inbox` | the one thread that traces: stops, signals, migration; what other threads ask of it |
+//! | other threads | `launch`, `forwarding`, `api` | start hosts, serve their lanes, and answer tools |
+//! | services | `delegations`, `files`, `migration` | what hosts may do with files; mapped files and pipes; images and pages on the wire |
+//! | | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
+//! | | `confined`, `debuggers`, `job` | `--confine`; programs that trace; composes the services |
+//! | data | `process`, `hosts` | deputies; the machines that run guests |
 
 mod accounting;
 mod api;
 mod checkpoint;
 mod confined;
+mod debuggers;
 mod delegations;
+mod features;
 mod files;
 mod forwarding;
 mod hosts;
+mod inbox;
 mod job;
 mod launch;
 mod lock_order;
@@ -110,12 +112,14 @@ pub fn run() -> anyhow::Result<()> {
         })
         .and_then(|()| {
             let path = job.setup.restart.as_ref();
-            path.map(|path| checkpoint::reopen::Restarted::prepare(path.as_ref(), &job))
+            path.map(|path| checkpoint::Restarted::prepare(path.as_ref(), &job))
                 .transpose()
         })
-        .and_then(|restart| tracer::Tracer::attach(&job, restart));
+        .and_then(|restart| Ok((tracer::Core::attach(&job)?, restart)));
     match started {
-        Ok(tracer) => {
+        Ok((mut core, restart)) => {
+            let saver = checkpoint::Saver::new(&job.setup, &job.inbox);
+            let mut features = features::Features::new(&job, &mut core, &saver, restart);
             if job.setup.verbose && is_reached {
                 // Before the command has begun: nothing can be in the way.
                 let node = job.hosts.nodes.name(job.setup.node);
@@ -129,14 +133,15 @@ pub fn run() -> anyhow::Result<()> {
                 .write_all(b"ready\n")
                 .context("tell mosexec")?;
             drop(channel);
-            let answers = api::server::start(&job);
+            let answers = api::server::start(&job, &saver);
             accounting::progress::start(&job);
-            checkpoint::periodic::start(&job);
+            saver.start_periodic();
             placement::ushering::start(&job);
             if job.setup.shuffle_ms.is_some() {
                 launch::start_all(&job);
             }
-            tracer.run()?;
+            core.run(|core, notice| features.handle(core, notice));
+            features.finish();
             job.inbox.close();
             answers.finish();
             // A command that something else traces has not ended here.
@@ -145,8 +150,7 @@ pub fn run() -> anyhow::Result<()> {
                 user_message::write(job.setup.target, &why);
             }
             job.narrator.finish();
-            // A checkpoint that is being written is whole, or gone.
-            drop(sys::thread::lock(&job.saving));
+            saver.await_turn();
             if job.setup.log.is_some() {
                 job.hosts.finish_logs();
             }

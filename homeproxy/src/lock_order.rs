@@ -2,7 +2,7 @@
 //! for a few statements that take no other one.
 //!
 //! ```text
-//! Job::saving               while a checkpoint is taken and written
+//! Saver::turn               while a checkpoint is taken and written
 //!   DeputyThread::slot      by a lane's thread, during a call; the tracer only tries it
 //!     Deputy::births        by a lane's thread, during a fork or while a window is made
 //!       Deputy::places      never over calls of the deputy: the tracer waits for it
@@ -17,7 +17,7 @@
 
 use sys::thread::Rank;
 
-pub(crate) static SAVING: Rank = Rank::new(10, "Job::saving");
+pub(crate) static SAVING: Rank = Rank::new(10, "Saver::turn");
 pub(crate) static SLOT: Rank = Rank::new(20, "DeputyThread::slot");
 pub(crate) static BIRTHS: Rank = Rank::new(30, "Deputy::births");
 pub(crate) static PLACES: Rank = Rank::new(31, "Deputy::places");

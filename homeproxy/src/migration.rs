@@ -1,9 +1,18 @@
-//! Images and pages on the wire, in both directions.
+//! Images and pages on the wire, in both directions. The [tracer](crate::tracer) decides when.
 
 pub(crate) mod deputy_memory;
-pub(crate) mod onward;
 pub(crate) mod page_lanes;
-pub(crate) mod refused_instructions;
-pub(crate) mod requests;
-pub(crate) mod to_home;
-pub(crate) mod to_host;
+
+/// From a host to home.
+pub(crate) mod to_home {
+    pub(crate) mod image_receiver;
+    pub(crate) mod postcopy;
+    pub(crate) mod precopy;
+}
+
+/// From home to a host.
+pub(crate) mod to_host {
+    pub(crate) mod image_sender;
+    pub(crate) mod precopy;
+    pub(crate) mod retained_memory;
+}

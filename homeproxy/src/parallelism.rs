@@ -34,7 +34,7 @@ use node::supervisor_process::children;
 use sys::invocation::Invocation;
 
 use crate::accounting::idle_time::Cause;
-use crate::process::inbox::Inbox;
+use crate::inbox::Inbox;
 use budget::{Budget, Group};
 use counters::Counters;
 use plan::Plan;

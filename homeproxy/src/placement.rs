@@ -1,12 +1,229 @@
 //! Decides where programs run.
 
 pub(crate) mod ask_daemon;
-pub(crate) mod bound;
+mod job_node;
 pub(crate) mod offers;
-pub(crate) mod placer;
+mod placer;
 pub(crate) mod prefetch;
-pub(crate) mod program_usage;
-pub(crate) mod send_back;
+mod program_usage;
+mod send_back;
+mod shuffle;
 mod steps;
 pub(crate) mod traffic;
 pub(crate) mod ushering;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use cluster::program::Executable;
+use cluster::slots::{Offer, Terms};
+use image::capture::peak_memory;
+
+use crate::accounting::idle_time::{Cause, IdleTime};
+use crate::accounting::profile::cpu_time_us;
+use crate::hosts::Host;
+use crate::inbox::Seen;
+use crate::job::Job;
+use crate::parallelism::Parallelism;
+use crate::tracer::{Core, Event, Feature, Gone, Program};
+use job_node::JobNode;
+use placer::Placer;
+use program_usage::{End, Needs, mapped_bytes};
+use send_back::SendBack;
+pub(crate) use shuffle::Shuffle;
+
+/// Chooses the node of each new program, and moves processes that belong elsewhere.
+pub(crate) struct Placement {
+    job: Arc<Job>,
+    node: JobNode,
+    /// Gives processes their slots; `None`: they start where their job or their parent runs.
+    placer: Option<Placer>,
+    /// `None`: the job does not have `--jobs`.
+    parallelism: Option<Parallelism>,
+    /// CPU time and memory that its programs have used.
+    needs: Needs,
+    /// Programs that wait for a slot or for the budget of `--jobs`, by pid.
+    waiting: HashMap<i32, Program>,
+    /// Processes whose program is known to gain nothing on a host, so that nothing is learned from its end.
+    helpers: HashSet<i32>,
+    send_back: SendBack,
+}
+
+impl Placement {
+    pub(crate) fn new(job: &Arc<Job>) -> Placement {
+        Placement {
+            job: Arc::clone(job),
+            node: JobNode::new(job),
+            placer: Placer::of(job),
+            parallelism: Parallelism::of(&job.setup, job.cache.as_deref(), &job.inbox),
+            needs: Needs::new(job.setup.cluster.is_some()),
+            waiting: HashMap::new(),
+            helpers: HashSet::new(),
+            send_back: SendBack::new(job),
+        }
+    }
+
+    /// Takes in [`Request::Offers`](crate::inbox::Request::Offers).
+    pub(crate) fn offered(
+        &mut self,
+        offers: &[Offer],
+        terms: Terms,
+        cores: BTreeMap<u32, u32>,
+        expected: u32,
+    ) {
+        let few = self.parallelism.as_mut().map_or(Cause::CountsHome, |all| {
+            all.offered(cores, expected);
+            all.restraint()
+        });
+        if let Some(placer) = &mut self.placer {
+            placer.offered(offers, terms);
+            placer.sample_idle_time(expected, few);
+        }
+    }
+
+    pub(crate) fn distribute_tokens(&mut self) {
+        self.parallelism
+            .iter_mut()
+            .for_each(Parallelism::distribute);
+    }
+
+    /// A node has been prepared for an executable, unless its host has failed to start.
+    pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
+        self.tell_placer(|placer| placer.prepared(node, executable));
+    }
+
+    /// Makes the node of `host` that of the job.
+    pub(crate) fn replace_node(&mut self, core: &Core, host: &Host) {
+        if self.node.replace_by(host) {
+            self.send_back.retry_all(core);
+        }
+    }
+
+    /// Sends processes at home to the node of the job, if that is another one.
+    pub(crate) fn send_to_job_node(&self, core: &mut Core, pids: &[i32]) {
+        for pid in pids.iter().filter(|_| !self.node.is_home()) {
+            self.node.send(core, *pid);
+        }
+    }
+
+    /// Returns the parent of process `worker`, and the other workers of that.
+    pub(crate) fn pool_of(&self, worker: i32) -> Vec<i32> {
+        let slots = self.placer.iter().map(Placer::slots);
+        slots
+            .flat_map(|slots| slots.workers(worker).chain(slots.parent(worker)))
+            .collect()
+    }
+
+    /// Why hosts have been idle, if the job has slots.
+    pub(crate) fn idle_time(&self) -> Option<&IdleTime> {
+        self.placer.as_ref().map(Placer::idle_time)
+    }
+
+    /// Adds the nodes on which processes would have much better slots.
+    pub(crate) fn describe(&self, all: &mut [Seen]) {
+        let Some(placer) = &self.placer else { return };
+        let better = placer.slots().better_nodes(self.job.began.elapsed());
+        for process in all {
+            process.better = better.get(&process.pid).map(|node| node.0 as u32);
+        }
+    }
+
+    /// Waits until the node daemon has learned what the programs have used.
+    pub(crate) fn finish(mut self) {
+        self.needs.finish();
+    }
+
+    /// Tells the placer of an event, if the job has one.
+    fn tell_placer(&mut self, tell: impl FnOnce(&mut Placer)) {
+        self.placer.as_mut().map(tell);
+    }
+
+    /// Reports what the program of a process has used, before its end.
+    fn learn(&mut self, core: &Core, pid: i32) -> Option<()> {
+        let (job, deputy) = (&self.job, core.deputy(pid));
+        let name = &|node| job.hosts.nodes.name(node);
+        let end = |files| End {
+            pid,
+            deputy: deputy.map(|deputy| &**deputy),
+            files,
+            name,
+        };
+        let usage = match deputy {
+            Some(_) => self.needs.ended_away(&end(job
+                .mapped
+                .of(pid)
+                .into_iter()
+                .map(|(file, _)| file.bytes)
+                .sum()))?,
+            None if !job.setup.best || self.helpers.contains(&pid) => return None,
+            // An earlier program of the process may have used some of that.
+            None => self.needs.ends_here(
+                &end(mapped_bytes(pid)),
+                cpu_time_us(pid) as f64 / 1e6,
+                peak_memory::of(pid)?,
+            )?,
+        };
+        self.placer.as_mut()?.ends(pid, usage, deputy.is_none());
+        Some(())
+    }
+}
+
+impl Feature for Placement {
+    fn hear(&mut self, core: &mut Core, event: &Event) {
+        self.send_back.hear(core, event);
+        match *event {
+            Event::Born { pid, parent } => {
+                self.tell_placer(|placer| placer.forked(pid, parent));
+                self.parallelism
+                    .iter_mut()
+                    .for_each(|all| all.forked(pid, parent));
+            }
+            Event::Executed { pid, was_guest } => {
+                self.helpers.remove(&pid);
+                self.needs.executed(pid, was_guest);
+            }
+            Event::Departs { pid, spent } => self.needs.departs(pid, spent),
+            Event::Left { ref deputy, spent } => {
+                let traffic = deputy.traffic().totals().recurring();
+                self.needs
+                    .left(deputy.pid, deputy.host.node, spent, traffic);
+            }
+            Event::Used {
+                pid,
+                node,
+                used,
+                peak_bytes,
+            } => self.needs.used(pid, node, used, peak_bytes),
+            Event::Ending { pid } => _ = self.learn(core, pid),
+            Event::HostLost { ref host, .. } => self.node.lose(host),
+            _ => {}
+        }
+    }
+
+    fn forget(&mut self, gone: Gone) {
+        if let Gone::Process { pid, was_killed } = gone {
+            self.waiting.remove(&pid);
+            self.helpers.remove(&pid);
+            self.needs.forget(pid);
+            self.send_back.forget(pid);
+            self.tell_placer(|placer| placer.ended(pid));
+            self.parallelism
+                .iter_mut()
+                .for_each(|all| all.ended(pid, was_killed));
+        }
+    }
+
+    fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        self.place_admitted(core);
+        self.take_steps(core);
+        self.sample(core);
+        self.take_steps(core);
+        let due = [
+            self.send_back.poll(core, &self.node),
+            self.placer.as_ref().and_then(Placer::until),
+            self.parallelism.as_ref().and_then(Parallelism::until),
+        ];
+        due.into_iter().flatten().min()
+    }
+}

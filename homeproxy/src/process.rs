@@ -1,10 +1,7 @@
-//! What the home proxy knows of each process and thread, and the inbox of the tracer. Data only: nothing here traces.
+//! The half at home of guests, as lanes, the tracer and its features share it. Data only: nothing here traces, or knows a feature.
 
 pub(crate) mod captured;
 pub(crate) mod deputies;
 pub(crate) mod deputy;
-pub(crate) mod inbox;
-pub(crate) mod phases;
-pub(crate) mod table;
-pub(crate) mod tables;
-pub(crate) mod tracee;
+pub(crate) mod kin;
+pub(crate) mod parts;

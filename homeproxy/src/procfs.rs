@@ -107,7 +107,7 @@ pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot
     let Ok(fd @ 0..) = i32::try_from(result) else {
         return;
     };
-    let files = &thread.deputy.proc_files;
+    let files = thread.deputy.proc_files();
     match family(call) {
         Family::Opens => {
             let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
@@ -146,7 +146,7 @@ pub(crate) fn execute(
         _ => return None,
     };
     // Calls with large buffers are not handled here.
-    if call.wants_own_mapping() || !thread.deputy.proc_files.is_noted(fd) {
+    if call.wants_own_mapping() || !thread.deputy.proc_files().is_noted(fd) {
         return None;
     }
     if family == Family::Asks {
@@ -265,7 +265,7 @@ impl<'a> Open<'a> {
         // EBADF if it is not open for reading.
         self.file.read_at(&mut [], 0).ok()?;
         // One reader at a time, as with the kernel's lock of the position.
-        let mut texts = lock(&self.user.deputy.proc_files.texts);
+        let mut texts = lock(&self.user.deputy.proc_files().texts);
         let place = Place::of(call, self.user, slot, &self.file)?;
         let wanted = place.bytes();
         let done = if self.named.file.is_positional() {

@@ -7,24 +7,24 @@
 //!
 //! Without `--survive` the only snapshot is the image of a program's execve, from which it [starts again](reruns).
 
+mod covered;
 mod effects;
-pub(crate) mod evacuation;
+mod evacuation;
 mod held_output;
-pub(crate) mod host_loss;
-pub(crate) mod journal;
-pub(crate) mod output_writer;
+mod host_loss;
+mod journal;
+mod output_writer;
 mod outputs;
-pub(crate) mod pace;
+mod pace;
 mod page_store;
-mod paged_users;
 mod printed;
 mod receipts;
-pub(crate) mod recover;
-pub(crate) mod replacement;
-pub(crate) mod reruns;
+mod recover;
+mod reruns;
 pub(crate) mod snapshot;
-pub(crate) mod subject;
-pub(crate) mod take_snapshots;
+mod stages;
+mod subject;
+mod take_snapshots;
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -40,11 +40,14 @@ use vfs::messages::DeputyCall;
 
 use crate::process::captured::Captured;
 use crate::recovery::subject::{FindFile, Subject};
+pub(crate) use evacuation::Evacuations;
+pub(crate) use host_loss::Losses;
 use journal::{Journal, Undoable};
 use output_writer::OutputWriter;
 use pace::Pace;
 use receipts::Expected;
 use snapshot::{Snapshot, Stored};
+pub(crate) use take_snapshots::Snapshots;
 
 /// Most snapshots for one call. One may find the thread in a signal handler; but if the host changes the call, none ever shows it.
 const SNAPSHOTS_PER_CALL: usize = 5;
@@ -268,14 +271,12 @@ impl State {
 }
 
 impl Recovery {
-    /// For a program that begins as `start`. `gets_snapshots`: that is not the last one.
-    pub(crate) fn at_execve(start: &Arc<Captured>, gets_snapshots: bool) -> Recovery {
-        let recovery = Recovery::default();
-        recovery.cover(Snapshot::Execve(Arc::clone(start)));
+    /// Covers a program that begins as `start`. `gets_snapshots`: that is not the last one.
+    fn begin(&self, start: &Arc<Captured>, gets_snapshots: bool) {
+        self.cover(Snapshot::Execve(Arc::clone(start)));
         if !gets_snapshots {
-            lock(&recovery.state).journal = Some(Journal::for_rerun());
+            lock(&self.state).journal = Some(Journal::for_rerun());
         }
-        recovery
     }
 
     /// Returns the state, unless it is too late for any effect.
@@ -296,7 +297,7 @@ impl Recovery {
     }
 
     /// Exposes a process that has ended: what it has written must stay. Returns the writer if some of that has yet to be written.
-    pub(crate) fn end(&self) -> Option<Arc<OutputWriter>> {
+    fn end(&self) -> Option<Arc<OutputWriter>> {
         self.expose("it has ended");
         let mut state = lock(&self.state);
         state.has_ended = true;
@@ -305,12 +306,12 @@ impl Recovery {
         writer.filter(|writer| !writer.wait(LAST_OUTPUT_WAIT))
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    fn has_ended(&self) -> bool {
         lock(&self.state).has_ended
     }
 
     /// Whether it holds output that the next snapshot releases.
-    pub(crate) fn holds_output(&self) -> bool {
+    fn holds_output(&self) -> bool {
         lock(&self.state).holds_output()
     }
 
@@ -443,7 +444,7 @@ impl Recovery {
     }
 
     /// Returns whether the deputy's thread `tid`, whose body has ended, has to stay until the next snapshot.
-    pub(crate) fn postpones_exit(&self, tid: i32) -> bool {
+    fn postpones_exit(&self, tid: i32) -> bool {
         let mut state = lock(&self.state);
         let is_needed = state
             .covering()
@@ -468,7 +469,7 @@ impl Recovery {
     }
 
     /// Takes what no snapshot needs any more.
-    pub(crate) fn take_unneeded(&self) -> Postponed {
+    fn take_unneeded(&self) -> Postponed {
         let mut state = lock(&self.state);
         let mut all = std::mem::take(&mut state.postponed);
         if let Some(stored) = state.covering() {
@@ -503,7 +504,7 @@ impl Recovery {
     }
 
     /// Takes the last snapshot, to update it. The process is exposed until it is [covered](Self::cover) again.
-    pub(crate) fn take_base(&self) -> Option<Option<Stored>> {
+    fn take_base(&self) -> Option<Option<Stored>> {
         let mut state = self.unfrozen()?;
         state.expose("its snapshot is being written");
         Some(match state.snapshot.take() {
@@ -513,7 +514,7 @@ impl Recovery {
     }
 
     /// Covers the process by a snapshot of its present state.
-    pub(crate) fn cover(&self, snapshot: Snapshot) {
+    fn cover(&self, snapshot: Snapshot) {
         let mut state = lock(&self.state);
         if let Some(stored) = snapshot.stored() {
             state.missed.retain(|tid, _| stored.thread(*tid).is_some());
@@ -540,7 +541,7 @@ impl Recovery {
     }
 
     /// Whether a snapshot has failed, and the next is not to be tried yet.
-    pub(crate) fn is_failing(&self) -> bool {
+    fn is_failing(&self) -> bool {
         !lock(&self.state).pace.allows(Instant::now())
     }
 
@@ -549,12 +550,12 @@ impl Recovery {
         lock(&self.state).snapshot.as_ref().map(read)
     }
 
-    pub(crate) fn with_pace<T>(&self, change: impl FnOnce(&mut Pace) -> T) -> T {
+    fn with_pace<T>(&self, change: impl FnOnce(&mut Pace) -> T) -> T {
         change(&mut lock(&self.state).pace)
     }
 
     /// Returns for how many bytes at most a snapshot is due that no call waits for, if one is.
-    pub(crate) fn due(&self, now: Instant) -> Option<u64> {
+    fn due(&self, now: Instant) -> Option<u64> {
         let state = self.unfrozen().filter(|state| !state.has_ended)?;
         let held = state.journal.as_ref().and_then(|of| of.held.since());
         // Many processes end their threads just before their own end, which needs no snapshot.
@@ -577,7 +578,7 @@ impl Recovery {
     }
 
     /// Has those who [`wait`](Self::wait) check again.
-    pub(crate) fn wake(&self) {
+    fn wake(&self) {
         drop(lock(&self.state));
         self.changed.notify_all();
     }
@@ -594,7 +595,7 @@ impl Recovery {
     }
 
     /// Admits nothing from now on. Calls that are under way are still recorded.
-    pub(crate) fn freeze(&self) {
+    fn freeze(&self) {
         lock(&self.state).is_frozen = true;
         self.changed.notify_all();
     }
@@ -610,7 +611,7 @@ impl Recovery {
     }
 
     /// Takes all that covers the process, which has ended, left its host, or is being recovered.
-    pub(crate) fn take(&self) -> Option<(Snapshot, Journal)> {
+    fn take(&self) -> Option<(Snapshot, Journal)> {
         let mut state = lock(&self.state);
         state.snapshot.take().zip(state.journal.take())
     }

@@ -1,11 +1,13 @@
-//! Memory that processes share: on one host as copies, across hosts as paged objects.
+//! Memory that processes share: on one host as copies, across hosts as paged objects. [`shared_files`] and [`coherence`] serve
+//! the lanes; [`Attachers`] and [`Trials`] are features of the tracer.
 
-pub(crate) mod attachers;
+mod attachers;
 pub(crate) mod coherence;
-pub(crate) mod gathering;
-pub(crate) mod groups;
+mod gathering;
 pub(crate) mod mapping_source;
 pub(crate) mod shared_files;
 pub(crate) mod spawned_pools;
-pub(crate) mod splitting;
-pub(crate) mod trial;
+mod trial;
+
+pub(crate) use attachers::Attachers;
+pub(crate) use gathering::Trials;

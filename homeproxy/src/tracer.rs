@@ -1,30 +1,42 @@
-//! The tracer: the one thread at home that traces all processes of the job.
+//! The tracer: the one thread at home that traces all processes of the job. This is its core: processes, stops, signals and
+//! migration. [`Feature`]s decide everything else; they hear [`notices`], and act through the [`interface`].
 //!
 //! A process at home is seized and otherwise left alone: it stops at births, execs and signals, and
 //! resumes. A deputy's signals are passed on to its body; what the body does with them comes back
 //! as an order.
 
+mod agenda;
 mod clone;
 mod command_exit;
-pub(crate) mod core_file;
-pub(crate) mod cut_calls;
-pub(crate) mod debuggers;
+mod core_file;
+mod cpu_time_calls;
+mod cut_calls;
+mod deferred_signals;
 mod deputy_exit;
-pub(crate) mod detach;
-pub(crate) mod exec;
+mod detach;
+mod exec;
 mod host_messages;
+mod interface;
+mod listing;
+mod main_loop;
+mod migration;
+mod notices;
 mod orders;
-pub(crate) mod orphans;
-pub(crate) mod resume;
-pub(crate) mod shared_tables;
+mod orphans;
+mod phases;
+mod restart;
+mod resume;
+mod shared_tables;
+mod signals;
+mod table;
+mod tracee;
+mod watched_calls;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use cluster::random::Random;
 use image::ImageError;
 use image::interrupted_calls::resume::Shortenings;
 use image::interrupted_calls::{self, Unfinished, wait_start};
@@ -32,259 +44,151 @@ use node::api::job::HOME_NODE;
 use protocol::messages::control::ToHost;
 use reasons::Reason;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
-use sys::ptrace::{self, Change, Stop, options};
+use sys::ptrace::{self, Stop, options};
 use sys::stub;
 use sys::thread::lock;
 
-use crate::checkpoint::origin::Origin;
-use crate::checkpoint::reopen::Restarted;
-use crate::checkpoint::saving::state::Saving;
 use crate::job::Job;
-use crate::migration::to_host::beginning::state::Beginning;
-use crate::parallelism::Parallelism;
-use crate::placement::placer::Placer;
-use crate::placement::program_usage::Needs;
-use crate::process::deputy::DeputyThread;
-use crate::process::table::Processes;
-use crate::process::tracee::{Held, PassingStop, Tracee};
-use crate::recovery::evacuation::state::Evacuation;
-use crate::recovery::host_loss::state::Loss;
-use crate::recovery::reruns::Reruns;
-use crate::shared_memory::attachers::state::Attachers;
+use crate::process::deputy::{Deputy, DeputyThread};
 use crate::user_message;
+use agenda::{Agenda, Deadline};
+use command_exit::HeldCommand;
+pub(crate) use interface::Core;
+pub(crate) use migration::bound::{STAY_MAX, STAY_MIN};
+pub(crate) use notices::{
+    Event, Feature, Gone, HeldThread, Notice, Program, Question, Start, WantedPages,
+};
 use resume::Resume;
+use table::Processes;
+use tracee::{PassingStop, Tracee};
 
 const HOME_OPTIONS: i32 = options::NEWBORN | options::EXEC | options::SECCOMP;
 
 /// The tracer of one job.
-pub(crate) struct Tracer {
-    pub(crate) job: Arc<Job>,
+struct Tracer {
+    job: Arc<Job>,
     /// Traced threads, by id.
-    pub(crate) tracees: HashMap<i32, Tracee>,
-    pub(crate) processes: Processes,
+    tracees: HashMap<i32, Tracee>,
+    processes: Processes,
+    agenda: Agenda<Step>,
+    /// The next poll of the features.
+    wake: Option<Deadline>,
     /// Id of the process that the shell has started.
-    pub(crate) command: i32,
+    command: i32,
+    /// Whether its program has started.
+    has_started: bool,
     /// Whether the command has ended on a host, or that host has nothing more to report.
-    pub(crate) command_over: bool,
+    is_command_over: bool,
     /// The command, stopped at its end while its host is asked for its statistics.
-    pub(crate) held: Option<Held>,
-    /// Newborn threads that have stopped before the event of their parent, which says whose they
-    /// are, and since when.
-    pub(crate) early: HashMap<i32, Instant>,
-    /// Deputies whose parents have ended before their own bodies were there, and since when.
-    pub(crate) bodiless: HashMap<i32, Instant>,
-    /// CPU time and memory that its programs have used.
-    pub(crate) needs: Needs,
-    /// Gives processes their slots; `None`: they start where their job or their parent runs.
-    pub(crate) placer: Option<Placer>,
-    /// `None`: the job does not have `--jobs`.
-    parallelism: Option<Parallelism>,
+    held: Option<HeldCommand>,
+    /// Newborn threads that have stopped before the event of their parent, which says whose they are.
+    early: HashMap<i32, Deadline>,
     /// Interrupted calls that threads make again with a shorter timeout.
-    pub(crate) shortenings: Shortenings,
-    /// Interval at which all processes migrate, and the next time.
-    pub(crate) shuffle: Option<(Duration, Instant)>,
-    /// Picks the nodes for that.
-    pub(crate) random: Random,
-    /// Checkpoint that the command resumes from, until it has executed its program.
-    pub(crate) restart: Option<Box<Restarted>>,
-    /// The checkpoint that is being taken.
-    pub(crate) saving: Option<Saving>,
-    /// What mosexec was started with.
-    pub(crate) origin: Origin,
-    /// Whether a program has been placed on a node.
-    pub(crate) has_placed: bool,
-    /// Programs that begin at home and then migrate, by pid.
-    pub(crate) beginnings: HashMap<i32, Beginning>,
-    /// Threads at home that wait until guests are.
-    pub(crate) attachers: Attachers,
-    /// Hosts that are about to end.
-    pub(crate) evacuations: Vec<Evacuation>,
-    /// Hosts that are lost, and have guests left.
-    pub(crate) losses: Vec<Loss>,
-    /// Programs that start again after the loss of their host.
-    pub(crate) reruns: Reruns,
-    /// The node of the job: the one of its setup, until that is replaced.
-    pub(crate) node: u32,
-    /// Under `--survive`: the nodes that it has lost.
-    pub(crate) lost_nodes: BTreeSet<u32>,
-    /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
-    pub(crate) snapshots_until: Option<Instant>,
-    /// When the processes that have come home for a call are next checked.
-    pub(crate) bound_until: Option<Instant>,
-    /// When the processes that run apart were last looked at; `None`: there are none.
-    pub(crate) apart_look: Option<Instant>,
+    shortenings: Shortenings,
+    /// Why no process may leave home now.
+    curfew: Option<Reason>,
+    /// The signal that no process receives from outside the job.
+    reserved_signal: Option<i32>,
 }
 
-pub(crate) type Result<T, E = std::io::Error> = std::result::Result<T, E>;
+type Result<T, E = std::io::Error> = std::result::Result<T, E>;
+
+type Task = Box<dyn FnOnce(&mut Tracer) -> Result<()>>;
+
+/// An item of the agenda.
+enum Step {
+    Tell(Box<Notice>),
+    Run(Task),
+    /// Only ends the wait.
+    Nothing,
+}
+
+impl Step {
+    fn of(task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) -> Step {
+        Step::Run(Box::new(task))
+    }
+}
 
 impl Tracer {
-    /// Seizes the process that will become the command, or resume from `restart`.
-    pub(crate) fn attach(job: &Arc<Job>, restart: Option<Restarted>) -> anyhow::Result<Tracer> {
-        let setup = &job.setup;
-        let options = home_options(job);
-        ptrace::seize(setup.target, options).with_context(|| {
+    fn attach(job: &Arc<Job>) -> anyhow::Result<Tracer> {
+        let command = job.setup.target;
+        ptrace::seize(command, home_options(job)).with_context(|| {
             format!(
-                "trace process {} (where kernel.yama.ptrace_scope is 2 or 3, only root may; \
-                 a debugger or strace on mosexec is in the way)",
-                setup.target
+                "trace process {command} (where kernel.yama.ptrace_scope is 2 or 3, only root may; \
+                 a debugger or strace on mosexec is in the way)"
             )
         })?;
         let mut tracer = Tracer {
             job: Arc::clone(job),
             tracees: HashMap::new(),
             processes: Processes::default(),
-            command: setup.target,
-            command_over: false,
+            agenda: Agenda::new(),
+            wake: None,
+            command,
+            has_started: false,
+            is_command_over: false,
             held: None,
             early: HashMap::new(),
-            bodiless: HashMap::new(),
-            needs: Needs::new(setup.cluster.is_some()),
-            placer: Placer::of(job),
-            parallelism: Parallelism::of(setup, job.cache.as_deref(), &job.inbox),
             shortenings: Shortenings::new(|_| true),
-            shuffle: setup.shuffle_ms.map(|ms| {
-                let interval = Duration::from_millis(ms);
-                (interval, Instant::now() + interval)
-            }),
-            random: Random::new(setup.seed),
-            origin: Origin::of(setup, restart.as_ref().map(|of| &of.checkpoint)),
-            restart: restart.map(Box::new),
-            saving: None,
-            has_placed: false,
-            beginnings: HashMap::new(),
-            attachers: Attachers::default(),
-            evacuations: Vec::new(),
-            losses: Vec::new(),
-            reruns: Reruns::default(),
-            node: setup.node,
-            lost_nodes: BTreeSet::new(),
-            snapshots_until: setup.survive.then(Instant::now),
-            apart_look: None,
-            bound_until: None,
+            curfew: None,
+            reserved_signal: None,
         };
-        if setup.shuffle_ms.is_some() {
-            tracing::info!("shuffled with --seed {}", setup.seed);
-        }
-        tracer.adopt(setup.target, setup.target, None);
-        job.journal.born(setup.target, None, HOME_NODE);
+        tracer.adopt(command, command, None);
+        job.journal.born(command, None, HOME_NODE);
         Ok(tracer)
     }
 
-    /// Removes a thread that is not traced any more.
-    pub(crate) fn forget(&mut self, tid: i32) {
-        let tracee = self.tracees.remove(&tid);
-        let pid = tracee.as_ref().map_or(tid, |tracee| tracee.pid);
-        self.processes.detach_thread(pid, tid);
-        self.parallelism
-            .iter_mut()
-            .for_each(|all| all.ended(tid, false));
-        self.tell_placer(|placer| placer.ended(tid));
+    fn notify(&mut self, notice: Notice) {
+        self.agenda.push(Step::Tell(Box::new(notice)));
     }
 
-    pub(crate) fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
+    fn tell(&mut self, event: Event) {
+        self.notify(Notice::Event(event));
+    }
+
+    fn ask(&mut self, question: Question) {
+        self.notify(Notice::Question(question));
+    }
+
+    /// Runs `task` when the features have had the notices so far.
+    fn then(&mut self, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) {
+        self.agenda.push(Step::of(task));
+    }
+
+    /// Runs a `task` that fails if its process has been killed meanwhile (ESRCH), whose end is reported next.
+    fn attempt(&mut self, what: &str, task: impl FnOnce(&mut Tracer) -> Result<()>) {
+        if let Err(error) = task(self) {
+            tracing::debug!("{what}: {error}");
+        }
+    }
+
+    fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
         self.processes.add_thread(pid, tid, thread.is_some());
-        self.tracees.insert(
-            tid,
-            Tracee {
-                pid,
-                thread,
-                ..Tracee::default()
-            },
-        );
-    }
-
-    /// Traces until no process of the job is left.
-    #[expect(clippy::disallowed_methods, reason = "the main loop reaps")]
-    pub(crate) fn run(mut self) -> anyhow::Result<()> {
-        // The first program has to know the offers.
-        self.handle_orders();
-        loop {
-            while let Ok(Some((tid, change))) = ptrace::next_change() {
-                recorder::event!("stop {tid} {change:?}");
-                match change {
-                    Change::Ended(status) => self.ended(tid, status),
-                    Change::Stopped(stop) => self.handle(tid, stop),
-                }
-            }
-            self.handle_orders();
-            self.place_admitted();
-            self.continue_placing();
-            self.let_attach();
-            self.continue_saving();
-            if self.tracees.is_empty() {
-                for host in self.job.hosts.all_ready() {
-                    host.tell(&ToHost::Shutdown);
-                }
-                self.needs.finish();
-                return Ok(());
-            }
-            let timeout_ms = self.timeout_ms();
-            self.job.inbox.wait(timeout_ms);
-            self.do_what_is_due();
-        }
-    }
-
-    fn handle_orders(&mut self) {
-        for order in self.job.inbox.take() {
-            self.handle_order(order);
-        }
-    }
-
-    /// Does what is due.
-    fn do_what_is_due(&mut self) {
-        self.cancel_late_stops();
-        self.end_silent_precopies();
-        self.look_after_orphans();
-        self.send_back();
-        self.send_begun();
-        self.sample_for_slots();
-        self.look_at_sharers();
-        self.continue_evacuations();
-        self.continue_losses();
-        self.take_due_snapshots();
-        let now = Instant::now();
-        let Some((interval, next)) = self.shuffle else {
-            return;
+        let tracee = Tracee {
+            pid,
+            thread,
+            ..Tracee::default()
         };
-        let is_due = next <= now;
-        // Count from the end of the last migration: otherwise a process would do nothing but
-        // migrate where that takes long.
-        if is_due || self.is_moving() {
-            self.shuffle = Some((interval, now + interval));
-        }
-        if is_due && !self.is_moving() {
-            self.shuffle();
+        self.tracees.insert(tid, tracee);
+    }
+
+    /// The one way in which a thread leaves [`Tracer::tracees`].
+    fn remove(&mut self, tid: i32) -> Option<Tracee> {
+        self.notify(Notice::Gone(Gone::Thread(tid)));
+        self.tracees.remove(&tid)
+    }
+
+    /// Removes a thread that is not traced any more.
+    fn forget(&mut self, tid: i32) {
+        let pid = self.remove(tid).map_or(tid, |tracee| tracee.pid);
+        self.processes.detach_thread(pid, tid);
+        if pid == tid {
+            let was_killed = false;
+            self.notify(Notice::Gone(Gone::Process { pid, was_killed }));
         }
     }
 
-    /// Returns the milliseconds to wait for events; -1: no limit.
-    fn timeout_ms(&mut self) -> i32 {
-        let shuffle = self.shuffle.map(|(_, next)| next);
-        let due = [
-            self.held_until(),
-            self.stops_until(),
-            self.precopies_until(),
-            self.orphans_until(),
-            self.bound_until,
-            self.beginnings_until(),
-            self.attachers.until(),
-            self.placer.as_ref().and_then(Placer::until),
-            self.parallelism.as_ref().and_then(Parallelism::until),
-            self.sharers_until(),
-            self.evacuations_until(),
-            self.losses_until(),
-            self.snapshots_until,
-            self.saving_until(),
-            shuffle,
-        ];
-        let Some(next) = due.into_iter().flatten().min() else {
-            return -1;
-        };
-        let left = next.saturating_duration_since(Instant::now());
-        left.as_millis() as i32 + 1
-    }
-
-    pub(crate) fn handle(&mut self, tid: i32, stop: Stop) {
+    fn handle(&mut self, tid: i32, stop: Stop) {
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),
@@ -312,25 +216,19 @@ impl Tracer {
     }
 
     /// Handles the end of a thread, or of the process whose leader it is.
-    pub(crate) fn ended(&mut self, tid: i32, status: i32) {
+    fn ended(&mut self, tid: i32, status: i32) {
         self.early.remove(&tid);
         self.shortenings.forget(tid);
-        self.attachers.forget(tid);
-        let Some(tracee) = self.tracees.remove(&tid) else {
+        let Some(tracee) = self.remove(tid) else {
             return;
         };
         self.leaves_children(tid, tracee.thread.as_deref());
         if tracee.pid == tid {
-            self.beginnings.remove(&tid);
-            self.reruns.forget(tid);
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
             self.job.accounts.ended(tid);
-            self.needs.forget(tid);
-            self.tell_placer(|placer| placer.ended(tid));
-            self.parallelism
-                .iter_mut()
-                .for_each(|all| all.ended(tid, libc::WIFSIGNALED(status)));
+            let (pid, was_killed) = (tid, libc::WIFSIGNALED(status));
+            self.notify(Notice::Gone(Gone::Process { pid, was_killed }));
             let is_last = self.tracees.is_empty();
             self.job.journal.ended(tid, status, is_last);
             self.cancel(tid, &Reason::Ended);
@@ -346,8 +244,11 @@ impl Tracer {
         if tid == self.command {
             // The statistics were written when it was about to end, unless it was killed then.
             self.held = None;
-            self.finish_journal(status);
-            self.job.narrator.command_over();
+            self.report(status);
+            self.then(|tracer| {
+                tracer.job.narrator.command_over();
+                Ok(())
+            });
         }
         if let Some(thread) = tracee.thread {
             self.job.deputies.remove(tid);
@@ -364,7 +265,7 @@ impl Tracer {
     /// Handles PTRACE_EVENT_STOP: a birth, a group-stop or its end, or an interruption.
     fn stop(&mut self, tid: i32, signal: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
-            self.early.insert(tid, Instant::now());
+            self.await_birth(tid);
             return Ok(());
         };
         if signal != libc::SIGTRAP {
@@ -401,7 +302,7 @@ impl Tracer {
     }
 
     /// Does what is due at a stop of a thread, and resumes it.
-    pub(crate) fn resume_after_stop(&mut self, tid: i32) -> Result<()> {
+    fn resume_after_stop(&mut self, tid: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return self.resume(tid, Resume::Run);
         };
@@ -492,59 +393,62 @@ impl Tracer {
     }
 
     /// Returns the half of thread `tid` in a deputy; `None`: it runs at home, or is not traced.
-    pub(crate) fn deputy_thread(&self, tid: i32) -> Option<&Arc<DeputyThread>> {
+    fn deputy_thread(&self, tid: i32) -> Option<&Arc<DeputyThread>> {
         self.tracees.get(&tid)?.thread.as_ref()
     }
 
-    /// Returns whether `pid` is a deputy of this job. Messages of a host are untrusted input.
-    pub(crate) fn is_deputy(&self, pid: i32) -> bool {
-        self.tracees
-            .get(&pid)
-            .is_some_and(|t| t.pid == pid && t.thread.is_some())
+    /// Returns the deputy of process `pid`. A pid from a host is untrusted input.
+    fn deputy(&self, pid: i32) -> Option<&Arc<Deputy>> {
+        let deputy = &self.deputy_thread(pid)?.deputy;
+        (deputy.pid == pid).then_some(deputy)
     }
 
-    pub(crate) fn interrupt(&mut self, tid: i32, request: u64) -> Result<()> {
-        let tracee = self.tracees.get(&tid);
-        let Some(thread) = tracee.and_then(|tracee| tracee.thread.as_ref()) else {
-            return Ok(());
-        };
-        // If the request has not arrived yet, its lane asks again.
-        thread.interrupt.store(request, Ordering::SeqCst);
-        if self.job.setup.survive {
-            thread.deputy.recovery.wake();
+    /// Returns the process of thread `tid`.
+    fn process_of(&self, tid: i32) -> i32 {
+        self.tracees.get(&tid).map_or(tid, |tracee| tracee.pid)
+    }
+
+    /// Returns whether a signal has stopped process `pid`.
+    fn is_in_group_stop(&self, pid: i32) -> bool {
+        let is_stopped = |tid: &i32| self.tracees.get(tid).is_some_and(|tracee| tracee.stopped);
+        self.processes.threads_of(pid).iter().any(is_stopped)
+    }
+
+    /// Interrupts a call of a deputy's thread for its host.
+    fn interrupt(&mut self, tid: i32, request: u64) {
+        if let Some(thread) = self.deputy_thread(tid) {
+            // If the request has not arrived yet, its lane asks again.
+            thread.interrupt.store(request, Ordering::SeqCst);
+            let deputy = Arc::clone(&thread.deputy);
+            self.tell(Event::Interrupted { deputy });
+            self.end_call(tid, request);
         }
-        self.end_call(tid, request)
     }
 
     /// Interrupts this call of a deputy's thread, if it still waits in it.
-    fn end_call(&mut self, tid: i32, request: u64) -> Result<()> {
-        let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return Ok(());
-        };
-        let is_executing = |thread: &Arc<DeputyThread>| thread.is_executing(request);
-        if !tracee.thread.as_ref().is_some_and(is_executing) {
-            return Ok(());
+    fn end_call(&mut self, tid: i32, request: u64) {
+        if let Some(tracee) = self.tracees.get_mut(&tid)
+            && tracee
+                .thread
+                .as_ref()
+                .is_some_and(|thread| thread.is_executing(request))
+        {
+            tracee.interrupt = Some(request);
+            self.ask_to_stop(tid);
         }
-        tracee.interrupt = Some(request);
-        ptrace::interrupt(tid)
     }
 
     /// Kills process `pid`, which cannot continue after `error`, and tells its user `what` has happened, unless it had been killed.
-    pub(crate) fn lose(&self, pid: i32, what: &str, error: &ImageError) {
+    fn lose(&self, pid: i32, what: &str, error: &ImageError) {
         if !error.has_ended() {
-            self.message(pid, &format!("process {pid} {what}: {error}"));
+            user_message::write(pid, &format!("process {pid} {what}: {error}"));
         }
         ptrace::kill_if_alive(pid);
-    }
-
-    /// Writes to the standard error of `pid`.
-    pub(crate) fn message(&self, pid: i32, text: &str) {
-        user_message::write(pid, text);
     }
 }
 
 /// Returns the tracing options of a process that runs at home.
-pub(crate) fn home_options(job: &Job) -> i32 {
+fn home_options(job: &Job) -> i32 {
     options_at_home(job, job.setup.best)
 }
 

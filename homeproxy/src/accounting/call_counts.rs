@@ -1,9 +1,13 @@
 //! How often a process has forwarded each system call. Counted for every guest, since users ask while
 //! it runs; latencies are in the statistics, if those were asked for.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use syscalls::NR_MAX;
+
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
 
 /// Counts by the number of the call.
 pub(crate) struct CallCounts(Box<[AtomicU64]>);
@@ -31,6 +35,15 @@ impl CallCounts {
         let mut named: Vec<(String, u64)> = named.collect();
         named.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
         named
+    }
+}
+
+impl Part for Arc<CallCounts> {}
+
+impl Deputy {
+    /// Its forwarded calls by name. The next program of the process continues to count.
+    pub(crate) fn call_counts(&self) -> &Arc<CallCounts> {
+        self.parts.get()
     }
 }
 

@@ -9,11 +9,11 @@ use reasons::{Outlook, Reason};
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
+use crate::inbox::{Destination, Movers, Order};
 use crate::job::Job;
 use crate::launch;
 use crate::placement::ask_daemon;
 use crate::placement::prefetch::MappedPaths;
-use crate::process::inbox::{Destination, Movers, Order};
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";
@@ -46,12 +46,7 @@ pub(crate) fn migrate(
                 continue;
             }
         };
-        let is_there = match (&process.deputy, &to) {
-            (None, Destination::Home) => true,
-            (Some(deputy), Destination::Host(host)) => deputy.is_at(host),
-            _ => false,
-        };
-        if !is_there {
+        if !to.is_place_of(process.deputy.as_ref()) {
             let one = move_to(job, Movers::with(pid), to, why);
             answer.moved.extend(one.moved);
             answer.stayed.extend(one.stayed);

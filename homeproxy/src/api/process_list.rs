@@ -15,8 +15,8 @@ use node::api::job::{Description, Kept, Listing, PROCESSES_MAX, Process, Stay, T
 use reasons::Reason;
 
 use crate::hosts::Host;
+use crate::inbox::{Inbox, Request, Seen};
 use crate::job::Job;
-use crate::process::inbox::{Inbox, Order, Seen};
 use crate::procfs::status::{self, TICKS_PER_SECOND, Usage};
 
 /// Longest time that the tracer may take: it may just be capturing a process.
@@ -83,7 +83,7 @@ pub(crate) fn describe_one(job: &Job, pid: i32) -> Result<Description, String> {
     let calls = process.deputy.as_ref();
     let stays = job.journal.earlier_stays(pid).into_iter();
     Ok(Description {
-        calls: calls.map_or_else(Vec::new, |deputy| deputy.call_counts.by_name()),
+        calls: calls.map_or_else(Vec::new, |deputy| deputy.call_counts().by_name()),
         stays: stays
             .map(|(node, time)| Stay {
                 host: job.hosts.nodes.name(node),
@@ -99,7 +99,7 @@ pub(crate) fn describe_one(job: &Job, pid: i32) -> Result<Description, String> {
 /// As those of [`of`].
 pub(crate) fn seen(inbox: &Inbox) -> Result<Vec<Seen>, String> {
     let (done, answer) = mpsc::channel();
-    inbox.order(Order::List { done });
+    inbox.request(Request::List { done });
     let seen = answer.recv_timeout(TRACER_TIMEOUT);
     seen.map_err(|_| "the job is over, or its home proxy is busy: try again".to_owned())
 }
@@ -144,7 +144,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         .deputy
         .as_ref()
         .filter(|of| job.takes_snapshots_on(&of.host));
-    let exposed = guest.and_then(|deputy| deputy.recovery.exposure());
+    let exposed = guest.and_then(|deputy| deputy.recovery().exposure());
     let calls = seen.deputy.as_ref();
     let calls = calls.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
     let left = job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
@@ -178,7 +178,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         traffic: seen
             .deputy
             .as_ref()
-            .map(|deputy| deputy.traffic.totals().traffic),
+            .map(|deputy| deputy.traffic().totals().traffic),
         nice: home.nice,
         state: Some(home.state(abroad, seen.is_stopped)),
         threads: there.map_or(0, |usage| usage.threads),

@@ -16,9 +16,9 @@ use sys::thread::SMALL_STACK_BYTES;
 use crate::api::dump::dump;
 use crate::api::migrate::migrate;
 use crate::api::process_list;
-use crate::checkpoint;
+use crate::checkpoint::Saver;
+use crate::inbox::Movers;
 use crate::job::Job;
-use crate::process::inbox::Movers;
 
 /// Longest time that a job which has ended waits for answers under way.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,20 +42,20 @@ impl Answers {
 }
 
 /// Starts to listen for tools. If that fails the job continues without.
-pub(crate) fn start(job: &Arc<Job>) -> Answers {
+pub(crate) fn start(job: &Arc<Job>, saver: &Arc<Saver>) -> Answers {
     let (sender, all_given) = mpsc::channel();
     let open = Arc::new(Mutex::new(Some(sender)));
     let answers = Answers {
         open: Arc::clone(&open),
         all_given,
     };
-    let job = Arc::clone(job);
+    let (job, saver) = (Arc::clone(job), Arc::clone(saver));
     let listener = match job.setup.keeps_ids {
         true => node::api::job::listen_in_namespace(),
         false => node::api::job::listen(std::process::id() as i32),
     };
     let started = listener.and_then(|listener| {
-        let listen = move || listen(&job, &listener, &open);
+        let listen = move || listen(job, saver, &listener, open);
         sys::thread::spawn("api", SMALL_STACK_BYTES, listen)
     });
     if let Err(error) = started {
@@ -64,8 +64,7 @@ pub(crate) fn start(job: &Arc<Job>) -> Answers {
     answers
 }
 
-fn listen(job: &Arc<Job>, listener: &UnixListener, open: &Open) {
-    let (job, open) = (Arc::clone(job), Arc::clone(open));
+fn listen(job: Arc<Job>, saver: Arc<Saver>, listener: &UnixListener, open: Open) {
     serve_each(
         listener.incoming(),
         TOOLS,
@@ -74,14 +73,14 @@ fn listen(job: &Arc<Job>, listener: &UnixListener, open: &Open) {
             let Some(_answer) = sys::thread::lock(&open).clone() else {
                 return;
             };
-            if let Err(error) = serve(&job, stream) {
+            if let Err(error) = serve(&job, &saver, stream) {
                 tracing::debug!("a tool: {error:#}");
             }
         },
     );
 }
 
-fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
+fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Result<()> {
     let peer = getsockopt(&stream, PeerCredentials).context("see who asks")?;
     let own = sys::process::ids().uid;
     stream.set_read_timeout(Some(TOOL_TIMEOUT))?;
@@ -109,7 +108,7 @@ fn serve(job: &Arc<Job>, mut stream: UnixStream) -> anyhow::Result<()> {
             sharers,
         }) => migrate(job, Movers { pid, all, sharers }, &to, why.as_deref()).map(Reply::Migrated),
         Ok(Request::Checkpoint { .. }) if job.confined.is_some() => Err("a confined job has no checkpoints: a restart would run unconfined what its hosts have written".to_owned()),
-        Ok(Request::Checkpoint { pid, file, kill }) => match checkpoint::save(job, pid, file.as_ref(), kill) {
+        Ok(Request::Checkpoint { pid, file, kill }) => match saver.save( pid, file.as_ref(), kill) {
             Ok(saved) => {
                 held = saved;
                 Ok(Reply::Saved)

@@ -59,7 +59,7 @@ impl Guest {
             "it runs under a seccomp filter of its own"
         );
         ensure!(
-            !leader.deputy.write_errors.has_any(),
+            !leader.deputy.write_errors().has_any(),
             "one of its writes has failed, and it has not learned that yet"
         );
         for number in image.shared.iter_mut().filter(|of| **of < FIRST_AT_HOME) {

@@ -7,22 +7,24 @@ use std::time::Duration;
 
 use sys::proc_text::status_field;
 
-use crate::job::Job;
+use super::Saver;
 use crate::user_message;
 
-/// Starts what `--checkpoint-every` asks for. Ends with the home proxy.
-pub(crate) fn start(job: &Arc<Job>) {
-    let wanted = job.setup.checkpoint.clone();
-    let Some((seconds, file)) = wanted.and_then(|of| Some((of.every_s?, of.file))) else {
-        return;
-    };
-    let own = Arc::clone(job);
-    let started = sys::thread::spawn("checkpoints", sys::thread::STACK_BYTES, move || {
-        repeat(&own, Duration::from_secs(seconds), &PathBuf::from(file))
-    });
-    if let Err(error) = started {
-        let text = format!("no checkpoints are taken: {error}");
-        user_message::write(job.setup.target, &text);
+impl Saver {
+    /// Starts what `--checkpoint-every` asks for. Ends with the home proxy.
+    pub(crate) fn start_periodic(self: &Arc<Saver>) {
+        let wanted = self.wanted.clone();
+        let Some((seconds, file)) = wanted.and_then(|of| Some((of.every_s?, of.file))) else {
+            return;
+        };
+        let own = Arc::clone(self);
+        let started = sys::thread::spawn("checkpoints", sys::thread::STACK_BYTES, move || {
+            repeat(&own, Duration::from_secs(seconds), &PathBuf::from(file))
+        });
+        if let Err(error) = started {
+            let text = format!("no checkpoints are taken: {error}");
+            user_message::write(self.command, &text);
+        }
     }
 }
 
@@ -33,16 +35,16 @@ pub(super) fn is_ours(pid: i32) -> bool {
     tracer == Some(std::process::id())
 }
 
-fn repeat(job: &Job, interval: Duration, file: &Path) {
+fn repeat(saver: &Saver, interval: Duration, file: &Path) {
     let mut has_said = false;
     loop {
         thread::sleep(interval);
-        let pid = job.setup.target;
+        let pid = saver.command;
         // Another process may have its pid once it has ended.
         if !is_ours(pid) {
             return;
         }
-        match super::save(job, pid, file, false) {
+        match saver.save(pid, file, false) {
             Ok(_) => has_said = false,
             Err(why) if has_said => tracing::debug!("no checkpoint of process {pid}: {why}"),
             Err(why) => {

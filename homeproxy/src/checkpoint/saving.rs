@@ -1,12 +1,11 @@
 //! Checkpoints: a process and its descendants, or all processes of the job if it is the command.
 //!
 //! 1. Migrations end, and guests that cannot be saved on their hosts migrate home. No process leaves home.
-//! 2. All are stopped, guests [where they are](super::saved_guests). They fork, execute programs and end until the last one is.
+//! 2. All are stopped, guests [where they are](held_guests). They fork, execute programs and end until the last one is.
 //! 3. They are written, and resume or are killed.
 
-pub(crate) mod state;
-
 use std::collections::{HashMap, HashSet};
+use std::fmt::Display;
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -16,28 +15,57 @@ use node::api::job::MOVE_TIMEOUT;
 use reasons::Reason;
 use sys::ptrace;
 
-use crate::checkpoint::descriptors::check_kinds;
-use crate::checkpoint::saving::state::Saving;
-use crate::checkpoint::spool::Spool;
-use crate::checkpoint::take::{Members, Stopped, take};
-use crate::migration::to_host::twin;
-use crate::process::inbox::{Destination, Movers, Taken};
-use crate::process::phases::Goal;
-use crate::process::table::Process;
-use crate::tracer::Tracer;
-use crate::tracer::detach::parent_of;
+use super::descriptors::check_kinds;
+use super::spool::Spool;
+use super::take::{Members, Stopped, take};
+use super::{Checkpoints, Sources, held_guests};
+use crate::hosts::Host;
+use crate::inbox::{Destination, Done, Movers, Returned, Taken};
+use crate::process::kin;
+use crate::tracer::Core;
 
 /// Longest wait for processes that cannot come home or be stopped yet, while none is in transit.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time that processes are stopped while others are not.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which they are checked.
-const INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const INTERVAL: Duration = Duration::from_millis(10);
 
-impl Tracer {
+/// A checkpoint that has been asked for.
+pub(super) struct Saving {
+    /// The process that was named.
+    first: i32,
+    spool: Arc<Spool>,
+    done: Sender<Taken>,
+    /// See [`Request::Save`](crate::inbox::Request::Save).
+    kill: Option<Receiver<()>>,
+    /// Beginning of the present step, or its last progress.
+    since: Instant,
+    /// Most processes so far that were being stopped at home, or held on hosts.
+    most_held: usize,
+    /// Whether the processes are being stopped.
+    is_stopping: bool,
+    /// Earliest time at which guests are recalled again.
+    next: Instant,
+    /// The processes that the job had at the beginning.
+    known: HashSet<i32>,
+    /// Guests whose images have shown that they have to be captured at home.
+    come_home: HashSet<i32>,
+    /// Hosts of the processes that have been guests meanwhile.
+    hosts: HashMap<i32, Arc<Host>>,
+    /// Outcomes of recalls home.
+    outcomes: Receiver<(i32, Result<(), Reason>)>,
+    /// Their sender.
+    recalled: Done,
+    /// The last guest that its host has not sent, and why.
+    refusal: Option<(i32, String)>,
+}
+
+impl Checkpoints {
     /// Begins a checkpoint of process `first`, into `file`.
-    pub(crate) fn save(
+    pub(crate) fn begin(
         &mut self,
+        core: &mut Core,
         first: i32,
         file: File,
         done: Sender<Taken>,
@@ -53,7 +81,7 @@ impl Tracer {
             most_held: 0,
             is_stopping: false,
             next: Instant::now(),
-            known: self.processes.pids().collect(),
+            known: core.pids().collect(),
             come_home: HashSet::new(),
             hosts: HashMap::new(),
             outcomes,
@@ -62,141 +90,148 @@ impl Tracer {
         };
         // Before any process is recalled: if it is refused they stay where they are. Until its execve the
         // command has the descriptors of mosexec.
-        let mut members = self.members(first).into_iter().filter(|_| self.has_placed);
-        let refusal =
-            |pid| Some(saving.about(pid, &format!("{:#}", check_kinds(pid, &self.origin).err()?)));
-        match members.find_map(refusal) {
-            Some(why) => self.finish_saving(saving, Err(why)),
-            None => self.saving = Some(saving),
+        let mut members = saving
+            .members(core)
+            .into_iter()
+            .filter(|_| core.has_started());
+        let refusal = |pid| Some((pid, check_kinds(pid, &self.sources.origin).err()?));
+        if let Some((pid, error)) = members.find_map(refusal) {
+            let why = saving.about(pid, format!("{error:#}"));
+            return saving.finish(core, Err(why));
         }
+        core.keep_all_home(Some(Reason::BeingSaved));
+        self.saving = Some(saving);
+    }
+}
+
+impl Saving {
+    pub(super) fn spool(&self) -> &Arc<Spool> {
+        &self.spool
     }
 
-    /// Returns the processes of a checkpoint of process `first`.
-    fn members(&self, first: i32) -> Vec<i32> {
-        let descends =
-            |pid: &i32| first == self.command || self.lineage(*pid).any(|pid| pid == first);
-        self.processes.pids().filter(descends).collect()
+    /// Whether guest `pid` is to be held on its host now.
+    pub(super) fn waits_for(&self, core: &Core, sources: &Sources, pid: i32) -> bool {
+        self.is_stopping && self.members(core).contains(&pid) && !self.has_to_come(sources, pid)
     }
 
-    /// Returns process `pid` and its ancestors in the job.
-    fn lineage(&self, pid: i32) -> impl Iterator<Item = i32> {
-        let parent =
-            |pid: &i32| Some(parent_of(*pid)).filter(|pid| self.processes.get(*pid).is_some());
-        std::iter::successors(Some(pid), parent)
+    /// Has the guests of these images captured at home.
+    pub(super) fn bring_home(&mut self, all: &[Returned]) {
+        self.come_home.extend(all.iter().map(|of| of.pid));
     }
 
-    /// Returns when the checkpoint is to be continued at the latest.
-    pub(crate) fn saving_until(&self) -> Option<Instant> {
-        self.saving.as_ref().map(|_| Instant::now() + INTERVAL)
+    /// Notes why guest `pid` has not been stopped or sent for the checkpoint.
+    pub(super) fn note_refusal(&mut self, pid: i32, why: String) {
+        self.refusal = Some((pid, why));
     }
 
-    /// Returns whether the threads of process `pid` are being stopped for a checkpoint.
-    pub(crate) fn is_held_for_checkpoint(&self, pid: i32) -> bool {
-        let stopping = self.processes.stopping(pid);
-        stopping.is_some_and(|stopping| matches!(stopping.goal, Goal::Save))
+    pub(super) fn forget(&mut self, pid: i32) {
+        self.known.remove(&pid);
+        self.come_home.remove(&pid);
+        self.hosts.remove(&pid);
     }
 
-    /// Returns the spool of the checkpoint that is waiting for process `pid` to stop, if there is one.
-    pub(crate) fn spool_for(&self, pid: i32) -> Option<Arc<Spool>> {
-        let saving = self.saving.as_ref().filter(|saving| saving.is_stopping)?;
-        let is_wanted = self.members(saving.first).contains(&pid) && !self.has_to_come(saving, pid);
-        is_wanted.then(|| Arc::clone(&saving.spool))
-    }
-
-    /// Takes the next step of the checkpoint, if there is one.
-    pub(crate) fn continue_saving(&mut self) {
-        let is_due = |saving: &mut Saving| saving.is_stopping || saving.next <= Instant::now();
-        let Some(mut saving) = self.saving.take_if(is_due) else {
-            return;
-        };
-        match self.bring_to_rest(&mut saving) {
-            Ok(None) => self.saving = Some(saving),
+    /// Takes the next step, if that is due. Returns the checkpoint unless it is over.
+    pub(super) fn advance(mut self, core: &mut Core, sources: &Sources) -> Option<Saving> {
+        if !self.is_stopping && Instant::now() < self.next {
+            return Some(self);
+        }
+        let outputs = match self.bring_to_rest(core, sources) {
+            Ok(None) => return Some(self),
             Ok(Some(members)) => {
-                let taken = take(&self.job, &self.origin, &members, &saving.spool);
-                self.finish_saving(saving, taken.map_err(|error| format!("{error:#}")));
+                take(sources, &members, &self.spool).map_err(|error| format!("{error:#}"))
             }
-            Err(why) => self.finish_saving(saving, Err(why)),
+            Err(why) => Err(why),
+        };
+        self.finish(core, outputs);
+        None
+    }
+
+    /// Says of process `pid` what is wrong with it.
+    fn about(&self, pid: i32, why: impl Display) -> String {
+        match pid == self.first {
+            true => why.to_string(),
+            false => format!("process {pid}: {why}"),
         }
     }
 
-    /// Recalls or stops the processes of a checkpoint. Returns them when all are stopped.
-    fn bring_to_rest(&mut self, saving: &mut Saving) -> Result<Option<Members>, String> {
-        let first = saving.first;
-        if self.processes.get(first).is_none() {
-            return Err("there is no such process in the job".to_owned());
+    /// Returns the processes of the checkpoint.
+    fn members(&self, core: &Core) -> Vec<i32> {
+        let descends = |pid: &i32| {
+            self.first == core.command() || lineage(core, *pid).any(|pid| pid == self.first)
+        };
+        core.pids().filter(descends).collect()
+    }
+
+    /// Recalls or stops the processes. Returns them when all are stopped.
+    fn bring_to_rest(
+        &mut self,
+        core: &mut Core,
+        sources: &Sources,
+    ) -> Result<Option<Members>, String> {
+        if !core.has(self.first) {
+            return Err(Reason::NoSuchProcess.to_string());
         }
-        let pids = self.members(first);
-        if let Some(stopped) = self
-            .tracees
-            .values()
-            .find(|of| of.stopped && pids.contains(&of.pid))
-        {
-            return Err(saving.about(stopped.pid, "it is stopped"));
+        let pids = self.members(core);
+        if let Some(pid) = pids.iter().find(|pid| core.is_stopped(**pid)) {
+            return Err(self.about(*pid, Reason::Stopped));
         }
-        let is_due = saving.next <= Instant::now();
-        if is_due {
-            saving.next = Instant::now() + INTERVAL;
-            self.recall_guests(saving, &pids);
+        if self.next <= Instant::now() {
+            self.next = Instant::now() + INTERVAL;
+            self.recall_guests(core, sources, &pids);
         }
-        if !saving.is_stopping {
-            let waits_for = |pid: &i32| Some((*pid, self.obstacle_to_begin(saving, *pid)?));
+        if !self.is_stopping {
+            let waits_for = |pid: &i32| Some((*pid, self.obstacle_to_begin(core, sources, *pid)?));
             if let Some((pid, why)) = pids.iter().find_map(waits_for) {
-                return self.wait_for(saving, &pids, saving.about(pid, why), GATHER_TIMEOUT);
+                return self.wait_for(core, &pids, self.about(pid, why), GATHER_TIMEOUT);
             }
-            (saving.is_stopping, saving.since) = (true, Instant::now());
-            self.recall_guests(saving, &pids);
+            (self.is_stopping, self.since) = (true, Instant::now());
+            self.recall_guests(core, sources, &pids);
         }
-        for pid in &pids {
-            let is_at_rest = self
-                .processes
-                .get(*pid)
-                .is_some_and(|of| !of.is_busy() && !of.is_away());
-            if is_at_rest && self.obstacle_to_stop(*pid).is_none() {
-                self.stop_all(*pid, Goal::Save);
+        for pid in pids.iter().copied() {
+            if !core.is_busy(pid)
+                && core.deputy(pid).is_none()
+                && obstacle_to_stop(core, pid).is_none()
+            {
+                core.hold(pid);
             }
         }
-        let counts = |pid: &&i32| self.is_guest_held(**pid) || self.is_held_for_checkpoint(**pid);
-        let count = pids.iter().filter(counts).count();
-        if count > saving.most_held {
-            (saving.most_held, saving.since) = (count, Instant::now());
+        let count = pids.iter().filter(|pid| is_ours(core, **pid)).count();
+        if count > self.most_held {
+            (self.most_held, self.since) = (count, Instant::now());
         }
-        let is_held = |pid: i32| {
-            self.is_guest_held(pid) && self.has_caught_up(pid)
-                || self.is_held_for_checkpoint(pid) && self.is_stopped(pid)
+        let is_held = |pid: i32| match held_guests::image(core, pid) {
+            Some(held) => held_guests::has_caught_up(core, held),
+            None => core.held_threads(pid).is_some(),
         };
         if let Some(pid) = pids.iter().copied().find(|pid| !is_held(*pid)) {
-            let why = self.obstacle_to_stop(pid);
-            let why = saving.about(pid, why.unwrap_or(Reason::DoesNotStop));
-            return self.wait_for(saving, &pids, why, STOP_TIMEOUT);
+            let why = obstacle_to_stop(core, pid).unwrap_or(Reason::DoesNotStop);
+            return self.wait_for(core, &pids, self.about(pid, why), STOP_TIMEOUT);
         }
-        // An orphan whose birth has not been reported is adopted soon.
-        if !self.early.is_empty() && saving.since.elapsed() <= STOP_TIMEOUT {
+        if core.has_unknown_child() && self.since.elapsed() <= STOP_TIMEOUT {
             return Ok(None);
         }
-        let shares = |pid: &i32| self.shares_tables(*pid);
-        if let Some(pid) = pids.iter().copied().filter(shares).nth(1) {
+        if let Some(pid) = pids.iter().filter(|pid| core.shares_tables(**pid)).nth(1) {
             let why = "it shares its descriptors or working directory with another process";
-            return Err(saving.about(pid, why));
+            return Err(self.about(*pid, why));
         }
-        let stopped = |pid: i32| match self.processes.stopping(pid) {
-            Some(stopping) => {
-                let threads = stopping.threads(pid, &self.processes.threads_of(pid));
-                Ok((pid, Stopped::AtHome(threads)))
-            }
-            None => match self.held_guest(pid, &saving.spool) {
+        let stopped = |pid: i32| match held_guests::image(core, pid) {
+            None => Ok((
+                pid,
+                Stopped::AtHome(core.held_threads(pid).unwrap_or_default()),
+            )),
+            Some(held) => match held_guests::describe(core, held, &self.spool) {
                 Ok(guest) => Ok((pid, Stopped::Guest(Box::new(guest)))),
-                Err(why) => Err(saving.about(pid, &why)),
+                Err(why) => Err(self.about(pid, why)),
             },
         };
-        let others = self.processes.pids().filter(|pid| !pids.contains(pid));
         Ok(Some(Members {
-            first,
+            first: self.first,
             stopped: pids
                 .iter()
                 .copied()
                 .map(stopped)
                 .collect::<Result<_, _>>()?,
-            others: others.collect(),
+            others: core.pids().filter(|pid| !pids.contains(pid)).collect(),
         }))
     }
 
@@ -204,123 +239,111 @@ impl Tracer {
     /// in transit may take longer.
     fn wait_for(
         &self,
-        saving: &Saving,
+        core: &Core,
         pids: &[i32],
         why: String,
         timeout: Duration,
     ) -> Result<Option<Members>, String> {
-        let is_in_transit = |pid: &i32| {
-            self.processes.get(*pid).is_some_and(Process::is_busy)
-                && !self.is_held_for_checkpoint(*pid)
-                && !self.is_guest_held(*pid)
-        };
-        let timeout = match pids.iter().any(is_in_transit) {
+        let timeout = match pids
+            .iter()
+            .any(|pid| core.is_busy(*pid) && !is_ours(core, *pid))
+        {
             true => MOVE_TIMEOUT,
             false => timeout,
         };
-        if saving.since.elapsed() <= timeout {
+        if self.since.elapsed() <= timeout {
             return Ok(None);
         }
-        let stays = |(pid, _): &&(i32, String)| self.is_deputy(*pid) && !self.is_guest_held(*pid);
-        let refusal = saving.refusal.as_ref().filter(stays);
-        Err(refusal.map_or(why, |(pid, why)| saving.about(*pid, why)))
+        let stays = |(pid, _): &&(i32, String)| core.deputy(*pid).is_some() && !is_ours(core, *pid);
+        let refusal = self.refusal.as_ref().filter(stays);
+        Err(refusal.map_or(why, |(pid, why)| self.about(*pid, why)))
     }
 
     /// Returns why process `pid` keeps all processes from being stopped now.
-    fn obstacle_to_begin(&self, saving: &Saving, pid: i32) -> Option<Reason> {
-        let process = self.processes.get(pid)?;
-        match () {
-            () if process.is_busy() && !process.is_in_snapshot() => Some(Reason::InTransit),
-            () if !process.is_away() => self.obstacle_to_stop(pid),
-            () => self.has_to_come(saving, pid).then_some(Reason::InTransit),
+    fn obstacle_to_begin(&self, core: &Core, sources: &Sources, pid: i32) -> Option<Reason> {
+        match core.deputy(pid) {
+            _ if core.is_busy(pid) && core.snapshot_began(pid).is_none() => Some(Reason::InTransit),
+            None => obstacle_to_stop(core, pid),
+            Some(_) => self.has_to_come(sources, pid).then_some(Reason::InTransit),
         }
     }
 
     /// Returns whether guest `pid` has to be captured at home.
-    fn has_to_come(&self, saving: &Saving, pid: i32) -> bool {
-        saving.come_home.contains(&pid) || self.job.mapped.shared.is_paged_for(pid)
-    }
-
-    /// Returns why process `pid`, which runs at home, is not to be stopped now.
-    fn obstacle_to_stop(&self, pid: i32) -> Option<Reason> {
-        match () {
-            () if !self.has_placed => Some(Reason::NotStarted),
-            () if self.is_detaching(pid) => Some(Reason::BeginsToTrace),
-            () if self.reruns.has(pid) => Some(Reason::Repeats),
-            () if sys::process::has_lost_leader(pid) => Some(Reason::LostLeader),
-            // After vfork(2) the parent does not stop until the child has executed a program.
-            () if self
-                .lineage(pid)
-                .nth(1)
-                .is_some_and(|parent| twin(pid, &[parent]).is_some()) =>
-            {
-                Some(Reason::MemoryOfParent)
-            }
-            () => None,
-        }
+    fn has_to_come(&self, sources: &Sources, pid: i32) -> bool {
+        self.come_home.contains(&pid) || sources.shared.is_apart(pid)
     }
 
     /// Recalls those guests among `pids` that have to come home. Has the others stopped, if that is due.
-    fn recall_guests(&mut self, saving: &mut Saving, pids: &[i32]) {
-        while let Ok((pid, outcome)) = saving.outcomes.try_recv() {
+    fn recall_guests(&mut self, core: &mut Core, sources: &Sources, pids: &[i32]) {
+        while let Ok((pid, outcome)) = self.outcomes.try_recv() {
             if let Err(why) = outcome {
-                saving.refusal = Some((pid, format!("it has to migrate home for that: {why}")));
+                self.note_refusal(pid, format!("it has to migrate home for that: {why}"));
             }
         }
         for pid in pids.iter().copied() {
-            let Some(deputy) = self.job.deputies.deputy(pid) else {
+            let Some(deputy) = core.deputy(pid) else {
                 continue;
             };
             // It may come home with another guest.
-            saving.hosts.insert(pid, Arc::clone(&deputy.host));
-            if self.processes.get(pid).is_none_or(Process::is_busy) {
+            self.hosts.insert(pid, Arc::clone(&deputy.host));
+            if core.is_busy(pid) {
                 continue;
             }
-            if self.has_to_come(saving, pid) {
-                self.move_asked(Movers::with(pid), &Destination::Home, &saving.recalled);
-            } else if saving.is_stopping && self.can_be_recalled(pid) {
-                // ESRCH: it has ended.
-                let _ = self.recall_for_checkpoint(pid, &saving.spool);
+            if self.has_to_come(sources, pid) {
+                core.request_move(Movers::with(pid), &Destination::Home, &self.recalled);
+            } else if self.is_stopping && core.can_be_recalled(pid) {
+                held_guests::recall(core, sources, pid, &self.spool);
             }
         }
     }
 
-    /// Notes why the host of guest `pid` has not stopped it for the checkpoint.
-    pub(crate) fn note_refusal(&mut self, pid: i32, why: &Reason) {
-        if let Some(saving) = self.saving.as_mut().filter(|_| *why != Reason::Snapshot) {
-            saving.refusal = Some((pid, why.to_string()));
-        }
-    }
-
-    /// Answers, and resumes or kills the processes of a checkpoint.
-    fn finish_saving(&mut self, saving: Saving, outputs: Result<Vec<File>, String>) {
-        saving.spool.close();
+    /// Answers, and resumes or kills the processes.
+    fn finish(self, core: &mut Core, outputs: Result<Vec<File>, String>) {
+        core.keep_all_home(None);
+        self.spool.close();
         // A process that was born at home meanwhile belongs where its parent was.
         let with_host = |pid: i32| {
-            let is_placed =
-                |pid: &i32| saving.hosts.contains_key(pid) || saving.known.contains(pid);
-            let elder = self.lineage(pid).find(is_placed)?;
-            let host = saving.hosts.get(&elder).filter(|host| !host.is_near())?;
+            let is_placed = |pid: &i32| self.hosts.contains_key(pid) || self.known.contains(pid);
+            let elder = lineage(core, pid).find(is_placed)?;
+            let host = self.hosts.get(&elder).filter(|host| !host.is_near())?;
             Some((pid, Arc::clone(host)))
         };
-        let at_home = self
-            .processes
-            .iter()
-            .filter(|(_, process)| !process.is_away());
-        let guests = at_home.filter_map(|(pid, _)| with_host(pid)).collect();
+        let at_home = core.pids().filter(|pid| core.deputy(*pid).is_none());
+        let guests = at_home.filter_map(with_host).collect();
         // Fails if the caller is gone.
-        let _ = saving.done.send(Taken { outputs, guests });
-        if saving.kill.is_some_and(|kill| kill.recv().is_ok()) {
-            for pid in self.members(saving.first) {
-                ptrace::kill_if_alive(pid);
-            }
-            return;
+        let _ = self.done.send(Taken { outputs, guests });
+        if self.kill.as_ref().is_some_and(|kill| kill.recv().is_ok()) {
+            return self
+                .members(core)
+                .into_iter()
+                .for_each(ptrace::kill_if_alive);
         }
-        self.release_guests();
-        for pid in self.processes.pids().collect::<Vec<_>>() {
-            if self.is_held_for_checkpoint(pid) {
-                self.cancel_stop(pid, &Reason::BeingSaved);
+        for pid in Vec::from_iter(core.pids()) {
+            match held_guests::image(core, pid) {
+                Some(_) => core.release_image(pid),
+                None => core.release(pid, &Reason::BeingSaved),
             }
         }
     }
+}
+
+/// Returns process `pid` and its ancestors in the job.
+fn lineage(core: &Core, pid: i32) -> impl Iterator<Item = i32> {
+    let parent = |pid: &i32| Some(kin::parent(*pid)).filter(|pid| core.has(*pid));
+    std::iter::successors(Some(pid), parent)
+}
+
+/// Whether process `pid` is held for the checkpoint, or is being stopped for it at home.
+fn is_ours(core: &Core, pid: i32) -> bool {
+    held_guests::image(core, pid).is_some() || core.is_being_held(pid)
+}
+
+/// Returns why process `pid`, which runs at home, is not to be stopped now.
+fn obstacle_to_stop(core: &Core, pid: i32) -> Option<Reason> {
+    if !core.has_started() {
+        return Some(Reason::NotStarted);
+    }
+    // After vfork(2) the parent does not stop until the child has executed a program.
+    let borrows = || kin::twin(pid, &[lineage(core, pid).nth(1)?]).map(|_| Reason::MemoryOfParent);
+    core.obstacle_to_hold(pid).or_else(borrows)
 }

@@ -9,6 +9,9 @@ use image::checkpoint::file::PREFIX_BYTES;
 use image::checkpoint::schema::Extent;
 use sys::thread::lock;
 
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
 /// The first part of the contents of a checkpoint.
 pub(crate) struct Spool {
     pub(super) file: File,
@@ -18,9 +21,31 @@ pub(crate) struct Spool {
 
 /// The place in a spool for the pages of one image.
 pub(crate) struct Intake {
-    pub(crate) spool: Arc<Spool>,
+    pub(super) spool: Arc<Spool>,
     extent: OnceLock<Extent>,
     failure: OnceLock<io::Error>,
+}
+
+/// The intake of a guest while it is recalled for a checkpoint.
+#[derive(Default)]
+struct Diversion(Mutex<Option<Arc<Intake>>>);
+
+impl Part for Diversion {
+    fn close(&self) {
+        *lock(&self.0) = None;
+    }
+}
+
+impl Deputy {
+    /// Where the pages of its next image go instead of into memory, while it is recalled for a checkpoint.
+    pub(crate) fn intake(&self) -> Option<Arc<Intake>> {
+        lock(&self.parts.get::<Diversion>().0).clone()
+    }
+
+    /// Replaces that, and returns the former one.
+    pub(super) fn replace_intake(&self, intake: Option<Arc<Intake>>) -> Option<Arc<Intake>> {
+        std::mem::replace(&mut lock(&self.parts.get::<Diversion>().0), intake)
+    }
 }
 
 impl Spool {

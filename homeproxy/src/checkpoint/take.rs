@@ -28,11 +28,11 @@ use super::descriptors::OpenFiles;
 use super::descriptors::regular_files::Use;
 use super::guests::{Guest, Numbers};
 use super::home_state::{self, Outer, Stat};
-use super::origin::Origin;
+
 use super::spool::Spool;
-use super::{link_to, on_signal, owners, sandbox, segments, temporary};
-use crate::job::Job;
+use super::{Sources, link_to, owners, sandbox, segments, temporary};
 use crate::shared_memory::mapping_source::{self, Source};
+use crate::signals::is_from_outside;
 
 /// The processes of a checkpoint.
 pub(crate) struct Members {
@@ -53,8 +53,7 @@ pub(crate) enum Stopped {
 
 /// What is collected from all processes.
 struct Taking<'a> {
-    job: &'a Job,
-    origin: &'a Origin,
+    sources: &'a Sources,
     members: &'a Members,
     outer: Outer,
     open: OpenFiles,
@@ -73,17 +72,15 @@ struct Taking<'a> {
 ///
 /// # Errors
 /// Why there is none. An [`image::ImageError`] in it may be the end of a thread, which is not reported again.
-pub(crate) fn take(
-    job: &Job,
-    origin: &Origin,
+pub(super) fn take(
+    sources: &Sources,
     members: &Members,
     spool: &Spool,
 ) -> anyhow::Result<Vec<File>> {
-    let clocks = Clocks::now();
+    let (clocks, origin) = (Clocks::now(), &sources.origin);
     let order = in_order(members)?;
     let mut taking = Taking {
-        job,
-        origin,
+        sources,
         members,
         outer: Outer::of(origin, members.first, &order[0].1),
         open: OpenFiles::default(),
@@ -192,10 +189,10 @@ impl Taking<'_> {
         home_state::check_threads(pid)?;
         sandbox::check(pid, &stopped[&pid])?;
         self.add_zombies(pid)?;
-        let descriptors = self.open.add(pid, self.origin)?;
+        let descriptors = self.open.add(pid, &self.sources.origin)?;
         let (mut image, timers) = self.image(pid)?;
         let is_guest = matches!(stopped[&pid], Stopped::Guest(_));
-        let elsewhere = self.job.accounts.saved(&mut image, is_guest);
+        let elsewhere = self.sources.accounts.saved(&mut image, is_guest);
         let process = home_state::of(image, timers, self.outer.kin(pid, stat, has_parent), stat)?;
         Ok(Process {
             descriptors,
@@ -227,7 +224,7 @@ impl Taking<'_> {
             image::ImageError::Stays { reason, .. } => anyhow::Error::msg(reason),
             other => other.into(),
         };
-        capture::may_leave(pid, self.job.accounts.counts(pid)).map_err(in_words)?;
+        capture::may_leave(pid, self.sources.accounts.counts(pid)).map_err(in_words)?;
         let stopped = &self.members.stopped;
         let (mut image, timers) = match &stopped[&pid] {
             Stopped::Guest(guest) => {
@@ -244,10 +241,11 @@ impl Taking<'_> {
         };
         // The file has a digest.
         image.sums.clear();
-        let trigger = self.job.setup.checkpoint.as_ref().and_then(|of| of.signal);
+
         // A process that blocks it must not get it after a restart.
         image.pending.retain(|pending| {
-            !on_signal::is_trigger(trigger, &pending.info, |pid| stopped.contains_key(&pid))
+            Some(pending.number()) != self.sources.trigger
+                || !is_from_outside(&pending.info, |pid| stopped.contains_key(&pid))
         });
         image.group = vec![pid];
         Ok((image, timers))
@@ -258,7 +256,7 @@ impl Taking<'_> {
     fn add_objects(&mut self, guest: &Guest, image: &mut Image) -> anyhow::Result<()> {
         let host = &guest.threads[0].deputy.host;
         for number in image.shared.iter_mut().filter(|of| **of >= FIRST_AT_HOME) {
-            let contents = self.job.mapped.shared.contents(host, *number);
+            let contents = self.sources.shared.contents(host, *number);
             let saved = match contents.context("its host names shared memory that home lacks")? {
                 Contents::File(file) => {
                     FIRST_AT_HOME | u64::from(self.open.files.add_shared(file)?)
@@ -275,7 +273,9 @@ impl Taking<'_> {
     }
 
     fn capture(&mut self, pid: i32, threads: &[StoppedThread]) -> Result<Image, image::ImageError> {
-        let Taking { job, members, .. } = *self;
+        let Taking {
+            sources, members, ..
+        } = *self;
         let pids: Vec<i32> = members.stopped.keys().copied().collect();
         let mut behind = |line: &Line| {
             let source = match shared_memory::is_anonymous(line) {
@@ -300,7 +300,7 @@ impl Taking<'_> {
         };
         let mut surroundings = Surroundings {
             // The pages of a file that is deleted or replaced are saved.
-            identify: &mut |line| match capture::at_home(line, &job.digests) {
+            identify: &mut |line| match capture::at_home(line, &sources.digests) {
                 Ok((identity, _)) => Ok(identity),
                 Err(_) => Err(Unidentified::Shipped),
             },

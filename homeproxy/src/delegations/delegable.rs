@@ -8,24 +8,18 @@ use std::fs;
 use sys::process::have_same_descriptors;
 
 use crate::process::deputy::Delegable;
-use crate::tracer::Tracer;
 
 /// What the descriptors of inotify(7) and fanotify(7) link to. Their owners are told of opens and reads.
 const WATCHERS: [&str; 2] = ["anon_inode:inotify", "anon_inode:[fanotify]"];
 
-impl Tracer {
-    /// Returns what may be delegated for process `pid`. `is_restricted`: a thread has a Landlock domain that we lack.
-    pub(crate) fn delegable(&self, pid: i32, tids: &[i32], is_restricted: bool) -> Delegable {
-        let has_own_table = |tid: &i32| !have_same_descriptors(pid, *tid).unwrap_or(true);
-        if self.shares_tables(pid) || tids.iter().any(has_own_table) || watches_files(pid) {
-            return Delegable::Nothing;
-        }
-        // All processes of a confined job have such a domain.
-        let confined = self.job.confined.as_ref();
-        match confined.map_or(is_restricted, |job| job.supervisor.has_inner_domain()) {
-            true => Delegable::OpenFiles,
-            false => Delegable::All,
-        }
+/// Returns what may be delegated for process `pid`, which has the threads `tids`. `is_restricted`: one of them has a Landlock
+/// domain that we lack.
+pub(crate) fn of(pid: i32, tids: &[i32], is_restricted: bool) -> Delegable {
+    let has_own_table = |tid: &i32| !have_same_descriptors(pid, *tid).unwrap_or(true);
+    match is_restricted {
+        _ if tids.iter().any(has_own_table) || watches_files(pid) => Delegable::Nothing,
+        true => Delegable::OpenFiles,
+        false => Delegable::All,
     }
 }
 

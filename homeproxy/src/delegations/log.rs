@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
@@ -18,9 +19,10 @@ use vfs::messages::{DATA_MAX, DelegationId, DeputyCall, KEPT_MAX, Op, Update};
 use vfs::path::PATH_MAX;
 
 use crate::hosts::Host;
+use crate::inbox::Order;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
-use crate::process::inbox::Order;
+use crate::process::deputy::DeputyThread;
 use crate::user_message;
 
 /// Longest wait at a barrier, and the interval of its checks.
@@ -100,7 +102,7 @@ fn apply(
             offset,
             bytes,
         } => {
-            deputy(pid).inspect(|deputy| deputy.traffic.add_bytes(bytes, 0));
+            deputy(pid).inspect(|deputy| deputy.traffic().add_bytes(bytes, 0));
             match open(id, super::Files::readable) {
                 Some(file) => read(job, host, (id, &file), offset, bytes),
                 // It has lost its name on a network file system.
@@ -118,13 +120,13 @@ fn apply(
             if let Some(deputy) = deputy(pid) {
                 let write = || write(job, &deputy, fd, offset, &data);
                 deputy
-                    .recovery
+                    .recovery()
                     .write(deputy.subject(), fd, (offset, &data), write);
             }
         }
         Op::Truncate { pid, fd, length } => {
             if let Some(deputy) =
-                deputy(pid).filter(|deputy| deputy.recovery.expose("it has truncated a file"))
+                deputy(pid).filter(|deputy| deputy.recovery().expose("it has truncated a file"))
             {
                 truncate(job, &deputy, fd, length);
             }
@@ -148,7 +150,7 @@ fn apply(
         }
         Op::Unmap { pid, device, inode } => {
             let file = MappedInode { device, inode };
-            if deputy(pid).is_some_and(|deputy| !deputy.recovery.postpones_unmap(file)) {
+            if deputy(pid).is_some_and(|deputy| !deputy.recovery().postpones_unmap(file)) {
                 job.mapped.unmap(pid, file);
             }
         }
@@ -160,16 +162,20 @@ fn apply(
                 None
             };
             if let Some(deputy) = deputy(pid) {
-                let queue = |call| deputy.replay.push(call, opened);
+                let queue = |call| deputy.replay().push(call, opened);
                 deputy
-                    .recovery
+                    .recovery()
                     .defer(deputy.subject(), call, queue)
                     .transpose()?;
             }
         }
         Op::Barrier => {
             let since = Instant::now();
-            while job.deputies.are_behind(host) && since.elapsed() < BARRIER_TIMEOUT {
+            // One that is stopped cannot catch up.
+            let is_behind = |thread: &DeputyThread| {
+                !thread.is_stopped.load(Ordering::SeqCst) && !thread.deputy.replay().is_empty()
+            };
+            while job.deputies.has_thread_at(host, is_behind) && since.elapsed() < BARRIER_TIMEOUT {
                 std::thread::sleep(BARRIER_INTERVAL);
             }
         }
@@ -210,7 +216,7 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
     let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
         return;
     };
-    deputy.traffic.add_bytes(0, data.len() as u64);
+    deputy.traffic().add_bytes(0, data.len() as u64);
     let end = offset.map_or(0, |offset| offset.saturating_add(data.len() as u64));
     length.most.fetch_max(end, SeqCst);
     let mut done = 0;
@@ -262,7 +268,7 @@ pub(crate) fn lacks_room(errno: Option<i32>) -> bool {
 fn fail(job: &Job, deputy: &Deputy, fd: i32, error: &io::Error) {
     job.delegations.revoke_credit();
     if deputy
-        .write_errors
+        .write_errors()
         .add(fd, error.raw_os_error().unwrap_or(libc::EIO))
     {
         let pid = deputy.pid;

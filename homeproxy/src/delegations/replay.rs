@@ -22,9 +22,9 @@ use sys::window::Call;
 use vfs::call::OPEN_FLAGS;
 use vfs::messages::DeputyCall;
 
+use crate::inbox::Order;
 use crate::job::Job;
 use crate::process::deputy::{DeputyThread, GONE, has_returned};
-use crate::process::inbox::Order;
 use crate::user_message;
 
 /// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a
@@ -33,7 +33,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 /// Has `thread` make the calls that wait for its process.
 pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
-    let replay = &thread.deputy.replay;
+    let replay = thread.deputy.replay();
     let _making = lock(&replay.making);
     let next = || lock(&replay.queue).front().cloned();
     while let Some((call, file)) = next() {
@@ -48,7 +48,7 @@ pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
 
 fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>) -> i64 {
     if let DeputyCall::Dup { from, fd, .. } | DeputyCall::Replace { from, fd, .. } = made {
-        let files = &thread.deputy.proc_files;
+        let files = thread.deputy.proc_files();
         files.note(fd, files.is_noted(from));
     }
     match made {
@@ -111,7 +111,7 @@ fn call<const N: usize>(
     args: impl Fn(u64) -> [u64; N],
 ) -> i64 {
     let mut slot = thread.own_slot();
-    while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.recovery.is_frozen() {
+    while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.recovery().is_frozen() {
         slot.data()[..data.len()].copy_from_slice(data);
         let at = thread.place.address + slot.data_offset();
         let result = slot.call(Call::new(nr, &args(at)));
@@ -272,7 +272,7 @@ fn write(thread: &DeputyThread, fd: i32, mut data: &[u8]) -> i64 {
             bytes @ 1.. => {
                 let (deputy, written) = (&thread.deputy, data.split_off(..bytes as usize));
                 deputy
-                    .recovery
+                    .recovery()
                     .note_written(deputy.pid, fd, written.unwrap_or_default());
             }
             full if full == -i64::from(libc::EAGAIN) => std::thread::sleep(FULL_PAUSE),

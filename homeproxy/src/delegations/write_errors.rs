@@ -1,10 +1,13 @@
 //! Errors of writes that had returned already. A process learns of each by a later call, or by its exit status.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use sys::thread::lock;
 use syscalls::wire::WireCall;
+
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
 
 /// Exit status of a process that would have reported success: `EX_IOERR` of sysexits(3).
 pub(crate) const STATUS: i32 = 74;
@@ -41,5 +44,14 @@ impl WriteErrors {
 
     pub(crate) fn has_any(&self) -> bool {
         !lock(&self.0).is_empty()
+    }
+}
+
+impl Part for Arc<WriteErrors> {}
+
+impl Deputy {
+    /// Errors of writes that its host has answered. The next program of the process inherits them.
+    pub(crate) fn write_errors(&self) -> &Arc<WriteErrors> {
+        self.parts.get()
     }
 }

@@ -37,7 +37,7 @@ use sys::thread::lock;
 
 use crate::files::file_systems::is_local;
 use crate::files::writers::{self, Identity};
-use crate::process::inbox::{Inbox, Order};
+use crate::inbox::{Inbox, Order};
 use crate::shared_memory::shared_files::{Mapper, SharedFiles, Wanted};
 
 /// Most files that are retained for guests' mappings: as many as the kernel allows one process of

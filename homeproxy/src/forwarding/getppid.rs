@@ -6,12 +6,19 @@
 //! file does not qualify: the sender of the signal may have written the bytes after it.
 
 use std::os::fd::AsFd;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use sys::pidfd;
 use syscalls::wire::WireCall;
 
 use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
+/// The latest result of getppid; 0: not called yet.
+#[derive(Default)]
+struct LastParent(AtomicI32);
+
+impl Part for LastParent {}
 
 /// Returns the result of `call` if it is known without the deputy.
 pub(crate) fn answer(deputy: &Deputy, call: &WireCall<'_>) -> Option<i64> {
@@ -24,14 +31,18 @@ pub(crate) fn answer(deputy: &Deputy, call: &WireCall<'_>) -> Option<i64> {
 /// Remembers the deputy's own result, for [`answer`].
 pub(crate) fn learn(deputy: &Deputy, call: &WireCall<'_>, result: i64) {
     if i64::from(call.nr) == libc::SYS_getppid && result > 0 {
-        deputy.parent.store(result as i32, Ordering::SeqCst);
+        deputy
+            .parts
+            .get::<LastParent>()
+            .0
+            .store(result as i32, Ordering::SeqCst);
     }
 }
 
 /// Returns the parent, if it is the one that the deputy returned last. A new parent is news: a
 /// guest that asked for a signal at its parent's end gets that first.
 fn parent(deputy: &Deputy) -> Option<i64> {
-    let known = deputy.parent.load(Ordering::SeqCst);
+    let known = deputy.parts.get::<LastParent>().0.load(Ordering::SeqCst);
     if known == 0 {
         return None;
     }

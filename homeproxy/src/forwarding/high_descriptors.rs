@@ -2,17 +2,29 @@
 //! guests do. What for: [`syscalls::descriptors`].
 
 use std::fs;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use protocol::messages::control::HIGH_DESCRIPTORS;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
 
 use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
+/// Whether a deputy was seen with high descriptors.
+#[derive(Default)]
+struct HasHigh(AtomicBool);
+
+impl Part for HasHigh {}
+
+/// Another process with the same table may make some unseen.
+fn has_high(deputy: &Deputy) -> bool {
+    deputy.shares_descriptors || deputy.parts.get::<HasHigh>().0.load(Ordering::SeqCst)
+}
 
 /// Returns the call that must follow `made` in its batch for [`learn`].
 pub(super) fn probe(deputy: &Deputy, made: &Call) -> Option<Call> {
-    let asks = may_make(made.nr as u32, &made.args) && !deputy.has_high.load(Ordering::SeqCst);
+    let asks = may_make(made.nr as u32, &made.args) && !has_high(deputy);
     let args = [NEARLY_HIGH.into(), libc::F_GETFD as u64];
     asks.then(|| Call::new(libc::SYS_fcntl, &args))
 }
@@ -20,7 +32,11 @@ pub(super) fn probe(deputy: &Deputy, made: &Call) -> Option<Call> {
 /// Learns from the result of that call.
 pub(super) fn learn(deputy: &Deputy, probed: i64) {
     if probed >= 0 {
-        deputy.has_high.store(true, Ordering::SeqCst);
+        deputy
+            .parts
+            .get::<HasHigh>()
+            .0
+            .store(true, Ordering::SeqCst);
     }
 }
 
@@ -36,12 +52,16 @@ pub(crate) fn find(deputy: &Deputy) {
     // An error: the process hides them.
     let has_any = fs::read_dir(format!("/proc/{}/fd", deputy.pid))
         .map_or(true, |all| all.flatten().any(is_high));
-    deputy.has_high.fetch_or(has_any, Ordering::SeqCst);
+    deputy
+        .parts
+        .get::<HasHigh>()
+        .0
+        .fetch_or(has_any, Ordering::SeqCst);
 }
 
 /// The flag for the signal number of an answer or an image.
 pub(crate) fn flag(deputy: &Deputy) -> u64 {
-    match deputy.has_high.load(Ordering::SeqCst) {
+    match has_high(deputy) {
         true => HIGH_DESCRIPTORS,
         false => 0,
     }

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 
 use syscalls::wire::WireCall;
 
-use crate::process::inbox::{Inbox, Order};
+use crate::inbox::{Inbox, Order};
 
 /// Has the tracer set the mask of thread `tid` before its next call ends, if `call` carries one.
 pub(super) fn set_by(call: &WireCall<'_>, tid: i32, inbox: &Inbox) {

@@ -39,13 +39,14 @@ use crate::forwarding::end::End;
 use crate::forwarding::request_ids::Requests;
 use crate::forwarding::{counted_moves, getppid, high_descriptors, large_calls, program_mask};
 use crate::hosts::host::Host;
+use crate::inbox::Order;
 use crate::job::Job;
 use crate::migration::to_home::image_receiver::Coming;
 use crate::placement::traffic::LaneCounter;
 use crate::process::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
-use crate::process::inbox::Order;
 use crate::procfs;
 use crate::recovery::Request;
+use crate::signals::pending::last_signal;
 use crate::signals::pending::{self, set};
 
 /// Calls that a deputy makes in one go.
@@ -123,10 +124,10 @@ impl Server<'_> {
         let call = WireCall::parse(wire)?;
         let ask = self.ask.take();
         if ask.is_some_and(|ask| ask.updates) {
-            thread.deputy.traffic.add_miss();
+            thread.deputy.traffic().add_miss();
         }
         recorder::call(thread.tid, call.nr, recorder::Call::Begins);
-        thread.deputy.call_counts.add(call.nr);
+        thread.deputy.call_counts().add(call.nr);
         self.meter.call(&call, thread.tid);
         if let Some(result) = getppid::answer(&thread.deputy, &call) {
             return self.answer(frame, result, Some(thread));
@@ -156,7 +157,7 @@ impl Server<'_> {
         };
 
         self.before(&call, thread, &mut slot);
-        let late_error = thread.deputy.write_errors.take(&call);
+        let late_error = thread.deputy.write_errors().take(&call);
         let is_made = late_error.is_none() || i64::from(call.nr) == libc::SYS_close;
         let result = procfs::execute(&self.job.procfs, thread, &mut slot, &call).or_else(|| {
             let result = is_made.then(|| self.execute(&call, thread, &mut slot, frame.request))?;
@@ -244,7 +245,7 @@ impl Server<'_> {
         }
         self.meter.executed();
         self.put_after_changes()?;
-        let signals = self.job.deputies.last_signal(thread);
+        let signals = last_signal(&self.job.deputies, thread);
         let mut signals = signals | high_descriptors::flag(&thread.deputy);
         if is_pipe {
             signals |= OPENED_PIPE;
@@ -305,7 +306,7 @@ impl Server<'_> {
     fn before(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot) {
         self.job.mapped.shared.prepare(call, thread.deputy.pid);
         match set::wanted(call) {
-            0 => thread.deputy.waiting.forget_by(call),
+            0 => thread.deputy.waiting().forget_by(call),
             set => self.job.signal_watch.hold(thread, slot, set),
         }
         if lease_breaks::minds_open_files(call) {

@@ -181,7 +181,7 @@ impl Host {
 
     /// Takes its control lane: from now on it takes guests. Returns `false` if it had one before,
     /// or is lost.
-    pub(crate) fn is_ready_by(&self, control: protocol::Sender, abilities: Abilities) -> bool {
+    pub(crate) fn take_control(&self, control: protocol::Sender, abilities: Abilities) -> bool {
         let mut state = lock(&self.state);
         let first = matches!(*state, State::Starting);
         if first {

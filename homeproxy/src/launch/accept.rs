@@ -18,9 +18,9 @@ use crate::files::{parts, pipes};
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
 use crate::hosts::open_lanes::Open;
+use crate::inbox::{Order, Request};
 use crate::job::Job;
 use crate::migration::page_lanes;
-use crate::process::inbox::Order;
 
 /// Limits for connections during their handshake. Any machine may try to connect; only a supervisor
 /// knows the secret.
@@ -152,7 +152,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         Ok(frame) if frame.kind == Kind::Coherence => {
             let shared = &job.mapped.shared;
             let maps = |pid, objects: &[u64]| shared.set_mapped(host, pid, objects);
-            let staged = || job.inbox.order(Order::PagesStaged);
+            let staged = || job.inbox.request(Request::PagesStaged);
             return shared
                 .coherence
                 .serve(host, (sender, receiver), maps, staged);
@@ -192,7 +192,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             shares_pages,
             processor,
         };
-        if node != host.node || !host.is_ready_by(sender, abilities) {
+        if node != host.node || !host.take_control(sender, abilities) {
             return tracing::warn!(
                 "a second control connection of node {} was refused",
                 host.name
@@ -252,7 +252,8 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
             Err(error) => break error.to_string(),
         }
     };
-    host.lose(Reason::NodeLost(host.name.clone(), reason.clone()));
+    let reason = Reason::NodeLost(host.name.clone(), reason);
+    host.lose(reason.clone());
     let host = Arc::clone(host);
     job.inbox.order(Order::HostLost { host, reason });
 }

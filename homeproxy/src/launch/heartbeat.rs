@@ -23,7 +23,7 @@ pub(crate) fn start(job: &Job, host: &Arc<Host>) {
             let guests = deputies.leaders_at(&host);
             let is_covered = guests
                 .iter()
-                .all(|guest| guest.deputy.recovery.exposure().is_none());
+                .all(|guest| guest.deputy.recovery().exposure().is_none());
             if is_covered && !guests.is_empty() {
                 host.limit_silence(SILENCE_MAX);
             }

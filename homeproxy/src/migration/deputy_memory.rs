@@ -11,9 +11,9 @@ use image::deputy::{WINDOW_STRIDE, WINDOWS_MAX, raise_limits};
 use sys::thread::{RankedGuard, lock};
 use sys::window::{BATCH_CALLS_MAX, Call, Slot};
 
+use crate::inbox::{Inbox, Order};
 use crate::process::deputies::Deputies;
 use crate::process::deputy::{Deputy, DeputyThread};
-use crate::process::inbox::{Inbox, Order};
 
 /// Interval at which a waiting thread checks whether the deputy still exists.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,8 +34,8 @@ impl DeputyMemory {
     /// Unmaps memory of `deputy` that its body does not need any more. Returns when that is done,
     /// or `false` if the deputy is gone.
     pub(crate) fn give_up(&self, deputy: &Arc<Deputy>) -> bool {
-        deputy.kept.forget_offer();
-        deputy.kept.make_due();
+        deputy.kept().forget_offer();
+        deputy.kept().make_due();
         self.drop_due(deputy)
     }
 
@@ -43,7 +43,7 @@ impl DeputyMemory {
     /// other is interrupted, and the host makes its call again. Returns as
     /// [`DeputyMemory::give_up`].
     pub(crate) fn drop_due(&self, deputy: &Arc<Deputy>) -> bool {
-        let kept = &deputy.kept;
+        let kept = deputy.kept();
         let mut patience = CALL_PATIENCE;
         for round in 0.. {
             if !kept.is_here() {
@@ -108,7 +108,7 @@ impl DeputyMemory {
                 };
                 // An earlier pre-copy may have left some.
                 unmap(deputies, &thread, &mut slot);
-                return match deputy.kept.is_here() {
+                return match deputy.kept().is_here() {
                     true => Err("its memory from the last migration is not freed yet".to_owned()),
                     false => map(deputies, &thread, &mut slot, areas),
                 };
@@ -125,7 +125,7 @@ fn map(
     slot: &mut Slot,
     areas: &[(u64, u64)],
 ) -> Result<(), String> {
-    let kept = &thread.deputy.kept;
+    let kept = thread.deputy.kept();
     // Raise the limits only with the slot locked: a migration home raises them, too, and locks all
     // slots for that.
     let _limits = raise_limits(thread.deputy.pid).map_err(|error| error.reason().to_string())?;
@@ -150,7 +150,7 @@ fn map(
 }
 
 fn unmap(deputies: &Deputies, thread: &DeputyThread, slot: &mut Slot) {
-    let kept = &thread.deputy.kept;
+    let kept = thread.deputy.kept();
     let Some(ranges) = kept.begin_drop() else {
         return;
     };
@@ -161,13 +161,13 @@ fn unmap(deputies: &Deputies, thread: &DeputyThread, slot: &mut Slot) {
             return;
         }
     }
-    kept.is_dropped();
+    kept.end_drop();
 }
 
 /// Returns the slot of a thread that is in no call.
 fn idle_slot<'a>(deputies: &Deputies, thread: &'a DeputyThread) -> Option<RankedGuard<'a, Slot>> {
     let slot = thread.slot.try_lock()?;
-    let is_idle = !thread.place.window.is_busy(thread.slot_index) && !deputies.is_gone(thread);
+    let is_idle = !thread.is_in_call() && !deputies.is_gone(thread);
     is_idle.then_some(slot)
 }
 

@@ -13,10 +13,10 @@ use protocol::{Kind, LaneError, Receiver, Sender};
 use super::to_home::postcopy::Offer;
 use crate::hosts::host::Host;
 use crate::hosts::open_lanes::Open;
+use crate::inbox::Order;
 use crate::job::Job;
 use crate::process::deputies::Deputies;
 use crate::process::deputy::Deputy;
-use crate::process::inbox::Order;
 
 /// Serves a lane of `host` that is about pages, until it ends.
 pub(crate) fn serve(
@@ -47,14 +47,14 @@ pub(crate) fn serve(
             None => tracing::debug!("process {pid} leaves no more"),
         };
     }
-    let current = |deputy: &Arc<Deputy>| deputy.kept.departure() == opening.departure;
+    let current = |deputy: &Arc<Deputy>| deputy.kept().departure() == opening.departure;
     let Some(deputy) = job.deputies.deputy_at(host, pid).filter(current) else {
         return tracing::debug!("pages of process {pid}, which has gone on since");
     };
-    let later = deputy.kept.later();
+    let later = deputy.kept().later();
     let from = From { pid, later: &later };
     let check = || still_its_own(&job.deputies, &deputy);
-    let served = match (opening.which, deputy.kept.offer()) {
+    let served = match (opening.which, deputy.kept().offer()) {
         (Which::All, Some(offer)) => relay(job, &deputy, &offer, &mut receiver, &mut sender),
         (Which::Wanted, Some(offer)) => offer
             .wanted()

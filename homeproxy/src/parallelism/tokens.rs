@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::jobserver::Jobserver;
-use crate::process::inbox::{Inbox, Order};
+use crate::inbox::{Inbox, Request};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
@@ -44,8 +44,9 @@ impl Tokens {
         let inbox = Arc::clone(&self.inbox);
         let server = match self.servers.entry(purpose) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new
-                .insert(Jobserver::new(&self.directory, move || inbox.order(Order::Tokens)).ok()?),
+            Entry::Vacant(new) => new.insert(
+                Jobserver::new(&self.directory, move || inbox.request(Request::Tokens)).ok()?,
+            ),
         };
         let name = match style {
             Style::NamedPipe => format!(

@@ -12,8 +12,8 @@ use node::progress::Pace;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
+use crate::inbox::Request;
 use crate::job::Job;
-use crate::process::inbox::Order;
 
 /// Time between two questions, and the longest wait for an answer.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ fn ask(job: &Job, timeout: Duration) -> Logins {
             .hosts
             .iter()
             .filter_map(|(name, cores)| Some((job.hosts.nodes.find(name).ok()?, *cores)));
-        job.inbox.order(Order::Offers {
+        job.inbox.request(Request::Offers {
             cores: hosts.chain([(HOME_NODE, cores.home)]).collect(),
             expected: cores
                 .logins

@@ -248,7 +248,7 @@ impl Placer {
             && let Some(mut usage) = self.usage(deputy.pid)
         {
             usage.cpu += body.cpu;
-            (usage.memory, usage.traffic) = (body.memory, deputy.traffic.totals().traffic);
+            (usage.memory, usage.traffic) = (body.memory, deputy.traffic().totals().traffic);
             self.report(|slots, now| slots.sampled(deputy.pid, usage, || true, now));
         }
     }

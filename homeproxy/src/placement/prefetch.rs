@@ -12,9 +12,9 @@ use sys::maps::MappedInode;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::files::writers;
+use crate::inbox::Request;
 use crate::job::Job;
 use crate::launch;
-use crate::process::inbox::Order;
 
 /// Most files of one process. Further ones are fetched with it.
 const FILES_MAX: usize = 1024;
@@ -60,7 +60,7 @@ impl MappedPaths {
 }
 
 /// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
-/// [`Order::Prepared`] follows.
+/// [`Request::Prepared`] follows.
 pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: MappedPaths) {
     let own = Arc::clone(job);
     let prepare = move || {
@@ -70,9 +70,9 @@ pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: Ma
                 .copies
                 .during(|| own.files_ahead.send(own.next_placement(), files, &host));
         }
-        own.inbox.order(Order::Prepared { node, executable });
+        own.inbox.request(Request::Prepared { node, executable });
     };
     if sys::thread::spawn("prefetch", SMALL_STACK_BYTES, prepare).is_err() {
-        job.inbox.order(Order::Prepared { node, executable });
+        job.inbox.request(Request::Prepared { node, executable });
     }
 }

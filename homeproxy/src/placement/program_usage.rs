@@ -77,18 +77,16 @@ impl Needs {
         }
     }
 
-    /// A process has executed another program.
-    pub(crate) fn executed(&mut self, pid: i32) {
-        let former = self.of.remove(&pid).map_or(0, |run| run.former);
+    /// A process has executed another program. `was_guest`: the CPU time of its previous body is still to be reported.
+    pub(crate) fn executed(&mut self, pid: i32, was_guest: bool) {
+        let former = self
+            .of
+            .remove(&pid)
+            .map_or(0, |run| run.former)
+            .saturating_add(was_guest.into());
         if former > 0 {
             self.run(pid).former = former;
         }
-    }
-
-    /// The CPU time of the process's previous body is still to be reported.
-    pub(crate) fn replaces(&mut self, pid: i32) {
-        let run = self.run(pid);
-        run.former = run.former.saturating_add(1);
     }
 
     /// A process leaves home, where it has used this time since it began.
@@ -170,7 +168,7 @@ impl Needs {
         let away = run.away_ns.iter();
         let last = end
             .deputy
-            .map(|deputy| deputy.traffic.totals())
+            .map(|deputy| deputy.traffic().totals())
             .unwrap_or_default();
         let run = daemon::Run {
             executable: executable.to_string_lossy().into_owned(),
@@ -323,8 +321,7 @@ mod tests {
         needs.left(PID, 2, second(9), Traffic::of_round_trips(99.0));
         // Two programs one after the other, before any report.
         for _ in 0..2 {
-            needs.executed(PID);
-            needs.replaces(PID);
+            needs.executed(PID, true);
         }
         needs.used(PID, 2, second(5), 500);
         needs.used(PID, 2, second(6), 600);
@@ -335,7 +332,7 @@ mod tests {
             ..Run::default()
         };
         assert_eq!(needs.of.get(&PID), Some(&expected));
-        needs.executed(PID);
+        needs.executed(PID, false);
         assert!(needs.of.is_empty());
     }
 

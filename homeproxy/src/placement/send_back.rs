@@ -1,95 +1,138 @@
 //! Processes that have come home for a call, or from a lost host, are sent back to the node of their job.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use node::api::job::{HOME_NODE, Kept};
-use reasons::Reason;
+use node::api::job_setup::Setup;
 
-use super::bound::{Bound, STAY_MAX};
+use super::job_node::JobNode;
 use crate::accounting::profile::cpu_time_us;
-use crate::process::inbox::Destination;
-use crate::tracer::Tracer;
+use crate::job::Job;
+use crate::tracer::{Core, Event, STAY_MAX, STAY_MIN};
 
 /// Time in which changes are collected for one check.
 const CHECK_AFTER: Duration = Duration::from_millis(20);
 /// CPU time in microseconds from which a process that was born at home is worth a move.
 const WORKS_US: u64 = 10_000;
 
-impl Tracer {
-    /// Returns whether the job sends processes back. In a cluster the policy decides, which moves nothing under `--lock`; but
-    /// under `--survive` every fork brings its process home.
-    pub(crate) fn sends_back(&self) -> bool {
-        let setup = &self.job.setup;
-        let is_locked = setup.survive && setup.kept == Kept::Locked;
-        (setup.cluster.is_none() || is_locked) && setup.node != HOME_NODE
+/// Returns whether a job sends processes back. In a cluster the policy decides, which moves nothing under `--lock`; but
+/// under `--survive` every fork brings its process home.
+pub(super) fn is_wanted(setup: &Setup) -> bool {
+    let is_locked = setup.survive && setup.kept == Kept::Locked;
+    (setup.cluster.is_none() || is_locked) && setup.node != HOME_NODE
+}
+
+pub(super) struct SendBack {
+    job: Arc<Job>,
+    /// By pid. A process keeps its attempt while it is away: it may come home again for another reason.
+    attempts: HashMap<i32, Attempt>,
+    next_check: Option<Instant>,
+}
+
+/// The next attempt to send a process back.
+#[derive(Clone, Copy)]
+struct Attempt {
+    at: Instant,
+    /// Time since the last one.
+    pause: Duration,
+}
+
+impl SendBack {
+    pub(super) fn new(job: &Arc<Job>) -> SendBack {
+        SendBack {
+            job: Arc::clone(job),
+            attempts: HashMap::new(),
+            next_check: None,
+        }
     }
 
-    /// Returns the processes at home that have come for a call.
-    fn bound(&self) -> impl Iterator<Item = (i32, &Bound)> {
-        let at_home = self.processes.iter().filter(|(_, p)| !p.is_away());
-        at_home.filter_map(|(pid, process)| Some((pid, process.bound.as_ref()?)))
+    pub(super) fn hear(&mut self, core: &Core, event: &Event) {
+        match *event {
+            _ if !is_wanted(&self.job.setup) => {}
+            Event::Born { pid, parent } if core.deputy(pid).is_none() => {
+                if let Some(attempt) = self.attempts.get(&parent).copied() {
+                    self.plan(pid, Some(attempt));
+                }
+            }
+            Event::Executed { pid, .. } => self.forget(pid),
+            Event::CameHome {
+                pid,
+                ref from,
+                is_bound,
+            } => {
+                let attempt = match core.bound(pid) {
+                    _ if self.job.setup.survive && from.is_lost() => first_attempt(core, pid),
+                    Some(bound) if is_bound => bound.until.map(|at| Attempt {
+                        at,
+                        pause: bound.stay,
+                    }),
+                    _ => self.attempts.get(&pid).copied(),
+                };
+                self.plan(pid, attempt);
+            }
+            _ => {}
+        }
     }
 
-    /// Has them checked soon, because they have changed. Checking at each event would cost more with each process.
-    pub(crate) fn check_bound_soon(&mut self) {
+    pub(super) fn forget(&mut self, pid: i32) {
+        self.attempts.remove(&pid);
+    }
+
+    /// Does not wait any longer with the processes for which the job had no node.
+    pub(super) fn retry_all(&mut self, core: &Core) {
+        for pid in Vec::from_iter(self.attempts.keys().copied()) {
+            self.plan(pid, first_attempt(core, pid));
+        }
+    }
+
+    /// Replaces the attempt for process `pid`, and has all checked soon. Checking at each event would cost more with each process.
+    fn plan(&mut self, pid: i32, attempt: Option<Attempt>) {
+        self.forget(pid);
+        self.attempts.extend(attempt.map(|attempt| (pid, attempt)));
         let soon = Instant::now() + CHECK_AFTER;
-        self.bound_until = self
-            .sends_back()
-            .then(|| self.bound_until.map_or(soon, |until| until.min(soon)));
+        self.next_check = Some(self.next_check.map_or(soon, |next| next.min(soon)));
     }
 
-    /// Has process `pid`, which has just come home because of the `loss` of its host, sent to the node of the job.
-    pub(crate) fn send_on(&mut self, pid: i32, loss: &Reason) {
-        self.check_bound_soon();
-        let is_wanted = self.job.setup.survive && self.sends_back();
-        if let Some(process) = self.processes.get_mut(pid).filter(|_| is_wanted) {
-            process
-                .bound
-                .get_or_insert_with(|| Bound::over(loss.clone()))
-                .retry_now();
-        }
-    }
-
-    /// Does not wait any longer with those for which the job had no node.
-    pub(crate) fn send_back_soon(&mut self) {
-        self.check_bound_soon();
-        for pid in Vec::from_iter(self.bound().map(|(pid, _)| pid)) {
-            if let Some(bound) = self.processes.get_mut(pid).and_then(|p| p.bound.as_mut()) {
-                bound.retry_now();
-            }
-        }
-    }
-
-    /// Sends processes that may leave again to the node of the job.
-    pub(crate) fn send_back(&mut self) {
+    /// Sends processes that may leave again to the job's `node`. Returns when to do that next.
+    pub(super) fn poll(&mut self, core: &mut Core, node: &JobNode) -> Option<Instant> {
         let now = Instant::now();
-        if self.bound_until.is_none_or(|until| now < until) {
-            return;
+        if now < self.next_check? {
+            return self.next_check;
         }
-        let is_due = |bound: &Bound| !bound.holds() && bound.retry <= now;
-        let due = self.bound().filter(|(_, bound)| is_due(bound));
-        let due: Vec<i32> = due.map(|(pid, _)| pid).collect();
-        for pid in due {
-            // Try again later if it does not leave.
-            if let Some(bound) = self.processes.get_mut(pid).and_then(|p| p.bound.as_mut()) {
-                bound.pause = (bound.pause * 2).min(STAY_MAX);
-                bound.retry = now + bound.pause;
-            }
-            let has_never_left = self
-                .job
-                .journal
-                .stay(pid)
-                .is_some_and(|stay| stay.moves == 0);
-            if has_never_left && cpu_time_us(pid) < WORKS_US {
+        let mut next = None;
+        for (pid, attempt) in &mut self.attempts {
+            if core.deputy(*pid).is_some() {
                 continue;
             }
-            let host = self.job.hosts.ready(self.node);
-            let sent = host.and_then(|host| self.start_move(pid, &Destination::Host(host)));
-            if let Err(why) = &sent {
-                self.job.journal.refused(pid, why);
+            if attempt.at <= now {
+                // Try again later if it does not leave.
+                attempt.pause = (attempt.pause * 2).min(STAY_MAX);
+                attempt.at = now + attempt.pause;
+                let has_never_left = self
+                    .job
+                    .journal
+                    .stay(*pid)
+                    .is_some_and(|stay| stay.moves == 0);
+                if !has_never_left || cpu_time_us(*pid) >= WORKS_US {
+                    node.send(core, *pid);
+                }
             }
+            next = Some(next.map_or(attempt.at, |next: Instant| next.min(attempt.at)));
         }
-        let free = self.bound().filter(|(_, bound)| bound.until.is_some());
-        self.bound_until = free.map(|(_, bound)| bound.retry).min();
+        self.next_check = next;
+        next
     }
+}
+
+/// Returns the attempt for as soon as process `pid` may leave; `None`: it may not.
+fn first_attempt(core: &Core, pid: i32) -> Option<Attempt> {
+    let at = core
+        .bound(pid)
+        .map_or(Some(Instant::now()), |bound| bound.until)?;
+    Some(Attempt {
+        at,
+        pause: STAY_MIN,
+    })
 }

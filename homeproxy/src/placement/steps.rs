@@ -6,74 +6,135 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::load::NodeId;
-use cluster::slots::{Slots, Start, Step};
+use cluster::slots::{self, Slots, Step};
 use node::api::job::{HOME_NODE, Sharers};
 use reasons::Reason;
 use sys::thread::lock;
 
+use super::Placement;
 use super::placer::Placer;
+use crate::hosts::Host;
+use crate::inbox::Destination;
+use crate::shared_memory::spawned_pools;
+use crate::tracer::{Core, Program, Start};
 
-use crate::process::deputy::DeputyThread;
-use crate::process::inbox::Destination;
-use crate::signals::pending::set::has_due_signal;
-use crate::tracer::Tracer;
-use crate::tracer::exec::Choice;
+const HOME: NodeId = NodeId(HOME_NODE as u64);
 
-impl Tracer {
-    /// Tells the placer of an event, if the job has one.
-    pub(crate) fn tell_placer(&mut self, tell: impl FnOnce(&mut Placer)) {
-        self.placer.as_mut().map(tell);
+impl Placement {
+    /// Chooses a node for a new program, and starts it unless it has to wait.
+    pub(crate) fn place(&mut self, core: &mut Core, program: Program) {
+        let (pid, can_wait) = (program.pid(), program.deputy().is_none());
+        match self
+            .parallelism
+            .as_mut()
+            .is_some_and(|all| all.executed(pid, can_wait))
+        {
+            true => self.keep_waiting(core, program),
+            false => self.place_now(core, program),
+        }
+    }
+
+    /// Tells the slots of a program that starts without their decision. `drives`: it is known to start others.
+    pub(crate) fn note_program(&mut self, pid: i32, drives: bool) {
+        self.tell_placer(|placer| placer.executed(pid));
+        self.report(|slots, now| slots.release(pid, drives, now));
+        if !self.job.setup.spares_home {
+            self.report(|slots, _| slots.settle(pid, HOME));
+        }
     }
 
     fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
         self.tell_placer(|placer| placer.report(report));
     }
 
-    /// Chooses the node of the program that process `pid` has executed, as a guest if there is a `caller`. `drives`: it is known to
-    /// start others. Returns `None` if it has to wait.
-    pub(crate) fn choose(
-        &mut self,
-        pid: i32,
-        caller: Option<&DeputyThread>,
-        drives: bool,
-    ) -> Option<Choice> {
-        // Only a guest's call or exit can report a write that has failed late.
-        let owes_error = caller.is_some_and(|caller| caller.deputy.write_errors.has_any());
-        let usual = if drives && self.has_placed && !owes_error {
-            Choice::Home(Reason::Drives)
-        } else {
-            Choice::Usual
-        };
-        let Some(placer) = &mut self.placer else {
-            return Some(usual);
-        };
-        placer.executed(pid);
-        // At home a guest would get its seccomp filters from the kernel, and could never leave again.
-        let has_filters = caller.is_some_and(|caller| !lock(&caller.deputy.filters).is_empty());
-        if drives || has_filters || owes_error || !self.has_placed {
-            placer.report(|slots, now| slots.release(pid, drives, now));
-            if !self.job.setup.spares_home {
-                placer.report(|slots, _| slots.settle(pid, NodeId(HOME_NODE.into())));
-            }
-            return Some(usual);
-        }
-        let start = placer.take_start(pid)?;
-        self.choice_for(pid, start)
+    fn keep_waiting(&mut self, core: &mut Core, program: Program) {
+        self.waiting
+            .insert(program.pid(), core.keep_waiting(program));
     }
 
-    /// Returns `None` if the host of the slot is lost, and the process waits for another.
-    fn choice_for(&mut self, pid: i32, start: Start) -> Option<Choice> {
+    /// Places the programs that have waited for the budget of `--jobs`, and need not or cannot any longer.
+    pub(super) fn place_admitted(&mut self, core: &mut Core) {
+        let ready = self
+            .parallelism
+            .as_mut()
+            .map(|all| all.take_ready(|pid| core.cannot_wait(pid)));
+        for pid in ready.unwrap_or_default() {
+            if let Some(program) = self.waiting.remove(&pid) {
+                self.place_now(core, program);
+            }
+        }
+    }
+
+    fn place_now(&mut self, core: &mut Core, program: Program) {
+        let (pid, deputy) = (program.pid(), program.deputy());
+        let drives = self.parallelism.as_ref().is_some_and(|all| all.drives(pid));
+        // Only a guest's call or exit can report a write that has failed late.
+        let owes_error = deputy.is_some_and(|deputy| deputy.write_errors().has_any());
+        // At home a guest would get its seccomp filters from the kernel, and could never leave again.
+        let has_filters = deputy.is_some_and(|deputy| !lock(&deputy.filters).is_empty());
+        let gets_slot = !drives && !has_filters && !owes_error && core.has_started();
+        let at = match self.placer.as_mut().filter(|_| gets_slot) {
+            Some(placer) => {
+                placer.executed(pid);
+                placer
+                    .take_start(pid)
+                    .and_then(|start| self.place_of(pid, start))
+            }
+            None => {
+                self.note_program(pid, drives);
+                Some(match deputy {
+                    _ if drives && core.has_started() && !owes_error => Err(Reason::Drives),
+                    Some(deputy) => Ok(Arc::clone(&deputy.host)),
+                    None => self.node.host(),
+                })
+            }
+        };
+        match at {
+            Some(at) => self.start(core, program, at),
+            None => self.keep_waiting(core, program),
+        }
+        // Before the next event: the choice may have decided for other processes, too.
+        self.take_steps(core);
+    }
+
+    /// Starts a program on a host, or at home for a reason.
+    fn start(&mut self, core: &mut Core, program: Program, at: Result<Arc<Host>, Reason>) {
+        let pid = program.pid();
+        let is_helper = matches!(at, Err(Reason::Helper));
+        self.helpers.extend(is_helper.then_some(pid));
+        let stops_at_end = self.job.setup.best && (!is_helper || pid == core.command());
+        let parent = self.parent(pid);
+        core.start(program, Start { at, stops_at_end }, |host| {
+            let told = self
+                .parallelism
+                .as_mut()
+                .and_then(|all| all.starts(pid, host.map(|host| host.node)));
+            (told, spawned_pools::first_parts(&self.job, parent, host))
+        });
+    }
+
+    fn start_waiting(&mut self, core: &mut Core, pid: i32, at: Result<Arc<Host>, Reason>) {
+        if let Some(program) = self.waiting.remove(&pid) {
+            self.start(core, program, at);
+        }
+    }
+
+    fn parent(&self, pid: i32) -> Option<i32> {
+        self.placer.as_ref()?.slots().parent(pid)
+    }
+
+    /// Returns where the slots start a program; `None` if that host is lost, and the process waits for another.
+    fn place_of(&mut self, pid: i32, start: slots::Start) -> Option<Result<Arc<Host>, Reason>> {
         let why = match start {
-            Start::Helper => return Some(Choice::Helper),
-            Start::NoHost => Reason::NoHost,
-            Start::Probe => Reason::Probe,
-            Start::Slot(node) => match self.destination(node) {
+            slots::Start::Helper => return Some(Err(Reason::Helper)),
+            slots::Start::NoHost => Reason::NoHost,
+            slots::Start::Probe => Reason::Probe,
+            slots::Start::Slot(node) => match self.destination(node) {
                 Some(Destination::Home) => Reason::HasSlot,
                 Some(Destination::Host(host)) => {
-                    self.job.narrator.say_of(pid, || {
-                        format!("is placed on {}: {}", host.name, Reason::HasSlot)
-                    });
-                    return Some(Choice::Host(host));
+                    let line = || format!("is placed on {}: {}", host.name, Reason::HasSlot);
+                    self.job.narrator.say_of(pid, line);
+                    return Some(Ok(host));
                 }
                 None => {
                     self.report(|slots, _| slots.put_back(pid));
@@ -81,15 +142,12 @@ impl Tracer {
                 }
             },
         };
-        Some(
-            self.near_host_of_pool(pid)
-                .map_or(Choice::Home(why), Choice::Host),
-        )
+        Some(spawned_pools::near_host(&self.job, self.parent(pid)).ok_or(why))
     }
 
     /// Returns the place of a slot. `None`: its host is lost, and gets no further processes.
     fn destination(&mut self, node: NodeId) -> Option<Destination> {
-        if node.0 == u64::from(HOME_NODE) {
+        if node == HOME {
             return Some(Destination::Home);
         }
         let host = self.job.hosts.ready(node.0 as u32);
@@ -99,7 +157,7 @@ impl Tracer {
     }
 
     /// Carries out what follows from the events so far.
-    pub(crate) fn continue_placing(&mut self) {
+    pub(super) fn take_steps(&mut self, core: &mut Core) {
         while let Some(steps) = self
             .placer
             .as_mut()
@@ -109,8 +167,8 @@ impl Tracer {
             for step in steps {
                 match step {
                     Step::Start(pid, start) => {
-                        if let Some(choice) = self.choice_for(pid, start) {
-                            self.start_waiting(pid, choice);
+                        if let Some(at) = self.place_of(pid, start) {
+                            self.start_waiting(core, pid, at);
                         }
                     }
                     Step::Prepare(node, executable) => {
@@ -118,24 +176,17 @@ impl Tracer {
                     }
                     Step::Move(moves) => moves
                         .into_iter()
-                        .for_each(|(pid, node)| self.move_to_slot(pid, node)),
+                        .for_each(|(pid, node)| self.move_to_slot(core, pid, node)),
                 }
             }
         }
     }
 
-    fn start_waiting(&mut self, pid: i32, choice: Choice) {
-        if let Err(error) = self.start_program(pid, None, choice) {
-            // ESRCH: killed meanwhile.
-            tracing::debug!("start the program of process {pid}: {error}");
-        }
-    }
-
-    fn move_to_slot(&mut self, pid: i32, node: NodeId) {
+    fn move_to_slot(&mut self, core: &mut Core, pid: i32, node: NodeId) {
         let Some(to) = self.destination(node) else {
             return;
         };
-        match self.start_move_with(pid, Sharers::Trial, &to) {
+        match core.migrate_with(pid, Sharers::Trial, &to) {
             Ok(()) => self
                 .job
                 .narrator
@@ -145,37 +196,30 @@ impl Tracer {
     }
 
     /// Samples the processes for which that is due.
-    pub(crate) fn sample_for_slots(&mut self) {
+    pub(super) fn sample(&mut self, core: &mut Core) {
         for pid in self
             .placer
             .as_mut()
             .map(Placer::take_due)
             .unwrap_or_default()
         {
-            let deputy = self
-                .deputy_thread(pid)
-                .map(|thread| Arc::clone(&thread.deputy));
-            let (Some(placer), Some(process)) = (&mut self.placer, self.processes.get(pid)) else {
+            let Some(placer) = self.placer.as_mut().filter(|_| core.has(pid)) else {
                 continue;
             };
             if placer.slots().is_waiting(pid) {
-                if process.is_busy() || self.saving.is_some() || has_due_signal(pid, None) {
+                if core.cannot_wait(pid) {
                     placer.report(|slots, now| slots.release(pid, false, now));
-                    self.start_waiting(pid, Choice::Home(Reason::CannotWait));
+                    self.start_waiting(core, pid, Err(Reason::CannotWait));
                 }
-            } else if !process.is_busy() && !self.beginnings.contains_key(&pid) {
-                let node = NodeId(
-                    deputy
-                        .as_ref()
-                        .map_or(HOME_NODE, |deputy| deputy.host.node)
-                        .into(),
-                );
+            } else if !core.is_busy(pid) && !core.is_beginning(pid) {
+                let deputy = core.deputy(pid);
+                let node = deputy.map_or(HOME, |deputy| NodeId(deputy.host.node.into()));
                 if placer.slots().node(pid) != Some(node) {
                     placer.report(|slots, _| slots.settle(pid, node));
                 }
                 match deputy {
-                    Some(deputy) => placer.sample_guest(&deputy),
-                    None => placer.sample_at_home(pid, &self.processes.threads_of(pid)),
+                    Some(deputy) => placer.sample_guest(deputy),
+                    None => placer.sample_at_home(pid, &core.threads(pid)),
                 }
             }
         }

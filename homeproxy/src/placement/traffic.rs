@@ -8,6 +8,9 @@ use cluster::link::Traffic;
 use protocol::Kind;
 use sys::thread::lock;
 
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
 /// Requests after which a lane's bytes are counted, which takes a system call. Young lanes are counted each time.
 const COUNT_EVERY: u64 = 16;
 /// Most misses that are taken for those of a cold cache. A program with more may look up other paths each time.
@@ -92,5 +95,14 @@ impl LaneCounter {
             totals.traffic.outbound += now.sent.saturating_sub(sent) as f64;
             totals.traffic.inbound += now.received.saturating_sub(received) as f64;
         }
+    }
+}
+
+impl Part for GuestTraffic {}
+
+impl Deputy {
+    /// Traffic of its present program on its present host.
+    pub(crate) fn traffic(&self) -> &GuestTraffic {
+        self.parts.get()
     }
 }

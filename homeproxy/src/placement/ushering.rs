@@ -25,9 +25,9 @@ use node::supervisor_process;
 use reasons::Reason;
 
 use crate::api::process_list;
+use crate::inbox::{Destination, Done, Movers, Order};
 use crate::job::Job;
 use crate::launch;
-use crate::process::inbox::{Destination, Done, Movers, Order};
 
 /// Time from one look to the next.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

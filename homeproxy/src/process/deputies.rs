@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use image::capacity;
-use protocol::messages::control::{BodyId, MORE_SIGNALS, ToHost};
+use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::thread::{Ranked, lock};
 
@@ -38,11 +38,8 @@ impl Deputies {
 
     /// Removes thread `tid`: it has ended, or is no deputy's any more.
     pub(crate) fn remove(&self, tid: i32) {
-        let leader = self.thread(tid).filter(|thread| thread.deputy.pid == tid);
-        if let Some(leader) = leader {
-            leader.deputy.recovery.end();
-            // Lanes may keep the deputy for long, and its journal has files open.
-            drop(leader.deputy.recovery.take());
+        if let Some(leader) = self.thread(tid).filter(|thread| thread.deputy.pid == tid) {
+            leader.deputy.parts.close();
         }
         lock(&self.threads).remove(tid);
     }
@@ -98,14 +95,16 @@ impl Deputies {
         threads.all().filter(leads).cloned().collect()
     }
 
-    /// Whether a deputy of `host` that is not stopped has yet to make calls that were answered there.
-    pub(crate) fn are_behind(&self, host: &Arc<Host>) -> bool {
-        let is_behind = |thread: &Arc<DeputyThread>| {
-            thread.deputy.is_at(host)
-                && !thread.is_stopped.load(Ordering::SeqCst)
-                && !thread.deputy.replay.is_empty()
-        };
-        lock(&self.threads).all().any(is_behind)
+    /// Whether `is_meant` holds for a thread whose body is on `host`.
+    pub(crate) fn has_thread_at(
+        &self,
+        host: &Arc<Host>,
+        is_meant: impl Fn(&DeputyThread) -> bool,
+    ) -> bool {
+        let threads = lock(&self.threads);
+        threads
+            .all()
+            .any(|thread| thread.deputy.is_at(host) && is_meant(thread))
     }
 
     /// Whether `thread` has ended, or is no deputy's any more: another one may have its id.
@@ -149,18 +148,8 @@ impl Deputies {
         *last
     }
 
-    /// Returns the number of the last signal that the thread's host was notified of, for an answer
-    /// to that host; with [`MORE_SIGNALS`] if another one is pending here that natively would be
-    /// taken before the call returns.
-    pub(crate) fn last_signal(&self, thread: &DeputyThread) -> u64 {
-        if thread.deputy.tells_later() {
-            // Read the number before the check: a signal that is sent to any host from here on has
-            // a higher one.
-            let told = *lock(&self.last_signal);
-            if thread.withholds_signal() {
-                return told | MORE_SIGNALS;
-            }
-        }
-        thread.deputy.signals.load(Ordering::SeqCst)
+    /// Returns the number of the last signal that any host was notified of.
+    pub(crate) fn last_signal(&self) -> u64 {
+        *lock(&self.last_signal)
     }
 }

@@ -1,30 +1,22 @@
 //! Deputies: the half at home of processes whose code runs on another node.
 
-use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
+use image::restore::at_home::{self, Returning};
 use protocol::messages::control::BodyId;
 use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
 use super::captured::Captured;
-use crate::accounting::call_counts::CallCounts;
-use crate::checkpoint::spool::Intake;
-use crate::delegations::replay::queue::Replay;
-use crate::delegations::write_errors::WriteErrors;
+use super::parts::Parts;
 use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
-use crate::migration::to_host::retained_memory::Kept;
-use crate::placement::traffic::GuestTraffic;
-use crate::procfs::open_files::OpenFiles;
-use crate::recovery::Recovery;
-use crate::recovery::subject::Subject;
-use crate::signals::pending::set::{Waiting, has_due_signal};
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
 const LOWEST_RESULT: i64 = -4095;
@@ -88,16 +80,8 @@ pub(crate) struct Deputy {
     pub(crate) births: RwLock<()>,
     /// Number of the last signal that its host was notified of.
     pub(crate) signals: AtomicU64,
-    /// Latest result of getppid; 0: not called yet.
-    pub(crate) parent: AtomicI32,
     /// Image of the process until its body runs: if that fails, the process resumes at home.
     pub(crate) image: Mutex<Option<Arc<Captured>>>,
-    /// What it continues from if its host is lost.
-    pub(crate) recovery: Recovery,
-    /// Where the pages of its next image go, while it is recalled for a checkpoint.
-    pub(crate) intake: Mutex<Weak<Intake>>,
-    /// Memory retained until the body has all of it.
-    pub(crate) kept: Kept,
     /// Whether it has been forked and its host has bound no lane to it yet: its body may not exist.
     pub(crate) lacks_body: AtomicBool,
     /// Whether its body has made a call: then it runs, or did, even if its host has not reported
@@ -105,37 +89,20 @@ pub(crate) struct Deputy {
     pub(crate) has_begun: AtomicBool,
     /// Signals that have gone to the host before the body ran. They are delivered at home if it never does.
     pub(crate) early_signals: Mutex<Vec<image::schema::PendingSignal>>,
-    /// Whether the process was asked to make a vfork at home, which happens once, if its program
-    /// can trace.
-    pub(crate) was_told_to_vfork: AtomicBool,
     /// Whether signals are deferred until its host reports that its body runs.
     pub(crate) is_withheld: AtomicBool,
     /// Whether signals are deferred because it is about to leave its host.
     pub(crate) is_leaving: AtomicBool,
-    /// Open descriptors of procfs.
-    pub(crate) proc_files: OpenFiles,
-    /// Calls that its host has answered, and that it has yet to make.
-    pub(crate) replay: Replay,
-    /// Errors of writes that its host has answered. The next program of the process inherits them.
-    pub(crate) write_errors: Arc<WriteErrors>,
     /// Whether another process had the same descriptor table when it left.
     pub(crate) shares_descriptors: bool,
-    /// Its parent, if that had memory which its program may map by name.
-    pub(crate) sharing_parent: Option<i32>,
     /// What may be delegated for it. Its children inherit that.
     pub(crate) delegable: Delegable,
-    /// Signals that stay pending at home until the body takes them.
-    pub(crate) waiting: Waiting,
-    /// Whether it has high descriptors ([`syscalls::descriptors`]), or may soon have some.
-    pub(crate) has_high: AtomicBool,
     /// Seccomp filters of its body, noted when that is about to execute a program.
     pub(crate) filters: Mutex<Vec<Filter>>,
     /// Calls that its body has forwarded from its present host.
     pub(crate) calls: AtomicU64,
-    /// The same by name; the process takes them along when it executes another program.
-    pub(crate) call_counts: Arc<CallCounts>,
-    /// Traffic of its present program on its present host.
-    pub(crate) traffic: GuestTraffic,
+    /// What features keep for it.
+    pub(crate) parts: Parts,
 }
 
 /// One thread of a deputy.
@@ -193,39 +160,17 @@ impl Deputy {
             places: Ranked::new(&PLACES, places),
             births: RwLock::default(),
             signals: 0.into(),
-            parent: 0.into(),
             image: Mutex::default(),
-            recovery: Recovery::default(),
-            intake: Mutex::default(),
-            kept: Kept::default(),
             lacks_body: false.into(),
             has_begun: false.into(),
             early_signals: Mutex::default(),
-            was_told_to_vfork: false.into(),
             is_withheld: false.into(),
             is_leaving: false.into(),
-            proc_files: OpenFiles::default(),
-            replay: Replay::default(),
-            write_errors: Arc::default(),
             shares_descriptors: false,
-            sharing_parent: None,
             delegable: Delegable::All,
-            waiting: Waiting::new(0),
-            has_high: false.into(),
             filters: Mutex::default(),
             calls: 0.into(),
-            call_counts: Arc::default(),
-            traffic: GuestTraffic::default(),
-        }
-    }
-
-    /// What its recovery has to know of it.
-    pub(crate) fn subject(&self) -> Subject<'_> {
-        Subject {
-            pid: self.pid,
-            pidfd: self.pidfd.as_fd(),
-            shares_descriptors: self.shares_descriptors,
-            write_errors: &self.write_errors,
+            parts: Parts::default(),
         }
     }
 
@@ -252,11 +197,6 @@ impl Deputy {
             }
             _ => -i64::from(libc::EINVAL),
         }
-    }
-
-    /// Whether the process is in transit between two nodes.
-    pub(crate) fn is_on_its_way(&self) -> bool {
-        self.kept.departure() != 0 && lock(&self.image).is_some()
     }
 }
 
@@ -312,11 +252,6 @@ impl DeputyThread {
         }
     }
 
-    /// Whether a signal is pending for the thread of which its host is to be notified.
-    pub(crate) fn withholds_signal(&self) -> bool {
-        has_due_signal(self.tid, Some(self.deputy.waiting.set()))
-    }
-
     /// Locks the slot for the thread of a lane. Waits for calls that were posted without waiting:
     /// they unmap memory, or end the thread.
     pub(crate) fn own_slot(&self) -> RankedGuard<'_, Slot> {
@@ -343,10 +278,40 @@ impl DeputyThread {
         }
     }
 
+    /// Whether the thread has been handed calls that it has not finished.
+    pub(crate) fn is_in_call(&self) -> bool {
+        self.place.window.is_busy(self.slot_index)
+    }
+
     /// Whether request `request` is under way.
     pub(crate) fn is_executing(&self, request: u64) -> bool {
-        request != 0
-            && self.request.load(Ordering::SeqCst) == request
-            && self.place.window.is_busy(self.slot_index)
+        request != 0 && self.request.load(Ordering::SeqCst) == request && self.is_in_call()
     }
+}
+
+/// Returns the deputy's `threads` with their slots, for a restore.
+pub(crate) fn returning<'a>(
+    threads: &[Arc<DeputyThread>],
+    slots: &'a mut [RankedGuard<'_, Slot>],
+) -> Returning<'a> {
+    let places = threads.first().map(|leader| lock(&leader.deputy.places));
+    let places = places.iter().flat_map(|places| places.iter());
+    Returning {
+        windows: places.map(|place| place.address).collect(),
+        threads: threads
+            .iter()
+            .zip(slots)
+            .map(|(thread, slot)| at_home::DeputyThread {
+                tid: thread.tid,
+                place: thread.place.address,
+                slot,
+            })
+            .collect(),
+    }
+}
+
+/// Takes the slots of all threads; `None`: a lane holds one.
+pub(crate) fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuard<'_, Slot>>> {
+    let taken = threads.iter().map(|thread| thread.slot.try_lock());
+    taken.collect()
 }

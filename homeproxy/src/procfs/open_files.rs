@@ -12,6 +12,9 @@ use protocol::messages::procfs::BodyFile;
 use sys::pidfd;
 use sys::thread::lock;
 
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
 /// Most texts that one process may have read in part.
 pub(super) const TEXTS_MAX: usize = 16;
 
@@ -168,6 +171,15 @@ impl Named {
             of_thread,
             file,
         })
+    }
+}
+
+impl Part for OpenFiles {}
+
+impl Deputy {
+    /// Its open descriptors of procfs.
+    pub(crate) fn proc_files(&self) -> &OpenFiles {
+        self.parts.get()
     }
 }
 

@@ -1,7 +1,5 @@
 //! A host that is about to end: its guests come home, also those of `--lock`, and then its runtime is ended.
 
-pub(crate) mod state;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,19 +7,40 @@ use protocol::messages::control::ToHost;
 use reasons::Reason;
 
 use crate::hosts::Host;
-use crate::recovery::evacuation::state::Evacuation;
-use crate::tracer::Tracer;
+use crate::shared_memory::coherence::Coherence;
+use crate::tracer::{Core, Event, Feature, Gone};
 
 /// Bounds of the time between two attempts, which grows: a guest may be unable to move for a moment, or for good.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-impl Tracer {
-    /// Begins to take all guests from `host`.
-    pub(crate) fn evacuate(&mut self, host: &Arc<Host>) {
-        if host.close() {
+/// The hosts that are about to end.
+pub(crate) struct Evacuations {
+    coherence: Arc<Coherence>,
+    all: Vec<Evacuation>,
+}
+
+/// A host that has guests left.
+struct Evacuation {
+    host: Arc<Host>,
+    since: Instant,
+    next: Instant,
+}
+
+impl Evacuations {
+    pub(crate) fn new(coherence: &Arc<Coherence>) -> Evacuations {
+        Evacuations {
+            coherence: Arc::clone(coherence),
+            all: Vec::new(),
+        }
+    }
+}
+
+impl Feature for Evacuations {
+    fn hear(&mut self, _: &mut Core, event: &Event) {
+        if let Event::HostClosing { host } = event {
             let (host, now) = (Arc::clone(host), Instant::now());
-            self.evacuations.push(Evacuation {
+            self.all.push(Evacuation {
                 host,
                 since: now,
                 next: now,
@@ -29,34 +48,28 @@ impl Tracer {
         }
     }
 
-    /// When the next attempt is due.
-    pub(crate) fn evacuations_until(&self) -> Option<Instant> {
-        self.evacuations.iter().map(|of| of.next).min()
-    }
+    fn forget(&mut self, _: Gone) {}
 
-    /// Makes the attempts that are due.
-    pub(crate) fn continue_evacuations(&mut self) {
+    fn poll(&mut self, core: &mut Core) -> Option<Instant> {
         let now = Instant::now();
-        let due = Vec::from_iter(self.evacuations.extract_if(.., |of| of.next <= now));
-        for mut evacuation in due.into_iter().filter(|of| !of.host.is_lost()) {
-            let host = &evacuation.host;
-            let guests = Vec::from_iter(self.processes.pids().filter(|pid| self.is_at(*pid, host)));
+        self.all.retain(|of| !of.host.is_lost());
+        for mut evacuation in Vec::from_iter(self.all.extract_if(.., |of| of.next <= now)) {
+            let (host, guests) = (&evacuation.host, core.guests_of(&evacuation.host));
             // Pages of a process that has left before may still be coming.
-            let is_quiet =
-                !self.is_moving() && self.job.mapped.shared.coherence.draining().is_empty();
-            if guests.is_empty() && is_quiet {
+            if guests.is_empty() && !core.is_any_moving() && self.coherence.draining().is_empty() {
                 host.tell(&ToHost::Shutdown);
                 continue;
             }
             for pid in guests {
-                if self.can_be_recalled(pid) {
-                    // It binds, so that all its memory comes at once. ESRCH: it has ended.
-                    let _ = self.recall_home(pid, Reason::NodeClosing(host.name.clone()), true);
+                if core.can_be_recalled(pid) {
+                    // It binds, so that all its memory comes at once.
+                    core.recall_home(pid, Reason::NodeClosing(host.name.clone()), true);
                 }
             }
             evacuation.next =
                 now + ((now - evacuation.since) / 16).clamp(INTERVAL_MIN, INTERVAL_MAX);
-            self.evacuations.push(evacuation);
+            self.all.push(evacuation);
         }
+        self.all.iter().map(|of| of.next).min()
     }
 }

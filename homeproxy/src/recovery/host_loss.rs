@@ -1,21 +1,22 @@
-//! The loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if they were in
-//! transit to it. The others end as if killed, and one of them tells its user why.
-
-pub(crate) mod state;
+//! The end of a body, and the loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if
+//! they were in transit to it. The others end as if killed, and one of them tells its user why.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHost;
 use reasons::Reason;
-use sys::ptrace;
+use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use super::recover::Progress;
+use super::covered;
+use super::output_writer::OutputWriter;
+use super::recover::{self, Progress};
+use super::reruns::Reruns;
 use crate::hosts::Host;
-use crate::migration::to_home::take_slots;
-use crate::process::deputy::Deputy;
-use crate::recovery::host_loss::state::Loss;
-use crate::tracer::Tracer;
+use crate::inbox::Order;
+use crate::job::Job;
+use crate::process::deputy::{Deputy, take_slots};
+use crate::tracer::{Core, Event, Feature, Gone};
 use crate::user_message;
 
 /// Longest time until the deputy of a covered guest is idle.
@@ -23,55 +24,105 @@ const QUIESCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Intervals at which that is checked, and whether a stopped one has been continued.
 const BUSY_INTERVAL: Duration = Duration::from_millis(1);
 const STOPPED_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest time that a process which a signal has ended waits for its held output.
+const KILLED_WAIT: Duration = Duration::from_secs(1);
 
-impl Tracer {
-    pub(crate) fn host_lost(&mut self, host: &Arc<Host>, reason: &str) {
-        let mut incomplete = self.job.delegations.lose(host);
-        incomplete.extend(self.job.mapped.shared.host_lost(host));
-        let what = Reason::NodeLost(host.name.clone(), reason.to_owned());
-        tracing::info!("{what}");
-        self.cancel_precopies_to(host, &what);
-        self.replace(host);
-        self.begin_loss(host, None, what, incomplete);
-    }
+/// Decides what becomes of guests whose bodies are gone.
+pub(crate) struct Losses {
+    job: Arc<Job>,
+    all: Vec<Loss>,
+    reruns: Reruns,
+}
 
-    /// Whether process `pid` is a guest that would continue without its body.
-    pub(crate) fn outlives_body(&self, pid: i32) -> bool {
-        let is_covered = |deputy: Arc<Deputy>| deputy.recovery.exposure().is_none();
-        self.job.setup.survive && self.job.deputies.deputy(pid).is_some_and(is_covered)
-    }
+/// Lost bodies whose deputies are left.
+struct Loss {
+    host: Arc<Host>,
+    /// The processes; `None`: all guests of the host.
+    only: Option<Vec<i32>>,
+    what: Reason,
+    /// Files that may lack what guests have written last.
+    incomplete: Vec<String>,
+    /// Guests that end with the host.
+    killed: Vec<i32>,
+    /// Whether a program has started again.
+    has_rerun: bool,
+    is_told: bool,
+    next: Instant,
+    deadline: Instant,
+}
 
-    pub(crate) fn is_recovering(&self, pid: i32) -> bool {
-        let deputy = self.job.deputies.deputy(pid);
-        deputy.is_some_and(|deputy| deputy.recovery.is_frozen())
-    }
-
-    /// Recovers process `pid`, and those that share its memory, from a host that is still there.
-    pub(crate) fn body_lost(&mut self, pid: i32, host: &Arc<Host>, reason: &str) {
-        let group = self
-            .job
-            .deputies
-            .deputy(pid)
-            .and_then(|deputy| self.stopped_with(&deputy));
-        let pids = group.map_or(vec![pid], |group| {
-            group.iter().map(|deputy| deputy.pid).collect()
-        });
-        for pid in &pids {
-            host.tell(&ToHost::Kill { pid: *pid });
+impl Losses {
+    pub(crate) fn new(job: &Arc<Job>) -> Losses {
+        Losses {
+            job: Arc::clone(job),
+            all: Vec::new(),
+            reruns: Reruns::default(),
         }
-        let what = Reason::BodyLost(host.name.clone(), pid, reason.to_owned());
-        self.begin_loss(host, Some(pids), what, Vec::new());
     }
 
-    fn begin_loss(
+    /// Answers [`Question::BodyEnded`](crate::tracer::Question::BodyEnded).
+    pub(crate) fn body_ended(
         &mut self,
+        core: &mut Core,
+        deputy: &Arc<Deputy>,
+        end: Result<i32, Reason>,
+    ) {
+        let (pid, recovery) = (deputy.pid, deputy.recovery());
+        let outlives_body = self.job.setup.survive && recovery.exposure().is_none();
+        match end {
+            _ if recovery.is_frozen() => {}
+            // By the host's OOM killer, say. One that has killed itself does so again at home.
+            Ok(libc::SIGKILL) if outlives_body => {
+                self.body_lost(core, deputy, "it was killed".to_owned())
+            }
+            Err(reason) if outlives_body && !core.has_image(pid) => {
+                self.body_lost(core, deputy, reason.to_string())
+            }
+            Err(reason) => core.fail_guest(pid, &reason),
+            Ok(status) => {
+                let ends_later = recovery
+                    .end()
+                    .is_some_and(|writer| self.end_after_output(pid, status, writer));
+                core.end_guest(pid, (!ends_later).then_some(status));
+            }
+        }
+    }
+
+    /// Has a thread end a deputy when `writer` has written its last output. Returns `false` if there is no thread.
+    fn end_after_output(&self, pid: i32, wait_status: i32, writer: Arc<OutputWriter>) -> bool {
+        let (job, leader) = (Arc::clone(&self.job), self.job.deputies.thread(pid));
+        let wait = move || {
+            let is_there = || leader.as_ref().is_some_and(|of| !job.deputies.is_gone(of));
+            while !writer.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
+            if is_there() {
+                job.inbox.order(Order::End { pid, wait_status });
+            }
+        };
+        sys::thread::spawn("last-output", SMALL_STACK_BYTES, wait).is_ok()
+    }
+
+    /// Recovers a guest, and those that share its memory, from a host that is still there.
+    fn body_lost(&mut self, core: &mut Core, deputy: &Arc<Deputy>, why: String) {
+        let group =
+            covered::stopped_with(&self.job, deputy).unwrap_or_else(|| vec![Arc::clone(deputy)]);
+        let pids = Vec::from_iter(group.iter().map(|deputy| deputy.pid));
+        for pid in &pids {
+            deputy.host.tell(&ToHost::Kill { pid: *pid });
+        }
+        let what = Reason::BodyLost(deputy.host.name.clone(), deputy.pid, why);
+        self.begin(core, &deputy.host, Some(pids), what, Vec::new());
+    }
+
+    fn begin(
+        &mut self,
+        core: &mut Core,
         host: &Arc<Host>,
         only: Option<Vec<i32>>,
         what: Reason,
         incomplete: Vec<String>,
     ) {
         let now = Instant::now();
-        self.losses.push(Loss {
+        let loss = Loss {
             host: Arc::clone(host),
             only,
             what,
@@ -81,79 +132,64 @@ impl Tracer {
             has_rerun: false,
             next: now,
             deadline: now + QUIESCE_TIMEOUT,
-        });
-        self.continue_losses();
+        };
+        self.advance(core, loss);
     }
 
-    /// When the next step of a recovery is due.
-    pub(crate) fn losses_until(&self) -> Option<Instant> {
-        self.losses.iter().map(|loss| loss.next).min()
-    }
-
-    /// Takes the steps that are due.
-    pub(crate) fn continue_losses(&mut self) {
-        let now = Instant::now();
-        for mut loss in Vec::from_iter(self.losses.extract_if(.., |loss| loss.next <= now)) {
-            let mut pids = loss
-                .only
-                .clone()
-                .unwrap_or_else(|| self.processes.pids().collect());
-            // Begin with the command: it is the most likely to reach its user.
-            pids.sort_unstable_by_key(|pid| (*pid != self.command, *pid));
-            let killed_before = loss.killed.len();
-            let wait = pids
-                .into_iter()
-                .filter_map(|pid| self.continue_guest(pid, &mut loss))
-                .min();
-            // Only now: the fate of a child depends on where its parent is.
-            for pid in &loss.killed[killed_before..] {
-                ptrace::kill_if_alive(*pid);
-            }
-            if let Some(interval) = wait {
-                loss.next = now + interval;
-                self.losses.push(loss);
-            } else if loss.has_rerun && !loss.is_told {
-                self.message(
-                    self.command,
-                    &format!("{}: its programs start again at home", loss.what),
-                );
-            }
+    /// Takes the next step for each guest of a loss, and keeps that if one needs another.
+    fn advance(&mut self, core: &mut Core, mut loss: Loss) {
+        let mut pids = loss
+            .only
+            .clone()
+            .unwrap_or_else(|| core.guests_of(&loss.host));
+        // Begin with the command: it is the most likely to reach its user.
+        pids.sort_unstable_by_key(|pid| (*pid != core.command(), *pid));
+        let killed_before = loss.killed.len();
+        let wait = pids
+            .into_iter()
+            .filter_map(|pid| self.advance_guest(core, pid, &mut loss))
+            .min();
+        // Only now: the fate of a child depends on where its parent is.
+        for pid in &loss.killed[killed_before..] {
+            core.kill_guest(*pid);
+        }
+        if let Some(interval) = wait {
+            loss.next = Instant::now() + interval;
+            self.all.push(loss);
+        } else if loss.has_rerun && !loss.is_told {
+            let text = format!("{}: its programs start again at home", loss.what);
+            user_message::write(core.command(), &text);
         }
     }
 
     /// Returns the time until process `pid` needs another step, if it is a guest of the lost host and does.
-    fn continue_guest(&mut self, pid: i32, loss: &mut Loss) -> Option<Duration> {
-        (self.is_at(pid, &loss.host) && !loss.killed.contains(&pid)).then_some(())?;
-        self.job.precopies.end(pid);
-        let deputy = self.job.deputies.deputy(pid)?;
-        if self.job.setup.survive && deputy.recovery.has_ended() {
+    fn advance_guest(&mut self, core: &mut Core, pid: i32, loss: &mut Loss) -> Option<Duration> {
+        let is_lost =
+            |deputy: &&Arc<Deputy>| deputy.is_at(&loss.host) && !loss.killed.contains(&pid);
+        let (job, deputy) = (&self.job, Arc::clone(core.deputy(pid).filter(is_lost)?));
+        if job.setup.survive && deputy.recovery().has_ended() {
             // Its deputy ends with its status, and needs no host for that.
             return None;
         }
         // Before the check: the first call of its body may be under way.
-        deputy.recovery.freeze();
-        if self.has_not_begun(pid) && self.covered_group(&deputy).is_err() {
-            let threads = self.job.deputies.threads_of(&deputy);
-            if take_slots(&threads).is_none() && Instant::now() < loss.deadline {
+        deputy.recovery().freeze();
+        if core.has_image(pid) && deputy.is_in_transit() && covered::group(job, &deputy).is_err() {
+            if take_slots(&job.deputies.threads_of(&deputy)).is_none()
+                && Instant::now() < loss.deadline
+            {
                 return Some(BUSY_INTERVAL);
             }
             // Otherwise the tracer would wait for pages whose fate it has yet to decide.
-            let captured = sys::thread::lock(&deputy.image).clone();
-            if captured.is_some_and(|of| !self.has_gathered_pages(&of.image)) {
+            let captured = lock(&deputy.image).clone();
+            if captured.is_some_and(|of| !core.gather_pages(&of.image)) {
                 return Some(BUSY_INTERVAL);
             }
-            if let Err(error) = self.bring_back(pid, &loss.what) {
-                tracing::debug!("take process {pid} back: {error}");
-            }
-            self.send_on(pid, &loss.what);
+            core.bring_back(pid, &loss.what);
             return None;
         }
-        let why = match self.recover(pid, &loss.what) {
-            // A host that is still there would kill it again.
-            Ok(Progress::Done) if loss.only.is_some() => return None,
+        let why = match recover::advance(job, core, &mut self.reruns, &deputy, &loss.what) {
             Ok(Progress::Done) => {
-                loss.has_rerun = !self.job.setup.survive;
-                self.send_on(pid, &loss.what);
+                loss.has_rerun = !job.setup.survive;
                 return None;
             }
             Ok(Progress::Stopped) => {
@@ -164,18 +200,16 @@ impl Tracer {
             Ok(Progress::Busy) => "its last call does not end".to_owned(),
             Err(why) => why,
         };
-        self.end_with_host(pid, loss, &why);
+        self.end_with_host(&deputy, loss, &why);
         None
     }
 
-    fn end_with_host(&mut self, pid: i32, loss: &mut Loss, why: &str) {
+    fn end_with_host(&self, deputy: &Deputy, loss: &mut Loss, why: &str) {
+        let pid = deputy.pid;
         tracing::debug!("process {pid} cannot be recovered: {why}");
         loss.killed.push(pid);
-        if let Some(deputy) = self.job.deputies.deputy(pid) {
-            // Those that share its memory end too.
-            drop(deputy.recovery.take());
-        }
-        self.tell_command_over(pid);
+        // Those that share its memory end too.
+        drop(deputy.recovery().take());
         let ended = match self.job.setup.survive {
             true => format!("process {pid} has ended, since it was exposed ({why})"),
             false => format!("process {pid} and all other processes of this job there have ended"),
@@ -194,6 +228,34 @@ impl Tracer {
         // A process that is about to end has no standard error any more.
         loss.is_told = loss.is_told
             || user_message::write(pid, &format!("{}: {ended}{missing}{remedy}", loss.what));
-        self.job.mapped.release_of(pid);
+    }
+}
+
+impl Feature for Losses {
+    fn hear(&mut self, core: &mut Core, event: &Event) {
+        match event {
+            Event::HostLost {
+                host,
+                reason,
+                incomplete,
+            } => self.begin(core, host, None, reason.clone(), incomplete.clone()),
+            // ESRCH: killed meanwhile.
+            Event::Call { pid, tid } => _ = self.reruns.handle_call(core, *pid, *tid),
+            _ => {}
+        }
+    }
+
+    fn forget(&mut self, gone: Gone) {
+        if let Gone::Process { pid, .. } = gone {
+            self.reruns.forget(pid);
+        }
+    }
+
+    fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        let now = Instant::now();
+        for loss in Vec::from_iter(self.all.extract_if(.., |loss| loss.next <= now)) {
+            self.advance(core, loss);
+        }
+        self.all.iter().map(|loss| loss.next).min()
     }
 }

@@ -6,16 +6,18 @@
 use std::collections::HashMap;
 use std::io;
 
+use reasons::Reason;
 use sys::ptrace::{self, Registers};
 use sys::vm;
 use zerocopy::IntoBytes;
 
 use super::printed::{BYTES_MAX, Printed};
+use crate::tracer::Core;
 use crate::user_message;
 
 /// The reruns that have not caught up with their first run, by pid.
 #[derive(Default)]
-pub(crate) struct Reruns(HashMap<i32, Rerun>);
+pub(super) struct Reruns(HashMap<i32, Rerun>);
 
 struct Rerun {
     printed: Printed,
@@ -24,8 +26,9 @@ struct Rerun {
 }
 
 impl Reruns {
-    pub(super) fn begin(&mut self, pid: i32, printed: Printed) {
+    pub(super) fn begin(&mut self, core: &mut Core, pid: i32, printed: Printed) {
         if !printed.is_empty() {
+            core.watch(pid, Some(Reason::Repeats));
             self.0.insert(
                 pid,
                 Rerun {
@@ -36,17 +39,12 @@ impl Reruns {
         }
     }
 
-    /// Whether process `pid` has to stay at home, and to stop at each call.
-    pub(crate) fn has(&self, pid: i32) -> bool {
-        self.0.contains_key(&pid)
-    }
-
-    pub(crate) fn forget(&mut self, pid: i32) {
+    pub(super) fn forget(&mut self, pid: i32) {
         self.0.remove(&pid);
     }
 
     /// Handles a stop of thread `tid` of process `pid` before or after a call.
-    pub(crate) fn stopped_at_call(&mut self, pid: i32, tid: i32) -> io::Result<()> {
+    pub(super) fn handle_call(&mut self, core: &mut Core, pid: i32, tid: i32) -> io::Result<()> {
         let Some(rerun) = self.0.get_mut(&pid) else {
             return Ok(());
         };
@@ -66,6 +64,7 @@ impl Reruns {
         }
         if rerun.printed.is_empty() && rerun.skipped.is_empty() {
             self.forget(pid);
+            core.watch(pid, None);
         }
         ptrace::set_registers(tid, &regs)
     }

@@ -1,12 +1,15 @@
-//! What a journal needs from outside.
+//! The recovery as a part of a deputy, and what its journal needs from outside.
 
 use std::fs::File;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use image::process_state::mapped_files::FileIdentity;
 
+use super::Recovery;
 use crate::delegations::write_errors::WriteErrors;
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
 
 /// The deputy whose calls are journaled.
 #[derive(Clone, Copy)]
@@ -20,3 +23,28 @@ pub(crate) struct Subject<'a> {
 
 /// Finds a file that a snapshot has mapped.
 pub(crate) type FindFile<'a> = &'a dyn Fn(&FileIdentity) -> Option<Arc<File>>;
+
+impl Part for Recovery {
+    fn close(&self) {
+        self.end();
+        // Its journal has files open.
+        drop(self.take());
+    }
+}
+
+impl Deputy {
+    /// What it continues from if its host is lost.
+    pub(crate) fn recovery(&self) -> &Recovery {
+        self.parts.get()
+    }
+
+    /// What its recovery has to know of it.
+    pub(crate) fn subject(&self) -> Subject<'_> {
+        Subject {
+            pid: self.pid,
+            pidfd: self.pidfd.as_fd(),
+            shares_descriptors: self.shares_descriptors,
+            write_errors: self.write_errors(),
+        }
+    }
+}

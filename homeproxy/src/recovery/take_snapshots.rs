@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use node::api::job::Kept;
 use reasons::Reason;
 
+use super::snapshot::{NoSnapshot, Snapshot, Stored};
+use super::{covered, stages};
+use crate::inbox::{Order, Returned};
 use crate::job::Job;
-use crate::process::deputy::Deputy;
-use crate::process::inbox::{Order, Returned};
-use crate::process::phases::Purpose;
-use crate::recovery::snapshot::{NoSnapshot, Snapshot, Stored};
-use crate::tracer::{Result, Tracer};
+use crate::process::deputy::{Deputy, DeputyThread};
+use crate::tracer::{Core, Event, Feature, Gone, WantedPages};
 use crate::user_message;
 
 /// Interval at which guests are checked. An exposed one waits that long for its next snapshot.
@@ -20,197 +20,209 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Reason why the other processes of a group get no snapshot.
 const OTHER_HAS_NONE: &str = "a process that shares its memory can have no snapshot";
 
-impl Tracer {
-    /// Begins the snapshots that are due.
-    pub(crate) fn take_due_snapshots(&mut self) {
-        let now = Instant::now();
-        if self.snapshots_until.is_none_or(|until| now < until) {
-            return;
-        }
-        self.snapshots_until = Some(now + CHECK_INTERVAL);
-        self.settle_stages();
-        let guests = self
-            .processes
-            .pids()
-            .filter_map(|pid| self.job.deputies.deputy(pid))
-            .filter(|deputy| !deputy.host.is_near());
-        for deputy in Vec::from_iter(guests) {
-            // The processes of a group get their first snapshots one by one.
-            if !self.has_image(deputy.pid) && self.stopped_with(&deputy).is_none() {
-                deputy
-                    .recovery
-                    .expose("the processes that share its memory have changed");
-            }
-            self.release_unneeded(&deputy);
-            if let Some(bytes_max) = deputy.recovery.due(now)
-                && self.can_be_recalled(deputy.pid)
-            {
-                // ESRCH: it has ended.
-                let _ = self.begin_snapshot(deputy.pid, bytes_max);
-            }
+/// Keeps guests covered. The snapshots themselves are [parts](super::Recovery) of their deputies.
+pub(crate) struct Snapshots {
+    job: Arc<Job>,
+    /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
+    next_check: Option<Instant>,
+}
+
+/// The images of a group, after home has stored them if it had to.
+pub(crate) struct Round {
+    pub(crate) images: Vec<Returned>,
+    pub(crate) is_stored: bool,
+    /// When each guest was recalled; `None`: they have to leave.
+    began: Option<Vec<Instant>>,
+}
+
+impl Round {
+    /// Whether the guests stay on their host.
+    pub(crate) fn is_only_snapshot(&self) -> bool {
+        self.began.is_some()
+    }
+}
+
+impl Snapshots {
+    pub(crate) fn new(job: &Arc<Job>) -> Snapshots {
+        Snapshots {
+            job: Arc::clone(job),
+            next_check: job.setup.survive.then(Instant::now),
         }
     }
 
-    /// Returns the processes whose snapshots belong to that of `deputy`, itself included. `None`: one lacks its own,
-    /// or another process has mapped a file of theirs since.
-    pub(crate) fn stopped_with(&self, deputy: &Arc<Deputy>) -> Option<Vec<Arc<Deputy>>> {
-        let read = |snapshot: &Snapshot| (snapshot.image().group.clone(), snapshot.round());
-        let (group, round) = deputy.recovery.with_snapshot(read)?;
-        let shared = &self.job.mapped.shared;
-        let is_paged = |snapshot: &Snapshot| snapshot.image().paged_objects().next().is_some();
-        if deputy.recovery.with_snapshot(is_paged)? || shared.is_apart(deputy.pid) {
-            shared
-                .coherence
-                .is_staging(deputy.host.number, round)
-                .then_some(())?;
+    /// Returns the pages that home needs with the next image of `deputy`.
+    pub(crate) fn wanted_pages(&self, deputy: &Deputy) -> WantedPages {
+        match self.job.takes_snapshots_on(&deputy.host) {
+            true => WantedPages::Since(
+                deputy
+                    .recovery()
+                    .with_snapshot(Snapshot::number)
+                    .unwrap_or(0),
+            ),
+            false => WantedPages::Any,
         }
-        if group.is_empty() {
-            return shared
-                .belong_to(&[deputy.pid])
-                .then(|| vec![Arc::clone(deputy)]);
-        }
-        shared.belong_to(&group).then_some(())?;
-        let member = |pid: &i32| {
-            let other = self.job.deputies.deputy_at(&deputy.host, *pid)?;
-            (other.recovery.with_snapshot(Snapshot::round) == Some(round)).then_some(other)
-        };
-        group.iter().map(member).collect()
     }
 
     /// Begins the snapshot that a call waits for.
-    pub(crate) fn snapshot_for(&mut self, tid: i32, request: u64) -> Result<()> {
-        let thread = self.job.deputies.thread(tid);
-        let waiting = thread.filter(|thread| thread.interrupt.load(SeqCst) != request);
-        match waiting.map(|thread| thread.deputy.pid) {
-            Some(pid) if self.can_be_recalled(pid) => self.begin_snapshot(pid, u64::MAX),
-            _ => Ok(()),
+    pub(crate) fn take_for_call(&self, core: &mut Core, tid: i32, request: u64) {
+        if let Some(thread) = self.job.deputies.thread(tid)
+            && thread.interrupt.load(SeqCst) != request
+            && core.can_be_recalled(thread.deputy.pid)
+        {
+            core.begin_snapshot(thread.deputy.pid, u64::MAX);
         }
     }
 
-    /// Recalls a guest for a snapshot of at most so many bytes, unless it is recalled already.
-    pub(crate) fn begin_snapshot(&mut self, pid: i32, bytes_max: u64) -> Result<()> {
-        if self.processes.recall(pid).is_none() {
-            self.recall_to(pid, Purpose::new(Reason::Snapshot, None))?;
-            if let Some(recall) = self.processes.recall_mut(pid) {
-                (recall.snapshot, recall.bytes_max) = (Some(Instant::now()), bytes_max);
-            }
-        }
-        Ok(())
-    }
-
-    /// Process `pid`, which was recalled for a snapshot, resumes on its host for `reason`.
-    pub(crate) fn end_snapshot(&self, pid: i32, reason: &Reason) {
-        let Some(deputy) = self.job.deputies.deputy(pid) else {
-            return;
-        };
-        if *reason == Reason::TooLarge {
-            tracing::debug!("process {pid} gets no snapshot: {reason}");
-            deputy
-                .recovery
-                .with_pace(|pace| pace.put_off(Instant::now()));
-        } else if is_failure(reason) {
-            self.job
-                .keep_snapshot(&deputy, Err(NoSnapshot::Process(reason.to_string())));
+    /// Ends a thread of a deputy whose body has ended, as soon as no snapshot needs it.
+    pub(crate) fn end_thread(&self, core: &mut Core, thread: &DeputyThread) {
+        if !thread.deputy.recovery().postpones_exit(thread.tid) {
+            core.end_thread(thread.tid);
         }
     }
 
-    /// Stores the images of a group that have arrived. Returns them, with all their pages, if the group is to leave.
-    pub(crate) fn store_images(&mut self, mut all: Vec<Returned>) -> Result<Vec<Returned>> {
-        let began = |returned: &Returned| self.processes.recall(returned.pid)?.snapshot;
-        let began: Option<Vec<Instant>> = all.iter().map(began).collect();
-        let is_partial = all.iter().any(|returned| !returned.image.before.is_empty());
-        let round = self.job.next_placement();
-        let store = |returned: &Returned| {
-            let base = returned.deputy.recovery.take_base();
-            let sent = (&returned.image, returned.pages.as_slice());
-            let stored = base.map(|base| Stored::of_guest(base, sent, round));
-            stored.is_some_and(|stored| self.job.keep_snapshot(&returned.deputy, stored))
-        };
-        let holds_output = all.iter().any(|of| of.deputy.recovery.holds_output());
-        let is_stored = (began.is_some() || is_partial || holds_output) && all.iter().all(store);
-        if is_stored {
-            let images = Vec::from_iter(all.iter().map(|returned| (returned.pid, &returned.image)));
-            self.job.mapped.shared.commit(&images);
-        }
-        self.commit_pages(&all, Some(round).filter(|_| is_stored && began.is_some()));
-        let spool = all.iter().find_map(|returned| self.spool_for(returned.pid));
-        if let Some(spool) = spool.filter(|_| began.is_some()) {
+    /// See [`stages::settle`].
+    pub(crate) fn settle_stages(&self, core: &mut Core) {
+        stages::settle(&self.job, core);
+    }
+
+    /// Stores the images of a group that have arrived, if they are snapshots or build on some.
+    pub(crate) fn store(&self, core: &Core, images: Vec<Returned>) -> Round {
+        let (mut is_stored, mut began) = (false, None);
+        if self.are_taken_of(&images) {
+            began = images
+                .iter()
+                .map(|of| core.snapshot_began(of.pid))
+                .collect();
+            let round = self.job.next_placement();
+            let store = |returned: &Returned| {
+                let base = returned.deputy.recovery().take_base();
+                let sent = (&returned.image, returned.pages.as_slice());
+                let stored = base.map(|base| Stored::of_guest(base, sent, round));
+                stored.is_some_and(|stored| self.job.keep_snapshot(&returned.deputy, stored))
+            };
+            let holds_output = images.iter().any(|of| of.deputy.recovery().holds_output());
+            is_stored = (began.is_some() || is_partial(&images) || holds_output)
+                && images.iter().all(store);
             if is_stored {
-                all.iter().for_each(|of| self.release_unneeded(&of.deputy));
-                return self.hold_snapshots(all, &spool).map(|()| Vec::new());
+                let images = Vec::from_iter(images.iter().map(|of| (of.pid, &of.image)));
+                self.job.mapped.shared.commit(&images);
             }
-            let come_home = self.saving.iter_mut().map(|saving| &mut saving.come_home);
-            come_home.for_each(|pids| pids.extend(all.iter().map(|of| of.pid)));
+            let round = Some(round).filter(|_| is_stored && began.is_some());
+            stages::commit(&self.job, core, &images, round);
+            if began.is_some() {
+                images
+                    .iter()
+                    .for_each(|of| self.release_unneeded(&of.deputy));
+            }
         }
+        Round {
+            images,
+            is_stored,
+            began,
+        }
+    }
+
+    /// Resumes the guests of a round on their host, or lets them leave with all their pages.
+    pub(crate) fn finish(&self, core: &mut Core, round: Round) {
+        let Round {
+            mut images,
+            is_stored,
+            began,
+        } = round;
         if let Some(began) = began {
-            for (returned, began) in all.into_iter().zip(began) {
+            for (returned, began) in images.into_iter().zip(began) {
                 let (deputy, bytes) = (Arc::clone(&returned.deputy), returned.pages.len());
-                self.release_unneeded(&deputy);
-                self.refuse(returned, Reason::Snapshot)?;
+                core.refuse_image(returned);
                 if is_stored {
-                    self.count_snapshot(&deputy, began.elapsed(), bytes)?;
-                } else if !deputy.recovery.is_failing() {
+                    self.count(core, &deputy, began.elapsed(), bytes);
+                } else if !deputy.recovery().is_failing() {
                     // Otherwise its call would ask for one snapshot of the group after another.
                     self.job.keep_snapshot(&deputy, Err(OTHER_HAS_NONE.into()));
                 }
             }
-            return Ok(Vec::new());
+            return;
         }
-        let load = |returned: &mut Returned| {
-            let load = |snapshot: &Snapshot| snapshot.stored()?.load().ok();
-            let loaded = returned.deputy.recovery.with_snapshot(load).flatten();
-            loaded
-                .map(|whole| (returned.image, returned.pages) = whole)
-                .is_some()
-        };
-        if is_partial && !(is_stored && all.iter_mut().all(load)) {
-            for returned in all {
-                // Home cannot store the pages that have come, so the host has to send all.
-                drop(returned.deputy.recovery.take());
-                self.refuse_image(returned)?;
+        if self.are_taken_of(&images) {
+            let is_partial = is_partial(&images);
+            if is_partial && !(is_stored && images.iter_mut().all(load_whole)) {
+                for returned in images {
+                    // Home cannot store the pages that have come, so the host has to send all.
+                    drop(returned.deputy.recovery().take());
+                    core.refuse_image(returned);
+                }
+                return;
             }
-            return Ok(Vec::new());
+            for returned in &images {
+                if !is_partial && core.has_other_threads(returned) {
+                    // Its snapshot needs threads that have to end now.
+                    returned.deputy.recovery().expose("it is leaving its host");
+                }
+                self.release_unneeded(&returned.deputy);
+            }
         }
-        for returned in &all {
-            if let Some(recall) = self.processes.recall_mut(returned.pid) {
-                recall.leave_instead(Purpose::new(Reason::SomeSharerLeaves, None));
-            }
-            if !is_partial && self.has_other_threads(returned) {
-                // Its snapshot needs threads that have to end now.
-                returned.deputy.recovery.expose("it is leaving its host");
-            }
-            self.release_unneeded(&returned.deputy);
+        match images.iter().any(|of| of.deputy.recovery().is_writing()) {
+            true => core.postpone_images(images, Reason::Writing),
+            false => core.resume_images(images),
         }
-        Ok(all)
     }
 
-    /// Whether the deputy still has threads whose bodies have ended.
-    pub(crate) fn has_other_threads(&self, returned: &Returned) -> bool {
-        self.processes.threads_of(returned.pid).len() > returned.image.threads.len()
+    fn are_taken_of(&self, group: &[Returned]) -> bool {
+        group
+            .first()
+            .is_some_and(|of| self.job.takes_snapshots_on(&of.deputy.host))
     }
 
-    fn count_snapshot(&mut self, deputy: &Deputy, pause: Duration, bytes: usize) -> Result<()> {
+    /// Begins the snapshots that are due.
+    fn take_due(&self, core: &mut Core, now: Instant) {
+        self.settle_stages(core);
+        let guests = core.pids().filter_map(|pid| core.deputy(pid));
+        for deputy in Vec::from_iter(guests.filter(|deputy| !deputy.host.is_near()).cloned()) {
+            // The processes of a group get their first snapshots one by one.
+            if !core.has_image(deputy.pid) && covered::stopped_with(&self.job, &deputy).is_none() {
+                deputy
+                    .recovery()
+                    .expose("the processes that share its memory have changed");
+            }
+            self.release_unneeded(&deputy);
+            if let Some(bytes_max) = deputy.recovery().due(now)
+                && core.can_be_recalled(deputy.pid)
+            {
+                core.begin_snapshot(deputy.pid, bytes_max);
+            }
+        }
+    }
+
+    /// A guest that was recalled for a snapshot resumes on its host for `reason`.
+    fn note_outcome(&self, deputy: &Deputy, reason: &Reason) {
+        if *reason == Reason::TooLarge {
+            tracing::debug!("process {} gets no snapshot: {reason}", deputy.pid);
+            deputy
+                .recovery()
+                .with_pace(|pace| pace.put_off(Instant::now()));
+        } else if is_failure(reason) {
+            self.job
+                .keep_snapshot(deputy, Err(NoSnapshot::Process(reason.to_string())));
+        }
+    }
+
+    /// Records the `pause` of a snapshot, and recalls a guest that pauses too much.
+    fn count(&self, core: &mut Core, deputy: &Deputy, pause: Duration, bytes: usize) {
         let pid = deputy.pid;
         tracing::info!(
             "snapshot of process {pid}: {} KiB in {pause:.1?}",
             bytes >> 10
         );
         let is_slow = deputy
-            .recovery
+            .recovery()
             .with_pace(|pace| pace.record(Instant::now(), pause));
-        let is_forced = self
-            .processes
-            .get(pid)
-            .is_some_and(|of| of.sharing.is_forced);
-        match is_slow && !is_forced && self.job.setup.kept != Kept::Locked {
-            true => self.recall_home(pid, Reason::SlowSnapshots, true),
-            false => Ok(()),
+        if is_slow && !core.is_forced_apart(pid) && self.job.setup.kept != Kept::Locked {
+            core.recall_home(pid, Reason::SlowSnapshots, true);
         }
     }
 
     /// Ends the threads and releases the files that only an earlier snapshot had.
     fn release_unneeded(&self, deputy: &Deputy) {
-        let unneeded = deputy.recovery.take_unneeded();
+        let unneeded = deputy.recovery().take_unneeded();
         for tid in unneeded.threads {
             self.job.inbox.order(Order::EndThread { tid });
         }
@@ -218,6 +230,52 @@ impl Tracer {
             self.job.mapped.unmap(deputy.pid, file);
         }
     }
+}
+
+impl Feature for Snapshots {
+    fn hear(&mut self, _: &mut Core, event: &Event) {
+        match event {
+            Event::Placed { deputy, start } => deputy
+                .recovery()
+                .begin(start, self.job.takes_snapshots_on(&deputy.host)),
+            Event::Signalled { deputy, signal } => deputy.recovery().keep_signal(signal.clone()),
+            // The call may be waiting for a snapshot.
+            Event::Interrupted { deputy } if self.job.setup.survive => deputy.recovery().wake(),
+            Event::Resumed {
+                deputy,
+                reason,
+                was_snapshot: true,
+            } if self.job.takes_snapshots_on(&deputy.host) => self.note_outcome(deputy, reason),
+            _ => {}
+        }
+    }
+
+    fn forget(&mut self, _: Gone) {}
+
+    fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        let now = Instant::now();
+        if self.next_check? <= now {
+            self.next_check = Some(now + CHECK_INTERVAL);
+            self.take_due(core, now);
+        }
+        self.next_check
+    }
+}
+
+/// Whether images lack pages that earlier snapshots have.
+fn is_partial(group: &[Returned]) -> bool {
+    group
+        .iter()
+        .any(|returned| !returned.image.before.is_empty())
+}
+
+/// Replaces an image by its snapshot, with all pages. Returns `false` if that cannot be read.
+fn load_whole(returned: &mut Returned) -> bool {
+    let load = |snapshot: &Snapshot| snapshot.stored()?.load().ok();
+    let loaded = returned.deputy.recovery().with_snapshot(load).flatten();
+    loaded
+        .map(|whole| (returned.image, returned.pages) = whole)
+        .is_some()
 }
 
 impl Job {
@@ -229,7 +287,7 @@ impl Job {
     ) -> bool {
         let why = match stored {
             Ok(stored) => {
-                deputy.recovery.cover(Snapshot::Stored(Box::new(stored)));
+                deputy.recovery().cover(Snapshot::Stored(Box::new(stored)));
                 return true;
             }
             Err(why) => why,
@@ -238,7 +296,7 @@ impl Job {
             "process {} would end with node {}: {why}",
             deputy.pid, deputy.host.name
         );
-        let is_new = deputy.recovery.fail(&why.to_string());
+        let is_new = deputy.recovery().fail(&why.to_string());
         match why {
             NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
             NoSnapshot::Process(_) if is_new => self.narrator.say(|| text),

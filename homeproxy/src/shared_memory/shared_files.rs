@@ -39,7 +39,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use image::process_state::shared_memory;
-use image::schema::{READ_ONLY, is_paged};
+use image::schema::READ_ONLY;
 use nix::sys::inotify::Inotify;
 use paging::shared_objects::{COPY_BYTES_MAX, Contents};
 use protocol::messages::shared_objects::FromHost;
@@ -50,9 +50,9 @@ use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 use super::coherence::Coherence;
 use crate::delegations::Delegations;
 use crate::hosts::host::Host;
+use crate::inbox::Inbox;
 use crate::lock_order::{ADDING, TELLING};
 use crate::process::deputies::Deputies;
-use crate::process::inbox::Inbox;
 use crate::user_message;
 use object::{Object, Reach, State};
 
@@ -164,13 +164,6 @@ impl SharedFiles {
     /// Whether the file with this metadata is shared now.
     pub(crate) fn has(&self, meta: &Metadata) -> bool {
         self.is_used() && lock(&self.state).find(meta).is_some()
-    }
-
-    /// Whether guest `pid` may have a paged object mapped.
-    pub(crate) fn is_paged_for(&self, pid: i32) -> bool {
-        let state = lock(&self.state);
-        let mut paged = state.objects.iter().filter(|(of, _)| is_paged(**of));
-        paged.any(|(_, object)| object.by.contains(&pid))
     }
 
     /// Returns the contents of an object of `host`, by its number in an image. To open them again would end its sharing.
@@ -288,7 +281,7 @@ impl SharedFiles {
         let users = object.map(|object| object.by.clone()).unwrap_or_default();
         drop(state);
         let mut deputies = users.iter().filter_map(|pid| self.deputies.deputy(*pid));
-        !self.survives || !deputies.any(|deputy| deputy.recovery.may_continue())
+        !self.survives || !deputies.any(|deputy| deputy.recovery().may_continue())
     }
 
     /// Returns the file of an object of `host`, to be mapped at home as its number in an image says. A

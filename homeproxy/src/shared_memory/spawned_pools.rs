@@ -12,10 +12,12 @@ use node::api::job::Sharers;
 use super::mapping_source::shares_with_strangers;
 use crate::files::writers::Identity;
 use crate::hosts::Host;
+use crate::inbox::{Destination, Done, Request};
 use crate::job::Job;
+use crate::launch;
 use crate::process::deputy::Deputy;
-use crate::process::inbox::{Destination, Done, Order};
-use crate::tracer::Tracer;
+use crate::process::parts::{Part, Parts};
+use crate::tracer::Core;
 
 /// Attempts to move a parent, which may just be forking, and the time between two.
 const ATTEMPTS: u32 = 10;
@@ -27,10 +29,10 @@ pub(crate) fn await_parent(job: &Job, worker: &Deputy, file: &File) {
         job.deputies.deputy(parent).is_none()
             && Identity::of(file).is_ok_and(|file| file.is_written_by(parent))
     };
-    for attempt in (0..ATTEMPTS).take_while(|_| worker.sharing_parent.is_some_and(is_obstacle)) {
+    for attempt in (0..ATTEMPTS).take_while(|_| worker.sharing_parent().is_some_and(is_obstacle)) {
         std::thread::sleep(PAUSE * attempt.min(1));
         let (done, outcomes) = mpsc::channel();
-        job.inbox.order(Order::SplitPool {
+        job.inbox.request(Request::SplitPool {
             worker: worker.pid,
             done,
         });
@@ -39,49 +41,45 @@ pub(crate) fn await_parent(job: &Job, worker: &Deputy, file: &File) {
     }
 }
 
-impl Tracer {
-    /// Returns the parent of process `pid`, if that has memory which the new program may map on `host`.
-    pub(crate) fn sharing_parent(&self, pid: i32, host: &Host) -> Option<i32> {
-        let (parent, setup) = (self.placer.as_ref()?.slots().parent(pid)?, &self.job.setup);
-        let may_split =
-            setup.sharers != Some(Sharers::Together) && host.check_shares_pages().is_ok();
-        let shares = || match self.is_deputy(parent) {
-            true => self.job.mapped.shared.is_apart(parent),
-            false => shares_with_strangers(parent),
-        };
-        (may_split && shares()).then_some(parent)
-    }
+/// The parent of a guest, if that had memory which the guest's program may map by name.
+#[derive(Default)]
+struct SharingParent(Option<i32>);
 
-    /// Returns the near host if the parent of process `pid` runs apart. By mapping its memory at home, a worker would fetch the pool.
-    pub(crate) fn near_host_of_pool(&self, pid: i32) -> Option<Arc<Host>> {
-        let parent = self.placer.as_ref()?.slots().parent(pid)?;
-        self.job
-            .mapped
-            .shared
-            .is_apart(parent)
-            .then(|| self.near_host().ok())?
-    }
+impl Part for SharingParent {}
 
-    /// Moves the parent of guest `worker` to the near host, with its workers that run at home.
-    pub(crate) fn split_pool(&mut self, worker: i32, done: &Done) {
-        let (Some(placer), Ok(near)) = (&self.placer, self.near_host()) else {
-            return;
-        };
-        let members = placer
-            .slots()
-            .workers(worker)
-            .chain(placer.slots().parent(worker));
-        for pid in Vec::from_iter(members.filter(|pid| !self.is_deputy(*pid))) {
+impl Deputy {
+    pub(crate) fn sharing_parent(&self) -> Option<i32> {
+        self.parts.get::<SharingParent>().0
+    }
+}
+
+/// Returns the parts of the deputy of a program that a child of `parent` starts on `host`.
+pub(crate) fn first_parts(job: &Job, parent: Option<i32>, host: Option<&Host>) -> Parts {
+    let may_split = job.setup.sharers != Some(Sharers::Together)
+        && host.is_some_and(|host| host.check_shares_pages().is_ok());
+    let shares = |parent: &i32| match job.deputies.deputy(*parent) {
+        Some(_) => job.mapped.shared.is_apart(*parent),
+        None => shares_with_strangers(*parent),
+    };
+    Parts::default().with(SharingParent(parent.filter(|_| may_split).filter(shares)))
+}
+
+/// Returns the near host if a worker's `parent` runs apart. By mapping its memory at home, the worker would fetch the pool.
+pub(crate) fn near_host(job: &Arc<Job>, parent: Option<i32>) -> Option<Arc<Host>> {
+    parent.filter(|parent| job.mapped.shared.is_apart(*parent))?;
+    launch::near_host(job).ok()
+}
+
+/// Moves those `members` of a pool that run at home to the near host.
+pub(crate) fn split(core: &mut Core, job: &Arc<Job>, members: &[i32], done: &Done) {
+    let Ok(near) = launch::near_host(job).map(Destination::Host) else {
+        return;
+    };
+    for pid in members.iter().copied() {
+        if core.deputy(pid).is_none() {
             // Fails if another worker has asked first.
-            let _ =
-                self.start_move_with(pid, Sharers::Trial, &Destination::Host(Arc::clone(&near)));
-            let is_leaving = self
-                .processes
-                .stopping(pid)
-                .is_some_and(|stopping| super::splitting::host_of(stopping).is_some());
-            if let Some(process) = self.processes.get_mut(pid).filter(|_| is_leaving) {
-                process.movers.push(done.clone());
-            }
+            let _ = core.migrate_with(pid, Sharers::Trial, &near);
+            core.follow_departure(pid, done);
         }
     }
 }

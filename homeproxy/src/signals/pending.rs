@@ -16,20 +16,22 @@
 pub(crate) mod set;
 
 use std::os::fd::AsFd;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use image::deputy::{GEOMETRY, raise_limits};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::signal::{SigSet, Signal, raise};
+use protocol::messages::control::MORE_SIGNALS;
 use protocol::messages::control::ToHost;
 use sys::pidfd;
 use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 use sys::window::{Call, Slot};
 
+use crate::inbox::{Inbox, Order};
 use crate::process::deputies::Deputies;
 use crate::process::deputy::{Deputy, DeputyThread};
-use crate::process::inbox::{Inbox, Order};
 use set::{Waiting, Watch, bit};
 
 /// Offset in a slot's data at which the kernel writes the set of pending signals.
@@ -58,7 +60,7 @@ impl SignalWatch {
     /// the deputy's other threads block them; one that stops for such a signal before that is made
     /// to block it then.
     pub(crate) fn hold(self: &Arc<Self>, thread: &DeputyThread, slot: &mut Slot, set: u64) {
-        if !thread.deputy.waiting.add(set) {
+        if !thread.deputy.waiting().add(set) {
             return;
         }
         let base = thread.place.address + slot.data_offset();
@@ -72,7 +74,7 @@ impl SignalWatch {
 
     /// Starts to watch a deputy's signals, if some of them stay pending at home.
     pub(crate) fn watch(self: &Arc<Self>, thread: &DeputyThread, slot: &mut Slot) {
-        let waiting = &thread.deputy.waiting;
+        let waiting = thread.deputy.waiting();
         if waiting.set() == 0 || waiting.watch.get().is_some() {
             return;
         }
@@ -103,18 +105,18 @@ impl SignalWatch {
     pub(crate) fn after_call(&self, thread: &DeputyThread, slot: &mut Slot) {
         let mut word = [0; 8];
         word.copy_from_slice(&slot.data()[PENDING_AT..PENDING_AT + 8]);
-        if u64::from_ne_bytes(word) & thread.deputy.waiting.set() != 0 {
+        if u64::from_ne_bytes(word) & thread.deputy.waiting().set() != 0 {
             self.look(&thread.deputy);
         }
     }
 
     /// Notifies the host of pending signals that it does not know of.
     pub(crate) fn look(&self, deputy: &Deputy) {
-        let set = deputy.waiting.set();
+        let set = deputy.waiting().set();
         if set == 0 {
             return;
         }
-        let mut told = lock(&deputy.waiting.told);
+        let mut told = lock(&deputy.waiting().told);
         let mut tell = |tid: i32, pending: u64| {
             for signal in (1..=64).filter(|signal| pending & set & bit(*signal) != 0) {
                 if told.insert((tid, signal)) {
@@ -178,7 +180,7 @@ impl SignalWatch {
             };
             for event in &events[..count] {
                 if let Some(deputy) = self.deputies.deputy(event.data() as i32) {
-                    empty(&deputy.waiting);
+                    empty(deputy.waiting());
                     self.look(&deputy);
                 }
             }
@@ -222,7 +224,7 @@ fn make_watch(thread: &DeputyThread, slot: &mut Slot) -> std::io::Result<Watch> 
 /// Returns the call that must follow another one in its batch for [`SignalWatch::after_call`]: it
 /// finds the pending signals.
 pub(crate) fn probe(thread: &DeputyThread, slot: &mut Slot) -> Option<Call> {
-    if thread.deputy.waiting.set() == 0 {
+    if thread.deputy.waiting().set() == 0 {
         return None;
     }
     // The call may not be executed.
@@ -239,4 +241,17 @@ fn empty(waiting: &Waiting) {
             .epoll
             .wait(&mut [EpollEvent::empty()], EpollTimeout::ZERO);
     }
+}
+
+/// Returns the number of the last signal that the host of `thread` was notified of, for an answer to that host; with
+/// [`MORE_SIGNALS`] if another one is pending here that natively would be taken before the call returns.
+pub(crate) fn last_signal(deputies: &Deputies, thread: &DeputyThread) -> u64 {
+    if thread.deputy.tells_later() {
+        // Read the number before the check: a signal that is sent to any host from here on has a higher one.
+        let told = deputies.last_signal();
+        if set::has_due_signal(thread.tid, Some(thread.deputy.waiting().set())) {
+            return told | MORE_SIGNALS;
+        }
+    }
+    thread.deputy.signals.load(Ordering::SeqCst)
 }

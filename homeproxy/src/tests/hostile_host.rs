@@ -22,10 +22,10 @@ use vfs::messages::{Need, Op, Want};
 
 use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
+use crate::inbox::Order;
 use crate::job::Job;
 use crate::launch::accept::{LANES_MAX, accept};
 use crate::process::deputy::{Deputy, DeputyThread, GONE, Place};
-use crate::process::inbox::Order;
 
 /// A thread with a window, which no deputy serves: what is refused, is refused
 /// before it gets there.

@@ -7,19 +7,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::deputy::point_at_slot;
-use sys::proc_text::status_field;
+
 use sys::thread::lock;
 use sys::{pidfd, ptrace};
 
 use super::resume::Resume;
-use super::{Result, Tracer};
+use super::{Event, Result, Tracer};
 use crate::process::deputy::{Deputy, DeputyThread};
+use crate::process::kin;
+use crate::process::parts::Parts;
 use crate::signals::pending::set::Waiting;
 use node::api::job::HOME_NODE;
 
 impl Tracer {
     /// Handles a fork, vfork or clone: the parent is stopped, the child stops or has stopped.
-    pub(crate) fn born(&mut self, parent: i32) -> Result<()> {
+    pub(super) fn born(&mut self, parent: i32) -> Result<()> {
         let child = ptrace::event_message(parent)? as i32;
         if self.tracees.contains_key(&child) {
             // The event is so late that it was taken for lost.
@@ -37,20 +39,18 @@ impl Tracer {
             }
             Some(thread) => self.born_deputy(child, &thread)?,
             None => {
-                let pid = process_of(child);
+                let pid = kin::of_thread(child);
                 self.adopt(child, pid, None);
                 if pid == child {
-                    let of = self.tracees.get(&parent).map_or(parent, |t| t.pid);
+                    let of = self.process_of(parent);
                     let bound = self.processes.get(of).and_then(|p| p.bound.clone());
-                    if let Some(process) = self.processes.get_mut(child).filter(|_| bound.is_some())
-                    {
+                    if let Some(process) = self.processes.get_mut(child) {
                         process.bound = bound;
-                        self.check_bound_soon();
                     }
                     self.inherit_postcopy_in(child, of);
                     self.watch_newborn(child, of);
-                    self.journal_birth(child, parent, HOME_NODE);
-                } else if self.reruns.has(pid) {
+                    self.note_birth(child, parent, HOME_NODE);
+                } else if self.is_watched_by_feature(pid) {
                     self.watch_calls(child);
                 } else {
                     self.watch_attacher(child);
@@ -78,8 +78,9 @@ impl Tracer {
         } else {
             let places = lock(&parent.deputy.places).clone();
             Arc::new(Deputy {
-                proc_files: parent.deputy.proc_files.inherit(),
-                waiting: Waiting::new(parent.deputy.waiting.set()),
+                parts: Parts::default()
+                    .with(parent.deputy.proc_files().inherit())
+                    .with(Waiting::new(parent.deputy.waiting().set())),
                 lacks_body: true.into(),
                 delegable: parent.deputy.delegable,
                 ..Deputy::new(
@@ -102,27 +103,24 @@ impl Tracer {
             let is_forced = self
                 .processes
                 .get(parent.deputy.pid)
-                .is_some_and(|p| p.sharing.is_forced);
+                .is_some_and(|p| p.split.is_forced);
             if let Some(process) = self.processes.get_mut(child) {
-                process.sharing.is_forced = is_forced;
+                process.split.is_forced = is_forced;
             }
-            self.journal_birth(child, parent.deputy.pid, node);
+            self.note_birth(child, parent.deputy.pid, node);
         }
         Ok(())
     }
 
-    pub(crate) fn journal_birth(&mut self, child: i32, parent: i32, node: u32) {
-        let parent = self.tracees.get(&parent).map_or(parent, |t| t.pid);
-        self.tell_placer(|placer| placer.forked(child, parent));
-        self.parallelism
-            .iter_mut()
-            .for_each(|all| all.forked(child, parent));
+    pub(super) fn note_birth(&mut self, child: i32, parent: i32, node: u32) {
+        let parent = self.process_of(parent);
+        self.tell(Event::Born { pid: child, parent });
         self.job.accounts.born(child, parent);
         self.job.journal.born(child, Some(parent), node);
     }
 
     /// Starts a child: both its first stop and the event of its parent have been reported.
-    pub(crate) fn start_newborn(&mut self, child: i32) -> Result<()> {
+    pub(super) fn start_newborn(&mut self, child: i32) -> Result<()> {
         if let Some(thread) = self.deputy_thread(child).cloned() {
             let mut regs = ptrace::registers(child)?;
             // The child's lane may have posted the first call already.
@@ -132,16 +130,4 @@ impl Tracer {
         }
         self.resume_at_home(child, None)
     }
-}
-
-/// Returns the process of thread `tid`.
-pub(crate) fn process_of(tid: i32) -> i32 {
-    // Most are the first thread of their process, which this tells in a tenth of the time.
-    if ptrace::tgkill(tid, tid, 0).is_ok() {
-        return tid;
-    }
-    let status = sys::proc_text::status(tid);
-    status_field(&status, "Tgid:")
-        .and_then(|pid| pid.parse().ok())
-        .unwrap_or(tid)
 }

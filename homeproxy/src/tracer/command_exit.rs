@@ -3,21 +3,24 @@
 
 use std::time::{Duration, Instant};
 
-use image::capture::peak_memory;
 use protocol::messages::control::ToHost;
 use sys::proc_text::{set_field, status_field};
 use sys::ptrace;
 
 use super::resume::Resume;
-use super::{Result, Tracer};
-use crate::accounting::profile::cpu_time_us;
-use crate::placement::program_usage::{End, mapped_bytes};
+use super::{Deadline, Event, Question, Result, Step, Tracer};
 use crate::process::deputy::Deputy;
-use crate::process::tracee::Held;
 use crate::signals::pending::set::bit;
 
 /// Longest time that a killed command waits for its statistics.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last thread of the command, stopped at its end.
+pub(super) struct HeldCommand {
+    tid: i32,
+    status: i32,
+    _deadline: Deadline,
+}
 
 /// Returns whether a thread ends without a stop. One that was about to end when another ended the
 /// whole process does not stop, because it has been killed: ptrace(2), PTRACE_EVENT_EXIT.
@@ -33,15 +36,14 @@ fn is_ending(tid: i32) -> bool {
 impl Tracer {
     /// Handles a thread that is about to end. The statistics are written while the last thread of
     /// the command is stopped, so that a process that waits for the command finds them.
-    pub(crate) fn exiting(&mut self, tid: i32) -> Result<()> {
+    pub(super) fn exiting(&mut self, tid: i32) -> Result<()> {
         let status = ptrace::event_message(tid)? as i32;
-        if self.job.setup.best
-            && let Some(tracee) = self.tracees.get(&tid)
-            && tracee.pid == tid
-            && tracee.thread.is_none()
-            && !tracee.is_helper
+        if self
+            .tracees
+            .get(&tid)
+            .is_some_and(|tracee| tracee.pid == tid && tracee.thread.is_none())
         {
-            self.ends_here(tid);
+            self.tell(Event::Ending { pid: tid });
         }
         self.note_cpu_time(tid);
         let tracee = self.tracees.get_mut(&tid);
@@ -54,14 +56,15 @@ impl Tracer {
             let leader = self.tracees.get(&self.command);
             let status = leader.and_then(|t| t.exiting).unwrap_or(status);
             let thread = leader.and_then(|t| t.thread.clone());
-            if !self.command_over
+            if !self.is_command_over
                 && let Some(thread) = thread
             {
                 return self.hold(tid, status, &thread.deputy);
             }
-            self.finish_journal(status);
+            self.report(status);
         }
-        self.resume(tid, Resume::Run)
+        self.then(move |tracer| tracer.resume(tid, Resume::Run));
+        Ok(())
     }
 
     /// Records the CPU time of process `pid`, if there is one that has not ended.
@@ -70,28 +73,18 @@ impl Tracer {
         journal.used(pid, accounts.elsewhere(pid));
     }
 
-    /// Reports what the program of a process at home has used, before its end. An earlier program
-    /// of the process may have used some of that.
-    fn ends_here(&mut self, pid: i32) {
-        let cpu = cpu_time_us(pid) as f64 / 1e6;
-        let Some(peak_bytes) = peak_memory::of(pid) else {
-            return;
-        };
-        let end = End {
-            pid,
-            deputy: None,
-            files: mapped_bytes(pid),
-            name: &|node| self.job.hosts.nodes.name(node),
-        };
-        if let Some(usage) = self.needs.ends_here(&end, cpu, peak_bytes) {
-            self.tell_placer(|placer| placer.ends(pid, usage, true));
-        }
-    }
-
     /// Keeps the killed command stopped, and notifies its body of the signal.
     fn hold(&mut self, tid: i32, status: i32, deputy: &Deputy) -> Result<()> {
-        let until = Instant::now() + HOLD_TIMEOUT;
-        self.held = Some(Held { tid, status, until });
+        let give_up = Step::of(|tracer| {
+            tracer.tell_command_over(tracer.command);
+            Ok(())
+        });
+        let _deadline = self.agenda.at(Instant::now() + HOLD_TIMEOUT, give_up);
+        self.held = Some(HeldCommand {
+            tid,
+            status,
+            _deadline,
+        });
         let mut info = [0; 128];
         info[..4].copy_from_slice(&libc::SIGKILL.to_ne_bytes());
         self.job.deputies.tell_signal(deputy, |seq| ToHost::Signal {
@@ -103,40 +96,18 @@ impl Tracer {
         Ok(())
     }
 
-    /// Resumes the command at its end: its host has reported everything.
-    pub(crate) fn command_over(&mut self) {
-        self.command_over = true;
-        if let Some(held) = self.held.take() {
-            self.finish_journal(held.status);
-            // ESRCH: killed once more.
-            let _ = self.resume(held.tid, Resume::Run);
+    /// The host of process `pid` has nothing more to report. Resumes the command at its end, if it is that.
+    pub(super) fn tell_command_over(&mut self, pid: i32) {
+        self.is_command_over |= pid == self.command;
+        if let Some(HeldCommand { tid, status, .. }) = self.held.take_if(|_| pid == self.command) {
+            self.report(status);
+            self.then(move |tracer| tracer.resume(tid, Resume::Run));
         }
     }
 
-    /// Returns until when the command stays stopped at its end, if it is.
-    pub(crate) fn held_until(&mut self) -> Option<Instant> {
-        let until = self.held.as_ref()?.until;
-        if until <= Instant::now() {
-            self.command_over();
-            return None;
-        }
-        Some(until)
-    }
-
-    /// Writes the statistics of the command, which ends with `status`.
-    pub(crate) fn finish_journal(&self, status: i32) {
+    /// Has the statistics of the command written, which ends with `status`.
+    pub(super) fn report(&mut self, status: i32) {
         self.note_cpu_time(self.command);
-        if let Some(confined) = &self.job.confined {
-            confined.command_ends(status != 0 || self.job.setup.verbose);
-        }
-        self.job.finish_profile(
-            self.placer
-                .as_ref()
-                .map(|placer| placer.idle_time())
-                .filter(|_| libc::WIFEXITED(status)),
-        );
-        if let Err(error) = self.job.journal.finish(self.command, status) {
-            self.message(self.command, &error);
-        }
+        self.ask(Question::Report(status));
     }
 }

@@ -8,7 +8,7 @@ const BYTES_MIN: u64 = 4096;
 const NO_PROGRAM: u64 = 1;
 
 /// Returns whether process `pid` would leave a core file.
-pub(crate) fn is_left_by(pid: i32) -> bool {
+pub(super) fn is_left_by(pid: i32) -> bool {
     let pattern = std::fs::read("/proc/sys/kernel/core_pattern").unwrap_or_default();
     // EPERM, ESRCH: it is about to end.
     let limit = limits::get(pid, limits::RLIMIT_CORE).map_or(0, |limit| limit.soft);

@@ -12,7 +12,7 @@ use super::Result;
 use crate::process::deputy::DeputyThread;
 
 /// Has the stopped thread of a deputy make its call again, or the rest of it, if the stop has cut it short.
-pub(crate) fn resume(tid: i32, thread: &DeputyThread) -> Result<()> {
+pub(super) fn resume(tid: i32, thread: &DeputyThread) -> Result<()> {
     let mut regs = ptrace::registers(tid)?;
     let offset = regs.rip.wrapping_sub(thread.place.address);
     if offset != stub::calling_offset() || regs.rax as i64 <= 0 {
@@ -32,7 +32,7 @@ pub(crate) fn resume(tid: i32, thread: &DeputyThread) -> Result<()> {
 }
 
 /// Has the host continue a read that the stop has ended below its low-water mark.
-pub(crate) fn note_low_water(tid: i32, thread: &DeputyThread, regs: &Registers) {
+pub(super) fn note_low_water(tid: i32, thread: &DeputyThread, regs: &Registers) {
     if low_water::was_cut(tid, regs.orig_rax as u32, &arguments(regs), regs.rax as i64) {
         thread.is_below_low_water.store(true, Ordering::SeqCst);
     }
@@ -40,7 +40,7 @@ pub(crate) fn note_low_water(tid: i32, thread: &DeputyThread, regs: &Registers) 
 
 /// Whether the call of a stopped thread may be interrupted. Unless its host has asked for that, one that has
 /// transferred a part may not: the host would return that part to the guest.
-pub(crate) fn may_end(tid: i32, thread: &DeputyThread, request: u64) -> Result<bool> {
+pub(super) fn may_end(tid: i32, thread: &DeputyThread, request: u64) -> Result<bool> {
     if thread.interrupt.load(Ordering::SeqCst) == request {
         return Ok(true);
     }
@@ -51,7 +51,7 @@ pub(crate) fn may_end(tid: i32, thread: &DeputyThread, request: u64) -> Result<b
 }
 
 /// Whether the thread was stopped in a read that can be made again from its start.
-pub(crate) fn is_cut_read(tid: i32, regs: &Registers) -> bool {
+pub(super) fn is_cut_read(tid: i32, regs: &Registers) -> bool {
     short_reads::was_cut(tid, regs.orig_rax as i64, &arguments(regs), regs.rax as i64)
 }
 

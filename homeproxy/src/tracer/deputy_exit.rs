@@ -1,49 +1,29 @@
 //! The end of a body: its deputy ends in the same way.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use reasons::Reason;
 use sys::ptrace;
 use sys::stub;
-use sys::thread::SMALL_STACK_BYTES;
 use sys::window::{Call, Slot};
 
 use super::resume::Resume;
-use super::{Result, Tracer};
+use super::{Event, Result, Tracer};
 use crate::delegations::write_errors;
+use crate::inbox::Order;
 use crate::process::deputy::{DeputyThread, GONE};
-use crate::process::inbox::Order;
-use crate::process::tracee::Ending;
-use crate::recovery::output_writer::OutputWriter;
-
-/// Longest time that a process which a signal has ended waits for its held output.
-const KILLED_WAIT: Duration = Duration::from_secs(1);
+use crate::tracer::tracee::Ending;
 
 impl Tracer {
-    /// Ends a deputy when `writer` has written its last output.
-    pub(crate) fn end_after_output(
-        &mut self,
-        pid: i32,
-        wait_status: i32,
-        writer: Arc<OutputWriter>,
-    ) -> Result<()> {
-        let (job, leader) = (Arc::clone(&self.job), self.job.deputies.thread(pid));
-        let wait = move || {
-            let is_there = || leader.as_ref().is_some_and(|of| !job.deputies.is_gone(of));
-            while !writer.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
-            if is_there() {
-                job.inbox.order(Order::End { pid, wait_status });
-            }
-        };
-        match sys::thread::spawn("last-output", SMALL_STACK_BYTES, wait) {
-            Ok(_) => Ok(()),
-            Err(_) => self.end(pid, wait_status),
+    /// Accounts for the body of process `pid`, and ends its deputy if there is a `wait_status`.
+    pub(super) fn body_ended(&mut self, pid: i32, wait_status: Option<i32>) {
+        self.tell(Event::Ending { pid });
+        self.tell_command_over(pid);
+        if let Some(status) = wait_status {
+            self.then(move |tracer| tracer.end(pid, status));
         }
     }
 
     /// Ends a deputy in the same way as its body.
-    pub(crate) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
+    pub(super) fn end(&mut self, pid: i32, wait_status: i32) -> Result<()> {
         let Some(tracee) = self.tracees.get_mut(&pid) else {
             return Ok(());
         };
@@ -52,7 +32,7 @@ impl Tracer {
         };
         let ending = if libc::WIFSIGNALED(wait_status) {
             Ending::Signal(libc::WTERMSIG(wait_status))
-        } else if wait_status == 0 && thread.deputy.write_errors.has_any() {
+        } else if wait_status == 0 && thread.deputy.write_errors().has_any() {
             Ending::Code(write_errors::STATUS)
         } else {
             Ending::Code(libc::WEXITSTATUS(wait_status))
@@ -66,21 +46,23 @@ impl Tracer {
         if self.processes.recall(pid).is_some() {
             // The thread's signals are deferred: release them first, and end it at its next stop.
             tracee.ending = Some(ending);
-            return self.stay_on_host(pid, &Reason::Ended);
+            self.stay_on_host(pid, &Reason::Ended);
+            return Ok(());
         }
         if let Some(mut slot) = thread.slot.try_lock()
-            && !thread.place.window.is_busy(thread.slot_index)
+            && !thread.is_in_call()
         {
             let calls = ending_calls(ending, pid, &thread, &mut slot);
             slot.post(&calls);
             return Ok(());
         }
         tracee.ending = Some(ending);
-        ptrace::interrupt(pid)
+        self.ask_to_stop(pid);
+        Ok(())
     }
 
     /// Ends a stopped thread of a deputy, whatever call it is in.
-    pub(crate) fn end_at_stop(
+    pub(super) fn end_at_stop(
         &mut self,
         tid: i32,
         thread: &DeputyThread,
@@ -92,7 +74,7 @@ impl Tracer {
             Ending::Code(code) => (libc::SYS_exit_group, code),
             Ending::Thread => (libc::SYS_exit, 0),
             Ending::Signal(signal) => {
-                if thread.place.window.is_busy(thread.slot_index) {
+                if thread.is_in_call() {
                     // The thread's call is over.
                     regs.rip = thread.place.address;
                     regs.r13 = u64::from(thread.place.window.request(thread.slot_index));
@@ -124,16 +106,17 @@ impl Tracer {
         self.resume(tid, Resume::Run)
     }
 
-    pub(crate) fn end_thread(&mut self, tid: i32) -> Result<()> {
+    /// Ends one thread of a deputy.
+    pub(super) fn end_thread(&mut self, tid: i32) {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
-            return Ok(());
+            return;
         };
         let Some(thread) = tracee.thread.clone() else {
-            return Ok(());
+            return;
         };
-        if thread.place.window.is_busy(thread.slot_index) {
+        if thread.is_in_call() {
             tracee.ending = Some(Ending::Thread);
-            return ptrace::interrupt(tid);
+            return self.ask_to_stop(tid);
         }
         match thread.slot.try_lock() {
             Some(mut slot) => {
@@ -143,7 +126,6 @@ impl Tracer {
             // The thread's lane has sent the last answer, and is about to release the slot.
             None => self.job.inbox.order(Order::EndThread { tid }),
         }
-        Ok(())
     }
 }
 

@@ -9,9 +9,9 @@ use reasons::Reason;
 use sys::ptrace;
 
 use super::orphans::end_orphan;
-use super::{Result, Tracer, core_file};
+use super::{Event, Question, Result, Tracer, core_file};
 use crate::hosts::Host;
-use crate::placement::program_usage::End;
+use crate::user_message;
 
 impl Tracer {
     /// Whether a message is about another body than the one that its process has on `host`, or answers another recall than the present one.
@@ -39,7 +39,7 @@ impl Tracer {
     }
 
     /// Handles a message of a host about a process.
-    pub(crate) fn handle_message(&mut self, host: &Arc<Host>, message: ToHome) -> Result<()> {
+    pub(super) fn handle_message(&mut self, host: &Arc<Host>, message: ToHome) -> Result<()> {
         match message {
             // The process ended in transit: its host did not know it yet when it was notified of that.
             ToHome::Running { body } if !self.tracees.contains_key(&body.pid) => {
@@ -57,13 +57,11 @@ impl Tracer {
                 ptrace::kill(pid, signal)?
             }
             ToHome::Interrupt { tid, request } if self.is_at(tid, host) => {
-                self.interrupt(tid, request)?
+                self.interrupt(tid, request)
             }
             ToHome::ThreadExited { tid, .. } if self.is_at(tid, host) => {
-                let thread = self.job.deputies.thread(tid);
-                match thread.is_some_and(|thread| thread.deputy.recovery.postpones_exit(tid)) {
-                    true => {}
-                    false => self.end_thread(tid)?,
+                if let Some(thread) = self.deputy_thread(tid) {
+                    self.ask(Question::ThreadEnded(Arc::clone(thread)));
                 }
             }
             // The process may have come home or executed a program since.
@@ -76,42 +74,34 @@ impl Tracer {
                 let used = CpuTime { user_ns, system_ns };
                 self.job.accounts.used(pid, used);
                 self.job.journal.computed(host.node, used);
-                self.needs.used(pid, host.node, used, peak_bytes);
-            }
-            ToHome::BodyExited { body, .. } | ToHome::Cannot { body, .. }
-                if self.is_recovering(body.pid) => {}
-            // By the host's OOM killer, say. One that has killed itself does so again at home.
-            ToHome::BodyExited {
-                body,
-                wait_status: libc::SIGKILL,
-            } if self.outlives_body(body.pid) => self.body_lost(body.pid, host, "it was killed"),
-            ToHome::Cannot { body, reason }
-                if self.outlives_body(body.pid) && !self.has_image(body.pid) =>
-            {
-                self.body_lost(body.pid, host, &reason.to_string());
+                self.tell(Event::Used {
+                    pid,
+                    node: host.node,
+                    used,
+                    peak_bytes,
+                });
             }
             ToHome::BodyExited { body, wait_status } => {
-                let pid = body.pid;
-                let deputy = self.job.deputies.deputy(pid);
-                let writer = deputy.and_then(|deputy| deputy.recovery.end());
-                self.ended_away(pid);
-                self.tell_command_over(pid);
-                match writer {
-                    Some(writer) => self.end_after_output(pid, wait_status, writer)?,
-                    None => self.end(pid, wait_status)?,
+                self.ask_about_end(body.pid, Ok(wait_status))
+            }
+            ToHome::Cannot { body, reason } => self.ask_about_end(body.pid, Err(reason)),
+            ToHome::Starved { body, reason } => self.cannot(body.pid, &reason)?,
+            ToHome::Unborn { pid } if self.leads_at(pid, host) => end_orphan(pid),
+            ToHome::Say { pid, text } if self.is_at(pid, host) => {
+                _ = user_message::write(pid, &text)
+            }
+            ToHome::AskReturn { body, reason } => self.recall_home(body.pid, reason, true),
+            ToHome::Closing => {
+                if host.close() {
+                    self.tell(Event::HostClosing {
+                        host: Arc::clone(host),
+                    });
                 }
             }
-            ToHome::Cannot { body, reason } | ToHome::Starved { body, reason } => {
-                self.tell_command_over(body.pid);
-                self.cannot(body.pid, &reason)?
-            }
-            ToHome::Unborn { pid } if self.leads_at(pid, host) => end_orphan(pid),
-            ToHome::Say { pid, text } if self.is_at(pid, host) => self.message(pid, &text),
-            ToHome::AskReturn { body, reason } => self.recall_home(body.pid, reason, true)?,
-            ToHome::Closing => self.evacuate(host),
             ToHome::Crashed { body } => {
                 if core_file::is_left_by(body.pid) {
-                    return self.recall_home(body.pid, Reason::CoreFile, true);
+                    self.recall_home(body.pid, Reason::CoreFile, true);
+                    return Ok(());
                 }
                 let refusal = Reason::NoCoreFile;
                 host.tell(&ToHost::Remain {
@@ -120,12 +110,12 @@ impl Tracer {
                     refusal,
                 });
             }
-            ToHome::Refused { body, instruction } => self.was_refused(body, host, instruction)?,
-            ToHome::Remains { body, refusal, .. } => self.stay_on_host(body.pid, &refusal)?,
-            ToHome::Precedes { body, number } => self.begin_precopy_in(body.pid, number)?,
-            ToHome::Preceded { body, number } => self.precopy_in_over(body.pid, number)?,
+            ToHome::Refused { body, instruction } => self.was_refused(body, host, instruction),
+            ToHome::Remains { body, refusal, .. } => self.stay_on_host(body.pid, &refusal),
+            ToHome::Precedes { body, number } => self.begin_precopy_in(body.pid, number),
+            ToHome::Preceded { body, number } => self.precopy_in_over(body.pid, number),
             ToHome::GoesAlong { body, other, .. } if self.leads_at(other, host) => {
-                self.recall_along(other, body)?
+                self.follow_recall(other, body)
             }
             ToHome::Running { body } => {
                 let pid = body.pid;
@@ -135,7 +125,7 @@ impl Tracer {
                 if recall.is_none_or(|recall| recall.snapshot.is_some()) {
                     self.moved(pid);
                     self.release_signals(pid);
-                    self.has_arrived(pid);
+                    self.reset_attempts(pid);
                 }
             }
             message => {
@@ -148,30 +138,37 @@ impl Tracer {
         Ok(())
     }
 
-    /// Reports what a program has used whose body has ended.
-    fn ended_away(&mut self, pid: i32) {
-        let deputy = self.deputy_thread(pid).cloned();
-        let mapped = self.job.mapped.of(pid).into_iter();
-        let end = End {
-            pid,
-            deputy: deputy.as_ref().map(|thread| &*thread.deputy),
-            files: mapped.map(|(file, _)| file.bytes).sum(),
-            name: &|node| self.job.hosts.nodes.name(node),
-        };
-        if let Some(usage) = self.needs.ended_away(&end) {
-            self.tell_placer(|placer| placer.ends(pid, usage, false));
+    fn ask_about_end(&mut self, pid: i32, end: Result<i32, Reason>) {
+        if let Some(deputy) = self.deputy(pid) {
+            self.ask(Question::BodyEnded(Arc::clone(deputy), end));
         }
     }
 
+    /// Gives up what was to happen on a host that is lost. Its guests are left to the features.
+    pub(super) fn host_lost(&mut self, host: Arc<Host>, reason: Reason) {
+        tracing::info!("{reason}");
+        let mut incomplete = self.job.delegations.lose(&host);
+        incomplete.extend(self.job.mapped.shared.host_lost(&host));
+        self.cancel_precopies_to(&host, &reason);
+        for guest in self.job.deputies.leaders_at(&host) {
+            self.job.precopies.end(guest.tid);
+        }
+        self.tell(Event::HostLost {
+            host,
+            reason,
+            incomplete,
+        });
+    }
+
     /// Returns whether the body of a thread is on `host`.
-    pub(crate) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
+    pub(super) fn is_at(&self, tid: i32, host: &Arc<Host>) -> bool {
         self.deputy_thread(tid)
             .is_some_and(|thread| thread.deputy.is_at(host))
     }
 
     /// Returns whether the body of process `pid` is on `host`.
-    pub(crate) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
-        self.is_deputy(pid) && self.is_at(pid, host)
+    pub(super) fn leads_at(&self, pid: i32, host: &Arc<Host>) -> bool {
+        self.deputy(pid).is_some() && self.is_at(pid, host)
     }
 
     /// Returns whether the body of process `pid` is on `host`, or was before it migrated last.
@@ -187,19 +184,14 @@ impl Tracer {
             .is_some_and(|process| process.executed_from == Some(host.number))
     }
 
-    pub(crate) fn tell_command_over(&mut self, pid: i32) {
-        if pid == self.command {
-            self.command_over();
-        }
-    }
-
     /// Handles a process that cannot run on its host.
-    fn cannot(&mut self, pid: i32, reason: &Reason) -> Result<()> {
+    pub(super) fn cannot(&mut self, pid: i32, reason: &Reason) -> Result<()> {
+        self.tell_command_over(pid);
         self.job.precopies.end(pid);
         if self.has_image(pid) {
             return self.bring_back(pid, reason);
         }
-        self.message(
+        user_message::write(
             pid,
             &format!("process {pid} cannot run on its host: {reason}"),
         );

@@ -12,11 +12,10 @@ use node::api::job::HOME_NODE;
 use sys::ptrace;
 use sys::thread::lock;
 
-use super::clone::process_of;
-use super::detach::parent_of;
-use super::{Result, Tracer};
+use super::{Result, Step, Tracer};
 use crate::process::deputy::DeputyThread;
-use crate::process::tracee::Tracee;
+use crate::process::kin;
+use crate::tracer::tracee::Tracee;
 
 /// Time after which the event of a birth is lost.
 const EVENT_MAX: Duration = Duration::from_millis(100);
@@ -30,17 +29,24 @@ const WINDOW: &str = "homenode-window";
 impl Tracer {
     /// Looks after the children of thread `tid`, which has ended, that have no bodies yet. `thread`:
     /// its half of a deputy.
-    pub(crate) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>) {
+    pub(super) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>) {
         let own = self.tracees.iter().filter(|(_, t)| t.parent == Some(tid));
         let own = own.filter(|(_, tracee)| lacks_body(tracee));
         let own: Vec<i32> = own.map(|(child, _)| *child).collect();
         // Its host does not know of a child whose birth was not answered.
         let is_unknown = thread.is_some_and(|thread| thread.is_forking.load(Ordering::SeqCst));
         for child in own {
-            match is_unknown {
-                true => end_orphan(child),
-                false => drop(self.bodiless.insert(child, Instant::now())),
+            if is_unknown {
+                end_orphan(child);
+                continue;
             }
+            let end = Step::of(move |tracer| {
+                if tracer.is_orphan(child) {
+                    end_orphan(child);
+                }
+                Ok(())
+            });
+            self.agenda.surely_at(Instant::now() + BODY_MAX, end);
         }
     }
 
@@ -51,39 +57,19 @@ impl Tracer {
         parent.is_some_and(|parent| !self.tracees.contains_key(&parent))
     }
 
-    /// Starts or ends the orphans for which nothing is to be expected any more.
-    pub(crate) fn look_after_orphans(&mut self) {
-        let now = Instant::now();
-        let late = self.early.iter_mut();
-        let late = late.filter(|(_, since)| **since + EVENT_MAX <= now);
-        let late = late.map(|(child, since)| {
+    /// Leaves a stopped `child` to the event of its parent, but not for ever.
+    pub(super) fn await_birth(&mut self, child: i32) {
+        let adopt = Step::of(move |tracer| {
             // The next time, if it cannot be started yet.
-            *since = now;
-            *child
+            tracer.await_birth(child);
+            tracer.adopt_orphan(child)
         });
-        for child in late.collect::<Vec<_>>() {
-            if let Err(error) = self.adopt_orphan(child) {
-                tracing::debug!("adopt process {child}: {error}");
-            }
-        }
-        let is_late = |_: &i32, since: &mut Instant| *since + BODY_MAX <= now;
-        let bodiless: Vec<_> = self.bodiless.extract_if(is_late).collect();
-        for (child, _) in bodiless {
-            if self.is_orphan(child) {
-                end_orphan(child);
-            }
-        }
-    }
-
-    /// Returns when to do that next.
-    pub(crate) fn orphans_until(&self) -> Option<Instant> {
-        let early = self.early.values().map(|since| *since + EVENT_MAX);
-        let bodiless = self.bodiless.values().map(|since| *since + BODY_MAX);
-        early.chain(bodiless).min()
+        let deadline = self.agenda.at(Instant::now() + EVENT_MAX, adopt);
+        self.early.insert(child, deadline);
     }
 
     fn adopt_orphan(&mut self, child: i32) -> Result<()> {
-        if process_of(child) != child {
+        if kin::of_thread(child) != child {
             // A thread ends with its process.
             return Ok(());
         }
@@ -103,7 +89,7 @@ impl Tracer {
         tracing::info!("process {child} is an orphan: its parent was killed while it forked");
         self.adopt(child, child, None);
         self.watch_newborn(child, child);
-        self.journal_birth(child, parent_of(child), HOME_NODE);
+        self.note_birth(child, kin::parent(child), HOME_NODE);
         self.start_newborn(child)
     }
 }
@@ -115,7 +101,7 @@ fn lacks_body(tracee: &Tracee) -> bool {
 }
 
 /// Ends a child that has no body and will have none.
-pub(crate) fn end_orphan(child: i32) {
+pub(super) fn end_orphan(child: i32) {
     tracing::info!("process {child} ends: its parent was killed while it forked");
     ptrace::kill_if_alive(child);
 }

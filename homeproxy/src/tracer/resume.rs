@@ -1,4 +1,4 @@
-//! The one place where a traced thread at home is resumed.
+//! The one place where a traced thread at home is resumed, and the one where it is interrupted.
 //!
 //! Any stop uses up a pending interruption, ptrace(2). So the stop that a thread still owes is derived from its state, and
 //! requested again, each time that it resumes.
@@ -7,11 +7,11 @@ use image::interrupted_calls::Unfinished;
 use sys::ptrace;
 
 use super::{Result, Tracer};
-use crate::process::tracee::{Signals, Tracee};
+use crate::tracer::tracee::{Signals, Tracee};
 
 /// How a stopped thread continues.
 #[derive(Clone, Copy)]
-pub(crate) enum Resume {
+pub(super) enum Resume {
     /// Without a signal.
     Run,
     /// With the signal that it was about to receive.
@@ -24,7 +24,7 @@ pub(crate) enum Resume {
 
 impl Tracer {
     #[expect(clippy::disallowed_methods, reason = "this is the place")]
-    pub(crate) fn resume(&mut self, tid: i32, how: Resume) -> Result<()> {
+    pub(super) fn resume(&mut self, tid: i32, how: Resume) -> Result<()> {
         let signal = match how {
             Resume::Run => 0,
             Resume::Signal(signal) | Resume::DumpCore(signal) => signal,
@@ -37,7 +37,7 @@ impl Tracer {
         });
         let tracee = self.tracees.get(&tid);
         if !has_signal_first && tracee.is_some_and(|tracee| self.owes_stop(tid, tracee)) {
-            ptrace::interrupt(tid)?;
+            self.ask_to_stop(tid);
         }
         let asks_cpu_time = tracee.is_some_and(|tracee| tracee.asks_cpu_time);
         match asks_cpu_time || self.is_watched(tid) || self.shortenings.is_running(tid) {
@@ -46,8 +46,9 @@ impl Tracer {
         }
     }
 
-    /// Interrupts a thread that may run user code at home, unless it is ending.
-    pub(crate) fn ask_to_stop(&self, tid: i32) {
+    /// Interrupts a thread, unless it dumps core: the kernel would stop writing.
+    #[expect(clippy::disallowed_methods, reason = "this is the place")]
+    pub(super) fn ask_to_stop(&self, tid: i32) {
         if self
             .tracees
             .get(&tid)
@@ -58,7 +59,7 @@ impl Tracer {
     }
 
     /// Resumes a thread at home that is about to make the `rest` of a call, if there is one.
-    pub(crate) fn resume_call(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
+    pub(super) fn resume_call(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
         self.shortenings.prepare(tid, rest)?;
         self.resume(tid, Resume::Run)
     }

@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex};
 use sys::thread::lock;
 use vfs::messages::{DeputyCall, PIPE_BUF};
 
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
 /// Most calls that wait for one deputy.
 const CALLS_MAX: usize = 16 << 10;
 
@@ -41,5 +44,14 @@ impl Replay {
 
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.queue).is_empty()
+    }
+}
+
+impl Part for Replay {}
+
+impl Deputy {
+    /// Calls that its host has answered, and that it has yet to make.
+    pub(crate) fn replay(&self) -> &Replay {
+        self.parts.get()
     }
 }

@@ -8,8 +8,8 @@ use sys::thread::RankedGuard;
 use sys::window::Slot;
 
 use super::Server;
+use crate::inbox;
 use crate::process::deputy::{DeputyThread, GONE};
-use crate::process::inbox::Order;
 use crate::recovery::{Admission, Pending, Request};
 
 /// Interval at which a call that waits for a snapshot orders it again: its process may have been unable to stop.
@@ -27,14 +27,14 @@ impl Server<'_> {
     ) -> (RankedGuard<'t, Slot>, Result<Option<Pending>, i64>) {
         let deputy = &thread.deputy;
         if request.may_wait {
-            deputy.recovery.await_ending(deputy.pid, request.call);
+            deputy.recovery().await_ending(deputy.pid, request.call);
         }
         loop {
             let mut slot = thread.own_slot();
             if thread.is_over.load(SeqCst) {
                 return (slot, Err(GONE));
             }
-            let writer = match deputy.recovery.admit(deputy.subject(), request, &|file| {
+            let writer = match deputy.recovery().admit(deputy.subject(), request, &|file| {
                 self.job.mapped.find(file)
             }) {
                 Admission::Now(pending) => return (slot, Ok(pending)),
@@ -76,8 +76,13 @@ impl Server<'_> {
         let is_interrupted = || thread.interrupt.load(SeqCst) == request;
         while !is_interrupted() {
             let tid = thread.tid;
-            self.job.inbox.order(Order::Snapshot { tid, request });
-            if !thread.deputy.recovery.wait(ORDER_INTERVAL, is_interrupted)
+            self.job
+                .inbox
+                .request(inbox::Request::Snapshot { tid, request });
+            if !thread
+                .deputy
+                .recovery()
+                .wait(ORDER_INTERVAL, is_interrupted)
                 || self.job.deputies.is_gone(thread)
             {
                 return false;
@@ -104,7 +109,7 @@ impl Server<'_> {
         };
         let outcome = (result, response);
         deputy
-            .recovery
+            .recovery()
             .record(deputy.subject(), admitted, outcome, &|file| {
                 self.job.mapped.find(file)
             });

@@ -1,6 +1,6 @@
 //! The frames of a thread's lane, and all requests on it but plain system calls.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -19,18 +19,26 @@ use crate::forwarding::child_slots::free_slot;
 use crate::forwarding::end::End;
 use crate::forwarding::mappings;
 use crate::forwarding::request_ids::Belongs;
+use crate::inbox::{Order, Returned};
 use crate::lock_order::BIRTHS;
 use crate::migration::to_home::image_receiver::{Come, Coming};
 use crate::migration::to_host::image_sender;
 use crate::process::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
-use crate::process::inbox::{Order, Returned};
+use crate::process::parts::Part;
 use crate::recovery::snapshot::Stored;
+use crate::signals::pending::last_signal;
 
 use super::{Server, begin_answer, bind, bound_thread};
 
 /// Longest time that a process stays stopped because the clocks of its host were faster than ours:
 /// a host gains that much in days.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
+
+/// Whether a process was asked to make a vfork at home.
+#[derive(Default)]
+struct VforksAtHome(AtomicBool);
+
+impl Part for VforksAtHome {}
 
 impl Server<'_> {
     /// Handles one frame.
@@ -39,7 +47,7 @@ impl Server<'_> {
         if belongs.map_err(End::Malformed)? == Belongs::New {
             if let Some(thread) = &self.thread {
                 self.counter
-                    .request(frame.kind, &thread.deputy.traffic, || self.sender.stream());
+                    .request(frame.kind, thread.deputy.traffic(), || self.sender.stream());
             }
             self.parts.clear();
             self.coming = Coming::default();
@@ -86,7 +94,11 @@ impl Server<'_> {
     fn bind(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let tid = bound_thread(frame);
         self.thread = bind(self.job, self.host, tid);
-        if let Some(thread) = self.thread.as_ref().filter(|t| t.deputy.waiting.set() != 0) {
+        if let Some(thread) = self
+            .thread
+            .as_ref()
+            .filter(|t| t.deputy.waiting().set() != 0)
+        {
             // A child, which has its parent's signalfds.
             self.job.signal_watch.watch(thread, &mut thread.own_slot());
         }
@@ -147,7 +159,7 @@ impl Server<'_> {
 
     /// Call this after releasing the slot: the thread that schedules the drop skips busy threads, so this one has to do it.
     fn drop_memory_if_due(&self, thread: &Arc<DeputyThread>) {
-        if thread.deputy.kept.is_due() {
+        if thread.deputy.kept().is_due() {
             self.job.memory.drop_by(thread);
             self.job.mapped.shared.may_be_out_of_reach();
         }
@@ -162,7 +174,7 @@ impl Server<'_> {
     ) -> Result<(), End> {
         self.meter.executed();
         self.put_after_recalls()?;
-        let signals = thread.map_or(0, |thread| self.job.deputies.last_signal(thread));
+        let signals = thread.map_or(0, |thread| last_signal(&self.job.deputies, thread));
         begin_answer(&mut self.sender, result, signals);
         Ok(self.sender.send(Kind::Result, frame.request)?)
     }
@@ -173,7 +185,8 @@ impl Server<'_> {
     fn is_to_vfork_at_home(&self, thread: &DeputyThread) -> bool {
         let deputy = &thread.deputy;
         let known = &self.job.debuggers;
-        !deputy.was_told_to_vfork.swap(true, Ordering::SeqCst) && known.can_trace(deputy.pid)
+        let VforksAtHome(was_told) = deputy.parts.get();
+        !was_told.swap(true, Ordering::SeqCst) && known.can_trace(deputy.pid)
     }
 
     /// A call of the clone family. The child must have a slot before it is born.
@@ -189,8 +202,8 @@ impl Server<'_> {
         let mut slot = thread.own_slot();
         // A recovery ends the threads that its snapshot lacks.
         let is_admitted = match is_thread {
-            true => !thread.deputy.recovery.is_frozen(),
-            false => thread.deputy.recovery.expose("it has forked on its host"),
+            true => !thread.deputy.recovery().is_frozen(),
+            false => thread.deputy.recovery().expose("it has forked on its host"),
         };
         if thread.is_over.load(Ordering::SeqCst) || !is_admitted {
             return self.answer(frame, GONE, None);
@@ -247,7 +260,7 @@ impl Server<'_> {
     /// Receives a part of the image of a process that migrates home. After the last part the tracer
     /// takes over; the answer contains the reason if the process cannot resume here.
     fn come_home(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
-        self.coming.divert(|| lock(&thread.deputy.intake).upgrade());
+        self.coming.divert(|| thread.deputy.intake());
         let come = self.coming.add(frame.payload).map_err(End::Malformed)?;
         let Some(Come { image, pages, seen }) = come else {
             return Ok(());
@@ -263,7 +276,7 @@ impl Server<'_> {
             deputy: Arc::clone(&thread.deputy),
             image,
             pages,
-            snapshot: None,
+            stored: None,
             patches: Vec::new(),
             since: Instant::now(),
             answer,
@@ -284,8 +297,13 @@ impl Server<'_> {
         if matches!(described, Ok(Mappable::Shared { .. })) {
             // If it is too late, no host receives the answer.
             match self.job.takes_snapshots_on(self.host) {
-                true => thread.deputy.recovery.share_memory(),
-                false => _ = thread.deputy.recovery.expose("it has mapped a shared file"),
+                true => thread.deputy.recovery().share_memory(),
+                false => {
+                    _ = thread
+                        .deputy
+                        .recovery()
+                        .expose("it has mapped a shared file")
+                }
             }
         }
         self.put_after_changes()?;

@@ -100,7 +100,7 @@ impl Approach {
     }
 
     fn make_room(&self, memory: &DeputyMemory, areas: Areas) -> Result<Arc<Incoming>, String> {
-        let (pid, kept) = (self.deputy.pid, &self.deputy.kept);
+        let (pid, kept) = (self.deputy.pid, self.deputy.kept());
         let received = Incoming::by(pid).map_err(|error| format!("open its memory: {error}"))?;
         let received = Arc::new(received);
         protocol::fault_injection::point("room").map_err(|error| error.to_string())?;
@@ -142,7 +142,7 @@ impl Approach {
         if matches!(*lock(&self.state), State::Over) {
             return;
         }
-        self.deputy.kept.make_due();
+        self.deputy.kept().make_due();
         let memory = Arc::clone(memory);
         // Not on the tracer's thread, for which the deputy may wait.
         let dropping = sys::thread::spawn("drop-memory", SMALL_STACK_BYTES, move || {

@@ -38,7 +38,7 @@ pub(crate) fn send_image(
     if frame.payload == [1] && is_kept && !has_gone_ahead {
         split_later(image.to_mut(), later_bytes_min);
     }
-    deputy.kept.follow(&image.later);
+    deputy.kept().follow(&image.later);
     let refuse = |_| PagesError::Malformed("an image that cannot be encoded");
     let encoded = image.encode().map_err(refuse)?;
     let page_bytes = image.page_bytes();
@@ -46,7 +46,7 @@ pub(crate) fn send_image(
     // The host makes no body before it knows of the signals that are pending for it.
     let signals = deputy.signals.load(Ordering::SeqCst);
     high_descriptors::find(deputy);
-    let is_apart = deputy.sharing_parent.is_some() || deputy.host.is_near();
+    let is_apart = deputy.sharing_parent().is_some() || deputy.host.is_near();
     let signals = signals | high_descriptors::flag(deputy) | if is_apart { RUNS_APART } else { 0 };
     sender.begin().extend_from_slice(
         [signals, program.map_or(u64::MAX, u64::from)]

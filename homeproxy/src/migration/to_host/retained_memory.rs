@@ -11,6 +11,8 @@ use image::schema::PageRun;
 use sys::thread::lock;
 
 use crate::migration::to_home::postcopy::Offer;
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
 
 /// Memory that a deputy retains.
 #[derive(Default)]
@@ -110,7 +112,7 @@ impl Kept {
     }
 
     /// Takes over the unmapping of memory that is due. Returns its ranges, or `None` if another
-    /// thread does that, or there is nothing to unmap. [`Kept::is_dropped`] ends it.
+    /// thread does that, or there is nothing to unmap. [`Kept::end_drop`] ends it.
     pub(crate) fn begin_drop(&self) -> Option<Vec<(u64, u64)>> {
         let mine = self
             .state
@@ -119,7 +121,7 @@ impl Kept {
     }
 
     /// The memory has been unmapped.
-    pub(crate) fn is_dropped(&self) {
+    pub(crate) fn end_drop(&self) {
         self.state.store(NOT_HERE, Ordering::SeqCst);
         drop(lock(&self.lock));
         self.changed.notify_all();
@@ -145,6 +147,20 @@ impl Kept {
     }
 }
 
+impl Part for Kept {}
+
+impl Deputy {
+    /// Memory retained until the body has all of it.
+    pub(crate) fn kept(&self) -> &Kept {
+        self.parts.get()
+    }
+
+    /// Whether the process is in transit between two nodes.
+    pub(crate) fn is_in_transit(&self) -> bool {
+        self.kept().departure() != 0 && lock(&self.image).is_some()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,7 +174,7 @@ mod tests {
         assert_eq!(kept.begin_drop(), Some(vec![(0x1000, 0x2000)]));
         kept.make_due();
         assert_eq!(kept.begin_drop(), None);
-        kept.is_dropped();
+        kept.end_drop();
         kept.make_due();
         assert_eq!(kept.begin_drop(), None);
     }

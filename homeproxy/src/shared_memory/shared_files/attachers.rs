@@ -8,15 +8,20 @@ use sys::thread::lock;
 
 use super::object::Reach;
 use super::{SharedFiles, WAIT_MAX, Wanted};
-use crate::process::inbox::Order;
+use crate::inbox::Order;
 
 /// Memory that a thread at home has just mapped shared.
-#[derive(Clone, Copy)]
 pub(crate) enum Attached {
     /// The file behind this descriptor.
     File(i32),
     /// The System V segment with this identifier.
     Segment(i32),
+    /// Objects that other guests have mapped while its process was in transit to home.
+    Objects {
+        numbers: Vec<u64>,
+        /// [`SharedFiles::settling`].
+        _settling: Arc<()>,
+    },
 }
 
 impl SharedFiles {
@@ -34,11 +39,15 @@ impl SharedFiles {
     }
 
     /// Returns the objects for which process `pid` has to wait before it uses what it has `attached`.
-    pub(crate) fn in_the_way(&self, pid: i32, attached: Attached) -> Vec<u64> {
+    pub(crate) fn in_the_way(&self, pid: i32, attached: &Attached) -> Vec<u64> {
+        if let Attached::Objects { numbers, .. } = attached {
+            return numbers.clone();
+        }
         // Wait for a thread that has found no user at home and is about to add the object.
         let _adding = lock(&self.adding);
         let state = lock(&self.state);
-        let number = match attached {
+        let number = match *attached {
+            Attached::Objects { .. } => None,
             Attached::Segment(id) => state.number_of(Wanted::Segment(id)),
             Attached::File(fd) => std::fs::metadata(format!("/proc/{pid}/fd/{fd}"))
                 .ok()

@@ -12,7 +12,7 @@ impl SharedFiles {
             return;
         }
         if passes_descriptors(call) {
-            return self.is_passing_on(pid);
+            return self.begin_passing_on(pid);
         }
         for index in data_descriptors(call.nr) {
             let used = self.held_at_times(pid, call.args[*index] as i32, |object| {
@@ -35,7 +35,7 @@ impl SharedFiles {
             | libc::SYS_rename
             | libc::SYS_renameat
             | libc::SYS_renameat2 => self.may_be_out_of_reach(),
-            _ if passes_descriptors(call) => self.has_passed_on(pid),
+            _ if passes_descriptors(call) => self.end_passing_on(pid),
             _ => {}
         }
         for index in data_descriptors(call.nr) {

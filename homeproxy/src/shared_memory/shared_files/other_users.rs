@@ -17,7 +17,7 @@ use sys::thread::{RankedGuard, SMALL_STACK_BYTES, lock};
 use super::object::{Object, Reach, Seen, State};
 use super::{SharedFiles, WAIT_MAX};
 use crate::hosts::host::Host;
-use crate::process::inbox::Order;
+use crate::inbox::Order;
 
 /// Times at which processes are checked after a file was opened: the kernel reports that before the
 /// descriptor exists.
@@ -145,7 +145,7 @@ impl SharedFiles {
     }
 
     /// Process `pid`, a guest, is about to send descriptors, maybe to a process at home.
-    pub(crate) fn is_passing_on(&self, pid: i32) {
+    pub(crate) fn begin_passing_on(&self, pid: i32) {
         let mapped = lock(&self.state).mapped();
         let mut passed = Vec::new();
         for (number, _) in mapped.iter().filter(|(_, o)| o.identity.is_written_by(pid)) {
@@ -158,7 +158,7 @@ impl SharedFiles {
     }
 
     /// Process `pid`, a guest, has sent descriptors.
-    pub(crate) fn has_passed_on(&self, pid: i32) {
+    pub(crate) fn end_passing_on(&self, pid: i32) {
         let mapped = lock(&self.state).mapped();
         for (number, object) in mapped {
             if object.identity.is_written_by(pid) {

@@ -200,7 +200,7 @@ impl SharedFiles {
         };
         if !objects.is_empty() {
             deputy
-                .recovery
+                .recovery()
                 .expose("its memory that other nodes share has changed");
         }
         for number in objects

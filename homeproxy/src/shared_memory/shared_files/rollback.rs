@@ -119,7 +119,7 @@ impl SharedFiles {
             .filter_map(|pid| self.deputies.deputy(pid))
         {
             other
-                .recovery
+                .recovery()
                 .expose("a process that shared its memory has a newer snapshot");
         }
         for (pid, image) in images {

@@ -14,6 +14,8 @@ use sys::thread::{Ranked, lock};
 use syscalls::wire::WireCall;
 
 use crate::lock_order::TOLD;
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
 
 /// The signals of one deputy that stay pending at home.
 pub(crate) struct Waiting {
@@ -29,6 +31,12 @@ pub(crate) struct Waiting {
 pub(crate) struct Watch {
     pub(crate) epoll: Epoll,
     pub(crate) _signals: OwnedFd,
+}
+
+impl Default for Waiting {
+    fn default() -> Waiting {
+        Waiting::new(0)
+    }
 }
 
 impl Waiting {
@@ -132,4 +140,13 @@ pub(crate) fn has_due_signal(tid: i32, mask: Option<u64>) -> bool {
     let set = |name| set_field(&status, name).unwrap_or(0);
     let blocked = mask.unwrap_or_else(|| set("SigBlk:"));
     (set("SigPnd:") | set("ShdPnd:")) & !blocked != 0
+}
+
+impl Part for Waiting {}
+
+impl Deputy {
+    /// Signals that stay pending at home until the body takes them.
+    pub(crate) fn waiting(&self) -> &Waiting {
+        self.parts.get()
+    }
 }

@@ -1,0 +1,129 @@
+//! The node of a job: where its programs start unless slots decide. Under `--survive` another node takes the place of a lost one.
+//!
+//! The guests of that are recovered at home, and [sent on](super::send_back) from there. No node is chosen that the job has lost
+//! before: a program that brings down its hosts ends up at home.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use node::api::daemon::{Client, Node};
+use node::api::job::HOME_NODE;
+use reasons::Reason;
+use sys::thread::SMALL_STACK_BYTES;
+
+use super::send_back;
+use crate::hosts::Host;
+use crate::inbox::{Destination, Request};
+use crate::job::Job;
+use crate::launch;
+use crate::tracer::Core;
+
+pub(super) struct JobNode {
+    job: Arc<Job>,
+    /// The one of the job's setup, until that is replaced.
+    number: u32,
+    /// Under `--survive`: the nodes that the job has lost.
+    lost: BTreeSet<u32>,
+}
+
+impl JobNode {
+    pub(super) fn new(job: &Arc<Job>) -> JobNode {
+        JobNode {
+            job: Arc::clone(job),
+            number: job.setup.node,
+            lost: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn is_home(&self) -> bool {
+        self.number == HOME_NODE
+    }
+
+    /// Returns its host, or why programs run at home.
+    pub(super) fn host(&self) -> Result<Arc<Host>, Reason> {
+        if !self.is_home() {
+            return self.job.hosts.ready(self.number);
+        }
+        let chosen = || self.job.setup.first_reason.clone().map(Reason::Chosen);
+        Err(self
+            .job
+            .hosts
+            .refusal()
+            .cloned()
+            .or_else(chosen)
+            .unwrap_or(Reason::AskedHome))
+    }
+
+    /// Begins to migrate process `pid` there, or records why it stays.
+    pub(super) fn send(&self, core: &mut Core, pid: i32) {
+        if let Err(why) = self
+            .host()
+            .and_then(|host| core.migrate(pid, &Destination::Host(host)))
+        {
+            self.job.journal.refused(pid, &why);
+        }
+    }
+
+    /// Begins to look for another node, if that of the `lost` host was the job's.
+    pub(super) fn lose(&mut self, lost: &Host) {
+        let setup = &self.job.setup;
+        if !setup.survive || lost.is_near() {
+            return;
+        }
+        self.lost.insert(lost.node);
+        // Under `--best` the daemon places each program.
+        if lost.node != self.number || setup.best && !send_back::is_wanted(setup) {
+            return;
+        }
+        let (job, lost) = (Arc::clone(&self.job), self.lost.clone());
+        let find = move || {
+            let mut nodes = candidates(&job, &lost).into_iter();
+            if let Some(host) = nodes.find_map(|node| launch::reach(&job, node).ok()) {
+                job.inbox.request(Request::Replacement { host });
+            }
+        };
+        if let Err(error) = sys::thread::spawn("replace-node", SMALL_STACK_BYTES, find) {
+            tracing::warn!("no thread to look for another node: {error}");
+        }
+    }
+
+    /// Becomes the node of `host`. Returns `false` if that is lost by now, too.
+    pub(super) fn replace_by(&mut self, host: &Host) -> bool {
+        self.number = host.node;
+        if host.is_lost() {
+            self.lose(host);
+            return false;
+        }
+        let text = || format!("node {} takes the place of the lost one", host.name);
+        self.job.narrator.say(text);
+        true
+    }
+}
+
+/// Returns the nodes that may take the job's guests, those with most idle cores first.
+fn candidates(job: &Job, lost: &BTreeSet<u32>) -> Vec<u32> {
+    let nodes = &job.hosts.nodes;
+    let mut numbers = match job.setup.cluster {
+        None => Vec::from_iter(nodes.numbers()),
+        Some(_) => {
+            let status = Client::connect().and_then(Client::status);
+            // The first is home.
+            let others = status.into_iter().flat_map(|of| of.nodes).skip(1);
+            let mut up = Vec::from_iter(others.filter(|node| node.state() == "up"));
+            let idle = |node: &Node| {
+                node.load
+                    .map_or(0.0, |of| f32::from(of.cores) - of.runnable)
+            };
+            up.sort_by(|a, b| idle(b).total_cmp(&idle(a)));
+            Vec::from_iter(up.iter().filter_map(|node| nodes.find(&node.name).ok()))
+        }
+    };
+    let is_allowed = |node| {
+        job.setup
+            .allowed
+            .as_ref()
+            .is_none_or(|names| names.contains(&nodes.name(node)))
+    };
+    numbers.retain(|node| !lost.contains(node) && is_allowed(*node));
+    numbers
+}

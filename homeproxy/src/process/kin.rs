@@ -1,0 +1,35 @@
+//! How processes are related, as the kernel tells.
+
+use sys::proc_text::status_field;
+use sys::{process, ptrace};
+
+/// Returns the process of thread `tid`.
+pub(crate) fn of_thread(tid: i32) -> i32 {
+    // Most are the first thread of their process, which this tells in a tenth of the time.
+    if ptrace::tgkill(tid, tid, 0).is_ok() {
+        return tid;
+    }
+    let status = sys::proc_text::status(tid);
+    status_field(&status, "Tgid:")
+        .and_then(|pid| pid.parse().ok())
+        .unwrap_or(tid)
+}
+
+/// Returns the parent of a process; 0: that has ended.
+pub(crate) fn parent(pid: i32) -> i32 {
+    let status = sys::proc_text::status(pid);
+    status_field(&status, "PPid:")
+        .and_then(|parent| parent.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Returns which of the processes `others` has the same memory as process `pid`: clone(2) with
+/// CLONE_VM, or vfork(2).
+pub(crate) fn twin(pid: i32, others: &[i32]) -> Option<i32> {
+    let is_twin = |other: &&i32| match process::have_same_memory(pid, **other) {
+        Ok(is_same) => is_same,
+        // ESRCH: it has just ended.
+        Err(error) => error.raw_os_error() != Some(libc::ESRCH),
+    };
+    others.iter().find(is_twin).copied()
+}

@@ -1,0 +1,79 @@
+//! Processes that have come home for a call that works only there.
+//!
+//! They may leave again after a while, unless the effect of the call lasts, which is checked when
+//! they are to leave. A process that comes back soon stays longer each time, so that one which
+//! needs home again and again mostly runs there.
+
+use std::time::{Duration, Instant};
+
+use reasons::Reason;
+
+/// Shortest and longest stay at home.
+pub(crate) const STAY_MIN: Duration = Duration::from_secs(1);
+pub(crate) const STAY_MAX: Duration = Duration::from_secs(300);
+/// The stay is reset when a process needs home again only after this multiple of its last stay.
+const SOON: u32 = 16;
+
+/// Reason that keeps a process at home.
+#[derive(Debug, Clone)]
+pub(crate) struct Bound {
+    /// Why it came.
+    pub(crate) reason: Reason,
+    /// When it may leave; `None`: when it executes another program.
+    pub(crate) until: Option<Instant>,
+    /// How long it stays.
+    pub(crate) stay: Duration,
+}
+
+impl Bound {
+    /// Returns that of a process that has come home for `reason` now, and for `before` the last
+    /// time.
+    pub(crate) fn now(reason: Reason, before: Option<&Bound>) -> Bound {
+        let now = Instant::now();
+        let last = before.and_then(|before| Some((before.until?, before.stay)));
+        let stay = match last {
+            Some((until, stay)) if now < until + stay * SOON => (stay * 2).min(STAY_MAX),
+            _ => STAY_MIN,
+        };
+        let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good());
+        Bound {
+            reason,
+            until: (!lasts).then(|| now + stay),
+            stay,
+        }
+    }
+
+    /// Returns whether it has to stay.
+    pub(crate) fn holds(&self) -> bool {
+        self.until.is_none_or(|until| Instant::now() < until)
+    }
+
+    /// Returns the seconds until it may leave; `None`: it has to execute another program first.
+    pub(crate) fn rests(&self) -> Option<f64> {
+        let left = self.until?.saturating_duration_since(Instant::now());
+        Some(left.as_secs_f64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reasons::HomeCall;
+
+    use super::*;
+
+    #[test]
+    fn a_process_that_returns_soon_stays_longer() {
+        let reason = || Reason::Called(HomeCall::named("io_uring_setup"));
+        let mut bound = Bound::now(reason(), None);
+        assert!(bound.holds() && bound.rests().is_some_and(|left| left <= 1.0));
+        for stay in [2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
+            bound = Bound::now(reason(), Some(&bound));
+            assert_eq!(bound.stay, Duration::from_secs(stay));
+        }
+        bound.until = Instant::now().checked_sub(STAY_MAX * SOON);
+        assert!(!bound.holds());
+        assert_eq!(Bound::now(reason(), Some(&bound)).stay, STAY_MIN);
+        let lasting = Bound::now(Reason::Called(HomeCall::named("iopl").for_good()), None);
+        assert!(lasting.holds() && lasting.rests().is_none());
+    }
+}

@@ -1,0 +1,182 @@
+//! Migration from one host to another, through home but without running there.
+//!
+//! 1. The process is recalled as if it came home, and its image arrives.
+//! 2. The deputy stays, with all that it has at home, and belongs to the other host from now on:
+//!    messages of the first one are refused. The first body ends, or stays stopped until the pages
+//!    that follow the image have been sent through home.
+//! 3. The other host is notified of the signals that are pending in the image, and fetches it. If
+//!    it cannot run the process, that resumes at home. Signals that arrive meanwhile are deferred.
+
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use image::Image;
+use image::process_state::memory_locks::Right;
+use image::process_state::resend_signals::resend;
+use image::process_state::rlimits;
+use protocol::messages::control::{BodyId, ToHost};
+use reasons::Reason;
+use sys::thread::{RankedGuard, lock};
+use sys::window::Slot;
+
+use crate::hosts::Host;
+use crate::inbox::Returned;
+use crate::process::captured::{Captured, Contents};
+use crate::process::deputy::{Deputy, DeputyThread, returning};
+use crate::process::parts::Parts;
+use crate::signals::pending::set::Waiting;
+use crate::tracer::table::Phase;
+use crate::tracer::tracee::Signals;
+use crate::tracer::{Event, Result, Tracer};
+
+impl Tracer {
+    /// Makes the deputy of a process, whose image is here, that of host `to`.
+    pub(in crate::tracer) fn migrate_onward(
+        &mut self,
+        returned: Returned,
+        to: &Arc<Host>,
+        threads: &[Arc<DeputyThread>],
+        mut slots: Vec<RankedGuard<'_, Slot>>,
+    ) {
+        let pid = returned.pid;
+        let pidfd = match Self::may_migrate_onward(&returned, to, threads) {
+            Ok(pidfd) => pidfd,
+            Err(reason) => return self.refuse(returned, reason),
+        };
+        let held = returned.deputy.waiting().set();
+        let mut asked = returning(threads, &mut slots);
+        let answers = asked
+            .is_restricted()
+            .and_then(|is_restricted| Ok((is_restricted, asked.take_signals(!held)?)));
+        let (is_restricted, came) = match answers {
+            Ok(answers) => answers,
+            Err(error) => return self.refuse_for(returned, &error),
+        };
+        let tids = Vec::from_iter(threads.iter().map(|thread| thread.tid));
+        for thread in threads {
+            // Wakes a lane that waits for its slot.
+            thread.is_over.store(true, Ordering::SeqCst);
+        }
+        drop(slots);
+        let Returned {
+            deputy: old,
+            mut image,
+            pages,
+            answer,
+            ..
+        } = returned;
+        old.parts.close();
+        self.job.delegations.end_credit(pid);
+        let departure = self.job.next_placement();
+        (image.departure, image.placement) = (departure, departure);
+        image.held = held;
+        // Its host may have had lower ones. An error: it has ended, which is seen next.
+        if let (Ok(limits), Ok(right)) = (rlimits::of(pid), Right::of_process(pid)) {
+            (image.limits, image.lock_right) = (limits, right);
+        }
+        self.tell(Event::Left {
+            deputy: Arc::clone(&old),
+            spent: image.spent,
+        });
+        self.job.journal.computed(old.host.node, image.spent);
+        self.job.accounts.passes_on(&mut image);
+        // They came later than those of the image.
+        image.pending.extend(came);
+        let signals = self.tell_pending(to, &mut image);
+        let why = "it migrates to another host";
+        let recall = self.processes.end_recall(pid, Phase::Away, why);
+        let (offer, since, stops) = match recall {
+            Some(recall) => (recall.offer, recall.asked, recall.stops),
+            None => (None, None, Vec::new()),
+        };
+        let offer = offer.filter(|_| !image.later.is_empty());
+        self.job.announce_move(pid, to.node, None);
+        self.job.journal.passed_on(
+            pid,
+            to.node,
+            image.page_bytes() + image.later_bytes(),
+            since,
+        );
+        let places = lock(&old.places).clone();
+        let shares_descriptors = self.shares_descriptors(pid);
+        let body = BodyId {
+            pid,
+            number: departure,
+        };
+        let deputy = Arc::new(Deputy {
+            signals: signals.into(),
+            image: Mutex::new(Some(Arc::new(Captured {
+                image,
+                contents: Contents::Bytes(pages),
+            }))),
+            parts: Parts::default()
+                .with(old.kept().passed_on(departure, offer))
+                .with(old.proc_files().inherit())
+                .with(Waiting::new(held))
+                .with(Arc::clone(old.write_errors())),
+            is_withheld: true.into(),
+
+            shares_descriptors,
+            delegable: self.delegable(pid, &tids, is_restricted),
+
+            ..Deputy::new(body, to, pidfd, places)
+        });
+        for thread in threads {
+            let passed = Arc::new(thread.passed_to(&deputy));
+            self.job.deputies.insert(&passed);
+            if let Some(tracee) = self.tracees.get_mut(&passed.tid) {
+                tracee.thread = Some(passed);
+                tracee.interrupt = None;
+                tracee.signals = Signals::Leave;
+            }
+        }
+        if let Some(process) = self.processes.get_mut(pid) {
+            process.left = Some(old.host.number);
+        }
+        // End the first body before the other host makes the next one.
+        let _ = answer.send(Ok(()));
+        to.tell(&ToHost::Place { body });
+        // ESRCH: killed meanwhile.
+        let _ = resend(pid, &stops);
+    }
+
+    /// Notifies a host of the signals that are pending in an image, before it fetches that. Returns
+    /// the number of the last one.
+    pub(in crate::tracer) fn tell_pending(&mut self, to: &Host, image: &mut Image) -> u64 {
+        let mut last = 0;
+        for waiting in &mut image.pending {
+            if let Some(kept) = self.take_kept_details(image.pid, &waiting.info) {
+                waiting.info = kept;
+            }
+            let mut info = waiting.info;
+            self.job.accounts.add_to_details(&mut info);
+            last = self
+                .job
+                .deputies
+                .tell_host_of_signal(to, |seq| ToHost::Signal {
+                    pid: image.pid,
+                    tid: waiting.tid,
+                    seq,
+                    info,
+                });
+        }
+        last
+    }
+
+    /// Checks whether the deputy can become that of another host. Returns a handle of the process
+    /// for it.
+    fn may_migrate_onward(
+        returned: &Returned,
+        to: &Host,
+        threads: &[Arc<DeputyThread>],
+    ) -> Result<OwnedFd, Reason> {
+        to.check()?;
+        let busy = |thread: &Arc<DeputyThread>| thread.is_in_call();
+        if threads.iter().any(busy) {
+            return Err(Reason::InCall);
+        }
+        let pidfd = returned.deputy.pidfd.try_clone();
+        pidfd.map_err(|error| Reason::FailedForNow(error.to_string()))
+    }
+}

@@ -1,0 +1,248 @@
+//! Signals that stop a process: at home it receives them, those of a deputy are passed on to its
+//! body.
+
+use std::sync::Arc;
+
+use image::interrupted_calls::{self, resume};
+use image::process_state::{fatal_signals, vdso};
+use image::schema::PendingSignal;
+use protocol::messages::control::ToHost;
+use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
+use sys::ptrace::SignalFields;
+use sys::ptrace::{self, Stop};
+use sys::thread::lock;
+
+use crate::signals::is_from_outside;
+use crate::tracer::resume::Resume;
+use crate::tracer::tracee::PassingStop;
+use crate::tracer::{Event, Result, Tracer, core_file, cut_calls};
+
+/// Most signals that are kept until a body runs. A full queue loses signals natively, too.
+const EARLY_SIGNALS_MAX: usize = 64 << 10;
+
+impl Tracer {
+    /// Restores the details of a signal that thread `tid` is about to receive.
+    fn give_kept_details(&mut self, tid: i32) -> Result<()> {
+        let pid = self.process_of(tid);
+        if self
+            .processes
+            .get(pid)
+            .is_none_or(|process| process.kept_details.is_empty())
+        {
+            return Ok(());
+        }
+        let kept = self.take_kept_details(pid, &ptrace::signal_info(tid)?);
+        kept.map_or(Ok(()), |kept| ptrace::set_signal_info(tid, &kept))
+    }
+
+    /// Returns the original details of a signal, if it was deferred during a migration and sent again by the home proxy.
+    pub(super) fn take_kept_details(
+        &mut self,
+        pid: i32,
+        info: &ptrace::SignalInfo,
+    ) -> Option<ptrace::SignalInfo> {
+        let (signal, code, sender) = (info.signal(), info.code(), info.sender());
+        let kept = self.processes.get_mut(pid)?.kept_details.remove(&signal);
+        kept.filter(|_| (code, sender) == (libc::SI_USER, std::process::id() as i32))
+    }
+
+    /// Corrects the CPU time in a SIGCHLD at home: the child may have used some on a host.
+    fn child_details(&self, tid: i32) -> Result<()> {
+        let mut info = ptrace::signal_info(tid)?;
+        match self.job.accounts.add_to_details(&mut info) {
+            true => ptrace::set_signal_info(tid, &info),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether `signal`, which thread `tid` is about to receive, is reserved for a feature.
+    fn is_reserved(&self, tid: i32, signal: i32) -> Result<bool> {
+        let is_own = |pid| self.processes.get(pid).is_some();
+        Ok(self.reserved_signal == Some(signal)
+            && self.tracees.contains_key(&tid)
+            && is_from_outside(&ptrace::signal_info(tid)?, is_own))
+    }
+
+    /// Handles a stop before a signal.
+    pub(super) fn signal(&mut self, tid: i32, signal: i32) -> Result<()> {
+        if self.job.confined.is_some() {
+            restart_if_only_waited(tid)?;
+        }
+        if self.is_reserved(tid, signal)? {
+            // Its call continues.
+            if let Some(tracee) = self
+                .tracees
+                .get_mut(&tid)
+                .filter(|tracee| tracee.thread.is_none())
+            {
+                tracee.passing_stop = Some(PassingStop(None));
+            }
+            let pid = self.process_of(tid);
+            self.tell(Event::ReservedSignal { pid, signal });
+            return self.resume_after_stop(tid);
+        }
+        let tracee = self.tracees.get_mut(&tid);
+        let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));
+        if asked && signal == libc::SIGTRAP {
+            return self.add_cpu_time(tid);
+        }
+        if signal == libc::SIGTRAP && self.handle_entry_point(tid)? {
+            return Ok(());
+        }
+        if signal == libc::SIGILL && self.handle_refused_instruction(tid)? {
+            return Ok(());
+        }
+        if signal == libc::SIGTRAP && self.handle_call_stop(tid)? {
+            return Ok(());
+        }
+        if signal == libc::SIGTRAP && self.shortenings.stopped(tid)? {
+            return self.resume(tid, Resume::Run);
+        }
+        if self.shortenings.is_not_ended_by(tid, signal) {
+            let rest = match self.shortenings.end(tid)? {
+                None => resume::rest_after_ignored(tid, signal)?,
+                rest => rest,
+            };
+            return self.resume_at_home(tid, rest);
+        }
+        self.give_kept_details(tid)?;
+        if self.shortenings.waits_through(tid, signal) {
+            return self.resume(tid, Resume::Signal(signal));
+        }
+        self.shortenings.signalled(tid)?;
+        let Some(tracee) = self.tracees.get_mut(&tid) else {
+            return self.resume(tid, Resume::Signal(signal));
+        };
+        let pid = tracee.pid;
+        let Some(thread) = &tracee.thread else {
+            if let Some(again) = self.shortenings.ignore(tid, signal)? {
+                return self.resume_at_home(tid, again.rest);
+            }
+            if let Some(rest) = resume::rest_after_ignored(tid, signal)? {
+                return self.resume_at_home(tid, Some(rest));
+            }
+            if signal == libc::SIGCHLD {
+                self.child_details(tid)?;
+            }
+            let dumps_core = fatal_signals::dumps_core(tid, signal) && core_file::is_left_by(pid);
+            if dumps_core && let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
+                // The core file would lack what has not arrived yet.
+                postcopy.postponed.push((tid, Stop::Signal(signal)));
+                return Ok(());
+            }
+            // An ignored signal must not keep the process at home until its wait is over.
+            interrupted_calls::keep_endless(tid)?;
+            let place = || vdso::place_at_home(pid);
+            vdso::leave_before_signal(pid, tid, signal, place)?;
+            return match dumps_core {
+                true => self.resume(tid, Resume::DumpCore(signal)),
+                false => self.resume(tid, Resume::Signal(signal)),
+            };
+        };
+        // If the signal is due in the body, the host interrupts the call.
+        cut_calls::resume(tid, thread)?;
+        let is_recalled = self.processes.recall_mut(tracee.pid).is_some();
+        if is_recalled && is_for_call(tid)? {
+            return self.resume(tid, Resume::Run);
+        }
+        if let Some(recall) = self.processes.recall_mut(tracee.pid) {
+            if signal == libc::SIGSTOP || recall.is_asked() {
+                debug_assert!(signal <= libc::SIGSYS, "real-time signals stay pending");
+                recall.keep(signal);
+                let info = ptrace::signal_info(tid)?;
+                if let Some(process) = self.processes.get_mut(tracee.pid) {
+                    process.kept_details.insert(signal, info);
+                }
+                return self.resume(tid, Resume::Run);
+            }
+            recall.continued_by(signal);
+        }
+        let mut info = ptrace::signal_info(tid)?;
+        self.job.accounts.add_to_details(&mut info);
+        let own = tracee.own_signal.take_if(|own| *own == signal).is_some();
+        if own || signal == libc::SIGSTOP || is_own_fault(signal, &info) {
+            return self.resume(tid, Resume::Signal(signal));
+        }
+        if thread.deputy.waiting().has(signal) {
+            // This thread does not block the signal yet. Blocked, it becomes pending again.
+            let mask = ptrace::signal_mask(tid)? | thread.deputy.waiting().set();
+            ptrace::set_signal_mask(tid, mask)?;
+            return self.resume(tid, Resume::Signal(signal));
+        }
+        // A process-directed signal goes to the leader if that is alive.
+        let target = if info.code() == libc::SI_TKILL || tid != tracee.pid {
+            tid
+        } else {
+            0
+        };
+        let pid = tracee.pid;
+        let kept = PendingSignal { tid: target, info };
+        let mut early = lock(&thread.deputy.early_signals);
+        if early.len() < EARLY_SIGNALS_MAX && lock(&thread.deputy.image).is_some() {
+            early.push(kept.clone());
+        }
+        drop(early);
+        let deputy = Arc::clone(&thread.deputy);
+        // A signal can say that a shared file was written.
+        self.job.mapped.shared.tell_changes(&thread.deputy.host);
+        self.job.delegations.recall_changed();
+        self.job
+            .deputies
+            .tell_signal(&thread.deputy, |seq| ToHost::Signal {
+                pid,
+                tid: target,
+                seq,
+                info,
+            });
+        self.tell(Event::Signalled {
+            deputy,
+            signal: kept,
+        });
+        self.resume(tid, Resume::Run)
+    }
+
+    /// Sends a stop signal to the deputy itself, for its default action.
+    pub(super) fn stop_by(&mut self, pid: i32, signal: i32) -> Result<()> {
+        if ![libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU].contains(&signal) {
+            return Err(std::io::Error::from_raw_os_error(libc::EINVAL));
+        }
+        let Some(tracee) = self.tracees.get_mut(&pid) else {
+            return Ok(());
+        };
+        // At home every signal is for the process.
+        tracee.own_signal = tracee.thread.is_some().then_some(signal);
+        ptrace::tgkill(pid, pid, signal)
+    }
+}
+
+/// Keeps a call of a confined job from failing with EINTR because it has waited for its supervisor.
+fn restart_if_only_waited(tid: i32) -> Result<()> {
+    let mut regs = ptrace::registers(tid)?;
+    if regs.rax as i64 != ERESTARTSYS
+        || !confine::calls::has_only_waited(
+            tid,
+            regs.orig_rax as i64,
+            interrupted_calls::arguments(&regs),
+        )
+    {
+        return Ok(());
+    }
+    regs.rax = ERESTARTNOINTR as u64;
+    ptrace::set_registers(tid, &regs)
+}
+
+/// Returns whether the deputy itself has caused this signal, by a fault in the stub.
+fn is_own_fault(signal: i32, info: &ptrace::SignalInfo) -> bool {
+    matches!(
+        signal,
+        libc::SIGSEGV | libc::SIGBUS | libc::SIGILL | libc::SIGFPE | libc::SIGTRAP
+    ) && info.code() > 0
+}
+
+/// Whether thread `tid` is about to receive a signal of a terminal that a deputy has used in the background, by
+/// the call that it has interrupted. The program makes that call again at home: there the terminal sees whether it blocks the
+/// signal, and sends it again if not.
+fn is_for_call(tid: i32) -> Result<bool> {
+    let is_of_terminal = ptrace::is_of_terminal(&ptrace::signal_info(tid)?);
+    Ok(is_of_terminal && ptrace::registers(tid)?.rax as i64 == ERESTARTSYS)
+}

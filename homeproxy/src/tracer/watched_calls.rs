@@ -1,0 +1,180 @@
+//! Threads at home whose system calls are checked: for ptrace(2) ([`detach`](super::detach)), for a feature, and for mappings of
+//! memory that guests use. That last check comes behind the call: a guest that maps the memory later then finds the thread's mapping.
+
+use image::interrupted_calls::{Unfinished, wait_start};
+use sys::ptrace::{self, Registers, SignalFields, Stop};
+
+use super::table::Phase;
+use super::tracee::{PassingStop, Tracee, Watched};
+use super::{Event, HeldThread, Question, Result, Tracer};
+use crate::process::kin;
+use crate::shared_memory::shared_files::attachers::Attached;
+
+impl Tracer {
+    /// Returns whether the program of a process at home can trace others.
+    pub(super) fn can_trace(&mut self, pid: i32) -> bool {
+        if let Some(known) = self.processes.get(pid).and_then(|p| p.can_trace) {
+            return known;
+        }
+        let can_trace = self.job.debuggers.can_trace(pid);
+        if let Some(process) = self.processes.get_mut(pid) {
+            process.can_trace = Some(can_trace);
+        }
+        can_trace
+    }
+
+    /// Checks the first calls of a child whose program can trace: it may ask to be traced.
+    pub(super) fn watch_newborn(&mut self, child: i32, parent: i32) {
+        let can_trace = self.can_trace(parent);
+        if let Some(process) = self.processes.get_mut(child) {
+            process.can_trace = Some(can_trace);
+        }
+        self.watch_calls(child);
+    }
+
+    /// Checks the next calls of a thread if its program can trace, or map memory of guests: it is
+    /// new, or was on a host until now, where all calls are seen.
+    pub(super) fn watch_calls(&mut self, tid: i32) {
+        let pid = self.process_of(tid);
+        let is_watched = self.job.mapped.shared.can_be_attached()
+            || self.is_watched_by_feature(pid)
+            || self.can_trace(pid);
+        let watched = is_watched.then(Watched::anew);
+        if let Some(tracee) = self.tracees.get_mut(&tid) {
+            tracee.watched = watched;
+        }
+    }
+
+    pub(super) fn is_watched(&self, tid: i32) -> bool {
+        let tracee = self.tracees.get(&tid);
+        tracee.is_some_and(|tracee| tracee.thread.is_none() && tracee.watched.is_some())
+    }
+
+    /// Handles a stop before or after a checked call, and returns whether it is one. If the thread
+    /// is about to trace, its process is detached first. If it asks to be traced, so is its parent,
+    /// if that is at home.
+    pub(super) fn handle_call_stop(&mut self, tid: i32) -> Result<bool> {
+        let at_home = |tracee: &&mut Tracee| tracee.thread.is_none();
+        let Some(tracee) = self.tracees.get_mut(&tid).filter(at_home) else {
+            return Ok(false);
+        };
+        if self.shortenings.is_running(tid) {
+            // It makes the rest of a call. Its next one is checked.
+            return Ok(false);
+        }
+        let pid = tracee.pid;
+        let is_reported = self
+            .processes
+            .get(pid)
+            .is_some_and(|process| process.watched_for.is_some());
+        let Some(watched) = &mut tracee.watched else {
+            return Ok(false);
+        };
+        if !is_at_call(tid)? {
+            return Ok(false);
+        }
+        let regs = ptrace::registers(tid)?;
+        let is_before = regs.rax as i64 == -i64::from(libc::ENOSYS);
+        let is_to_trace = is_before && regs.orig_rax as i64 == libc::SYS_ptrace;
+        if is_to_trace && let Some(postcopy) = self.processes.postcopy_in_mut(pid) {
+            let stop = Stop::Signal(libc::SIGTRAP);
+            postcopy.postponed.push((tid, stop));
+            return Ok(true);
+        }
+
+        watched.stops_left -= 1;
+        if watched.stops_left == 0 {
+            let lasts = self.job.mapped.shared.can_be_attached() || is_reported;
+            tracee.watched = lasts.then(Watched::anew);
+        }
+        if is_to_trace {
+            if regs.rdi == libc::PTRACE_TRACEME as u64 {
+                let parent = kin::parent(pid);
+                // A parent that is on a host comes home when it calls ptrace(2).
+                if self.may_be_detached(parent) {
+                    self.detach_all(parent);
+                }
+            }
+            self.detach_all(pid);
+            self.forget(tid);
+            ptrace::detach(tid, 0)?;
+            return Ok(true);
+        }
+        if is_reported {
+            self.tell(Event::Call { pid, tid });
+            self.then(move |tracer| tracer.resume_at_home(tid, None));
+        } else {
+            self.resume_at_home(tid, None)?;
+        }
+        Ok(true)
+    }
+
+    pub(super) fn is_watched_by_feature(&self, pid: i32) -> bool {
+        self.processes
+            .get(pid)
+            .is_some_and(|process| process.watched_for.is_some())
+    }
+
+    /// Checks the calls of all threads at home from now on: a guest is about to share memory that they could map.
+    pub(super) fn watch_attachers(&mut self) {
+        for tid in Vec::from_iter(self.tracees.keys().copied()) {
+            let Some(tracee) = self
+                .tracees
+                .get_mut(&tid)
+                .filter(|tracee| tracee.thread.is_none())
+            else {
+                continue;
+            };
+            let phase = self
+                .processes
+                .get(tracee.pid)
+                .map(|process| process.phase());
+            if tracee.watched.replace(Watched::anew()).is_none()
+                && !tracee.stopped
+                && !tracee.dumps_core
+                && !matches!(phase, Some(Phase::Stopping(_) | Phase::Stopped))
+            {
+                tracee.passing_stop = Some(PassingStop(wait_start::of_blocked(tid)));
+                self.ask_to_stop(tid);
+            }
+        }
+    }
+
+    /// Checks the calls of a new thread, or a new program, if it could map memory of guests.
+    pub(super) fn watch_attacher(&mut self, tid: i32) {
+        if self.job.mapped.shared.can_be_attached() {
+            self.watch_calls(tid);
+        }
+    }
+
+    /// Resumes a thread at home, unless it has just mapped memory that guests may use.
+    pub(super) fn resume_at_home(&mut self, tid: i32, rest: Option<Unfinished>) -> Result<()> {
+        if self.is_watched(tid)
+            && self.job.mapped.shared.can_be_attached()
+            && let Some(attached) = attached_by(&ptrace::registers(tid)?)
+        {
+            self.ask(Question::Attached(HeldThread { tid, rest }, attached));
+            return Ok(());
+        }
+        self.resume_call(tid, rest)
+    }
+}
+
+/// Returns whether a thread that was stopped by SIGTRAP is before or after a call.
+pub(super) fn is_at_call(tid: i32) -> Result<bool> {
+    // si_code of such a stop, ptrace(2).
+    Ok(ptrace::signal_info(tid)?.code() == libc::SIGTRAP)
+}
+
+/// Returns what a thread has mapped shared, if it is stopped behind such a call.
+fn attached_by(regs: &Registers) -> Option<Attached> {
+    let flags = regs.r10 as i32;
+    match regs.orig_rax as i64 {
+        _ if (regs.rax as i64) < 0 => None,
+        libc::SYS_shmat => Some(Attached::Segment(regs.rdi as i32)),
+        libc::SYS_mmap if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) == libc::MAP_SHARED => {
+            Some(Attached::File(regs.r8 as i32))
+        }
+        _ => None,
+    }
+}
