@@ -1,8 +1,8 @@
-//! The journal: events of the job's processes, for the log, the statistics and the profile. None
-//! costs anything unless it was asked for. How a living process came to its present node is always
-//! recorded.
+//! The journal: takes the events of a job, and feeds them to the log, the statistics and the profile. None of
+//! those costs anything unless it was asked for.
 
-use std::collections::{HashMap, VecDeque};
+mod old_calls;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,17 +11,16 @@ use std::time::{Duration, Instant};
 
 use image::process_state::cpu_time::CpuTime;
 use nix::sys::signal::Signal;
-use node::api::job::{HOME_NODE, STAYS_MAX};
+use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 use protocol::Traffic;
 use protocol::log::CALL;
-use protocol::messages::control::Latencies;
 use sys::thread::lock;
 
+use crate::accounting::event::{CpuUse, Entry, Event, Program};
+use crate::accounting::life::{Lives, Stay};
 use crate::accounting::profile::{Profile, cpu_time_us};
-use crate::accounting::stats::{Program, Statistics, Totals};
-use crate::accounting::timeline::Timeline;
-use crate::accounting::waits::Wait;
+use crate::accounting::stats::Statistics;
 
 /// Longest command line in the log, in bytes.
 const COMMAND_BYTES_MAX: usize = 4096;
@@ -32,52 +31,96 @@ pub(crate) struct Journal {
     started: OnceLock<Instant>,
     /// File for the statistics; `-`: standard error.
     file: Option<String>,
-    /// Statistics until they are written; `None` also if they were not asked for.
-    statistics: Mutex<Option<Statistics>>,
     /// Whether a report or a timeline was asked for. Both build on the statistics.
     is_profiled: bool,
-    /// The profile, until it is written.
-    profile: Mutex<Option<Profile>>,
-    /// Of processes that live.
-    stays: Mutex<HashMap<i32, Stay>>,
-    /// Nodes on which living processes ran before, and how long; oldest first.
-    earlier: Mutex<HashMap<i32, VecDeque<(u32, Duration)>>>,
+    /// Bytes of all lanes to other nodes.
+    traffic: Arc<Traffic>,
+    consumers: Mutex<Consumers>,
     /// The last process, and its status as of wait(2): its end is the last line of the log.
     last: OnceLock<(i32, i32)>,
 }
 
-/// How a process came to its present node.
-#[derive(Debug, Clone)]
-pub(crate) struct Stay {
-    /// The node.
-    pub(crate) node: u32,
-    /// When the process began, or arrived there.
-    pub(crate) since: Instant,
-    /// Number of earlier moves.
-    pub(crate) moves: u32,
-    /// Reason why the latest attempt to move it failed.
-    pub(crate) refused: Option<String>,
+/// What is made from the events. `None`: not asked for, or written already.
+struct Consumers {
+    lives: Lives,
+    statistics: Option<Statistics>,
+    profile: Option<Profile>,
 }
 
 impl Journal {
     pub(crate) fn new(setup: &Setup) -> Journal {
-        let statistics = || {
-            Statistics::new(
-                setup.command.clone(),
-                setup.node,
-                setup.shuffle_ms.map(|_| setup.seed),
-            )
-        };
+        let seed = setup.shuffle_ms.map(|_| setup.seed);
+        let statistics = || Statistics::new(setup.command.clone(), setup.node, seed);
         let is_profiled = setup.is_profiled();
         Journal {
             started: OnceLock::new(),
             file: setup.stats.clone(),
-            statistics: Mutex::new((setup.stats.is_some() || is_profiled).then(statistics)),
             is_profiled,
-            profile: Mutex::new(Profile::of(setup)),
-            stays: Mutex::default(),
-            earlier: Mutex::default(),
+            traffic: Arc::default(),
+            consumers: Mutex::new(Consumers {
+                lives: Lives::default(),
+                statistics: (setup.stats.is_some() || is_profiled).then(statistics),
+                profile: Profile::of(setup),
+            }),
             last: OnceLock::new(),
+        }
+    }
+
+    /// Records an event of process `pid`.
+    pub(crate) fn record(&self, pid: i32, event: Event<'_>) {
+        let has_executed = matches!(event, Event::Placed { .. } | Event::Stays { .. });
+        let program = has_executed.then(|| self.program(pid)).flatten();
+        self.log(pid, event, program.as_ref());
+        let Consumers {
+            lives,
+            statistics,
+            profile,
+        } = &mut *lock(&self.consumers);
+        // Read the clock under the lock: otherwise time could run backwards between entries.
+        let now = Instant::now();
+        let entry = Entry {
+            pid,
+            event,
+            started: *self.started.get_or_init(|| now),
+            now,
+            program: program.map(Arc::new),
+            closed: None,
+        };
+        lives.apply(entry, |entry| {
+            statistics.iter_mut().for_each(|all| all.apply(entry));
+            profile.iter_mut().for_each(|all| all.apply(entry));
+        });
+    }
+
+    /// Writes the line of the log that an event has.
+    fn log(&self, pid: i32, event: Event<'_>, program: Option<&Program>) {
+        let name = program.map_or(&[][..], |program| &program.command);
+        match event {
+            Event::Placed { node, page_bytes } => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: to node {node}, {page_bytes} bytes of pages +++");
+            }
+            Event::Stays { reason } => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: at home, {reason} +++");
+            }
+            Event::Departs {
+                node, page_bytes, ..
+            } => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ goes to node {node}; {page_bytes} bytes of pages +++");
+            }
+            Event::CameHome {
+                reason, page_bytes, ..
+            } => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ comes home, {reason}; {page_bytes} bytes of pages +++");
+            }
+            Event::Complete => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ has all of its memory there +++");
+            }
+            Event::Released => {
+                tracing::info!(target: CALL, "[pid {pid}] +++ is released, for another tracer +++");
+            }
+            Event::Ended { status, is_last } if is_last => drop(self.last.set((pid, status))),
+            Event::Ended { status, .. } => log_end(pid, status),
+            _ => {}
         }
     }
 
@@ -93,275 +136,41 @@ impl Journal {
 
     /// Returns the counter for the lanes of `node`, if their bytes are counted.
     pub(crate) fn traffic_of(&self, node: u32) -> Option<Arc<Traffic>> {
-        let profile = self.times_waits_on(node).then(|| lock(&self.profile))?;
-        profile.as_ref().map(|profile| Arc::clone(&profile.traffic))
+        self.times_waits_on(node).then(|| Arc::clone(&self.traffic))
     }
 
     fn now_us(&self) -> u64 {
         self.started.get_or_init(Instant::now).elapsed().as_micros() as u64
     }
 
-    fn note(&self, entry: impl FnOnce(&mut Statistics, u64)) {
-        if self.keeps_statistics()
-            && let Some(statistics) = lock(&self.statistics).as_mut()
-        {
-            entry(statistics, self.now_us());
-        }
-    }
-
-    fn note_in_profile(&self, entry: impl FnOnce(&mut Profile)) {
-        if self.is_profiled
-            && let Some(profile) = lock(&self.profile).as_mut()
-        {
-            entry(profile);
-        }
-    }
-
-    fn note_in_timeline(&self, entry: impl FnOnce(&mut Timeline, u64)) {
-        self.note_in_profile(|profile| {
-            if let Some(timeline) = &mut profile.timeline {
-                entry(timeline, self.now_us());
-            }
-        });
-    }
-
     /// How process `pid`, which lives, came to its present node.
     pub(crate) fn stay(&self, pid: i32) -> Option<Stay> {
-        lock(&self.stays).get(&pid).cloned()
-    }
-
-    fn comes(&self, pid: i32, node: u32, moves: u32) {
-        let stay = Stay {
-            node,
-            since: Instant::now(),
-            moves,
-            refused: None,
-        };
-        let Some(before) = lock(&self.stays).insert(pid, stay) else {
-            return;
-        };
-        let mut earlier = lock(&self.earlier);
-        let earlier = earlier.entry(pid).or_default();
-        if earlier.len() >= STAYS_MAX {
-            earlier.pop_front();
-        }
-        earlier.push_back((before.node, before.since.elapsed()));
+        Some(lock(&self.consumers).lives.get(pid)?.stay.clone())
     }
 
     /// Nodes on which process `pid`, which lives, ran before, and how long; oldest first.
     pub(crate) fn earlier_stays(&self, pid: i32) -> Vec<(u32, Duration)> {
-        let earlier = lock(&self.earlier);
-        earlier
-            .get(&pid)
-            .map_or_else(Vec::new, |stays| stays.iter().copied().collect())
+        let lives = &lock(&self.consumers).lives;
+        lives
+            .get(pid)
+            .map_or_else(Vec::new, |life| life.earlier.clone().into())
     }
 
-    /// Forgets a process that has ended, or is the job's no more.
-    fn forget(&self, pid: i32) {
-        lock(&self.stays).remove(&pid);
-        lock(&self.earlier).remove(&pid);
-        self.note_in_timeline(|timeline, now_us| _ = timeline.ended(pid, now_us));
-    }
-
-    fn moves(&self, pid: i32, node: u32) {
-        let stay = self.stay(pid);
-        // To its user the near host is home.
-        let is_move = node != HOME_NODE || stay.as_ref().is_none_or(|stay| stay.node != node);
-        let moves = stay.map_or(0, |stay| stay.moves);
-        self.comes(pid, node, moves.saturating_add(is_move.into()));
-    }
-
-    /// A program is executed: what was true of the one before may not be of this one.
-    fn executes(&self, pid: i32, node: u32) {
-        let stay = self.stay(pid);
-        match stay {
-            Some(stay) if stay.node == node => {
-                let refused = None;
-                lock(&self.stays).insert(pid, Stay { refused, ..stay });
-            }
-            stay => self.comes(pid, node, stay.map_or(0, |stay| stay.moves)),
-        }
-    }
-
-    /// Records the memory limit of a private node, and the memory in use, in bytes.
-    pub(crate) fn memory(&self, node: u32, limit: u64, used: u64) {
-        self.note(|statistics, _| statistics.memory(node, limit, used));
-    }
-
-    /// Records that a process was to move, and continues where it was.
-    pub(crate) fn refused(&self, pid: i32, why: &str) {
-        if let Some(stay) = lock(&self.stays).get_mut(&pid) {
-            stay.refused = Some(why.to_owned());
-        }
-    }
-
-    /// A process begins on `node`, as a copy of `parent`.
-    pub(crate) fn born(&self, pid: i32, parent: Option<i32>, node: u32) {
-        self.forget(pid);
-        self.comes(pid, node, 0);
-        self.note(|statistics, now_us| statistics.born(pid, parent, node, now_us));
-        self.note_in_timeline(|timeline, now_us| timeline.born(pid, parent, node, now_us));
-    }
-
-    /// A process that has executed a program goes to `node`.
-    pub(crate) fn placed(&self, pid: i32, node: u32, page_bytes: u64) {
-        self.executes(pid, node);
-        let Some(program) = self.program(pid) else {
-            return;
-        };
-        let name = &program.command;
-        tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: to node {node}, {page_bytes} bytes of pages +++");
-        self.note_in_timeline(|timeline, now_us| {
-            timeline.executed(pid, &program, node, true, now_us)
-        });
-        self.note(|statistics, now_us| statistics.executed(pid, program, node, None, now_us));
-    }
-
-    /// A process that has executed a program runs at home.
-    pub(crate) fn stays(&self, pid: i32, reason: &str) {
-        self.executes(pid, HOME_NODE);
-        let Some(program) = self.program(pid) else {
-            return;
-        };
-        let name = &program.command;
-        tracing::info!(target: CALL, "[pid {pid}] +++ {name:?}: at home, {reason} +++");
-        self.note_in_timeline(|timeline, now_us| {
-            timeline.executed(pid, &program, HOME_NODE, false, now_us);
-        });
-        let stays = Some(reason.to_owned());
-        self.note(|statistics, now_us| {
-            statistics.executed(pid, program, HOME_NODE, stays, now_us);
-        });
-    }
-
-    /// Records that a running process, stopped at `since`, goes to `node` with `page_bytes` of
-    /// pages.
-    pub(crate) fn departs(&self, pid: i32, node: u32, page_bytes: u64, since: Instant) {
-        self.moves(pid, node);
-        tracing::info!(target: CALL, "[pid {pid}] +++ goes to node {node}; {page_bytes} bytes of pages +++");
-        self.note(|statistics, now_us| {
-            statistics.moved(pid, node, None, 0, now_us);
-            statistics.stopped(pid, before(now_us, since));
-        });
-        self.note_in_timeline(|timeline, now_us| timeline.moves(pid, node, before(now_us, since)));
-    }
-
-    /// Records that a process, told to stop at `since`, goes from its host to `node` with
-    /// `page_bytes` of pages.
-    pub(crate) fn passed_on(&self, pid: i32, node: u32, page_bytes: u64, since: Option<Instant>) {
-        self.departs(pid, node, page_bytes, since.unwrap_or_else(Instant::now));
-    }
-
-    /// Records that a process, told to stop at `since`, continues at home, where it arrived with
-    /// `page_bytes` of pages.
-    pub(crate) fn came_home(
-        &self,
-        pid: i32,
-        reason: &str,
-        page_bytes: u64,
-        since: Option<Instant>,
-    ) {
-        self.moves(pid, HOME_NODE);
-        tracing::info!(target: CALL, "[pid {pid}] +++ comes home, {reason}; {page_bytes} bytes of pages +++");
-        self.note(|statistics, now_us| {
-            statistics.moved(pid, HOME_NODE, Some(reason.to_owned()), page_bytes, now_us);
-            if let Some(since) = since {
-                statistics.stopped(pid, before(now_us, since));
-                statistics.running(pid, now_us);
-            }
-        });
-        self.note_in_timeline(|timeline, now_us| {
-            let stopped_us = since.map_or(now_us, |since| before(now_us, since));
-            timeline.moves(pid, HOME_NODE, stopped_us);
-            timeline.running(pid, now_us);
-        });
-    }
-
-    /// All of its memory is where it runs.
-    pub(crate) fn complete(&self, pid: i32) {
-        tracing::info!(target: CALL, "[pid {pid}] +++ has all of its memory there +++");
-        self.note(|statistics, now_us| statistics.complete(pid, now_us));
-    }
-
-    /// A process at home is traced by the job no more: in the statistics it runs on.
-    pub(crate) fn released(&self, pid: i32) {
-        self.forget(pid);
-        tracing::info!(target: CALL, "[pid {pid}] +++ is released, for another tracer +++");
-    }
-
-    /// Records that `bytes` of its image were sent.
-    pub(crate) fn shipped(&self, pid: i32, bytes: u64) {
-        self.note(|statistics, _| statistics.shipped(pid, bytes));
-    }
-
-    /// Records that its body runs.
-    pub(crate) fn running(&self, pid: i32) {
-        self.note(|statistics, now_us| statistics.running(pid, now_us));
-        self.note_in_timeline(|timeline, now_us| timeline.running(pid, now_us));
-    }
-
-    /// Counts a move for the report.
-    pub(crate) fn count_move(&self) {
-        self.note_in_profile(|profile| profile.moves += 1);
-    }
-
-    /// Counts a request of a host that waits for the answer.
-    pub(crate) fn round_trip(&self, call: &'static str) {
-        self.note_in_profile(|profile| profile.waits.round_trip(call));
-    }
-
-    /// Records a wait of a guest that began `ago`.
-    pub(crate) fn waited(&self, wait: &Wait, ago: Duration) {
-        self.note_in_profile(|profile| profile.waits.add(wait));
-        self.note_in_timeline(|timeline, now_us| {
-            let ago_us = u64::try_from(ago.as_micros()).unwrap_or(u64::MAX);
-            timeline.waited(wait, now_us.saturating_sub(ago_us), now_us);
-        });
-    }
-
-    /// Records the CPU time of a body on `node` that has ended or left.
-    pub(crate) fn computed(&self, node: u32, used: CpuTime) {
-        self.note_in_profile(|profile| {
-            let sum_us = profile.cpu_us.entry(node).or_default();
-            *sum_us = sum_us.saturating_add(used.total_ns() / 1000);
-        });
-    }
-
-    /// Records calls that the host on `node` has counted.
-    pub(crate) fn called(
-        &self,
-        pid: i32,
-        node: u32,
-        forwarded: &[Latencies],
-        native: &[(u32, u64)],
-    ) {
-        self.note(|statistics, _| statistics.called(pid, node, forwarded, native));
-    }
-
-    /// Records the CPU time of a process that is about to end.
-    pub(crate) fn used(&self, pid: i32, elsewhere: CpuTime) {
+    /// Reads and records the CPU time of a process that is about to end, as far as that was asked for.
+    pub(crate) fn sample_cpu_time(&self, pid: i32, elsewhere: CpuTime) {
+        let mut used = CpuUse::default();
         if self.is_profiled {
-            self.note(|statistics, _| statistics.used_at_home(pid, cpu_time_us(pid)));
+            used.all_home_us = cpu_time_us(pid);
         }
         if self.file.is_some() {
-            let home = CpuTime::in_ticks(pid).unwrap_or_default();
-            let [home, away] = [home, elsewhere].map(|time| time.user_ns / 1000);
-            self.note(|statistics, _| statistics.used(pid, home, away));
+            used.cpu_home_us = CpuTime::in_ticks(pid).unwrap_or_default().user_ns / 1000;
+            used.cpu_away_us = elsewhere.user_ns / 1000;
         }
+        self.record(pid, Event::Used(used));
     }
 
-    /// A process has ended, with `status` as of wait(2). `is_last`: no other is left; the log has that when
-    /// [`Journal::close`] is called.
-    pub(crate) fn ended(&self, pid: i32, status: i32, is_last: bool) {
-        self.forget(pid);
-        match is_last {
-            true => drop(self.last.set((pid, status))),
-            false => log_end(pid, status),
-        }
-        self.note(|statistics, now_us| statistics.ended(pid, status, now_us));
-    }
-
-    /// All lines of the runtimes are in the log, which come by another way than the news of an end.
+    /// Logs the end of the last process. Call this when all lines of the runtimes are in the log: they come by another
+    /// way than the news of an end.
     pub(crate) fn close(&self) {
         if let Some((pid, status)) = self.last.get() {
             log_end(*pid, *status);
@@ -376,18 +185,36 @@ impl Journal {
         node_name: &dyn Fn(u32) -> String,
         idle_cause: Option<super::idle_time::Cause>,
     ) -> Vec<String> {
-        let Some(profile) = lock(&self.profile).take() else {
+        let mut consumers = lock(&self.consumers);
+        let Some(mut profile) = consumers.profile.take() else {
             return Vec::new();
         };
-        let living: Vec<i32> = lock(&self.stays).keys().copied().collect();
-        let mut totals = Totals::default();
-        self.note(|statistics, _| {
-            for pid in living {
-                statistics.used_at_home(pid, cpu_time_us(pid));
-            }
-            totals = statistics.totals(command);
-        });
-        profile.finish(totals, node_name, self.now_us(), idle_cause)
+        let (living, now_us) = (consumers.lives.pids(), self.now_us());
+        if let Some(timeline) = &mut profile.timeline {
+            consumers
+                .lives
+                .activities(now_us)
+                .for_each(|span| timeline.add(span));
+        }
+        drop(consumers);
+        for pid in living {
+            let used = CpuUse {
+                all_home_us: cpu_time_us(pid),
+                ..CpuUse::default()
+            };
+            self.record(pid, Event::Used(used));
+        }
+        let totals = lock(&self.consumers)
+            .statistics
+            .as_ref()
+            .map(|all| all.totals(command));
+        profile.finish(
+            totals.unwrap_or_default(),
+            &self.traffic,
+            node_name,
+            now_us,
+            idle_cause,
+        )
     }
 
     /// Records the end of the command and writes the statistics; processes that have not ended are
@@ -396,7 +223,10 @@ impl Journal {
     /// # Errors
     /// In words for the user.
     pub(crate) fn finish(&self, pid: i32, status: i32) -> Result<(), String> {
-        self.note(|statistics, now_us| statistics.ended(pid, status, now_us));
+        // This is no event: the command still lives, and its end is logged when it is reaped.
+        if let Some(statistics) = &mut lock(&self.consumers).statistics {
+            statistics.end(pid, status, self.now_us());
+        }
         self.write_statistics()
     }
 
@@ -405,7 +235,8 @@ impl Journal {
     /// # Errors
     /// In words for the user.
     pub(crate) fn write_statistics(&self) -> Result<(), String> {
-        let (Some(file), Some(statistics)) = (&self.file, lock(&self.statistics).take()) else {
+        let statistics = lock(&self.consumers).statistics.take();
+        let (Some(file), Some(statistics)) = (&self.file, statistics) else {
             return Ok(());
         };
         let mut text = serde_json::to_vec(&statistics).map_err(|error| error.to_string())?;
@@ -436,11 +267,6 @@ impl Journal {
                 .collect(),
         })
     }
-}
-
-/// The time of `since`, where now is `now_us`.
-fn before(now_us: u64, since: Instant) -> u64 {
-    now_us.saturating_sub(since.elapsed().as_micros() as u64)
 }
 
 /// The end of a process, with `status` as of wait(2).

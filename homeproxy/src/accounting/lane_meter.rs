@@ -14,6 +14,7 @@ use protocol::{Frame, Kind};
 use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
+use crate::accounting::event::Event;
 use crate::accounting::journal::Journal;
 use crate::accounting::waits::{FILE_COPY, INTERNAL, Target, Wait};
 
@@ -76,7 +77,7 @@ impl<'a> LaneMeter<'a> {
 
     fn count(&mut self, tid: i32, call: &'static str, target: Target) {
         if let Some(journal) = self.journal {
-            journal.round_trip(call);
+            journal.record(tid, Event::RoundTrip { call });
         }
         self.request = Some(Request {
             tid,
@@ -104,6 +105,7 @@ impl<'a> LaneMeter<'a> {
     /// Records the waits that the host reports. `tid`: the lane's present thread.
     pub(crate) fn waited(&mut self, waited: Waited, tid: Option<i32>) {
         let Some(journal) = self.journal else { return };
+        let record = |wait: &Wait, ago_us| journal.record(wait.tid, Event::Waited { wait, ago_us });
         if let Some(answer_us) = waited.answer_us
             && let Some(request) = self.request.take()
         {
@@ -117,8 +119,11 @@ impl<'a> LaneMeter<'a> {
                 at_home_us,
             };
             // The request was in transit for about half of that.
-            let early = Duration::from_micros(wait.distance_us / 2);
-            journal.waited(&wait, request.arrived.elapsed().saturating_add(early));
+            let early_us = wait.distance_us / 2;
+            record(
+                &wait,
+                request.arrived.elapsed().as_micros() as u64 + early_us,
+            );
         }
         if let Some(tid) = tid.filter(|_| waited.content_us > 0) {
             let wait = Wait {
@@ -129,7 +134,7 @@ impl<'a> LaneMeter<'a> {
                 distance_us: waited.content_us,
                 at_home_us: 0,
             };
-            journal.waited(&wait, Duration::from_micros(waited.content_us));
+            record(&wait, waited.content_us);
         }
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
 
 use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
@@ -13,6 +12,7 @@ use node::api::job_setup::Setup;
 use protocol::Traffic;
 use sys::pidfd;
 
+use crate::accounting::event::{Entry, Event};
 use crate::accounting::idle_time::Cause;
 use crate::accounting::report::{Figures, Options};
 use crate::accounting::stats::Totals;
@@ -26,14 +26,12 @@ pub(crate) struct Profile {
     pub(super) timeline: Option<Timeline>,
     /// The file for the timeline.
     file: Option<io::Result<File>>,
-    pub(super) waits: Waits,
-    pub(super) moves: u64,
+    waits: Waits,
+    moves: u64,
     /// Time before the command, in which mosexec has logged in to hosts.
     waited_us: u64,
     /// CPU time of bodies that have ended or left, by node.
-    pub(super) cpu_us: BTreeMap<u32, u64>,
-    /// Bytes of all lanes to other nodes.
-    pub(super) traffic: Arc<Traffic>,
+    cpu_us: BTreeMap<u32, u64>,
 }
 
 impl Profile {
@@ -60,14 +58,30 @@ impl Profile {
             moves: 0,
             waited_us: setup.waited_us,
             cpu_us: BTreeMap::new(),
-            traffic: Arc::default(),
         })
+    }
+
+    pub(super) fn apply(&mut self, entry: &Entry<'_>) {
+        match entry.event {
+            Event::MoveAnnounced => self.moves += 1,
+            Event::RoundTrip { call } => self.waits.round_trip(call),
+            Event::Waited { wait, .. } => self.waits.add(wait),
+            Event::Computed { node, used } => {
+                let sum_us = self.cpu_us.entry(node).or_default();
+                *sum_us = sum_us.saturating_add(used.total_ns() / 1000);
+            }
+            _ => {}
+        }
+        if let Some(timeline) = &mut self.timeline {
+            timeline.apply(entry);
+        }
     }
 
     /// Writes the timeline, and returns the lines for the user: why that failed, and the report.
     pub(super) fn finish(
         mut self,
         mut totals: Totals,
+        traffic: &Traffic,
         node_name: &dyn Fn(u32) -> String,
         elapsed_us: u64,
         idle_cause: Option<Cause>,
@@ -75,7 +89,7 @@ impl Profile {
         let cpu_proxy_us = cpu_time_us(std::process::id() as i32);
         let mut lines = Vec::new();
         if let Some((timeline, file)) = self.timeline.zip(self.file)
-            && let Err(error) = file.and_then(|file| timeline.write(file, node_name, elapsed_us))
+            && let Err(error) = file.and_then(|file| timeline.write(file, node_name))
         {
             lines.push(format!("the timeline cannot be written: {error}"));
         }
@@ -98,8 +112,8 @@ impl Profile {
             idle_cause,
             calls: self.waits.by_call(),
             targets: self.waits.by_target(),
-            sent_bytes: self.traffic.sent_bytes(),
-            received_bytes: self.traffic.received_bytes(),
+            sent_bytes: traffic.sent_bytes(),
+            received_bytes: traffic.received_bytes(),
             options,
         };
         lines.extend(figures.report());

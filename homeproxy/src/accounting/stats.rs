@@ -3,10 +3,14 @@
 //! Pure: times come in as microseconds since the start of the job.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use node::api::job::HOME_NODE;
 use protocol::messages::control::{BUCKETS_MAX, Latencies};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
+
+use crate::accounting::event::{CpuUse, Entry, Event, Program};
+use crate::accounting::life::Phase;
 
 /// Version of the written object.
 const VERSION: u32 = 1;
@@ -34,12 +38,12 @@ pub(crate) struct Statistics {
 }
 
 /// One process, through all the programs it has executed.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Process {
     pid: i32,
-    /// Name of its last program, and arguments at the execve.
-    comm: String,
-    command: Vec<String>,
+    /// Its last program.
+    #[serde(flatten, serialize_with = "by_value")]
+    program: Arc<Program>,
     /// Nodes on which its code ran, in order.
     hosts: Vec<Stay>,
     migrations: u32,
@@ -49,31 +53,25 @@ struct Process {
     downtime_us: u64,
     /// Time from then until all of its memory had come.
     transfer_us: u64,
-    /// User CPU time at home, counted in ticks, and on other nodes.
-    cpu_home_us: u64,
-    cpu_away_us: u64,
+    #[serde(flatten)]
+    used: CpuUse,
     calls: Calls,
     /// Reason why the process does not leave home.
     stays: Option<String>,
     /// As wait(2) reports it; none while it runs.
     status: Option<i32>,
-    /// When the process stopped in order to move.
-    #[serde(skip)]
-    stopped_us: Option<u64>,
     /// Start of the present transfer, until its memory has arrived.
     #[serde(skip)]
     transfer_from_us: Option<u64>,
-    /// Whether the process is stopped for the start of a program on a host, and not for a move.
-    #[serde(skip)]
-    is_starting: bool,
     /// Number of programs that were started on hosts, and the part of the downtime that they took.
     #[serde(skip)]
     starts: u64,
     #[serde(skip)]
     start_us: u64,
-    /// User and system CPU time at home, exactly.
-    #[serde(skip)]
-    all_cpu_home_us: u64,
+}
+
+fn by_value<S: Serializer>(program: &Arc<Program>, to: S) -> Result<S::Ok, S::Error> {
+    Program::serialize(program, to)
 }
 
 /// Sums over all processes of a job.
@@ -111,8 +109,8 @@ struct Stay {
 /// Notified calls by name.
 #[derive(Debug, Clone, Default, Serialize)]
 struct Calls {
-    forwarded: BTreeMap<String, Histogram>,
-    native_after_notification: BTreeMap<String, u64>,
+    forwarded: BTreeMap<&'static str, Histogram>,
+    native_after_notification: BTreeMap<&'static str, u64>,
 }
 
 /// Counts by latency.
@@ -154,165 +152,44 @@ impl Statistics {
         self.processes.get_mut(index)
     }
 
-    /// Takes in the memory in use on a private node.
-    pub(crate) fn memory(&mut self, node: u32, limit: u64, used: u64) {
-        match self.memory.iter_mut().find(|memory| memory.node == node) {
-            Some(memory) => memory.most = memory.most.max(used),
-            None => self.memory.push(Memory {
-                node,
-                limit,
-                most: used,
-            }),
+    pub(super) fn apply(&mut self, entry: &Entry<'_>) {
+        match entry.event {
+            Event::Memory { node, limit, used } => self.memory(node, limit, used),
+            Event::Born { parent, node } => self.born(entry.pid, parent, node, entry.now_us()),
+            Event::Ended { status, .. } => self.end(entry.pid, status, entry.now_us()),
+            _ => {
+                if let Some(process) = self.process(entry.pid) {
+                    process.apply(entry);
+                }
+            }
         }
     }
 
-    /// A process begins, on `node`; it is as its parent was, if there is one.
-    pub(crate) fn born(&mut self, pid: i32, parent: Option<i32>, node: u32, now_us: u64) {
+    fn memory(&mut self, node: u32, limit: u64, most: u64) {
+        match self.memory.iter_mut().find(|memory| memory.node == node) {
+            Some(memory) => memory.most = memory.most.max(most),
+            None => self.memory.push(Memory { node, limit, most }),
+        }
+    }
+
+    /// Begins a process; it is as its parent was, if there is one.
+    fn born(&mut self, pid: i32, parent: Option<i32>, node: u32, now_us: u64) {
         self.index.remove(&pid);
         if self.processes.len() >= PROCESSES_MAX {
             self.left_out += 1;
             return;
         }
-        let parent = parent.and_then(|pid| self.process(pid)).cloned();
-        let parent = parent.unwrap_or_default();
-        self.index.insert(pid, self.processes.len());
-        self.processes.push(Process {
+        let mut process = Process {
             pid,
-            comm: parent.comm,
-            command: parent.command,
-            stays: parent.stays,
-            hosts: vec![Stay {
-                node,
-                from_us: now_us,
-                to_us: None,
-            }],
             ..Process::default()
-        });
-    }
-
-    /// A process has executed a program, which runs on `node`; at home for
-    /// the reason given.
-    pub(crate) fn executed(
-        &mut self,
-        pid: i32,
-        program: Program,
-        node: u32,
-        stays: Option<String>,
-        now_us: u64,
-    ) {
-        let Some(process) = self.process(pid) else {
-            return;
         };
-        process.comm = program.comm;
-        process.command = program.command;
-        process.stopped_us = stays.is_none().then_some(now_us);
-        process.is_starting = stays.is_none();
-        process.starts += u64::from(stays.is_none() && node != HOME_NODE);
-        process.stays = stays;
-        if process.hosts.last().is_some_and(|stay| stay.node == node) {
-            return;
+        if let Some(parent) = parent.and_then(|pid| self.process(pid)) {
+            process.program = Arc::clone(&parent.program);
+            process.stays = parent.stays.clone();
         }
         process.arrive(node, now_us);
-    }
-
-    /// The process stopped at `stopped_us` in order to move, or runs again already.
-    pub(crate) fn stopped(&mut self, pid: i32, stopped_us: u64) {
-        if let Some(process) = self.process(pid) {
-            process.stopped_us = Some(stopped_us);
-            process.is_starting = false;
-            process.transfer_from_us = Some(stopped_us);
-        }
-    }
-
-    /// All of its memory has come.
-    pub(crate) fn complete(&mut self, pid: i32, now_us: u64) {
-        if let Some(process) = self.process(pid)
-            && let Some(from_us) = process.transfer_from_us.take()
-        {
-            process.transfer_us += now_us.saturating_sub(from_us);
-        }
-    }
-
-    /// The process has moved while it ran, to `node`: home for the given reason.
-    pub(crate) fn moved(
-        &mut self,
-        pid: i32,
-        node: u32,
-        stays: Option<String>,
-        bytes: u64,
-        now_us: u64,
-    ) {
-        if let Some(process) = self.process(pid) {
-            process.stays = stays;
-            process.migrations += 1;
-            process.bytes += bytes;
-            process.arrive(node, now_us);
-        }
-    }
-
-    /// `bytes` of its image have been sent.
-    pub(crate) fn shipped(&mut self, pid: i32, bytes: u64) {
-        if let Some(process) = self.process(pid) {
-            process.bytes += bytes;
-        }
-    }
-
-    /// The process runs again after a move.
-    pub(crate) fn running(&mut self, pid: i32, now_us: u64) {
-        if let Some(process) = self.process(pid)
-            && let Some(stopped_us) = process.stopped_us.take()
-        {
-            let downtime_us = now_us.saturating_sub(stopped_us);
-            process.downtime_us += downtime_us;
-            if process.is_starting {
-                process.start_us += downtime_us;
-            }
-        }
-    }
-
-    /// Takes in the calls that the host on `node` has counted. They come from another machine:
-    /// numbers that are no system call, and processes that were never there, are ignored.
-    pub(crate) fn called(
-        &mut self,
-        pid: i32,
-        node: u32,
-        forwarded: &[Latencies],
-        native: &[(u32, u64)],
-    ) {
-        let was_there = |process: &&mut Process| process.hosts.iter().any(|stay| stay.node == node);
-        let Some(process) = self.process(pid).filter(was_there) else {
-            return;
-        };
-        let calls = &mut process.calls;
-        for latencies in forwarded {
-            if let Some(row) = syscalls::row(latencies.nr) {
-                let name = row.name.to_owned();
-                calls.forwarded.entry(name).or_default().add(latencies);
-            }
-        }
-        for (nr, count) in native {
-            if let Some(row) = syscalls::row(*nr) {
-                let name = row.name.to_owned();
-                let sum = calls.native_after_notification.entry(name).or_default();
-                *sum = sum.saturating_add(*count);
-            }
-        }
-    }
-
-    /// User CPU time that the process has used so far, at home and on other nodes. Once it has ended, less may
-    /// be known than before.
-    pub(crate) fn used(&mut self, pid: i32, home_us: u64, away_us: u64) {
-        if let Some(process) = self.process(pid) {
-            process.cpu_home_us = process.cpu_home_us.max(home_us);
-            process.cpu_away_us = process.cpu_away_us.max(away_us);
-        }
-    }
-
-    /// Records the user and system CPU time that the process has used at home so far.
-    pub(crate) fn used_at_home(&mut self, pid: i32, us: u64) {
-        if let Some(process) = self.process(pid) {
-            process.all_cpu_home_us = process.all_cpu_home_us.max(us);
-        }
+        self.index.insert(pid, self.processes.len());
+        self.processes.push(process);
     }
 
     /// Returns the sums over all processes, when process `command` is about to end.
@@ -323,16 +200,15 @@ impl Statistics {
         Totals {
             processes: self.processes.len() as u64 + self.left_out,
             unfinished: running.count() as u64 + self.left_out,
-            cpu_home_us: sum(|process| process.all_cpu_home_us),
+            cpu_home_us: sum(|process| process.used.all_home_us),
             starts: sum(|process| process.starts),
             start_us: sum(|process| process.start_us),
-
             downtime_us: sum(|process| process.downtime_us - process.start_us),
         }
     }
 
-    /// A process has ended.
-    pub(crate) fn ended(&mut self, pid: i32, status: i32, now_us: u64) {
+    /// Records the end of a process, once.
+    pub(super) fn end(&mut self, pid: i32, status: i32, now_us: u64) {
         if let Some(process) = self.process(pid)
             && process.status.is_none()
         {
@@ -343,6 +219,79 @@ impl Statistics {
 }
 
 impl Process {
+    fn apply(&mut self, entry: &Entry<'_>) {
+        let now_us = entry.now_us();
+        match entry.event {
+            Event::Placed { node, .. } => {
+                self.starts += u64::from(node != HOME_NODE);
+                self.execute(entry, node, None);
+            }
+            Event::Stays { reason } => self.execute(entry, HOME_NODE, Some(reason)),
+            Event::Departs { node, since, .. } => {
+                self.transfer_from_us = Some(entry.us_of(since));
+                self.migrate(node, None, now_us);
+            }
+            Event::CameHome {
+                reason,
+                page_bytes,
+                since,
+            } => {
+                let since_us = since.map(|since| entry.us_of(since));
+                self.transfer_from_us = since_us.or(self.transfer_from_us);
+                self.bytes += page_bytes;
+                self.migrate(HOME_NODE, Some(reason), now_us);
+            }
+            Event::Shipped { bytes } => self.bytes += bytes,
+            Event::Running => match entry
+                .closed
+                .as_ref()
+                .map(|span| (span.what.phase, span.from_us))
+            {
+                Some((Phase::Starts, from_us)) => {
+                    self.start_us += now_us.saturating_sub(from_us);
+                    self.downtime_us += now_us.saturating_sub(from_us);
+                }
+                Some((Phase::Moves { stopped_us, .. }, _)) => {
+                    self.downtime_us += now_us.saturating_sub(stopped_us);
+                }
+                _ => {}
+            },
+            Event::Complete => {
+                let from_us = self.transfer_from_us.take();
+                self.transfer_us += now_us.saturating_sub(from_us.unwrap_or(now_us));
+            }
+            // The counts come from another machine, on which the process may never have been.
+            Event::Called {
+                node,
+                forwarded,
+                native,
+            } if self.hosts.iter().any(|stay| stay.node == node) => {
+                self.calls.add(forwarded, native);
+            }
+            Event::Used(sample) => {
+                let used = &mut self.used;
+                used.cpu_home_us = used.cpu_home_us.max(sample.cpu_home_us);
+                used.cpu_away_us = used.cpu_away_us.max(sample.cpu_away_us);
+                used.all_home_us = used.all_home_us.max(sample.all_home_us);
+            }
+            _ => {}
+        }
+    }
+
+    fn execute(&mut self, entry: &Entry<'_>, node: u32, stays: Option<&str>) {
+        self.program = entry.program.clone().unwrap_or_default();
+        self.stays = stays.map(str::to_owned);
+        if self.hosts.last().is_none_or(|stay| stay.node != node) {
+            self.arrive(node, entry.now_us());
+        }
+    }
+
+    fn migrate(&mut self, node: u32, stays: Option<&str>, now_us: u64) {
+        self.stays = stays.map(str::to_owned);
+        self.migrations += 1;
+        self.arrive(node, now_us);
+    }
+
     /// Begins a stay on `node`.
     fn arrive(&mut self, node: u32, from_us: u64) {
         self.leave(from_us);
@@ -357,6 +306,23 @@ impl Process {
     fn leave(&mut self, now_us: u64) {
         if let Some(stay) = self.hosts.last_mut() {
             stay.to_us = Some(now_us);
+        }
+    }
+}
+
+impl Calls {
+    /// Adds the counts of a host. Numbers that are no system call are ignored.
+    fn add(&mut self, forwarded: &[Latencies], native: &[(u32, u64)]) {
+        for latencies in forwarded {
+            if let Some(row) = syscalls::row(latencies.nr) {
+                self.forwarded.entry(row.name).or_default().add(latencies);
+            }
+        }
+        for (nr, count) in native {
+            if let Some(row) = syscalls::row(*nr) {
+                let sum = self.native_after_notification.entry(row.name).or_default();
+                *sum = sum.saturating_add(*count);
+            }
         }
     }
 }
@@ -400,23 +366,43 @@ impl From<Histogram> for Quantiles {
     }
 }
 
-/// A program as at its execve.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Program {
-    pub(crate) comm: String,
-    pub(crate) command: Vec<String>,
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
+    use crate::accounting::life::replay::{at, born, ended, placed, replay};
 
-    fn cat() -> Program {
-        Program {
-            comm: "cat".into(),
-            command: vec!["cat".into(), "file".into()],
+    const SETUID: Event<'_> = Event::Stays { reason: "setuid" };
+
+    fn of<'a>(events: impl IntoIterator<Item = (u64, i32, Event<'a>)>) -> Statistics {
+        let mut statistics = Statistics::new(vec!["sh".into()], 2, None);
+        replay(events, |entry| statistics.apply(entry));
+        statistics
+    }
+
+    fn reads(max_us: u32, buckets: impl Iterator<Item = u32>) -> [Latencies; 1] {
+        let (nr, buckets) = (0, buckets.map(|us| (us, 1)).collect());
+        [Latencies {
+            nr,
+            max_us,
+            buckets,
+        }]
+    }
+
+    fn called<'a>(node: u32, forwarded: &'a [Latencies], native: &'a [(u32, u64)]) -> Event<'a> {
+        Event::Called {
+            node,
+            forwarded,
+            native,
         }
+    }
+
+    fn used(cpu_home_us: u64, cpu_away_us: u64, all_home_us: u64) -> Event<'static> {
+        Event::Used(CpuUse {
+            cpu_home_us,
+            cpu_away_us,
+            all_home_us,
+        })
     }
 
     fn written(statistics: &Statistics) -> serde_json::Value {
@@ -425,43 +411,24 @@ mod tests {
 
     #[test]
     fn a_process_through_its_life() {
-        let mut statistics = Statistics::new(vec!["sh".into()], 2, None);
-        statistics.born(10, None, 1, 0);
-        statistics.executed(10, cat(), 2, None, 100);
-        statistics.shipped(10, 8192);
-        statistics.running(10, 350);
-        statistics.running(10, 999);
-        statistics.born(11, Some(10), 2, 400);
-        statistics.executed(11, Program::default(), 1, Some("setuid".into()), 500);
-        let mut buckets: Vec<(u32, u32)> = (1..=99).map(|us| (us, 1)).collect();
-        let max_us = 5000;
-        statistics.called(
-            10,
-            2,
-            &[Latencies {
-                nr: 0,
-                max_us: 99,
-                buckets: buckets.clone(),
-            }],
-            &[(9, 2)],
-        );
-        buckets = vec![(5000, 1)];
-        statistics.called(
-            10,
-            2,
-            &[Latencies {
-                nr: 0,
-                max_us,
-                buckets,
-            }],
-            &[(9, 1), (99_999, 1)],
-        );
-        statistics.used(10, 10, 640);
-        statistics.ended(10, 256, 1000);
+        let (fast, slow) = (reads(99, 1..=99), reads(5000, 5000..=5000));
+        let statistics = of([
+            (0, 10, born(None, 1)),
+            (100, 10, placed(2)),
+            (200, 10, Event::Shipped { bytes: 8192 }),
+            (350, 10, Event::Running),
+            (360, 10, Event::Running),
+            (400, 11, born(Some(10), 2)),
+            (500, 11, SETUID),
+            (600, 10, called(2, &fast, &[(9, 2)])),
+            (700, 10, called(2, &slow, &[(9, 1), (99_999, 1)])),
+            (900, 10, used(10, 640, 0)),
+            (1000, 10, ended(256)),
+        ]);
         let object = written(&statistics);
         let (cat, child) = (&object["processes"][0], &object["processes"][1]);
         assert_eq!(object["version"], 1);
-        assert_eq!(cat["command"], serde_json::json!(["cat", "file"]));
+        assert_eq!(cat["command"], serde_json::json!(["cat", "\"file\""]));
         assert_eq!(
             cat["hosts"],
             serde_json::json!([
@@ -497,24 +464,28 @@ mod tests {
 
     #[test]
     fn totals_tell_starts_from_moves() {
-        let mut statistics = Statistics::new(Vec::new(), 2, None);
-        statistics.born(10, None, 1, 0);
-        statistics.executed(10, cat(), 2, None, 100);
-        statistics.running(10, 130);
-        statistics.moved(10, 3, None, 0, 500);
-        statistics.stopped(10, 450);
-        statistics.running(10, 520);
-        statistics.used_at_home(10, 7);
-        statistics.born(11, Some(10), 3, 600);
-        statistics.executed(11, cat(), 1, Some("setuid".into()), 700);
-        statistics.used_at_home(11, 5);
+        let departs = Event::Departs {
+            node: 3,
+            page_bytes: 0,
+            since: at(450),
+        };
+        let statistics = of([
+            (0, 10, born(None, 1)),
+            (100, 10, placed(2)),
+            (130, 10, Event::Running),
+            (500, 10, departs),
+            (520, 10, Event::Running),
+            (550, 10, used(0, 0, 7)),
+            (600, 11, born(Some(10), 3)),
+            (700, 11, SETUID),
+            (800, 11, used(0, 0, 5)),
+        ]);
         let expected = Totals {
             processes: 2,
             unfinished: 1,
             cpu_home_us: 12,
             starts: 1,
             start_us: 30,
-
             downtime_us: 70,
         };
         assert_eq!(statistics.totals(10), expected);
@@ -522,11 +493,12 @@ mod tests {
 
     #[test]
     fn a_pid_that_is_used_again_is_another_process() {
-        let mut statistics = Statistics::new(Vec::new(), 2, None);
-        statistics.born(10, None, 1, 0);
-        statistics.ended(10, 0, 5);
-        statistics.called(10, 1, &[], &[(9, 1)]);
-        statistics.born(10, None, 1, 6);
+        let statistics = of([
+            (0, 10, born(None, 1)),
+            (5, 10, ended(0)),
+            (5, 10, called(1, &[], &[(9, 1)])),
+            (6, 10, born(None, 1)),
+        ]);
         let object = written(&statistics);
         assert_eq!(
             object["processes"][0]["calls"]["native_after_notification"]["mmap"],
@@ -537,24 +509,11 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut statistics = Statistics::new(Vec::new(), 2, None);
-        for pid in 0..PROCESSES_MAX as i32 + 3 {
-            statistics.born(pid, None, 1, 0);
-        }
-        for part in 0..3 {
-            let from = part * BUCKETS_MAX as u32;
-            let buckets = (0..BUCKETS_MAX as u32).map(|us| (from + us, 1)).collect();
-            statistics.called(
-                0,
-                1,
-                &[Latencies {
-                    nr: 0,
-                    max_us: u32::MAX,
-                    buckets,
-                }],
-                &[],
-            );
-        }
+        let births = (0..PROCESSES_MAX as i32 + 3).map(|pid| (0, pid, born(None, 1)));
+        let width = BUCKETS_MAX as u32;
+        let parts = [0, width, 2 * width].map(|from| reads(u32::MAX, from..from + width));
+        let calls = parts.iter().map(|part| (0, 0, called(1, part, &[])));
+        let statistics = of(births.chain(calls));
         assert_eq!(statistics.left_out, 3);
         assert_eq!(
             statistics.processes[0].calls.forwarded["read"]

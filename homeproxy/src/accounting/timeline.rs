@@ -7,11 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Write};
-use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::accounting::stats::Program;
+use crate::accounting::event::{Entry, Event};
+use crate::accounting::life::{Activity, Phase};
 use crate::accounting::waits::{Target, Wait};
 
 /// Most spans of programs, and most of waits.
@@ -24,43 +24,21 @@ const FIRST_TRACK: usize = 1_000_000;
 /// The timeline of one job.
 #[derive(Default)]
 pub(crate) struct Timeline {
-    /// What each living process does at present; the span has no end yet.
-    open: HashMap<i32, Span<Activity>>,
     activities: Vec<Span<Activity>>,
     waits: Vec<Span<Waiting>>,
     /// Number of short spans that were dropped.
     left_out: usize,
 }
 
+/// A time in which a process or a thread did one thing.
 #[derive(Clone)]
-struct Span<T> {
-    node: u32,
+pub(super) struct Span<T> {
+    pub(super) node: u32,
     /// The process, or the thread that waits.
-    id: i32,
-    from_us: u64,
-    to_us: u64,
-    what: T,
-}
-
-#[derive(Clone)]
-struct Activity {
-    name: Arc<Name>,
-    phase: Phase,
-}
-
-#[derive(Default)]
-struct Name {
-    program: String,
-    command: String,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// From an execve until the program runs on a host.
-    Starts,
-    /// The process is stopped, and migrates from this node.
-    Moves(u32),
-    Runs,
+    pub(super) id: i32,
+    pub(super) from_us: u64,
+    pub(super) to_us: u64,
+    pub(super) what: T,
 }
 
 /// One wait, or several in a row.
@@ -74,82 +52,25 @@ struct Waiting {
 }
 
 impl Timeline {
-    /// Records that a process begins on `node`, with the program of its parent.
-    pub(crate) fn born(&mut self, pid: i32, parent: Option<i32>, node: u32, now_us: u64) {
-        let parent = parent.and_then(|pid| self.open.get(&pid));
-        let name = parent.map_or_else(
-            || {
-                let (program, command) = ("mosexec".to_owned(), String::new());
-                Arc::new(Name { program, command })
-            },
-            |span| Arc::clone(&span.what.name),
-        );
-        self.begin(pid, node, (name, Phase::Runs), now_us);
-    }
-
-    /// Records that a process has executed a program. `is_sent`: the program goes to the host on `node`.
-    pub(crate) fn executed(
-        &mut self,
-        pid: i32,
-        program: &Program,
-        node: u32,
-        is_sent: bool,
-        now_us: u64,
-    ) {
-        let name = Name {
-            program: program.comm.clone(),
-            command: cut(&program.command.join(" ")),
-        };
-        let phase = if is_sent { Phase::Starts } else { Phase::Runs };
-        self.begin(pid, node, (Arc::new(name), phase), now_us);
-    }
-
-    /// Records that a process was stopped at `stopped_us` to migrate to `node`.
-    pub(crate) fn moves(&mut self, pid: i32, node: u32, stopped_us: u64) {
-        if let Some(span) = self.open.get(&pid) {
-            let next = (Arc::clone(&span.what.name), Phase::Moves(span.node));
-            self.begin(pid, node, next, stopped_us);
+    pub(super) fn apply(&mut self, entry: &Entry<'_>) {
+        if let Some(span) = &entry.closed {
+            self.add(span.clone());
+        }
+        if let Event::Waited { wait, ago_us } = entry.event {
+            self.waited(wait, entry.now_us().saturating_sub(ago_us), entry.now_us());
         }
     }
 
-    /// Records that a process runs after a start or a move.
-    pub(crate) fn running(&mut self, pid: i32, now_us: u64) {
-        if let Some(span) = self.open.get(&pid)
-            && span.what.phase != Phase::Runs
-        {
-            let next = (Arc::clone(&span.what.name), Phase::Runs);
-            self.begin(pid, span.node, next, now_us);
-        }
-    }
-
-    /// Ends the open span of a process, and returns when: never before its start.
-    pub(crate) fn ended(&mut self, pid: i32, now_us: u64) -> u64 {
-        let Some(mut span) = self.open.remove(&pid) else {
-            return now_us;
-        };
-        let to_us = now_us.max(span.from_us);
-        span.to_us = to_us;
+    /// Records an activity that is over.
+    pub(super) fn add(&mut self, span: Span<Activity>) {
         if self.activities.len() >= SPANS_MAX {
             self.left_out += keep_longest(&mut self.activities);
         }
         self.activities.push(span);
-        to_us
-    }
-
-    fn begin(&mut self, pid: i32, node: u32, (name, phase): (Arc<Name>, Phase), now_us: u64) {
-        let from_us = self.ended(pid, now_us);
-        let span = Span {
-            node,
-            id: pid,
-            from_us,
-            to_us: from_us,
-            what: Activity { name, phase },
-        };
-        self.open.insert(pid, span);
     }
 
     /// Records a wait that began at `from_us` and is over at `now_us`.
-    pub(crate) fn waited(&mut self, wait: &Wait, from_us: u64, now_us: u64) {
+    fn waited(&mut self, wait: &Wait, from_us: u64, now_us: u64) {
         if self.waits.len() >= SPANS_MAX {
             join_closest(&mut self.waits);
             self.left_out += keep_longest(&mut self.waits);
@@ -174,22 +95,18 @@ impl Timeline {
         });
     }
 
-    /// Writes the trace. Processes that still run end at `now_us` in it.
-    pub(crate) fn write(
+    /// Writes the trace.
+    pub(super) fn write(
         mut self,
         out: impl Write,
         node_name: &dyn Fn(u32) -> String,
-        now_us: u64,
     ) -> io::Result<()> {
-        for pid in Vec::from_iter(self.open.keys().copied()) {
-            self.ended(pid, now_us);
-        }
         sort(&mut self.activities);
         sort(&mut self.waits);
         // By node, process or thread, and whether it is for waits. A process is named after its last program there.
         let mut labels = BTreeMap::new();
         for span in &self.activities {
-            let label = format!("{} {}", span.what.name.program, span.id);
+            let label = format!("{} {}", span.what.name(), span.id);
             labels.insert((span.node, span.id, false), label);
         }
         for span in &self.waits {
@@ -228,13 +145,24 @@ impl Timeline {
 type Description = (&'static str, String, Value);
 
 impl Activity {
+    fn name(&self) -> &str {
+        self.program
+            .as_ref()
+            .map_or("mosexec", |program| &program.comm)
+    }
+
     fn describe(&self, node_name: &dyn Fn(u32) -> String) -> Description {
         let (category, name) = match self.phase {
-            Phase::Starts => ("start", format!("start of {}", self.name.program)),
-            Phase::Moves(from) => ("move", format!("move from node {}", node_name(from))),
-            Phase::Runs => ("program", self.name.program.clone()),
+            Phase::Starts => ("start", format!("start of {}", self.name())),
+            Phase::Moves { from, .. } => ("move", format!("move from node {}", node_name(from))),
+            Phase::Runs => ("program", self.name().to_owned()),
         };
-        (category, name, json!({"command": self.name.command}))
+        let command = self.program.as_ref().map(|of| cut(&of.command.join(" ")));
+        (
+            category,
+            name,
+            json!({"command": command.unwrap_or_default()}),
+        )
     }
 }
 
@@ -323,11 +251,12 @@ fn keep_longest<T>(spans: &mut Vec<Span<T>>) -> usize {
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
+    use crate::accounting::life::replay::{at, born, ended, placed, replay};
 
-    fn written(timeline: Timeline, now_us: u64) -> Value {
+    fn written(timeline: Timeline) -> Value {
         let mut text = Vec::new();
         let name = |node| format!("n{node}");
-        timeline.write(&mut text, &name, now_us).unwrap();
+        timeline.write(&mut text, &name).unwrap();
         serde_json::from_slice(&text).unwrap()
     }
 
@@ -357,20 +286,24 @@ mod tests {
 
     #[test]
     fn a_process_that_starts_on_a_host_and_comes_home() {
-        let cat = Program {
-            comm: "cat".into(),
-            command: vec!["cat".into(), "\"file\"".into()],
+        let came_home = Event::CameHome {
+            reason: "asked",
+            page_bytes: 0,
+            since: Some(at(300)),
         };
+        let events = [
+            (0, 10, born(None, 1)),
+            (100, 10, placed(2)),
+            (150, 10, Event::Running),
+            (160, 10, Event::Running),
+            (200, 11, born(Some(10), 2)),
+            (250, 11, ended(0)),
+            (340, 10, came_home),
+        ];
         let mut timeline = Timeline::default();
-        timeline.born(10, None, 1, 0);
-        timeline.executed(10, &cat, 2, true, 100);
-        timeline.running(10, 150);
-        timeline.running(10, 160);
-        timeline.born(11, Some(10), 2, 200);
-        timeline.ended(11, 250);
-        timeline.moves(10, 1, 300);
-        timeline.running(10, 340);
-        let trace = written(timeline, 1000);
+        let lives = replay(events, |entry| timeline.apply(entry));
+        lives.activities(1000).for_each(|span| timeline.add(span));
+        let trace = written(timeline);
         let expected = [
             "1 mosexec 0+100",
             "1 move from node n2 300+40",
@@ -394,7 +327,7 @@ mod tests {
         timeline.waited(&read(10, 99), 90, 500);
         timeline.waited(&read(11, u64::MAX), 50, 500);
         let expected = ["2 read 0+100", "2 read 100+90", "2 read 50+450"];
-        assert_eq!(summary(&written(timeline, 500)), expected);
+        assert_eq!(summary(&written(timeline)), expected);
     }
 
     #[test]
@@ -413,9 +346,10 @@ mod tests {
     fn of_many_processes_the_longest_are_kept() {
         let (mut timeline, count) = (Timeline::default(), 2 * SPANS_MAX);
         for pid in 0..count as i32 {
-            timeline.born(pid, None, 1, 0);
             timeline.waited(&read(pid, 4), 0, 10);
-            timeline.ended(pid, if pid == 7 { 1000 } else { 10 });
+            let end_us = if pid == 7 { 1000 } else { 10 };
+            let life = [(0, pid, born(None, 1)), (end_us, pid, ended(0))];
+            replay(life, |entry| timeline.apply(entry));
         }
         let kept = [timeline.activities.len(), timeline.waits.len()];
         assert!(kept.iter().all(|kept| *kept <= SPANS_MAX));
