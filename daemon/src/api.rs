@@ -249,11 +249,6 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
     }
 }
 
-/// Address on which jobs of this node listen for hosts.
-fn lanes(daemon: &Daemon) -> IpAddr {
-    daemon.config.listen.ip()
-}
-
 fn start(
     daemon: &Daemon,
     node: &str,
@@ -326,10 +321,8 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             Ok(Reply::Done)
         }
         Request::Recovered { pid, node, lost_ms } => {
-            let node = lock(&daemon.members)
-                .by_name(&node)
-                .map(|member| member.name.clone());
-            let (node, lost) = (node.context("there is no such node")?, lost_ms as f64 / 1e3);
+            daemon.id_of(&node).context("there is no such node")?;
+            let lost = lost_ms as f64 / 1e3;
             daemon.counters.recoveries.add(1);
             daemon.counters.lost_ms.add(lost_ms);
             daemon.event_of(
@@ -433,15 +426,7 @@ fn invite(daemon: &Daemon, seconds: u64, host_only: bool) -> anyhow::Result<Repl
 /// Notifies as many nodes as possible within [`LEAVE_TIME`]; they spread the news.
 fn tell_others(daemon: &Daemon) {
     let until = Instant::now() + LEAVE_TIME;
-    let others: Vec<_> = {
-        let members = lock(&daemon.members);
-        members
-            .present()
-            .filter(|m| m.key != daemon.me)
-            .cloned()
-            .collect()
-    };
-    for member in others {
+    for member in daemon.others() {
         if Instant::now() > until {
             return;
         }
@@ -494,12 +479,11 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
             }
         })
         .collect();
-    let own_name = own.name.clone();
-    nodes.sort_by_key(|node| (node.name != own_name, node.name.clone()));
+    nodes.sort_by_key(|node| (node.name != own.name, node.name.clone()));
     Ok(Status {
         name: own.name.clone(),
         pid: std::process::id(),
-        lanes: lanes(daemon),
+        lanes: daemon.config.listen.ip(),
         processor: daemon.config.processor.clone(),
         survive: daemon.config.survive,
         nodes,

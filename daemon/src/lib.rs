@@ -243,6 +243,28 @@ impl Daemon {
         self.spawn("learning", crate::balancing::program_profiles::run)
     }
 
+    /// Returns this node's entry; `None`: it has left its cluster.
+    fn own_entry(&self) -> Option<Member> {
+        lock(&self.members).by_key(&self.me).cloned()
+    }
+
+    /// Returns all members but this node.
+    fn others(&self) -> Vec<Member> {
+        let members = lock(&self.members);
+        let others = members.present().filter(|member| member.key != self.me);
+        others.cloned().collect()
+    }
+
+    /// Returns the name of a member as users know it.
+    fn name_of(&self, id: NodeId) -> Option<String> {
+        Some(lock(&self.members).by_id(id)?.name.clone())
+    }
+
+    /// Returns the id in gossip of the member with this name.
+    fn id_of(&self, name: &str) -> Option<NodeId> {
+        Some(lock(&self.members).by_name(name)?.key.node_id())
+    }
+
     /// The secret that this node shares with the owner of `key`.
     fn secret_with(&self, key: &PublicKey) -> anyhow::Result<Secret> {
         let mut secrets = lock(&self.secrets);

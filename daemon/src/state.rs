@@ -18,8 +18,7 @@ use node::api::paths::{OWNER, machine};
 use crate::config::Config;
 use crate::membership::identity::NodeKey;
 use crate::membership::members::proof::Entry;
-use crate::membership::members::{Member, Members, Membership};
-use crate::unix_seconds;
+use crate::membership::members::{Member, Members};
 
 const KEY: &str = "key";
 const MEMBERS: &str = "members.json";
@@ -76,15 +75,9 @@ impl State {
         let key = NodeKey::generate()?;
         let address = advertised.or_else(|| config.own_address());
         let mut members = Members::default();
-        members.merge_trusted([Member {
-            membership: Membership::Member,
-            // Revision 0: the entry of a peer, which sees the node's real address, is newer.
-            revision: 0,
-            joined: unix_seconds(),
-            name: name.to_owned(),
-            key: key.public(),
-            address: address.map(|address| (address, config.listen.port()).into()),
-        }]);
+        let address = address.map(|address| (address, config.listen.port()).into());
+        // The entry of a peer, which sees the node's real address, will be newer.
+        members.merge_trusted([Member::new(name, key.public(), address)]);
         Ok((key, members))
     }
 
@@ -379,14 +372,8 @@ mod tests {
     fn one(name: &str) -> (NodeKey, Members) {
         let key = NodeKey::generate().unwrap();
         let mut members = Members::default();
-        members.merge_trusted([Member {
-            membership: Membership::Member,
-            revision: 1,
-            joined: 7,
-            name: name.to_owned(),
-            key: key.public(),
-            address: Some("10.0.0.1:7746".parse().unwrap()),
-        }]);
+        let address = "10.0.0.1:7746".parse().unwrap();
+        members.merge_trusted([Member::new(name, key.public(), Some(address))]);
         (key, members)
     }
 

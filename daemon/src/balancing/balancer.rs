@@ -145,7 +145,7 @@ pub(crate) fn explain(daemon: &Daemon, pid: i32) -> Option<String> {
     let why = placement::words(daemon, looked.here, &decision);
     Some(match decision.action {
         Action::Stay => format!("stays, because {why}"),
-        Action::Go(to) => format!("moves to {}, because {why}", placement::name(daemon, to)?),
+        Action::Go(to) => format!("moves to {}, because {why}", daemon.name_of(to)?),
     })
 }
 
@@ -451,10 +451,7 @@ impl Mover {
         );
         let me = surroundings.own.node;
         for (name, rate) in listing.transfers.iter().take(surroundings.nodes) {
-            let node = lock(&self.daemon.members)
-                .by_name(name)
-                .map(|member| member.key.node_id());
-            if let Some(node) = node {
+            if let Some(node) = self.daemon.id_of(name) {
                 lock(&self.daemon.links).add_transfer(node, *rate);
             }
         }
@@ -472,7 +469,7 @@ impl Mover {
                 better: process
                     .better
                     .as_ref()
-                    .and_then(|name| Some(lock(&self.daemon.members).by_name(name)?.key.node_id())),
+                    .and_then(|name| self.daemon.id_of(name)),
                 allowed: allowed.as_ref(),
                 here: &here,
                 traffic: match (process.node, process.traffic) {
@@ -507,12 +504,10 @@ impl Mover {
 
     /// Load of the node where a process runs, if that is known and lives.
     fn place(&self, process: &Process, surroundings: &Surroundings) -> Option<Load> {
-        if process.node == HOME_NODE {
-            return surroundings.load(surroundings.own.node).map(|own| own.load);
-        }
-        let members = lock(&self.daemon.members);
-        let node = members.by_name(&process.host)?.key.node_id();
-        drop(members);
+        let node = match process.node {
+            HOME_NODE => surroundings.own.node,
+            _ => self.daemon.id_of(&process.host)?,
+        };
         surroundings.load(node).map(|known| known.load)
     }
 
@@ -547,9 +542,7 @@ impl Mover {
             return;
         }
         let daemon = Arc::clone(&self.daemon);
-        let (Some(from_name), Some(to_name)) =
-            (placement::name(&daemon, from), placement::name(&daemon, to))
-        else {
+        let (Some(from_name), Some(to_name)) = (daemon.name_of(from), daemon.name_of(to)) else {
             return;
         };
         self.record_demand(pid, process, to, true, surroundings);

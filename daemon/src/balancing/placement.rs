@@ -99,7 +99,7 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
     };
     let offer = |load: Load| {
         Some((
-            name(daemon, load.node)?,
+            daemon.name_of(load.node)?,
             Offer {
                 load,
                 link: links.between(own.node, load.node),
@@ -230,7 +230,7 @@ pub(crate) fn place(
     let why = words(daemon, own.node, &decision);
     tracing::debug!("{executable} starts on node {place}: {why}");
     Reply::Place {
-        node: (place != own.node).then(|| name(daemon, place)).flatten(),
+        node: (place != own.node).then(|| daemon.name_of(place)).flatten(),
         why,
     }
 }
@@ -245,15 +245,9 @@ pub(crate) fn computing(need: &Need, home: &Load, node: NodeId, links: &SharedLi
     }
 }
 
-/// Name of a node as users know it.
-pub(crate) fn name(daemon: &Daemon, id: NodeId) -> Option<String> {
-    let members = lock(&daemon.members);
-    members.by_id(id).map(|member| member.name.clone())
-}
-
 /// Returns the reason of a decision about a process on node `here`, with its figures.
 pub(crate) fn words(daemon: &Daemon, here: NodeId, decision: &Decision) -> String {
-    let here = name(daemon, here).unwrap_or_else(|| here.to_string());
+    let here = daemon.name_of(here).unwrap_or_else(|| here.to_string());
     reason::of(decision, &here)
 }
 

@@ -1,20 +1,18 @@
 //! Needs of programs, learned from the runs that jobs report, on any node. They are stored in the
 //! node's state; if the file cannot be read or written, only experience is lost.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cluster::load::{Features, NodeId};
+use cluster::load::Features;
 use cluster::program::{Basis, Entry, Learned, Need, Program};
 use node::api::daemon::Run;
 use serde::{Deserialize, Serialize};
 use sys::thread::lock;
 
 use crate::Daemon;
-use crate::membership::members::Member;
 use crate::state::State;
 
 /// Version of the file. A file of another version is replaced.
@@ -86,15 +84,18 @@ fn text(learned: &Learned) -> anyhow::Result<Vec<u8>> {
 
 /// Takes in some runs.
 pub(crate) fn learn(daemon: &Daemon, runs: &[Run]) {
-    let speeds = speeds(daemon);
     let own = lock(&daemon.view)
         .own
         .map_or(1.0, |own| f64::from(own.speed));
-    let speed = |name: &str| speeds.get(name).copied().unwrap_or(own);
-    let mut learned = lock(&daemon.learned);
+    let speed_of = |name: &str| {
+        let id = daemon.id_of(name)?;
+        Some(f64::from(lock(&daemon.view).loads.get(&id)?.0.speed))
+    };
+    let speed = |name: &str| speed_of(name).unwrap_or(own);
     for run in runs {
         let program = Program::new(run.executable.as_bytes(), &run.arguments);
-        learned.learn(program, need(run, own, speed));
+        let need = need(run, own, speed);
+        lock(&daemon.learned).learn(program, need);
     }
 }
 
@@ -113,23 +114,6 @@ fn need(run: &Run, own: f64, speed: impl Fn(&str) -> f64) -> Need {
         },
         features: Features::default(),
     }
-}
-
-/// Speeds of the other nodes that are known, by name.
-fn speeds(daemon: &Daemon) -> HashMap<String, f64> {
-    let by_id: HashMap<NodeId, f64> = {
-        let view = lock(&daemon.view);
-        let loads = view.loads.iter();
-        loads
-            .map(|(id, (load, _))| (*id, f64::from(load.speed)))
-            .collect()
-    };
-    let members = lock(&daemon.members);
-    let named = |member: &Member| {
-        let speed = by_id.get(&member.key.node_id())?;
-        Some((member.name.clone(), *speed))
-    };
-    members.present().filter_map(named).collect()
 }
 
 /// Writes again and again what was learned, until the daemon ends.

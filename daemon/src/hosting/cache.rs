@@ -85,14 +85,8 @@ pub(crate) fn show(daemon: &Daemon, cleared: bool) -> Vec<Cached> {
 
 /// The same for each ssh host of this daemon.
 pub(crate) fn show_of_hosts(daemon: &Daemon, clear: bool) -> anyhow::Result<Vec<Cached>> {
-    let hosts = Vec::from_iter(
-        lock(&daemon.members)
-            .present()
-            .filter(|member| member.key != daemon.me)
-            .cloned(),
-    );
     let mut all = Vec::new();
-    for host in hosts {
+    for host in daemon.others() {
         let Answer::Cache(its) = peers::ask(daemon, &host, &Question::Cache { clear })? else {
             anyhow::bail!("unexpected reply from node {}", host.name);
         };

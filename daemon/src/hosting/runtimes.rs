@@ -97,8 +97,10 @@ fn launch(
     setup: &RuntimeSetup,
     home: &str,
 ) -> anyhow::Result<(Child, Option<ChildStderr>)> {
-    let own = lock(&daemon.members).by_key(&daemon.me).cloned();
-    let own = own.context("this node has left its cluster")?.name;
+    let own = daemon
+        .own_entry()
+        .context("this node has left its cluster")?
+        .name;
     if let Some(why) = release::difference((home, setup.version), (&own, JOBS_VERSION)) {
         bail!(why);
     }

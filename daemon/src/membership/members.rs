@@ -51,6 +51,18 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns the entry of a node that joins now. Its revision is 0, so that any other entry of that key is newer.
+    pub(crate) fn new(name: &str, key: PublicKey, address: Option<SocketAddr>) -> Member {
+        Member {
+            membership: Membership::Member,
+            revision: 0,
+            joined: crate::unix_seconds(),
+            name: name.to_owned(),
+            key,
+            address,
+        }
+    }
+
     /// Whether this entry is to replace `older`, of the same key.
     fn replaces(&self, older: &Member) -> bool {
         let rank = |member: &Member| (member.membership == Membership::Revoked, member.revision);

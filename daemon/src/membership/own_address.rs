@@ -7,7 +7,6 @@ use anyhow::Context;
 use cluster::random::below;
 use sys::thread::lock;
 
-use super::members::Member;
 use crate::network::peers;
 use crate::{Daemon, STACK_BYTES};
 
@@ -38,16 +37,11 @@ fn may_be_old(daemon: &Daemon) -> bool {
 }
 
 fn listed(daemon: &Daemon) -> Option<IpAddr> {
-    let members = lock(&daemon.members);
-    Some(members.by_key(&daemon.me)?.address?.ip())
+    Some(daemon.own_entry()?.address?.ip())
 }
 
 fn renew(daemon: &Daemon) -> anyhow::Result<()> {
-    let others: Vec<Member> = {
-        let members = lock(&daemon.members);
-        let others = members.present().filter(|member| member.key != daemon.me);
-        others.cloned().collect()
-    };
+    let others = daemon.others();
     let any = below(&mut *lock(&daemon.random), others.len());
     let member = others.get(any).context("there is no other node")?;
     let (who, _) = peers::who(daemon, member)?;

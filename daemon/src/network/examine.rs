@@ -27,13 +27,8 @@ const AT_ONCE: usize = 32;
 
 /// Tests the connections with all other nodes.
 pub(crate) fn all(daemon: &Arc<Daemon>) -> Vec<Link> {
-    let members: Vec<Member> = {
-        let members = lock(&daemon.members);
-        let others = members.present().filter(|member| member.key != daemon.me);
-        others.cloned().collect()
-    };
     let mut links = Vec::new();
-    for some in members.chunks(AT_ONCE) {
+    for some in daemon.others().chunks(AT_ONCE) {
         let start = |member: &Member| {
             let (daemon, member) = (Arc::clone(daemon), member.clone());
             sys::thread::spawn("examine", STACK_BYTES, move || one(&daemon, &member))

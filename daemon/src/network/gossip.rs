@@ -413,11 +413,7 @@ impl Gossip {
     }
 
     fn tell(&self, node: NodeId, what: &str) {
-        let name = {
-            let members = lock(&self.daemon.members);
-            members.by_id(node).map(|member| member.name.clone())
-        };
-        if let Some(name) = name {
+        if let Some(name) = self.daemon.name_of(node) {
             self.daemon.event(&format!("node {name} {what}"));
         }
     }

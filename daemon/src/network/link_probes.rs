@@ -31,16 +31,8 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     loop {
         std::thread::sleep(INTERVAL);
         let (mut used, alive) = (used(daemon), lock(&daemon.view).alive.clone());
-        let homes = Vec::from_iter(
-            lock(&daemon.runtimes)
-                .iter()
-                .map(|running| running.home.clone()),
-        );
-        used.extend(
-            homes
-                .iter()
-                .filter_map(|home| Some(lock(&daemon.members).by_name(home)?.key.node_id())),
-        );
+        let runtimes = lock(&daemon.runtimes).clone();
+        used.extend(runtimes.iter().filter_map(|of| daemon.id_of(&of.home)));
         let due = lock(&daemon.links).next_probe(&used, &alive, daemon.began.elapsed());
         let member = due.and_then(|node| lock(&daemon.members).by_id(node).cloned());
         if let Some(member) = member {

@@ -176,7 +176,7 @@ pub(crate) fn who(daemon: &Daemon, member: &Member) -> anyhow::Result<(Who, Dura
 /// The address of this node, if another daemon with the same key answers there: then this machine
 /// was copied from that one.
 pub(crate) fn original(daemon: &Daemon) -> Option<SocketAddr> {
-    let own = lock(&daemon.members).by_key(&daemon.me).cloned()?;
+    let own = daemon.own_entry()?;
     let (who, _) = who(daemon, &own).ok()?;
     own.address.filter(|_| who.instance != daemon.instance)
 }

@@ -95,14 +95,11 @@ fn serve(daemon: &Arc<Daemon>, listener: TcpListener) -> anyhow::Result<()> {
     let history = Arc::new(History::default());
     let (recording, recorded) = (Arc::clone(&history), Arc::clone(daemon));
     sys::thread::spawn("history", STACK_BYTES, move || recording.record(&recorded))?;
-    let own_name = lock(&daemon.members)
-        .by_key(&daemon.me)
-        .map(|own| own.name.clone());
     let web = Arc::new(Web {
         daemon: Arc::clone(daemon),
         history,
         moves: Arc::new(Semaphore::new(MOVES_MAX)),
-        own_name: own_name.unwrap_or_default(),
+        own_name: daemon.own_entry().map(|own| own.name).unwrap_or_default(),
     });
     http::run(listener, move |request| {
         let web = Arc::clone(&web);
@@ -166,7 +163,7 @@ impl Web {
             let text = format!("There is no process {pid} of this node's jobs.");
             return Err(Refusal::new(StatusCode::NOT_FOUND, text));
         };
-        if lock(&self.daemon.members).by_name(to).is_none() {
+        if self.daemon.id_of(to).is_none() {
             let text = format!("There is no node {to}.");
             return Err(Refusal::new(StatusCode::NOT_FOUND, text));
         }

@@ -25,7 +25,7 @@ use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
 use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
 use crate::membership::identity::PublicKey;
-use crate::membership::members::{Member, Membership};
+use crate::membership::members::Member;
 use crate::network::gossip::MEASURED_EACH;
 use crate::network::peers;
 use crate::state::State;
@@ -92,15 +92,7 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
         ..Config::default()
     };
     let (key, mut members) = State::founder(&config, "ssh-host", None)?;
-    let name = "ssh-home".to_owned();
-    members.merge_trusted([Member {
-        membership: Membership::Member,
-        revision: 0,
-        joined: 0,
-        name,
-        key: home,
-        address: None,
-    }]);
+    members.merge_trusted([Member::new("ssh-home", home, None)]);
     let (entrance, exit) = (listen_on_loopback()?, listen_on_loopback()?);
     let later =
         UnixListener::bind_addr(&address(home, number)?).context("listen for later connections")?;

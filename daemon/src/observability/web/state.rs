@@ -69,17 +69,13 @@ pub(super) fn of(daemon: &Daemon) -> Present {
         Err(_) => Default::default(),
     };
     let members = lock(&daemon.members).clone();
-    let name = |id| {
-        let found = members.present().find(|member| member.key.node_id() == id);
-        found.map(|member| member.name.clone())
-    };
     let looked = lock(&daemon.looked).clone();
     let mut processes: Vec<Process> = looked
         .iter()
         .map(|(pid, process)| Process {
             pid: *pid,
             name: process.name.clone(),
-            host: name(process.here),
+            host: members.by_id(process.here).map(|host| host.name.clone()),
             memory: process.need.memory,
             busy: process.need.cpu > 0.0,
             moving: process.leaving,

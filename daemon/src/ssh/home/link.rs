@@ -17,15 +17,15 @@ use tokio::time::{sleep, timeout};
 
 use super::last_login::LastLogin;
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
+use crate::Daemon;
+use crate::membership::members::Member;
 use crate::membership::members::proof::Terms;
-use crate::membership::members::{Member, Membership};
 use crate::ssh::bundle::Bundle;
 use crate::ssh::command::{Attempt, has_askpass, overrides};
 use crate::ssh::connect::Ssh;
 use crate::ssh::prompts::terminal;
 use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
 use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
-use crate::{Daemon, unix_seconds};
 
 /// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -328,15 +328,7 @@ impl Link<'_> {
                 _,
             ) => bail!("{}", shown(&why)),
             (Heard::Message(Message::Hello { key, home, .. }), None) => {
-                let (name, address) = (self.host.name.clone(), Some(self.entrance));
-                let member = Member {
-                    membership: Membership::Member,
-                    revision: 0,
-                    joined: unix_seconds(),
-                    name,
-                    key,
-                    address,
-                };
+                let member = Member::new(&self.host.name, key, Some(self.entrance));
                 let mut members = lock(&daemon.members);
                 ensure!(
                     members.by_id(key.node_id()).is_none(),
