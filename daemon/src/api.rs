@@ -1,8 +1,8 @@
 //! The daemon's end of [`node::api::daemon`](node::api::daemon): who may ask what, and the answers.
 
+use std::fmt::Display;
 use std::fs;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::IpAddr;
+use std::io::{ErrorKind, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
@@ -15,6 +15,7 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use node::api::daemon::{LINE_BYTES_MAX, Node, Reply, Request, Status};
+use node::api::json_line;
 use node::api::server::{Serving, serve_each};
 use node::release::NOT_UNDERSTOOD;
 use sys::thread::lock;
@@ -177,8 +178,7 @@ fn listen(daemon: &Arc<Daemon>, socket: &UnixListener, end: &End) {
 fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Result<()> {
     let peer = getsockopt(&stream, PeerCredentials).context("see who asks")?;
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
-    let mut line = String::new();
-    BufReader::new(Read::take(&stream, LINE_BYTES_MAX)).read_line(&mut line)?;
+    let line = json_line::read(&stream, LINE_BYTES_MAX)?;
     let request = serde_json::from_str::<Request>(&line).context(NOT_UNDERSTOOD);
     let request = request.and_then(|request| {
         check(&request, peer.uid())?;
@@ -196,7 +196,7 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
                 Purpose::SshHome(hosts) => Reply::Tunnel(hosts.route(&node).round_trip),
                 _ => Reply::Done,
             });
-            tell(&mut stream, &reply.map_err(|error| format!("{error:#}")))?;
+            tell(&stream, reply)?;
             match started {
                 Ok(receiver) => pass_log_on(receiver, &mut stream),
                 Err(_) => Ok(()),
@@ -207,21 +207,20 @@ fn serve(daemon: &Arc<Daemon>, mut stream: UnixStream, end: &End) -> anyhow::Res
             let ends = matches!(request, Request::Leave | Request::Stop);
             let reply = answer(daemon, request, peer.uid());
             let ends = ends && reply.is_ok();
-            let told = tell(&mut stream, &reply.map_err(|error| format!("{error:#}")));
+            let told = tell(&stream, reply);
             if ends {
                 // Others may want it too.
                 let _ = end.send(());
             }
             told
         }
-        Err(error) => tell(&mut stream, &Err(format!("{error:#}"))),
+        Err(error) => tell(&stream, Err(error)),
     }
 }
 
-pub(crate) fn tell(stream: &mut UnixStream, reply: &Result<Reply, String>) -> anyhow::Result<()> {
-    let mut line = serde_json::to_vec(reply)?;
-    line.push(b'\n');
-    Ok(stream.write_all(&line)?)
+pub(crate) fn tell(stream: &UnixStream, reply: Result<Reply, impl Display>) -> anyhow::Result<()> {
+    let reply = reply.map_err(|error| format!("{error:#}"));
+    Ok(json_line::write(stream, &reply)?)
 }
 
 /// Users may run jobs and read the state; only the daemon's user and root may change the node.

@@ -72,10 +72,10 @@ pub(crate) fn serve(daemon: &Daemon, stream: &mut UnixStream) -> anyhow::Result<
         Purpose::Slurm(job) => job.await_nodes(daemon).map(|()| Reply::Done),
         Purpose::SshHome(hosts) => hosts.await_nodes(stream).map(Reply::Held),
         Purpose::Node | Purpose::SlurmStep | Purpose::SshHost(_) => {
-            return api::tell(stream, &Ok(Reply::Done));
+            return api::tell(stream, anyhow::Ok(Reply::Done));
         }
     };
-    api::tell(stream, &reply.map_err(|error| format!("{error:#}")))?;
+    api::tell(stream, reply)?;
     stream.set_read_timeout(None)?;
     // The client sends nothing more: this is its end.
     let _ = stream.read(&mut [0]);

@@ -89,6 +89,14 @@ fn unix_milliseconds() -> u64 {
     now.map_or(0, |now| now.as_millis() as u64)
 }
 
+/// Runs `work` to its end on this thread.
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
+}
+
 /// State shared by the threads of a daemon.
 struct Daemon {
     config: Config,

@@ -67,10 +67,3 @@ fn listen_on_loopback() -> anyhow::Result<TcpListener> {
     nix::sys::socket::listen(&listener, nix::sys::socket::Backlog::MAXCONN)?;
     Ok(listener)
 }
-
-fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(work)
-}

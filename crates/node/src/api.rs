@@ -4,6 +4,7 @@ pub mod daemon;
 pub mod job;
 pub mod job_daemon;
 pub mod job_setup;
+pub mod json_line;
 pub mod lanes;
 pub mod paths;
 pub mod reason;

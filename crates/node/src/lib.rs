@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+pub mod at_once;
 pub mod cache;
 pub mod config_file;
 pub mod listen;

@@ -2,7 +2,7 @@
 //! which guests it has.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -28,11 +28,9 @@ pub fn start(programs: &Path, told: &RuntimeSetup) -> anyhow::Result<(Child, Opt
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("start {}", program.display()))?;
-    if let Some(mut input) = child.stdin.take() {
-        let mut line = serde_json::to_vec(told)?;
-        line.push(b'\n');
+    if let Some(input) = child.stdin.take() {
         // Fails if the runtime has ended already, which is noticed next.
-        let _ = input.write_all(&line);
+        let _ = crate::api::json_line::write(input, told);
     }
     let log = child.stderr.take();
     Ok((child, log))

@@ -134,11 +134,8 @@ pub(crate) fn online_cpus() -> Vec<u16> {
 
 fn procs_running() -> u32 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let line = stat
-        .lines()
-        .find_map(|line| line.strip_prefix("procs_running "));
-    line.and_then(|count| count.trim().parse().ok())
-        .unwrap_or(0)
+    let count = sys::proc_text::status_field(&stat, "procs_running ");
+    count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 /// State and last CPU of a thread, from its `stat` .

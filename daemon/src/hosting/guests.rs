@@ -7,6 +7,7 @@ use node::api::daemon::Guest;
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
 use node::supervisor_process;
 use sys::proc_text::stat::{Field, Stat};
+use sys::proc_text::{self, status_field};
 use sys::thread::lock;
 
 use crate::Daemon;
@@ -33,15 +34,14 @@ pub(crate) fn of(runtime: u32, home: &str) -> impl Iterator<Item = Guest> {
 /// Reads what the kernel shows of a guest; `None`: it has ended.
 fn read(pid: u32, home: &str) -> Option<Guest> {
     let directory = format!("/proc/{pid}");
-    let file = |name: &str| fs::read(format!("{directory}/{name}")).ok();
-    let stat = String::from_utf8_lossy(&file("stat")?).into_owned();
-    let status = String::from_utf8_lossy(&file("status")?).into_owned();
+    let text = |name: &str| proc_text::read(format!("{directory}/{name}")).ok();
+    let (stat, status) = (text("stat")?, text("status")?);
     let guest = Guest {
         home: home.to_owned(),
         pid: pid.cast_signed(),
         home_pid: home_pid(&status)?,
         uid: fs::metadata(&directory).ok()?.uid(),
-        command: command(&file("cmdline")?, &stat),
+        command: command(&fs::read(format!("{directory}/cmdline")).ok()?, &stat),
         ..Guest::default()
     };
     with_usage(guest, &stat)
@@ -70,9 +70,7 @@ fn with_usage(guest: Guest, stat: &str) -> Option<Guest> {
 
 /// The pid in the innermost namespace, which is that at home.
 fn home_pid(status: &str) -> Option<i32> {
-    let pids = status
-        .lines()
-        .find_map(|line| line.strip_prefix("NSpid:"))?;
+    let pids = status_field(status, "NSpid:")?;
     pids.split_whitespace().last()?.parse().ok()
 }
 

@@ -10,7 +10,6 @@ mod addresses;
 mod attempts;
 
 use std::collections::HashSet;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,13 +17,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use node::at_once;
 use protocol::messages::hello::Id;
 use sys::thread::lock;
 
 use super::admission::{self, Asked, NewNode};
 use super::members::Membership;
 use super::shared_secret::SharedSecret;
-use crate::config::Peer;
 use crate::network::wire::{self, Unreachable};
 use crate::{Daemon, STACK_BYTES};
 use addresses::Addresses;
@@ -55,8 +54,11 @@ pub(crate) fn run(daemon: &Arc<Daemon>, secret: &SharedSecret) {
             attempts.due(&listed, &alive, AT_ONCE, now, &mut *random)
         };
         let mut refusals = addresses.failure().map(str::to_owned);
-        for (address, asked) in ask_all(daemon, secret, &due) {
-            let outcome = match asked {
+        let answers = at_once::map("discovery", STACK_BYTES, &due, |to| {
+            ask(daemon, secret, *to)
+        });
+        for (address, asked) in due.into_iter().zip(answers) {
+            let outcome = match asked.unwrap_or_else(|error| Err(error.into())) {
                 Ok(Asked::Itself) => Outcome::Itself,
                 Ok(Asked::Welcome(members)) => {
                     daemon.take_in(None, members);
@@ -93,19 +95,16 @@ pub(crate) fn run(daemon: &Arc<Daemon>, secret: &SharedSecret) {
 /// Looks up some names, at the same time. Returns whether any has other addresses than before.
 fn look_up(addresses: &mut Addresses, daemon: &Daemon) -> bool {
     let due = addresses.due(LOOKUPS, daemon.began.elapsed());
-    let start = |(number, peer, port): (usize, Peer, u16)| {
-        // A stack of the usual size: look-ups may run code of any system library.
-        let stack_bytes = sys::thread::STACK_BYTES;
-        let resolve = move || peer.resolve(port);
-        let started = sys::thread::spawn("resolve-names", stack_bytes, resolve);
-        (number, started)
-    };
-    let started: Vec<_> = due.into_iter().map(start).collect();
+    // A stack of the usual size: look-ups may run code of any system library.
+    let found = at_once::map(
+        "resolve-names",
+        sys::thread::STACK_BYTES,
+        &due,
+        |(_, peer, port)| peer.resolve(*port),
+    );
     let mut is_new = false;
-    for (number, started) in started {
-        let not_asked = || Err(io::Error::other("it was not looked up"));
-        let found = started.and_then(|asked| asked.join().unwrap_or_else(|_| not_asked()));
-        is_new |= addresses.found(number, found, daemon.began.elapsed());
+    for ((number, ..), found) in due.iter().zip(found) {
+        is_new |= addresses.found(*number, found.flatten(), daemon.began.elapsed());
     }
     is_new
 }
@@ -118,35 +117,6 @@ fn alive(daemon: &Daemon) -> HashSet<SocketAddr> {
         .present()
         .filter(|member| alive.contains(&member.key.node_id()));
     living.filter_map(|member| member.address).collect()
-}
-
-/// Asks all of them at the same time.
-fn ask_all(
-    daemon: &Daemon,
-    secret: &SharedSecret,
-    peers: &[SocketAddr],
-) -> Vec<(SocketAddr, anyhow::Result<Asked>)> {
-    thread::scope(|scope| {
-        let start = |address: &SocketAddr| {
-            let address = *address;
-            let thread = thread::Builder::new()
-                .name("discovery".into())
-                .stack_size(STACK_BYTES);
-            let started = thread.spawn_scoped(scope, move || ask(daemon, secret, address));
-            (address, started)
-        };
-        let started: Vec<_> = peers.iter().map(start).collect();
-        let wait = |(address, started): (SocketAddr, std::io::Result<_>)| {
-            let asked = started.map_err(anyhow::Error::from).and_then(
-                |asked: thread::ScopedJoinHandle<'_, anyhow::Result<Asked>>| {
-                    let over = asked.join();
-                    over.unwrap_or_else(|_| Err(anyhow::anyhow!("it was not asked")))
-                },
-            );
-            (address, asked)
-        };
-        started.into_iter().map(wait).collect()
-    })
 }
 
 fn ask(daemon: &Daemon, secret: &SharedSecret, address: SocketAddr) -> anyhow::Result<Asked> {

@@ -10,7 +10,7 @@ use curve25519_dalek::{EdwardsPoint, MontgomeryPoint, Scalar};
 use ed25519_dalek::hazmat::{ExpandedSecretKey, raw_sign};
 use ed25519_dalek::{Sha512, VerifyingKey};
 use protocol::Secret;
-use protocol::transport::key_bytes::{from_hex, random_bytes, write_hex};
+use protocol::transport::key_bytes::{from_hex, random_bytes, to_hex};
 use serde::{Deserialize, Serialize};
 use x25519_dalek::StaticSecret;
 
@@ -52,7 +52,7 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&self.0, f)
+        f.write_str(&to_hex(&self.0))
     }
 }
 
@@ -105,7 +105,7 @@ impl NodeKey {
 
     /// For the file it is kept in.
     pub fn to_hex(&self) -> String {
-        PublicKey(self.0.to_bytes()).to_string()
+        to_hex(self.0.as_bytes())
     }
 
     /// The public half.

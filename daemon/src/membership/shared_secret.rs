@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use protocol::Secret;
-use protocol::transport::key_bytes::random_bytes;
+use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use node::config_file::without_mark;
 
@@ -77,8 +77,7 @@ impl SharedSecret {
 
     /// A new secret, and the same as [`parse`](Self::parse) reads it.
     pub(crate) fn random() -> anyhow::Result<(SharedSecret, String)> {
-        let bytes = random_bytes()?;
-        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = to_hex(&random_bytes()?);
         Ok((SharedSecret(digits.clone().into_bytes()), digits))
     }
 

@@ -4,12 +4,12 @@
 //! sends the other datagrams meanwhile, and waits for the other's.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use cluster::link::Measurement;
 use node::api::daemon::Link;
+use node::at_once;
 use protocol::LaneError;
 use sys::thread::lock;
 
@@ -26,16 +26,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const AT_ONCE: usize = 32;
 
 /// Tests the connections with all other nodes.
-pub(crate) fn all(daemon: &Arc<Daemon>) -> Vec<Link> {
+pub(crate) fn all(daemon: &Daemon) -> Vec<Link> {
     let mut links = Vec::new();
     for some in daemon.others().chunks(AT_ONCE) {
-        let start = |member: &Member| {
-            let (daemon, member) = (Arc::clone(daemon), member.clone());
-            sys::thread::spawn("examine", STACK_BYTES, move || one(&daemon, &member))
-        };
-        let started: Vec<_> = some.iter().map(start).collect();
-        let ended = started.into_iter().flatten().map(thread::JoinHandle::join);
-        links.extend(ended.flatten());
+        let tested = at_once::map("examine", STACK_BYTES, some, |member| one(daemon, member));
+        links.extend(tested.into_iter().flatten());
     }
     links
 }

@@ -121,15 +121,10 @@ struct Keys {
 
 /// Runs until the daemon ends.
 pub(crate) fn run(daemon: &Arc<Daemon>, socket: UdpSocket) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let worked = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        runtime.block_on(async {
-            socket.set_nonblocking(true)?;
-            let socket = tokio::net::UdpSocket::from_std(socket)?;
-            Gossip::new(daemon, socket)?.drive().await
-        })
+    let worked = crate::block_on(async {
+        socket.set_nonblocking(true)?;
+        let socket = tokio::net::UdpSocket::from_std(socket)?;
+        Gossip::new(daemon, socket)?.drive().await
     });
     if let Err(error) = worked {
         daemon.event(&format!("gossip has ended: {error:#}"));

@@ -44,10 +44,7 @@ pub(crate) fn run<F: Future<Output = Response<String>> + Send + 'static>(
     listener: TcpListener,
     answer: impl Fn(Request<Incoming>) -> F + Send + Sync + 'static,
 ) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
+    crate::block_on(async {
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         serve(listener, Arc::new(answer)).await

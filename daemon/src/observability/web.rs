@@ -22,7 +22,7 @@ use anyhow::Context;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use protocol::transport::key_bytes::{random_bytes, write_hex};
+use protocol::transport::key_bytes::{random_bytes, to_hex};
 use serde::Serialize;
 use sys::thread::lock;
 use tokio::sync::{Semaphore, oneshot};
@@ -206,12 +206,9 @@ impl Web {
 }
 
 fn page() -> Result<Response<String>, Refusal> {
-    let bytes = random_bytes();
-    let bytes =
-        bytes.map_err(|error| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    let mut nonce = String::new();
-    // Writing to a string does not fail.
-    let _ = write_hex(&bytes, &mut nonce);
+    let unavailable =
+        |error: std::io::Error| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
+    let nonce = to_hex(&random_bytes().map_err(unavailable)?);
     let mut response = Response::new(PAGE.replace("NONCE", &nonce));
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; \

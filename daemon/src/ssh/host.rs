@@ -21,7 +21,7 @@ use sys::thread::lock;
 use tokio::sync::{Notify, mpsc};
 
 use super::tunnel::{Heard, Pipes, Tunnel};
-use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use super::{Message, SILENCE_MAX, listen_on_loopback};
 use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
 use crate::membership::identity::PublicKey;
@@ -29,7 +29,7 @@ use crate::membership::members::Member;
 use crate::network::gossip::MEASURED_EACH;
 use crate::network::peers;
 use crate::state::State;
-use crate::{Daemon, Purpose, api};
+use crate::{Daemon, Purpose, api, block_on};
 
 /// Shortest silence of home after which nothing is left here: longer than home tries to come back.
 const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));

@@ -2,7 +2,7 @@
 //! socket.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
@@ -19,7 +19,7 @@ use protocol::messages::supervisor_setup::RuntimeSetup;
 use serde::{Deserialize, Serialize};
 
 use crate::api::paths::sockets;
-use crate::api::{job_daemon, slurm};
+use crate::api::{job_daemon, json_line, slurm};
 use crate::release::{self, NOT_UNDERSTOOD};
 
 /// Variable that names the [daemon of its job](job_daemon) to a home proxy.
@@ -520,12 +520,8 @@ impl Client {
     ///
     /// # Errors
     /// The daemon has ended.
-    pub fn tell(mut self, request: &Request) -> anyhow::Result<()> {
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        self.0
-            .write_all(&line)
-            .context("send a request to the node daemon")
+    pub fn tell(self, request: &Request) -> anyhow::Result<()> {
+        json_line::write(&self.0, request).context("send a request to the node daemon")
     }
 
     /// Asks one question.
@@ -541,12 +537,10 @@ impl Client {
     /// # Errors
     /// As [`ask`](Self::ask).
     pub fn ask_and_listen(
-        mut self,
+        self,
         request: &Request,
     ) -> anyhow::Result<(Reply, BufReader<UnixStream>)> {
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        self.0.write_all(&line).context("ask the node daemon")?;
+        json_line::write(&self.0, request).context("ask the node daemon")?;
         let mut reader = BufReader::new(self.0);
         let mut reply = String::new();
         Read::take(&mut reader, LINE_BYTES_MAX)

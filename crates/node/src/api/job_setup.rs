@@ -2,7 +2,6 @@
 //! or by an error message, which begins with [`UNABLE`] if no command can be traced here.
 
 use std::ffi::OsString;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
@@ -11,6 +10,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::job::Kept;
+use super::json_line;
 use crate::tools::Tool;
 
 /// Number of the inherited socket.
@@ -216,15 +216,12 @@ impl Channel {
 
     /// Reads the setup.
     pub fn receive(&mut self) -> anyhow::Result<Setup> {
-        let mut line = String::new();
-        BufReader::new(Read::take(&self.stream, SETUP_BYTES_MAX)).read_line(&mut line)?;
+        let line = json_line::read(&self.stream, SETUP_BYTES_MAX)?;
         Ok(serde_json::from_str(&line)?)
     }
 
     /// Sends the setup; the other side of [`Channel::receive`].
     pub fn send(&mut self, setup: &Setup) -> anyhow::Result<()> {
-        let mut line = serde_json::to_vec(setup)?;
-        line.push(b'\n');
-        Ok(self.stream.write_all(&line)?)
+        Ok(json_line::write(&self.stream, setup)?)
     }
 }

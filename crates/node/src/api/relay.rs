@@ -9,7 +9,6 @@
 //! ```
 
 use std::collections::HashMap;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, ensure};
@@ -17,6 +16,7 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::job::{self, Client, REQUEST_BYTES_MAX, Reply, Request, TOOL_TIMEOUT, TOOLS};
+use super::json_line;
 use super::server::serve_each;
 use crate::supervisor_process::children;
 
@@ -38,16 +38,13 @@ pub fn start(init: i32) -> std::io::Result<()> {
     sys::thread::spawn("relay", SMALL_STACK_BYTES, listen).map(drop)
 }
 
-fn serve(init: i32, mut stream: UnixStream) -> anyhow::Result<()> {
+fn serve(init: i32, stream: UnixStream) -> anyhow::Result<()> {
     let user = getsockopt(&stream, PeerCredentials)?.uid();
     stream.set_read_timeout(Some(TOOL_TIMEOUT))?;
     stream.set_write_timeout(Some(TOOL_TIMEOUT))?;
-    let mut line = String::new();
-    BufReader::new(Read::take(&stream, REQUEST_BYTES_MAX)).read_line(&mut line)?;
+    let line = json_line::read(&stream, REQUEST_BYTES_MAX)?;
     let answer = pass_on(init, user, &line).map_err(|error| format!("{error:#}"));
-    let mut line = serde_json::to_vec(&answer)?;
-    line.push(b'\n');
-    Ok(stream.write_all(&line)?)
+    Ok(json_line::write(&stream, &answer)?)
 }
 
 fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {

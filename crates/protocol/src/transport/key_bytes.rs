@@ -1,6 +1,6 @@
 //! 32 bytes that are a secret or a key: from the kernel, and as text.
 
-use std::{fmt, io};
+use std::io;
 
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -31,16 +31,5 @@ pub fn from_hex(text: &str) -> Option<[u8; 32]> {
 
 /// 64 lower-case hexadecimal digits.
 pub fn to_hex(bytes: &[u8; 32]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    // A string takes everything.
-    let _ = write_hex(bytes, &mut text);
-    text
-}
-
-/// Writes 64 lower-case hexadecimal digits.
-///
-/// # Errors
-/// Those of the formatter.
-pub fn write_hex(bytes: &[u8; 32], f: &mut impl fmt::Write) -> fmt::Result {
-    bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

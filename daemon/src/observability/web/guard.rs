@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN};
 use hyper::{Response, StatusCode};
-use protocol::transport::key_bytes::{random_bytes, write_hex};
+use protocol::transport::key_bytes::{random_bytes, to_hex};
 
 use crate::observability::http::says;
 
@@ -23,10 +23,7 @@ impl std::fmt::Debug for Token {
 
 impl Token {
     pub(super) fn new() -> std::io::Result<Token> {
-        let mut text = String::new();
-        // Writing to a string does not fail.
-        let _ = write_hex(&random_bytes()?, &mut text);
-        Ok(Token(text))
+        Ok(Token(to_hex(&random_bytes()?)))
     }
 
     pub(super) fn text(&self) -> &str {

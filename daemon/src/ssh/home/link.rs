@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 use super::last_login::LastLogin;
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
-use crate::Daemon;
 use crate::membership::members::Member;
 use crate::membership::members::proof::Terms;
 use crate::ssh::bundle::Bundle;
@@ -25,7 +24,8 @@ use crate::ssh::command::{Attempt, has_askpass, overrides};
 use crate::ssh::connect::Ssh;
 use crate::ssh::prompts::terminal;
 use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
-use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use crate::ssh::{Message, SILENCE_MAX, listen_on_loopback};
+use crate::{Daemon, block_on};
 
 /// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -6,22 +6,24 @@
 //! see and move them. A job with a pid namespace of its own is reached by a [`relay`].
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Read;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::socket::{UnixAddr, UnixCredentials, getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
+use sys::proc_text::{self, status_field};
+use sys::thread::STACK_BYTES;
 
 use super::{
     Description, JOBS_MAX, LINE_BYTES_MAX, Listing, MOVE_TIMEOUT, Migrated, PROCESSES_MAX, Reply,
     Request, STAYS_MAX, Sharers, shown,
 };
-use crate::api::relay;
+use crate::api::{json_line, relay};
+use crate::at_once;
 
 /// Longest wait for a job to say whether a process belongs to it.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,13 +103,9 @@ impl Client {
     /// # Errors
     /// It belongs to none, or to one that is not ours; with what to do.
     pub fn of_process(pid: i32) -> anyhow::Result<Client> {
-        let status = fs::read(format!("/proc/{pid}/status"))
+        let status = proc_text::read(format!("/proc/{pid}/status"))
             .with_context(|| format!("there is no process {pid}"))?;
-        let status = String::from_utf8_lossy(&status);
-        let tracer = status
-            .lines()
-            .find_map(|line| line.strip_prefix("TracerPid:"));
-        let tracer = tracer.and_then(|tracer| tracer.trim().parse().ok());
+        let tracer = status_field(&status, "TracerPid:").and_then(|tracer| tracer.parse().ok());
         let none = || format!("process {pid} was not started by mosexec");
         // A tool that is a guest itself does not see who traces the other guests of its job.
         let listing = || {
@@ -197,18 +195,13 @@ impl Client {
         Client { until, ..self }
     }
 
-    pub(in crate::api) fn ask(mut self, request: &Request) -> anyhow::Result<Reply> {
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        self.stream.write_all(&line).context("ask the job")?;
-        let mut answer = String::new();
+    pub(in crate::api) fn ask(self, request: &Request) -> anyhow::Result<Reply> {
+        json_line::write(&self.stream, request).context("ask the job")?;
         let stream = Patient {
             stream: &self.stream,
             until: self.until,
         };
-        BufReader::new(Read::take(stream, LINE_BYTES_MAX))
-            .read_line(&mut answer)
-            .context("read the job's reply")?;
+        let answer = json_line::read(stream, LINE_BYTES_MAX).context("read the job's reply")?;
         ensure!(!answer.is_empty(), "the job has ended");
         let answer: Result<Reply, String> =
             serde_json::from_str(&answer).context("the job's answer is not understood")?;
@@ -353,23 +346,11 @@ pub fn ask_all<T: Send>(
     };
     let mut answers = Vec::new();
     for some in all()?.chunks(AT_ONCE) {
-        thread::scope(|scope| {
-            let start = |proxy: &i32| {
-                let proxy = *proxy;
-                let started = thread::Builder::new().spawn_scoped(scope, move || one(proxy));
-                (proxy, started)
-            };
-            // All are asked before one is waited for.
-            let started: Vec<_> = some.iter().map(start).collect();
-            for (proxy, started) in started {
-                let not_asked = || Some((proxy, Err(anyhow::anyhow!("it was not asked"))));
-                let answer = started.map_or_else(
-                    |_| not_asked(),
-                    |asked| asked.join().unwrap_or_else(|_| not_asked()),
-                );
-                answers.extend(answer);
-            }
-        });
+        let asked = at_once::map("ask-job", STACK_BYTES, some, |proxy| one(*proxy));
+        for (proxy, answer) in some.iter().zip(asked) {
+            let not_asked = |_| Some((*proxy, Err(anyhow::anyhow!("it was not asked"))));
+            answers.extend(answer.unwrap_or_else(not_asked));
+        }
     }
     Ok(answers)
 }
@@ -418,6 +399,8 @@ impl Read for Patient<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
     use std::sync::Mutex;
 
     use serde::Deserialize;
