@@ -65,6 +65,7 @@ pub use crate::network::examine::version;
 use crate::network::fast_clocks::FastClocks;
 use crate::network::gossip::View;
 pub use crate::network::port::listen;
+use crate::observability::http;
 use crate::observability::metrics::Counters;
 use crate::slurm::home::JobCluster;
 use crate::state::State;
@@ -378,7 +379,7 @@ pub fn run(mut config: Config) -> anyhow::Result<()> {
     if !config.peers.is_empty() && !state.exists() {
         State::found(&config, &config.own_name()?, None)?;
     }
-    let (key, members) = state.load()?;
+    let identity = state.load()?;
     let _lock = state.lock()?;
     // The address named by `mosctl init` or `join` counts before the configured one.
     config.address = state.advertised()?.or(config.address);
@@ -387,8 +388,7 @@ pub fn run(mut config: Config) -> anyhow::Result<()> {
         local: api::Listener::bind(&config.socket)?,
         config,
         state,
-        key,
-        members,
+        identity,
         shared,
         purpose: Purpose::Node,
         needed: None,
@@ -400,8 +400,7 @@ pub fn run(mut config: Config) -> anyhow::Result<()> {
 struct Beginning {
     config: Config,
     state: State,
-    key: NodeKey,
-    members: Members,
+    identity: (NodeKey, Members),
     shared: Option<SharedSecret>,
     /// For other nodes.
     port: (TcpListener, UdpSocket),
@@ -426,25 +425,19 @@ fn unable(programs: &std::path::Path) -> Option<String> {
 fn begin(beginning: Beginning) -> anyhow::Result<()> {
     let Beginning {
         config,
-        state,
-        key,
-        members,
-        shared,
-        port,
-        local,
-        purpose,
-        needed,
+        port: (listener, datagrams),
+        ..
     } = beginning;
-    let (listener, datagrams) = port;
-    let metrics = config
-        .metrics
-        .map(|address| crate::observability::http::bind(address, "metrics"));
-    let metrics = metrics.transpose()?;
-    let web = config
-        .web
-        .map(|address| crate::observability::http::bind(address, "the web page"));
-    let web = web.transpose()?;
-    let daemon = Daemon::new(config, state, (key, members), shared, purpose)?;
+    let bind = |address: Option<SocketAddr>, what| address.map(|address| http::bind(address, what));
+    let metrics = bind(config.metrics, "metrics").transpose()?;
+    let web = bind(config.web, "the web page").transpose()?;
+    let daemon = Daemon::new(
+        config,
+        beginning.state,
+        beginning.identity,
+        beginning.shared,
+        beginning.purpose,
+    )?;
     if let Some(why) = &daemon.unable {
         daemon.event(&format!("this node takes no guests: {why}"));
     }
@@ -490,7 +483,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     daemon.start_balancing()?;
     let (end, ended) = mpsc::channel();
     let (found, original) = mpsc::channel();
-    if let Some(needed) = needed {
+    if let Some(needed) = beginning.needed {
         let ends = end.clone();
         daemon.spawn("needed", move |daemon| {
             needed(daemon);
@@ -517,7 +510,7 @@ fn begin(beginning: Beginning) -> anyhow::Result<()> {
     };
     // Mostly the answer comes at once: from this daemon.
     copied(original.recv_timeout(ORIGINAL_WITHIN).unwrap_or_default())?;
-    let served = local.serve(&daemon, end, &ended);
+    let served = beginning.local.serve(&daemon, end, &ended);
     crate::balancing::program_profiles::keep(&daemon);
     copied(original.try_recv().unwrap_or_default())?;
     served

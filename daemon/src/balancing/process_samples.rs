@@ -324,7 +324,6 @@ fn name(command: &str) -> String {
 #[cfg(test)]
 pub(crate) mod tests {
     use cluster::link::Link;
-    use cluster::load::Features;
 
     use super::*;
 
@@ -334,21 +333,11 @@ pub(crate) mod tests {
     /// A node on which `runnable` processes want a core.
     pub(crate) fn load(node: NodeId, runnable: f32) -> Load {
         Load {
-            node,
-            seq: 1,
             speed: 2.0,
             cores: 2,
             runnable,
             runnable_own: runnable,
-            memory: 1 << 30,
-            memory_free: 1 << 30,
-            memory_growth: 0.0,
-            memory_pressure: 0.0,
-            guests: 0,
-            guests_max: 1,
-            features: Features(0),
-            version: 1,
-            closed: false,
+            ..Load::idle(node, 1 << 30)
         }
     }
 

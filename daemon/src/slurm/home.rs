@@ -52,7 +52,7 @@ pub fn run() -> anyhow::Result<()> {
     let mut config = config(home.as_deref().unwrap_or_default(), number);
     // A machine outside of the allocation, where salloc was called, has its own name.
     config.name = home.clone();
-    let (key, members) = State::founder(&config, &config.own_name()?, None)?;
+    let identity = State::founder(&config, &config.own_name()?, None)?;
     let line = format!("{number} {digits}");
     let start = || Step::start(&job.id, home.as_deref(), others.len(), &line);
     let step = (!others.is_empty()).then(start).transpose()?;
@@ -60,8 +60,7 @@ pub fn run() -> anyhow::Result<()> {
     let beginning = Beginning {
         config,
         state: State::of_job(),
-        key,
-        members,
+        identity,
         shared: Some(secret),
         port,
         local,

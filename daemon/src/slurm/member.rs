@@ -41,14 +41,13 @@ pub fn run() -> anyhow::Result<()> {
     config.peers = vec![Peer::parse(
         &std::net::SocketAddr::new(home, home_port).to_string(),
     )?];
-    let (key, members) = State::founder(&config, &config.own_name()?, None)?;
+    let identity = State::founder(&config, &config.own_name()?, None)?;
     let beginning = Beginning {
         // Tools on this node are to ask home's daemon.
         local: api::Listener::abstract_name(&format!("homenode-member-{}", std::process::id()))?,
         config,
         state: State::of_job(),
-        key,
-        members,
+        identity,
         shared: Some(SharedSecret::parse(secret.as_bytes())?),
         port,
         purpose: Purpose::SlurmStep,

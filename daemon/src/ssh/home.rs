@@ -85,17 +85,12 @@ pub(crate) struct Route {
 
 /// Runs until nobody holds the daemon any more. Closes its standard error once it can be connected to.
 pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
-    let SshJob {
-        socket,
-        hosts: names,
-        ..
-    } = job;
     api::hold_signals()?;
     let kept =
         node::cache::of_user().and_then(|cache| node::cache::private_directory(cache.join("ssh")));
     let last_logins = LastLogins(kept.clone());
     let mut all: Vec<Host> = Vec::new();
-    for name in names {
+    for name in &job.hosts {
         if all.iter().all(|host| host.name != *name) {
             all.push(Host {
                 name: name.clone(),
@@ -112,32 +107,26 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         all.len() <= HOSTS_MAX,
         "--ssh takes at most {HOSTS_MAX} hosts: make a cluster of more"
     );
-    let Config {
-        name,
-        speed,
-        memory,
-        processor,
-        survive,
-        confine,
-        balance,
-        ..
-    } = Config::load(None)?;
+    let own = Config::load(None)?;
     let config = Config {
-        name,
-        speed,
-        memory,
-        processor,
-        survive,
-        confine,
-        balance,
+        name: own.name,
+        speed: own.speed,
+        memory: own.memory,
+        processor: own.processor,
+        survive: own.survive,
+        confine: own.confine,
+        balance: own.balance,
         ..Config::default()
     };
-    let name = config.own_name().ok().filter(|own| !names.contains(own));
+    let name = config
+        .own_name()
+        .ok()
+        .filter(|own| !job.hosts.contains(own));
     let founder = State::founder(&config, name.as_deref().unwrap_or("this-machine"), None)?;
     // Only what programs need is kept.
     let state = kept.map_or_else(State::of_job, |directory| State::at(&directory));
     let (local, exit) = (
-        api::Listener::abstract_name(socket).context("listen for tools")?,
+        api::Listener::abstract_name(&job.socket).context("listen for tools")?,
         listen_on_loopback()?,
     );
     let awaited = match job.awaited {

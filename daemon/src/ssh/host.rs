@@ -72,21 +72,16 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     api::hold_signals()?;
     let bundle = std::env::current_dir().context("find the working directory")?;
     // The limits for guests that the user has configured here apply.
-    let Config {
-        speed,
-        memory,
-        guests,
-        ..
-    } = Config::load(None)?;
+    let own = Config::load(None)?;
     let state = bundle
         .ancestors()
         .nth(2)
         .context("this is no directory of a cache")?
         .to_owned();
     let config = Config {
-        speed,
-        memory,
-        guests,
+        speed: own.speed,
+        memory: own.memory,
+        guests: own.guests,
         state,
         socket: Default::default(),
         ..Config::default()

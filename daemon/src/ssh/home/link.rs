@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::last_login::LastLogin;
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
+use crate::membership::identity::PublicKey;
 use crate::membership::members::Member;
 use crate::membership::members::proof::Terms;
 use crate::ssh::bundle::Bundle;
@@ -133,6 +134,11 @@ impl Link<'_> {
         );
     }
 
+    /// Returns home's key, and the number that tells this host from home's others.
+    fn id(&self) -> (PublicKey, u16) {
+        (self.daemon.me, self.entrance.port())
+    }
+
     fn is_up(&self) -> bool {
         matches!(*lock(&self.host.status), Status::Up(_))
     }
@@ -193,13 +199,8 @@ impl Link<'_> {
             match timeout(LOGIN_TIME_MIN, pipes.input.fill_buf()).await {
                 Ok(Ok([])) => ssh.fail().await,
                 _ => {
-                    ssh.bootstrap(
-                        pipes,
-                        self.bundle()?,
-                        (self.daemon.me, self.entrance.port()),
-                        "host",
-                    )
-                    .await
+                    ssh.bootstrap(pipes, self.bundle()?, self.id(), "host")
+                        .await
                 }
             }
         };
@@ -279,17 +280,8 @@ impl Link<'_> {
         loop {
             let began = Instant::now();
             let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
-            match timeout(
-                ALSO_WITHIN,
-                ssh.bootstrap(
-                    &mut pipes,
-                    self.bundle()?,
-                    (self.daemon.me, self.entrance.port()),
-                    "resume",
-                ),
-            )
-            .await
-            {
+            let resumed = ssh.bootstrap(&mut pipes, self.bundle()?, self.id(), "resume");
+            match timeout(ALSO_WITHIN, resumed).await {
                 Ok(Ok(true)) => return Ok((ssh, pipes)),
                 Ok(Ok(false)) => bail!("its daemon has ended"),
                 _ if ssh.is_denied() && attempt.may_share => std::future::pending().await,
