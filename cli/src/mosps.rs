@@ -123,30 +123,8 @@ fn print(text: &str) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use node::api::job::{Kept, Process};
-
     use super::*;
-
-    fn row(pid: i32, node: u32, why: Option<&str>) -> Row {
-        Row {
-            process: Process {
-                pid,
-                node,
-                host: node.to_string(),
-                stay: 3723.0,
-                cpu: 61.5,
-                memory: Some(3 << 19),
-                why: why.map(str::to_owned),
-                command: "sleep\u{1b}[2J 1".to_owned(),
-                ..Process::default()
-            },
-            user: "ann".to_owned(),
-            home: "1".to_owned(),
-            kept: Kept::Free,
-            percent_cpu: 99.94,
-            forwarded_per_second: 12.0,
-        }
-    }
+    use crate::processes::tests::row;
 
     #[test]
     fn a_table_has_a_line_for_each_process() {

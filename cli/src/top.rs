@@ -38,6 +38,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use clap::Parser;
+use clap::builder::PossibleValuesParser;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, raise};
@@ -60,35 +62,57 @@ const ACTIONS_MAX: usize = 16;
 /// Time to give the terminal back when a signal has come.
 const END_TIME: Duration = Duration::from_secs(2);
 
-/// Options of `mostop`; what is not set is as the user has left it.
-#[derive(Debug, Default)]
+/// Shows nodes, mosexec processes and guests live, like htop.
+#[derive(Debug, Default, Parser)]
+#[command(name = "mostop", version, long_about = None)]
+#[command(
+    after_help = "Keys are those of htop; G moves a process, F1 lists all keys. Columns are those\n\
+                  of mosps, but %CPU and FWD/S cover the last refresh interval."
+)]
 pub struct Options {
-    /// Time from one sample to the next.
-    pub interval: Duration,
-    /// Shows only these processes, if any are named.
-    pub only: Vec<i32>,
-    /// Shows only this user's processes.
-    pub user: Option<String>,
-    /// Shows only processes with this in their user's name or command.
-    pub filter: Option<String>,
-    /// Shows a tree.
-    pub tree: bool,
-    /// Uses no colours.
-    pub monochrome: bool,
-    /// Leaves the mouse to the terminal.
-    pub no_mouse: bool,
-    /// Draws ASCII characters only.
-    pub no_unicode: bool,
-    /// Processes that are new, have moved or have ended stand out for so many seconds.
-    pub changes: Option<u16>,
-    /// Sorts by this column, one of [`column_names`].
-    pub sort: Option<String>,
-    /// Moves no processes, and does nothing else to them.
-    pub read_only: bool,
+    /// Refresh interval
+    #[arg(short, long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]
+    delay: f64,
+    /// Only these processes
+    #[arg(short, long = "pid", value_name = "PID", value_delimiter = ',')]
+    pids: Vec<i32>,
+    /// Only this user, by name or uid
+    #[arg(short, long)]
+    user: Option<String>,
+    /// Only matching commands or users; | means or
+    #[arg(short = 'F', long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// Sort by this column
+    #[arg(short, long, alias = "sort-key", value_name = "KEY", ignore_case = true, value_parser = PossibleValuesParser::new(column_names()))]
+    sort: Option<String>,
+    /// Allow no moves, signals or nice changes
+    #[arg(long)]
+    readonly: bool,
+    /// Show children below their parents
+    #[arg(short, long)]
+    tree: bool,
+    /// Use no colours (also with NO_COLOR)
+    #[arg(short = 'C', long, alias = "no-colour")]
+    no_color: bool,
+    /// Leave the mouse to the terminal
+    #[arg(short = 'M', long)]
+    no_mouse: bool,
+    /// Draw ASCII characters only
+    #[arg(short = 'U', long)]
+    no_unicode: bool,
+    /// Highlight new, moved and ended processes
+    #[arg(short = 'H', long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=3600))]
+    highlight_changes: Option<u16>,
+}
+
+fn seconds(text: &str) -> Result<f64, String> {
+    let seconds = text.parse::<f64>().ok();
+    let allowed = seconds.filter(|seconds| (0.1..=3600.0).contains(seconds));
+    allowed.ok_or_else(|| "a number from 0.1 to 3600".to_owned())
 }
 
 /// Names of the columns that processes can be sorted by.
-pub fn column_names() -> impl Iterator<Item = &'static str> {
+fn column_names() -> impl Iterator<Item = &'static str> {
     columns::COLUMNS.iter().map(|column| column.name)
 }
 
@@ -130,7 +154,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     };
     let mut state = State::new(with(saved.clone(), &options));
     let began_with = state.settings.clone();
-    state.is_read_only = options.read_only;
+    state.is_read_only = options.readonly;
     state.filter.user = options.user.map(|user| match user.parse() {
         Ok(uid) => Names::default().of(uid),
         Err(_) => user,
@@ -140,7 +164,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     // Before there are threads, so that only the one that waits for them gets any.
     let ending = ending();
     ending.thread_block().context("block signals")?;
-    let threads = start_threads(options.interval, options.only, ending)?;
+    let threads = start_threads(Duration::from_secs_f64(options.delay), options.pids, ending)?;
     // The hook that ratatui adds gives back all but the mouse and the cursor.
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -173,17 +197,17 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The settings, as the options change them.
+/// The settings, as the options change them. What no option sets is as the user has left it.
 fn with(mut settings: Settings, options: &Options) -> Settings {
     // https://no-color.org
     let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     settings.tree |= options.tree;
-    settings.colour &= !options.monochrome && !no_colour;
+    settings.colour &= !options.no_color && !no_colour;
     settings.mouse &= !options.no_mouse;
     settings.unicode &= !options.no_unicode;
-    settings.changes = options.changes.unwrap_or(settings.changes);
+    settings.changes = options.highlight_changes.unwrap_or(settings.changes);
     if let Some(sort) = &options.sort {
-        settings.sort.clone_from(sort);
+        settings.sort = sort.to_ascii_lowercase();
         settings.is_inverted = false;
     }
     settings
@@ -442,7 +466,7 @@ mod tests {
         let options = Options {
             tree: true,
             no_mouse: true,
-            monochrome: true,
+            no_color: true,
             sort: Some("rss".to_owned()),
             ..Options::default()
         };

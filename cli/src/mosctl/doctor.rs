@@ -44,6 +44,11 @@ impl Findings {
         });
     }
 
+    /// Adds a test that has passed if `is_well`.
+    fn require(&mut self, what: impl Into<String>, is_well: bool, failure: String) {
+        self.add(what, is_well.then_some(()).ok_or(failure));
+    }
+
     fn add_optional(&mut self, what: &str, tried: Result<(), String>) {
         self.add(what, tried);
         if let Some(last) = self.0.last_mut() {
@@ -254,14 +259,8 @@ fn settings(cli: &Cli, config: &Config, status: Option<&Status>, findings: &mut 
         let file = file.display();
         complaints.push(format!("{file} is not read: its name has to be mosd.toml"));
     }
-    let complaints = match complaints.is_empty() {
-        true => Ok(()),
-        false => Err(complaints.join("; ")),
-    };
-    findings.add(
-        "the configuration fits this machine and the cluster",
-        complaints,
-    );
+    let what = "the configuration fits this machine and the cluster";
+    findings.require(what, complaints.is_empty(), complaints.join("; "));
 }
 
 /// The ways between this node and another one.
@@ -270,35 +269,20 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
     let port = config.listen.port();
     let gone = |why| format!("{why}. If that node is gone for good: mosctl revoke {node}");
     findings.add(format!("TCP to {node}"), link.tcp_to.clone().map_err(gone));
+    let open = |protocol| format!("open {protocol} port {port} on this machine (ufw allow {port})");
     if let Some(from) = &link.tcp_from {
         let own = status.nodes.first().and_then(|own| own.address);
         let own = own.map(|own| format!("; {node} tries {own}: if that is wrong, set address"));
-        let closed = |_: &String| {
-            format!(
-                "open TCP port {port} on this machine (ufw allow {port}){}",
-                own.unwrap_or_default()
-            )
-        };
-        findings.add(
-            format!("TCP from {node}"),
-            from.as_ref().copied().map_err(closed),
-        );
+        let closed = open("TCP") + &own.unwrap_or_default();
+        findings.require(format!("TCP from {node}"), from.is_ok(), closed);
     }
     if let Some(arrives) = link.udp_to {
         let there = link.address.map_or(port, |address| address.port());
         let blocked =
-            || format!("no datagram arrives: open UDP port {there} there (ufw allow {there})");
-        findings.add(
-            format!("UDP to {node}"),
-            arrives.then_some(()).ok_or_else(blocked),
-        );
-        let blocked = || {
-            format!("no datagram arrives: open UDP port {port} on this machine (ufw allow {port})")
-        };
-        findings.add(
-            format!("UDP from {node}"),
-            link.udp_from.then_some(()).ok_or_else(blocked),
-        );
+            format!("no datagram arrives: open UDP port {there} there (ufw allow {there})");
+        findings.require(format!("UDP to {node}"), arrives, blocked);
+        let blocked = format!("no datagram arrives: {}", open("UDP"));
+        findings.require(format!("UDP from {node}"), link.udp_from, blocked);
     }
     if let Some(summary) = link.measured.summary() {
         findings.add(format!("link to {node}: {summary}"), Ok(()));
@@ -307,24 +291,16 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
         let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
         let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let is_right = ahead_ms.abs() <= CLOCKS_MS;
-        let wrong = || {
-            format!(
-                "it is {seconds:.1} s {way} this node's, and programs that move see it jump: set both by \
-                 NTP (timedatectl set-ntp true)"
-            )
-        };
-        findings.add(
-            format!("clock of {node}"),
-            is_right.then_some(()).ok_or_else(wrong),
+        let wrong = format!(
+            "it is {seconds:.1} s {way} this node's, and programs that move see it jump: set both by \
+             NTP (timedatectl set-ntp true)"
         );
+        findings.require(format!("clock of {node}"), is_right, wrong);
     }
     if let Some(version) = &link.version {
         let own = daemon::version();
-        let wrong = || format!("it is {version}, here {own}: install the same on both");
-        findings.add(
-            format!("version of {node}"),
-            (*version == own).then_some(()).ok_or_else(wrong),
-        );
+        let wrong = format!("it is {version}, here {own}: install the same on both");
+        findings.require(format!("version of {node}"), *version == own, wrong);
     }
 }
 

@@ -190,10 +190,5 @@ fn mebibytes(bytes: u64) -> String {
 
 fn ago(at: u64) -> String {
     let seconds = daemon::unix_seconds().saturating_sub(at);
-    format!(
-        "{:>4}:{:02}:{:02} ago",
-        seconds / 3600,
-        seconds / 60 % 60,
-        seconds % 60
-    )
+    format!("{:>10} ago", crate::processes::time(seconds as f64))
 }
