@@ -106,7 +106,7 @@ fn optional_programs() {
         eprintln!("NOT RUN: {name} is not installed");
     }
     if !installed.is_empty() {
-        run_commands("docs/usage.md", &installed);
+        run_commands("docs/parallel.md", &installed);
     }
 }
 
