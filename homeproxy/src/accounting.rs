@@ -3,9 +3,11 @@
 pub(crate) mod advice;
 pub(crate) mod call_counts;
 pub(crate) mod cpu_time;
+pub(crate) mod fact;
 pub(crate) mod idle_time;
 pub(crate) mod journal;
 pub(crate) mod lane_meter;
+pub(crate) mod life;
 pub(crate) mod narrator;
 pub(crate) mod profile;
 pub(crate) mod progress;

@@ -14,6 +14,7 @@ use reasons::Reason;
 use sys::ready::Bell;
 
 use crate::accounting::cpu_time::Accounts;
+use crate::accounting::fact::Fact;
 use crate::accounting::idle_time::IdleTime;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
@@ -219,7 +220,7 @@ impl Job {
         else {
             return;
         };
-        self.journal.count_move();
+        self.journal.record(pid, Fact::MoveAnnounced);
         match forced {
             Some(why) => self.narrator.say_of(pid, || format!("moved home: {why}")),
             None => self.narrator.say_moved(

@@ -48,6 +48,7 @@ use sys::ptrace::{self, Stop, options};
 use sys::stub;
 use sys::thread::lock;
 
+use crate::accounting::fact::Fact;
 use crate::job::Job;
 use crate::process::deputy::{Deputy, DeputyThread};
 use crate::user_message;
@@ -134,7 +135,13 @@ impl Tracer {
             reserved_signal: None,
         };
         tracer.adopt(command, command, None);
-        job.journal.born(command, None, HOME_NODE);
+        job.journal.record(
+            command,
+            Fact::Born {
+                parent: None,
+                node: HOME_NODE,
+            },
+        );
         Ok(tracer)
     }
 
@@ -230,7 +237,9 @@ impl Tracer {
             let (pid, was_killed) = (tid, libc::WIFSIGNALED(status));
             self.notify(Notice::Gone(Gone::Process { pid, was_killed }));
             let is_last = self.tracees.is_empty();
-            self.job.journal.ended(tid, status, is_last);
+            self.job
+                .journal
+                .record(tid, Fact::Ended { status, is_last });
             self.cancel(tid, &Reason::Ended);
             self.stayed(tid, Reason::Ended);
             self.processes.remove_thread(tid, tid);

@@ -21,15 +21,15 @@ use sys::thread::lock;
 use tokio::sync::{Notify, mpsc};
 
 use super::tunnel::{Heard, Pipes, Tunnel};
-use super::{Message, SILENCE_MAX, block_on, listen_on_loopback};
+use super::{Message, SILENCE_MAX, listen_on_loopback};
 use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
 use crate::membership::identity::PublicKey;
-use crate::membership::members::{Member, Membership};
+use crate::membership::members::Member;
 use crate::network::gossip::MEASURED_EACH;
 use crate::network::peers;
 use crate::state::State;
-use crate::{Daemon, Purpose, api};
+use crate::{Daemon, Purpose, api, block_on};
 
 /// Shortest silence of home after which nothing is left here: longer than home tries to come back.
 const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
@@ -72,35 +72,22 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     api::hold_signals()?;
     let bundle = std::env::current_dir().context("find the working directory")?;
     // The limits for guests that the user has configured here apply.
-    let Config {
-        speed,
-        memory,
-        guests,
-        ..
-    } = Config::load(None)?;
+    let own = Config::load(None)?;
     let state = bundle
         .ancestors()
         .nth(2)
         .context("this is no directory of a cache")?
         .to_owned();
     let config = Config {
-        speed,
-        memory,
-        guests,
+        speed: own.speed,
+        memory: own.memory,
+        guests: own.guests,
         state,
         socket: Default::default(),
         ..Config::default()
     };
     let (key, mut members) = State::founder(&config, "ssh-host", None)?;
-    let name = "ssh-home".to_owned();
-    members.merge_trusted([Member {
-        membership: Membership::Member,
-        revision: 0,
-        joined: 0,
-        name,
-        key: home,
-        address: None,
-    }]);
+    members.merge_trusted([Member::new("ssh-home", home, None)]);
     let (entrance, exit) = (listen_on_loopback()?, listen_on_loopback()?);
     let later =
         UnixListener::bind_addr(&address(home, number)?).context("listen for later connections")?;

@@ -13,6 +13,7 @@ use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::heartbeat;
+use crate::accounting::fact::Fact;
 use crate::delegations::log;
 use crate::files::{parts, pipes};
 use crate::forwarding::server;
@@ -228,14 +229,21 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 pid,
                 forwarded,
                 native,
-            }) => job.journal.called(pid, host.node, &forwarded, &native),
+            }) => job.journal.record(
+                pid,
+                Fact::Called {
+                    node: host.node,
+                    forwarded: &forwarded,
+                    native: &native,
+                },
+            ),
             Ok(ToHome::Ready { .. }) => {}
             Ok(ToHome::Object { object, news }) => job.mapped.shared.hear(host, object, &news),
             Ok(ToHome::Running { body }) => {
                 let (pid, is_here) = (body.pid, job.deputies.body_runs(host, body));
                 if is_here {
                     job.precopies.end(pid);
-                    job.journal.running(pid);
+                    job.journal.record(pid, Fact::Running);
                 }
                 if is_here || job.deputies.thread(pid).is_none() {
                     let host = Arc::clone(host);

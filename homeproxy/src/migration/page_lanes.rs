@@ -11,6 +11,7 @@ use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError, Receiver, Sender};
 
 use super::to_home::postcopy::Offer;
+use crate::accounting::fact::Fact;
 use crate::hosts::host::Host;
 use crate::hosts::open_lanes::Open;
 use crate::inbox::Order;
@@ -106,7 +107,7 @@ fn complete(
         return Err(PagesError::Malformed("another frame than the last one"));
     }
     if job.memory.give_up(deputy) {
-        job.journal.complete(deputy.pid);
+        job.journal.record(deputy.pid, Fact::Complete);
         sender.begin();
         sender.send(Kind::Complete, 0)?;
     }

@@ -12,6 +12,7 @@ use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::send_back;
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Request};
 use crate::job::Job;
@@ -60,7 +61,7 @@ impl JobNode {
             .host()
             .and_then(|host| core.migrate(pid, &Destination::Host(host)))
         {
-            self.job.journal.refused(pid, &why);
+            self.job.journal.record(pid, Fact::Refused { reason: &why });
         }
     }
 

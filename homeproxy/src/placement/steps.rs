@@ -13,6 +13,7 @@ use sys::thread::lock;
 
 use super::Placement;
 use super::placer::Placer;
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::Destination;
 use crate::shared_memory::spawned_pools;
@@ -191,7 +192,7 @@ impl Placement {
                 .job
                 .narrator
                 .set_reason(Some(pid), Some(&Reason::HasSlot.to_string())),
-            Err(why) => self.job.journal.refused(pid, &why),
+            Err(why) => self.job.journal.record(pid, Fact::Refused { reason: &why }),
         }
     }
 

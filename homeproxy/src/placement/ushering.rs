@@ -24,6 +24,7 @@ use node::resources::memory::{Counted, Meter};
 use node::supervisor_process;
 use reasons::Reason;
 
+use crate::accounting::fact::Fact;
 use crate::api::process_list;
 use crate::inbox::{Destination, Done, Movers, Order};
 use crate::job::Job;
@@ -173,7 +174,14 @@ impl Usher {
             let memory = meter
                 .or_insert_with(|| Meter::of_part(limit))
                 .measure(&processes);
-            self.job.journal.memory(number, limit, memory.used);
+            self.job.journal.record(
+                self.job.setup.target,
+                Fact::Memory {
+                    node: number,
+                    limit,
+                    used: memory.used,
+                },
+            );
             let load = Load {
                 node: node(number),
                 seq: 0,

@@ -13,6 +13,7 @@ use sys::{pidfd, ptrace};
 
 use super::resume::Resume;
 use super::{Event, Result, Tracer};
+use crate::accounting::fact::Fact;
 use crate::process::deputy::{Deputy, DeputyThread};
 use crate::process::kin;
 use crate::process::parts::Parts;
@@ -116,7 +117,13 @@ impl Tracer {
         let parent = self.process_of(parent);
         self.tell(Event::Born { pid: child, parent });
         self.job.accounts.born(child, parent);
-        self.job.journal.born(child, Some(parent), node);
+        self.job.journal.record(
+            child,
+            Fact::Born {
+                parent: Some(parent),
+                node,
+            },
+        );
     }
 
     /// Starts a child: both its first stop and the event of its parent have been reported.

@@ -70,7 +70,7 @@ impl Tracer {
     /// Records the CPU time of process `pid`, if there is one that has not ended.
     fn note_cpu_time(&self, pid: i32) {
         let (journal, accounts) = (&self.job.journal, &self.job.accounts);
-        journal.used(pid, accounts.elsewhere(pid));
+        journal.sample_cpu_time(pid, accounts.elsewhere(pid));
     }
 
     /// Keeps the killed command stopped, and notifies its body of the signal.

@@ -19,6 +19,7 @@ use sys::ptrace::{self, Stop};
 
 use super::watched_calls::is_at_call;
 use super::{Result, Tracer};
+use crate::accounting::fact::Fact;
 use crate::tracer::table::Phase;
 
 use crate::debuggers;
@@ -34,7 +35,7 @@ impl Tracer {
             }
             return false;
         }
-        self.job.journal.released(pid);
+        self.job.journal.record(pid, Fact::Released);
         if self
             .processes
             .get(pid)
@@ -92,7 +93,7 @@ impl Tracer {
         self.cancel_stop(pid, &why);
         self.cancel_precopy_out(pid);
         self.stayed(pid, why.clone());
-        self.job.journal.released(pid);
+        self.job.journal.record(pid, Fact::Released);
         self.processes.enter(pid, Phase::Detaching, why);
         for tid in self.processes.threads_of(pid) {
             self.ask_to_stop(tid);

@@ -19,6 +19,7 @@ use sys::thread::lock;
 
 use super::resume::Resume;
 use super::{Event, Program, Question, Result, Start, Tracer, home_options, options_at_home};
+use crate::accounting::fact::Fact;
 use crate::process::parts::Parts;
 use crate::user_message;
 
@@ -137,7 +138,12 @@ impl Tracer {
                 ptrace::kill(pid, libc::SIGKILL)
             }
             Err(error) => {
-                self.job.journal.stays(pid, &error.reason().to_string());
+                self.job.journal.record(
+                    pid,
+                    Fact::Stays {
+                        reason: &error.reason(),
+                    },
+                );
                 self.job.mapped.shared.runs_at_home(pid);
                 if pid == self.job.setup.target && self.job.setup.node != HOME_NODE {
                     let narrator = &self.job.narrator;
@@ -155,7 +161,7 @@ impl Tracer {
                     }
                 }
                 if self.job.debuggers.checks_leaks(pid) {
-                    self.job.journal.released(pid);
+                    self.job.journal.record(pid, Fact::Released);
                     self.forget(pid);
                     return ptrace::detach(pid, 0);
                 }
@@ -249,7 +255,13 @@ impl Tracer {
         let delegable = self.delegable(pid, &[], told.is_restricted);
         told.put(&mut image);
         self.job.accounts.executed(&mut image);
-        self.job.journal.placed(pid, host.node, pages.len() as u64);
+        self.job.journal.record(
+            pid,
+            Fact::Placed {
+                node: host.node,
+                page_bytes: pages.len() as u64,
+            },
+        );
         let proc_files = match caller {
             Some(caller) => caller.deputy.proc_files().inherit(),
             None => OpenFiles::find(pid),

@@ -10,6 +10,7 @@ use sys::ptrace;
 
 use super::orphans::end_orphan;
 use super::{Event, Question, Result, Tracer, core_file};
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::user_message;
 
@@ -73,7 +74,13 @@ impl Tracer {
             } if self.was_at(pid, host) => {
                 let used = CpuTime { user_ns, system_ns };
                 self.job.accounts.used(pid, used);
-                self.job.journal.computed(host.node, used);
+                self.job.journal.record(
+                    pid,
+                    Fact::Computed {
+                        node: host.node,
+                        used,
+                    },
+                );
                 self.tell(Event::Used {
                     pid,
                     node: host.node,

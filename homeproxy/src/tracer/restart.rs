@@ -8,6 +8,7 @@ use sys::process::threads;
 use sys::ptrace::{self, options};
 
 use super::{Tracer, home_options};
+use crate::accounting::fact::Fact;
 
 impl Tracer {
     /// See [`Core::replace_program`](super::Core::replace_program).
@@ -45,7 +46,12 @@ impl Tracer {
             self.job
                 .accounts
                 .restarted(&process.image, process.children_spent);
-            self.job.journal.stays(pid, &Reason::Restarted.to_string());
+            self.job.journal.record(
+                pid,
+                Fact::Stays {
+                    reason: &Reason::Restarted,
+                },
+            );
             // ESRCH: killed meanwhile.
             let _ = resend(pid, signals);
         }

@@ -17,15 +17,16 @@ use tokio::time::{sleep, timeout};
 
 use super::last_login::LastLogin;
 use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
+use crate::membership::identity::PublicKey;
+use crate::membership::members::Member;
 use crate::membership::members::proof::Terms;
-use crate::membership::members::{Member, Membership};
 use crate::ssh::bundle::Bundle;
 use crate::ssh::command::{Attempt, has_askpass, overrides};
 use crate::ssh::connect::Ssh;
 use crate::ssh::prompts::terminal;
 use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
-use crate::ssh::{Message, SILENCE_MAX, block_on, listen_on_loopback};
-use crate::{Daemon, unix_seconds};
+use crate::ssh::{Message, SILENCE_MAX, listen_on_loopback};
+use crate::{Daemon, block_on};
 
 /// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -133,6 +134,11 @@ impl Link<'_> {
         );
     }
 
+    /// Returns home's key, and the number that tells this host from home's others.
+    fn id(&self) -> (PublicKey, u16) {
+        (self.daemon.me, self.entrance.port())
+    }
+
     fn is_up(&self) -> bool {
         matches!(*lock(&self.host.status), Status::Up(_))
     }
@@ -193,13 +199,8 @@ impl Link<'_> {
             match timeout(LOGIN_TIME_MIN, pipes.input.fill_buf()).await {
                 Ok(Ok([])) => ssh.fail().await,
                 _ => {
-                    ssh.bootstrap(
-                        pipes,
-                        self.bundle()?,
-                        (self.daemon.me, self.entrance.port()),
-                        "host",
-                    )
-                    .await
+                    ssh.bootstrap(pipes, self.bundle()?, self.id(), "host")
+                        .await
                 }
             }
         };
@@ -279,17 +280,8 @@ impl Link<'_> {
         loop {
             let began = Instant::now();
             let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
-            match timeout(
-                ALSO_WITHIN,
-                ssh.bootstrap(
-                    &mut pipes,
-                    self.bundle()?,
-                    (self.daemon.me, self.entrance.port()),
-                    "resume",
-                ),
-            )
-            .await
-            {
+            let resumed = ssh.bootstrap(&mut pipes, self.bundle()?, self.id(), "resume");
+            match timeout(ALSO_WITHIN, resumed).await {
                 Ok(Ok(true)) => return Ok((ssh, pipes)),
                 Ok(Ok(false)) => bail!("its daemon has ended"),
                 _ if ssh.is_denied() && attempt.may_share => std::future::pending().await,
@@ -328,15 +320,7 @@ impl Link<'_> {
                 _,
             ) => bail!("{}", shown(&why)),
             (Heard::Message(Message::Hello { key, home, .. }), None) => {
-                let (name, address) = (self.host.name.clone(), Some(self.entrance));
-                let member = Member {
-                    membership: Membership::Member,
-                    revision: 0,
-                    joined: unix_seconds(),
-                    name,
-                    key,
-                    address,
-                };
+                let member = Member::new(&self.host.name, key, Some(self.entrance));
                 let mut members = lock(&daemon.members);
                 ensure!(
                     members.by_id(key.node_id()).is_none(),

@@ -13,6 +13,7 @@ use sys::thread::lock;
 use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
 use vfs::messages::Ask;
 
+use crate::accounting::fact::Fact;
 use crate::delegations::{asks, replay};
 use crate::files::parts;
 use crate::forwarding::child_slots::free_slot;
@@ -251,7 +252,7 @@ impl Server<'_> {
         granted.seen = self.host.outbox.last();
         self.grant(&granted)?;
         self.put_after_recalls()?;
-        let ships = |bytes| job.journal.shipped(deputy.pid, bytes);
+        let ships = |bytes| job.journal.record(deputy.pid, Fact::Shipped { bytes });
         let (of_job, sender) = ((job.later_bytes_min, program), &mut self.sender);
         image_sender::send_image(of_job, ships, deputy, &captured, frame, sender)?;
         Ok(())

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use image::proc_files::entry_point;
 use sys::ptrace::{self, Breakpoint};
 
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::Destination;
 use crate::tracer::resume::Resume;
@@ -63,7 +64,7 @@ impl Tracer {
         if let Some(Beginning { host, .. }) = process.and_then(|process| process.beginning.take())
             && let Err(why) = self.start_move(pid, &Destination::Host(host))
         {
-            self.job.journal.refused(pid, &why);
+            self.job.journal.record(pid, Fact::Refused { reason: &why });
         }
     }
 }

@@ -10,6 +10,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use image::Image;
 use image::process_state::memory_locks::Right;
@@ -20,6 +21,7 @@ use reasons::Reason;
 use sys::thread::{RankedGuard, lock};
 use sys::window::Slot;
 
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::Returned;
 use crate::process::captured::{Captured, Contents};
@@ -79,7 +81,13 @@ impl Tracer {
             deputy: Arc::clone(&old),
             spent: image.spent,
         });
-        self.job.journal.computed(old.host.node, image.spent);
+        self.job.journal.record(
+            pid,
+            Fact::Computed {
+                node: old.host.node,
+                used: image.spent,
+            },
+        );
         self.job.accounts.passes_on(&mut image);
         // They came later than those of the image.
         image.pending.extend(came);
@@ -92,11 +100,13 @@ impl Tracer {
         };
         let offer = offer.filter(|_| !image.later.is_empty());
         self.job.announce_move(pid, to.node, None);
-        self.job.journal.passed_on(
+        self.job.journal.record(
             pid,
-            to.node,
-            image.page_bytes() + image.later_bytes(),
-            since,
+            Fact::Departs {
+                node: to.node,
+                page_bytes: image.page_bytes() + image.later_bytes(),
+                since: since.unwrap_or_else(Instant::now),
+            },
         );
         let places = lock(&old.places).clone();
         let shares_descriptors = self.shares_descriptors(pid);

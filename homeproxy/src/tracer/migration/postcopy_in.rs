@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use sys::ptrace::{self};
 
+use crate::accounting::fact::Fact;
 use crate::migration::to_home::postcopy::Arrival;
 use crate::tracer::phases::{Goal, PostcopyIn};
 use crate::tracer::table::Phase;
@@ -48,7 +49,7 @@ impl Tracer {
             let Some(Phase::PostcopyIn(postcopy)) = last else {
                 continue;
             };
-            self.job.journal.complete(pid);
+            self.job.journal.record(pid, Fact::Complete);
             for (tid, stop) in postcopy.postponed {
                 self.handle(tid, stop);
             }

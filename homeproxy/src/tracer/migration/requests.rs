@@ -5,6 +5,7 @@ use std::sync::Arc;
 use node::api::job::Sharers;
 use reasons::Reason;
 
+use crate::accounting::fact::Fact;
 use crate::inbox::{Destination, Done, Movers};
 use crate::tracer::Tracer;
 use crate::tracer::phases::Purpose;
@@ -94,7 +95,7 @@ impl Tracer {
 
     /// Notifies them that it stays where it is.
     pub(in crate::tracer) fn stayed(&mut self, pid: i32, why: Reason) {
-        self.job.journal.refused(pid, &why);
+        self.job.journal.record(pid, Fact::Refused { reason: &why });
         self.answer_movers(pid, &Err(why));
     }
 

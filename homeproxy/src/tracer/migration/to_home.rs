@@ -28,6 +28,7 @@ use sys::thread::RankedGuard;
 use sys::userfault::Userfault;
 use sys::window::Slot;
 
+use crate::accounting::fact::Fact;
 use crate::inbox::{Order, Returned};
 use crate::migration::to_home::postcopy::{self, Arrival, Offer};
 use crate::process::deputy::{DeputyThread, returning, take_slots};
@@ -280,7 +281,13 @@ impl Tracer {
         let _ = returned.answer.send(Ok(()));
         self.job.accounts.came_home(image);
         let old = &returned.deputy;
-        self.job.journal.computed(old.host.node, image.spent);
+        self.job.journal.record(
+            pid,
+            Fact::Computed {
+                node: old.host.node,
+                used: image.spent,
+            },
+        );
         old.proc_files().continue_at_home(old.pidfd.as_fd());
         self.tell(Event::Left {
             deputy: Arc::clone(old),
@@ -357,11 +364,13 @@ impl Tracer {
             self.job
                 .announce_move(pid, node::api::job::HOME_NODE, forced);
         }
-        self.job.journal.came_home(
+        self.job.journal.record(
             pid,
-            &recall.purpose.reason.to_string(),
-            page_bytes,
-            recall.asked,
+            Fact::CameHome {
+                reason: &recall.purpose.reason,
+                page_bytes,
+                since: recall.asked,
+            },
         );
         self.reset_attempts(pid);
         if recall.purpose.to.is_none() {

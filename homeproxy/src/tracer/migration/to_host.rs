@@ -25,6 +25,7 @@ use reasons::Reason;
 use sys::pidfd;
 use sys::ptrace::{self, options};
 
+use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
@@ -179,9 +180,14 @@ impl Tracer {
             .map_err(untouched)?;
         let proc_files = OpenFiles::find(pid);
         self.job.announce_move(pid, to.node, None);
-        self.job
-            .journal
-            .departs(pid, to.node, image.page_bytes() + before_bytes, since);
+        self.job.journal.record(
+            pid,
+            Fact::Departs {
+                node: to.node,
+                page_bytes: image.page_bytes() + before_bytes,
+                since,
+            },
+        );
         for tid in &tids {
             // A deputy must not outlive the home proxy.
             let options = home_options(&self.job) | options::EXITKILL;
