@@ -6,6 +6,7 @@ use std::io::Read;
 
 use anyhow::Context;
 use node::api::job::Client;
+use sys::proc_text::fdinfo::{FdInfo, Lock};
 
 use crate::processes::DAEMON_TIMEOUT;
 
@@ -115,27 +116,21 @@ fn locks(pid: i32) -> anyhow::Result<Vec<String>> {
     let mut lines = Vec::new();
     for (fd, name) in open_files(pid)? {
         // Fails if the file has just been closed.
-        let info = text(pid, &format!("fdinfo/{fd}")).unwrap_or_default();
-        let info = String::from_utf8_lossy(&info);
-        let found = info.lines().filter_map(lock);
+        let info = FdInfo::of(pid, fd.cast_signed()).unwrap_or_default();
+        let found = info.locks().map(lock);
         lines.extend(found.map(|lock| format!("{fd:>4} {lock}  {name}")));
     }
     Ok(lines)
 }
 
-/// Returns kind, mode and range of a lock from its line in `/proc/PID/fdinfo/FD`, proc_pid_fdinfo(5):
-/// `lock: 1: POSIX  ADVISORY  WRITE 4711 08:01:42 0 EOF`.
-fn lock(line: &str) -> Option<String> {
-    let fields: Vec<&str> = line.strip_prefix("lock:")?.split_whitespace().collect();
-    let [_, kind, _, mode, .., from, to] = fields[..] else {
-        return None;
+/// Returns kind, mode and range of a lock.
+fn lock(lock: Lock<'_>) -> String {
+    let range = match (lock.first, lock.last) {
+        (0, None) => "whole file".to_owned(),
+        (from, None) => format!("from byte {from}"),
+        (from, Some(to)) => format!("bytes {from} to {to}"),
     };
-    let range = match (from, to) {
-        ("0", "EOF") => "whole file".to_owned(),
-        (from, "EOF") => format!("from byte {from}"),
-        (from, to) => format!("bytes {from} to {to}"),
-    };
-    Some(format!("{kind:<6} {mode:<5} {range}"))
+    format!("{:<6} {:<5} {range}", lock.kind, lock.mode)
 }
 
 fn calls(pid: i32) -> anyhow::Result<Vec<String>> {
@@ -197,6 +192,7 @@ mod tests {
 
     #[test]
     fn locks_are_read_as_the_kernel_writes_them() {
+        let lock = |line: &str| FdInfo(line.into()).locks().next().map(lock);
         let line = "lock:\t1: POSIX  ADVISORY  READ  4711 08:01:42 7 19";
         assert_eq!(lock(line).as_deref(), Some("POSIX  READ  bytes 7 to 19"));
         assert_eq!(lock("lock:\t1: POSIX"), None);

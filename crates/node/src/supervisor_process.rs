@@ -137,10 +137,8 @@ pub fn guests(runtime: u32) -> Vec<u32> {
 
 /// Whether pages of a guest are still coming to this runtime: it watches those that are missing.
 pub fn is_filling(runtime: u32) -> bool {
-    let open = fs::read_dir(format!("/proc/{runtime}/fd"));
-    let open = open.into_iter().flatten().flatten();
-    let mut shown = open.filter_map(|entry| fs::read_link(entry.path()).ok());
-    shown.any(|target| target.as_os_str().as_encoded_bytes() == b"anon_inode:[userfaultfd]")
+    sys::proc_text::links(runtime.cast_signed())
+        .any(|(_, target)| target.as_os_str() == "anon_inode:[userfaultfd]")
 }
 
 /// Returns the children of all threads of process `pid`.

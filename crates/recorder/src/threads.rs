@@ -1,7 +1,5 @@
 //! What threads wait for, by proc(5).
 
-use std::fs;
-
 use crate::records::call_name;
 
 /// Returns a line for each thread of this process, and of the processes that it traces. The names of the latter are the
@@ -9,8 +7,8 @@ use crate::records::call_name;
 pub(crate) fn of_tracer() -> Vec<String> {
     let own = std::process::id().cast_signed();
     let mut lines = of_process(own, true);
-    for pid in numbers_in("/proc") {
-        let status = sys::proc_text::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    for pid in sys::proc_text::processes() {
+        let status = sys::proc_text::status(pid);
         if field(&status, "TracerPid:").parse() == Ok(own) {
             lines.extend(of_process(pid, false));
         }
@@ -39,16 +37,10 @@ pub fn of_process(pid: i32, with_names: bool) -> Vec<String> {
         }
         Some(line)
     };
-    let threads = numbers_in(&format!("/proc/{pid}/task"));
+    let threads = sys::process::threads(pid).into_iter();
     threads.filter_map(describe).collect()
 }
 
-fn numbers_in(directory: &str) -> impl Iterator<Item = i32> + use<> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
 fn field<'a>(status: &'a str, name: &str) -> &'a str {
-    let value = status.lines().find_map(|line| line.strip_prefix(name));
-    value.unwrap_or_default().trim()
+    sys::proc_text::status_field(status, name).unwrap_or_default()
 }

@@ -188,15 +188,9 @@ fn remedy_of(confiner: Confiner, missing: &[&str]) -> Option<String> {
 /// Whether the kernel's settings cannot be seen, or are mounted read-only.
 fn lacks_settings() -> bool {
     const SETTINGS: &str = "/proc/sys";
-    let mounts = crate::proc_text::read("/proc/self/mountinfo").unwrap_or_default();
-    // The mount point and its options, proc_pid_mountinfo(5).
-    let mut places = mounts.lines().map(|line| line.split(' ').skip(4));
-    let is_read_only = places.any(|mut place| {
-        place.next() == Some(SETTINGS)
-            && place
-                .next()
-                .is_some_and(|options| options.starts_with("ro"))
-    });
+    let is_read_only = crate::proc_text::mountinfo::own()
+        .iter()
+        .any(|mount| mount.point.as_os_str() == SETTINGS && mount.options.starts_with("ro"));
     is_read_only || !fs::exists(SETTINGS).unwrap_or(false)
 }
 

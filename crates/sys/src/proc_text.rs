@@ -1,11 +1,12 @@
 //! Files of `/proc`: their text, and its fields.
 
+pub mod fdinfo;
 pub mod mountinfo;
 pub mod stat;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// More than most of these files have. Their size is not known before they are read, and each read
 /// makes the kernel write the text anew.
@@ -35,12 +36,39 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     })
 }
 
+/// Returns the numbers among the names in a directory of `/proc`: of processes, threads or descriptors.
+///
+/// # Errors
+/// The directory cannot be opened.
+pub fn numbers_in(directory: String) -> io::Result<impl Iterator<Item = i32>> {
+    Ok(fs::read_dir(directory)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
+}
+
+/// Returns the pids of all processes.
+pub fn processes() -> impl Iterator<Item = i32> {
+    numbers_in("/proc".into()).into_iter().flatten()
+}
+
+/// Returns the numbers of the descriptors of process `pid`.
+///
+/// # Errors
+/// The process is gone, or hides them.
+pub fn descriptors(pid: i32) -> io::Result<impl Iterator<Item = i32>> {
+    numbers_in(format!("/proc/{pid}/fd"))
+}
+
+/// Returns each descriptor of process `pid` with the target of its link, proc_pid_fd(5); none if it is gone or hides them.
+pub fn links(pid: i32) -> impl Iterator<Item = (i32, PathBuf)> {
+    let fds = descriptors(pid).into_iter().flatten();
+    fds.filter_map(move |fd| Some((fd, fs::read_link(format!("/proc/{pid}/fd/{fd}")).ok()?)))
+}
+
 /// Returns the text of `/proc/TID/status`, which is empty if there is no such thread.
 pub fn status(tid: i32) -> String {
     read(format!("/proc/{tid}/status")).unwrap_or_default()
 }
 
-/// Returns the value of the line that begins with `name`, in a file such as `status` or `fdinfo`.
+/// Returns the value of the line that begins with `name`, in a file such as `status`.
 pub fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status
         .lines()

@@ -119,9 +119,8 @@ pub fn wait_for(pid: i32) -> io::Result<i32> {
 
 /// Returns the ids of the threads of process `pid`, the leader's first; none if it is gone.
 pub fn threads(pid: i32) -> Vec<i32> {
-    let tasks = std::fs::read_dir(format!("/proc/{pid}/task"));
-    let tasks = tasks.into_iter().flatten().flatten();
-    Vec::from_iter(tasks.filter_map(|task| task.file_name().to_str()?.parse().ok()))
+    let tids = crate::proc_text::numbers_in(format!("/proc/{pid}/task"));
+    tids.into_iter().flatten().collect()
 }
 
 /// Whether the leading thread of process `pid` has ended, and has not been reaped.

@@ -17,7 +17,7 @@ use anyhow::{Context, bail, ensure};
 use image::checkpoint::schema::{
     DEVICES, Descriptor, FileLock, LockKind, OpenFile, SignalDriven, Target, Watch,
 };
-use sys::proc_text::status_field;
+use sys::proc_text::fdinfo::{FdInfo, Interest, Lock};
 use sys::signal_driven::{self, F_OWNER_PID, F_OWNER_TID};
 
 use super::home_state::Stat;
@@ -48,8 +48,7 @@ pub(super) struct Found {
     pub(super) meta: Metadata,
     pub(super) flags: u32,
     position: u64,
-    /// Text of its fdinfo.
-    pub(super) info: String,
+    pub(super) info: FdInfo,
 }
 
 /// Kinds of open files that can be saved.
@@ -73,17 +72,17 @@ enum Kind {
 impl Found {
     pub(super) fn read(pid: i32, number: i32) -> io::Result<Found> {
         let link = format!("/proc/{pid}/fd/{number}");
-        let info = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{number}"))?;
-        let flags =
-            status_field(&info, "flags:").and_then(|octal| u32::from_str_radix(octal, 8).ok());
-        let position = status_field(&info, "pos:").and_then(|position| position.parse().ok());
-        let (flags, position) = flags.zip(position).ok_or(io::ErrorKind::InvalidData)?;
+        let info = FdInfo::of(pid, number)?;
+        let (flags, position) = info
+            .flags()
+            .zip(info.position())
+            .ok_or(io::ErrorKind::InvalidData)?;
         Ok(Found {
             pid,
             number,
             path: fs::read_link(&link)?.into_os_string().into_vec(),
             meta: fs::metadata(&link)?,
-            flags,
+            flags: flags.cast_unsigned(),
             position,
             info,
         })
@@ -164,78 +163,52 @@ impl Found {
     /// nothing shows a difference.
     fn is_same(&self, other: &Found) -> bool {
         let state = |found: &Found| {
-            let id = status_field(&found.info, "eventfd-id:").map(str::to_owned);
+            let id = found.info.field("eventfd-id:").map(str::to_owned);
             (found.flags | libc::O_CLOEXEC as u32, found.position, id)
         };
         sys::process::have_same_open_file((self.pid, self.number), (other.pid, other.number))
             .unwrap_or_else(|_| self.path == other.path && state(self) == state(other))
     }
 
-    fn lines(&self, name: &'static str) -> impl Iterator<Item = Vec<&str>> {
-        let lines = self
-            .info
-            .lines()
-            .filter_map(move |line| line.strip_prefix(name));
-        lines.map(|line| line.split_whitespace().collect())
-    }
-
     fn locks(&self) -> anyhow::Result<Vec<FileLock>> {
-        let locks: Option<_> = self
-            .lines("lock:")
-            .map(|words| parse_lock(&words))
-            .collect();
+        let locks: Option<_> = self.info.locks().map(file_lock).collect();
         locks.with_context(|| format!("{} holds a lease", self.name()))
     }
 
     /// The interest list of an epoll instance.
     fn watches(&self) -> anyhow::Result<Vec<Watch>> {
-        let watch = |words: Vec<&str>| {
-            let [number, _, events, _, data, _, inode, ..] = words[..] else {
-                return None;
-            };
-            let watched = fs::metadata(format!("/proc/{}/fd/{number}", self.pid)).ok()?;
-            (inode == format!("ino:{:x}", watched.ino())).then_some(Watch {
-                number: number.parse().ok()?,
-                events: u32::from_str_radix(events, 16).ok()?,
-                data: u64::from_str_radix(data, 16).ok()?,
+        let watch = |interest: Interest| {
+            let watched = fs::metadata(format!("/proc/{}/fd/{}", self.pid, interest.fd)).ok()?;
+            (interest.inode == watched.ino()).then_some(Watch {
+                number: interest.fd,
+                events: interest.events,
+                data: interest.data,
             })
         };
-        let watches: Option<_> = self.lines("tfd:").map(watch).collect();
+        let interests = self.info.interests();
+        let watches = interests.and_then(|all| all.into_iter().map(watch).collect());
         watches.with_context(|| format!("{} watches a descriptor that is closed", self.name()))
     }
 }
 
-/// Parses a line as in proc_locks(5); `None`: it is of a lease.
-fn parse_lock(words: &[&str]) -> Option<FileLock> {
-    let [_, kind, _, access, _, _, start, last] = *words else {
-        return None;
-    };
-    let start: i64 = start.parse().ok()?;
+/// Converts a lock for a checkpoint; `None`: it is a lease.
+fn file_lock(lock: Lock<'_>) -> Option<FileLock> {
     Some(FileLock {
-        kind: match kind {
+        kind: match lock.kind {
             "FLOCK" => LockKind::Whole,
             "POSIX" => LockKind::OfProcess,
             "OFDLCK" => LockKind::OfOpenFile,
             _ => return None,
         },
-        is_exclusive: access == "WRITE",
-        start,
-        // Otherwise "EOF".
-        bytes: last.parse().map_or(0, |last: i64| last - start + 1),
+        is_exclusive: lock.mode == "WRITE",
+        start: lock.first,
+        bytes: lock.last.map_or(0, |last| last - lock.first + 1),
     })
 }
 
 /// Numbers of the descriptors of process `pid`, in order.
 pub(super) fn numbers(pid: i32) -> io::Result<Vec<i32>> {
-    let mut numbers: Vec<i32> = Vec::new();
-    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        numbers.extend(
-            entry?
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse::<i32>().ok()),
-        );
-    }
+    let mut numbers = Vec::from_iter(sys::proc_text::descriptors(pid)?);
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -380,7 +353,7 @@ impl OpenFiles {
             Kind::Signals => events::signals(found)?,
             Kind::Timer => events::timer(found)?,
             Kind::Process => {
-                let pid = status_field(&found.info, "Pid:").and_then(|pid| pid.parse().ok());
+                let pid = found.info.field("Pid:").and_then(|pid| pid.parse().ok());
                 let pid = pid.filter(|pid| *pid > 0).context("its process is gone")?;
                 self.refer(found, pid);
                 Target::Process(pid)
@@ -411,7 +384,7 @@ mod tests {
     #[test]
     fn locks_are_read_as_the_kernel_lists_them() {
         let lock = |line: &str| {
-            let lock = parse_lock(&Vec::from_iter(line.split_whitespace()))?;
+            let lock = file_lock(FdInfo(format!("lock:\t{line}")).locks().next()?)?;
             Some((lock.kind, lock.is_exclusive, lock.start, lock.bytes))
         };
         let record = lock("1: POSIX  ADVISORY  READ 359 00:13:11691 5 14");

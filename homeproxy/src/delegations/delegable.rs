@@ -3,21 +3,17 @@
 //! A host stops answering when it sees a call that makes such state ([`Effect::HidesView`](syscalls::effects::Effect)). It
 //! does not see those that were made at home or on another host, so home checks each process that it sends away.
 
-use std::fs;
-
 use sys::process::have_same_descriptors;
 
+use crate::files::watchers::is_watcher;
 use crate::process::deputy::Delegable;
 use crate::tracer::Tracer;
-
-/// What the descriptors of inotify(7) and fanotify(7) link to. Their owners are told of opens and reads.
-const WATCHERS: [&str; 2] = ["anon_inode:inotify", "anon_inode:[fanotify]"];
 
 impl Tracer {
     /// Returns what may be delegated for process `pid`. `is_restricted`: a thread has a Landlock domain that we lack.
     pub(crate) fn delegable(&self, pid: i32, tids: &[i32], is_restricted: bool) -> Delegable {
         let has_own_table = |tid: &i32| !have_same_descriptors(pid, *tid).unwrap_or(true);
-        if self.shares_tables(pid) || tids.iter().any(has_own_table) || watches_files(pid) {
+        if self.shares_tables(pid) || tids.iter().any(has_own_table) || is_watcher(pid) {
             return Delegable::Nothing;
         }
         // All processes of a confined job have such a domain.
@@ -27,12 +23,4 @@ impl Tracer {
             false => Delegable::All,
         }
     }
-}
-
-fn watches_files(pid: i32) -> bool {
-    let entries = fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten();
-    let mut links = entries.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    links.any(|link| WATCHERS.iter().any(|watcher| link.as_os_str() == *watcher))
 }

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use sys::pidfd;
+use sys::proc_text::fdinfo::FdInfo;
 
 use crate::process::deputy::Deputy;
 
@@ -43,13 +44,8 @@ impl Readiness {
             });
         }
         (name(fd)? == "anon_inode:[eventpoll]").then_some(())?;
-        let shown = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
-        let members = Vec::from_iter(
-            shown
-                .lines()
-                .filter_map(|line| line.strip_prefix("tfd:")?.split_whitespace().next()),
-        );
-        (members.len() <= MEMBERS_MAX && members.iter().all(|fd| fd.parse().is_ok_and(is_passive)))
+        let members = FdInfo::of(pid, fd).ok()?.interests()?;
+        (members.len() <= MEMBERS_MAX && members.iter().all(|member| is_passive(member.fd)))
             .then_some(())?;
         Some(Readiness {
             set: theirs()?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::files::writers::processes;
+use sys::proc_text::processes;
 
 /// Longest term. It must not exceed the time for which a file has to be unchanged before it is delegated.
 const TERM_MAX: f64 = 1.0;
@@ -24,13 +24,14 @@ pub(super) fn term(kind: &str, source: &str, point: &str, options: &str) -> Opti
 fn of_fuse(argument: &str, default: Option<f64>) -> Option<Duration> {
     let options = |pid| {
         // First: reading the command line of a process waits for its page faults.
-        let mut open = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        let is_fuse = |fd: &i32| {
+            std::fs::read_link(format!("/proc/{pid}/fd/{fd}"))
+                .is_ok_and(|path| path.as_os_str() == "/dev/fuse")
+        };
+        sys::proc_text::descriptors(pid)
             .ok()?
-            .flatten()
-            .take(16);
-        open.find(|fd| {
-            std::fs::read_link(fd.path()).is_ok_and(|path| path.as_os_str() == "/dev/fuse")
-        })?;
+            .take(16)
+            .find(is_fuse)?;
         let line = sys::proc_text::read(format!("/proc/{pid}/cmdline")).ok()?;
         line.split('\0')
             .any(|word| word == argument)

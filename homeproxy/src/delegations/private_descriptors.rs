@@ -7,9 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use sys::proc_text::status_field;
-
-use crate::files::writers::processes;
+use sys::proc_text::fdinfo::FdInfo;
+use sys::proc_text::{descriptors, processes, status_field};
 
 /// A regular file that a process has open.
 #[derive(Debug, Clone, Copy)]
@@ -54,18 +53,14 @@ impl Inherited {
 }
 
 fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
-    let open = |link: fs::DirEntry| {
-        let fd = link.file_name().to_str()?.parse().ok()?;
-        let file = fs::metadata(link.path()).ok()?;
+    let open = |fd| {
+        let file = fs::metadata(format!("/proc/{pid}/fd/{fd}")).ok()?;
         file.is_file().then(|| Open {
             fd,
             inode: (file.dev(), file.ino()),
         })
     };
-    Ok(fs::read_dir(format!("/proc/{pid}/fd"))?
-        .flatten()
-        .filter_map(open)
-        .collect())
+    Ok(descriptors(pid)?.filter_map(open).collect())
 }
 
 fn is_of_job(pid: i32) -> bool {
@@ -76,14 +71,7 @@ fn is_of_job(pid: i32) -> bool {
 
 /// Whether descriptors wait in a socket of process `pid`.
 fn expects_descriptors(pid: i32) -> bool {
-    let mut descriptors = fs::read_dir(format!("/proc/{pid}/fdinfo"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    descriptors.any(|entry| {
-        let shown = sys::proc_text::read(entry.path()).unwrap_or_default();
-        status_field(&shown, "scm_fds:").is_some_and(|count| count != "0")
-    })
+    FdInfo::all(pid).is_ok_and(|mut all| all.any(|info| info.has_queued_descriptors()))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use nix::unistd::{getegid, geteuid, getgid, getuid};
 use sys::limits::{self, RLIMIT_NOFILE};
+use sys::proc_text::fdinfo::FdInfo;
 use sys::proc_text::status_field;
 use syscalls::descriptors::NEARLY_HIGH;
 use vfs::messages::{DelegationId, Descriptors, Locks, Need, View};
@@ -96,26 +97,14 @@ fn working_directory(job: &Job, host: &Host, tid: i32) -> Option<DelegationId> {
 /// Returns the descriptors of the process of `thread`.
 pub(super) fn descriptors(thread: &DeputyThread) -> Option<Descriptors> {
     let tid = thread.tid;
-    let number =
-        |entry: std::io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
-    let open: Vec<i32> = fs::read_dir(format!("/proc/{tid}/fd"))
-        .ok()?
-        .take(LISTED_MAX + 1)
-        .map(number)
-        .collect::<Option<_>>()?;
+    let open = Vec::from_iter(sys::proc_text::descriptors(tid).ok()?.take(LISTED_MAX + 1));
     // Reading `/proc/locks` would take milliseconds.
     let locks_of = |fd: &i32| {
-        let shown = sys::proc_text::read(format!("/proc/{tid}/fdinfo/{fd}")).unwrap_or_default();
-        let flags =
-            status_field(&shown, "flags:").and_then(|octal| i32::from_str_radix(octal, 8).ok());
-        match shown
-            .lines()
-            .any(|line| line.starts_with("lock:") && line.contains("POSIX"))
-        {
+        let info = FdInfo::of(tid, *fd).unwrap_or_default();
+        let is_written = |flags| flags & libc::O_ACCMODE != libc::O_RDONLY;
+        match info.has_record_lock() {
             false => Locks::None,
-            true if flags.is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY) => {
-                Locks::Written
-            }
+            true if info.flags().is_some_and(is_written) => Locks::Written,
             true => Locks::Any,
         }
     };

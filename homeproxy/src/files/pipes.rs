@@ -10,7 +10,7 @@ use nix::unistd::{Pid, getpgid};
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
 use protocol::{Kind, LaneError, Receiver, Sender};
-use sys::proc_text::status_field;
+use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::SMALL_STACK_BYTES;
 use syscalls::descriptors::NEARLY_HIGH;
 
@@ -66,8 +66,8 @@ fn find_ends(
 ) -> Option<Vec<End>> {
     let (name, mut ends) = (format!("pipe:[{inode}]"), Vec::new());
     let is_hidden = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    for pid in numbers_in("/proc".into()).ok()?.filter(|pid| meant(*pid)) {
-        let fds = match numbers_in(format!("/proc/{pid}/fd")) {
+    for pid in sys::proc_text::processes().filter(|pid| meant(*pid)) {
+        let fds = match sys::proc_text::descriptors(pid) {
             Ok(fds) => fds,
             Err(error) if is_hidden(&error) && may_have_one(pid) => return None,
             Err(_) => continue,
@@ -84,13 +84,8 @@ fn find_ends(
     (has(true) && has(false)).then_some(ends)
 }
 
-fn numbers_in(directory: String) -> io::Result<impl Iterator<Item = i32>> {
-    Ok(fs::read_dir(directory)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()))
-}
-
 fn usual_end(pid: i32, fd: i32) -> Option<End> {
-    let shown = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;
-    let flags = i32::from_str_radix(status_field(&shown, "flags:")?, 8).ok()?;
+    let flags = FdInfo::of(pid, fd).ok()?.flags()?;
     let writes = flags & libc::O_WRONLY != 0;
     // Calls about high descriptors do not pass the host's workers.
     (flags & UNUSUAL == 0 && fd < NEARLY_HIGH as i32).then_some(End { pid, fd, writes })

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::writers::processes;
+use sys::proc_text::fdinfo::FdInfo;
+use sys::proc_text::{links, processes};
 
 /// IN_CLOSE_WRITE, and FAN_CLOSE_WRITE.
 const CLOSE_WRITE: u64 = 8;
@@ -27,49 +28,25 @@ pub(crate) fn watched_inodes() -> Vec<u64> {
         .collect()
 }
 
-/// Whether process `pid` has a descriptor for such events.
+/// Whether process `pid` has a descriptor for such events, and so is told of opens and reads.
 pub(crate) fn is_watcher(pid: i32) -> bool {
-    marks(pid).next().is_some()
+    descriptors(pid).next().is_some()
 }
 
-/// Returns proc_pid_fdinfo(5) of each such descriptor of process `pid`.
-fn marks(pid: i32) -> impl Iterator<Item = String> {
-    let links = fs::read_dir(format!("/proc/{pid}/fd"));
-    links
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(move |link| {
-            let target = fs::read_link(link.path()).ok()?;
-            matches!(
-                target.to_str()?,
-                "anon_inode:inotify" | "anon_inode:[fanotify]"
-            )
-            .then_some(())?;
-            sys::proc_text::read(format!("/proc/{pid}/fdinfo/{}", link.file_name().display())).ok()
-        })
+/// Returns the descriptors of inotify and fanotify that process `pid` has.
+fn descriptors(pid: i32) -> impl Iterator<Item = i32> {
+    let is_watcher = |link: &str| matches!(link, "anon_inode:inotify" | "anon_inode:[fanotify]");
+    links(pid).filter_map(move |(fd, link)| is_watcher(link.to_str()?).then_some(fd))
 }
 
 /// Returns inode and events of each watch of process `pid`. Its devices are not those of stat(2) on every file system.
 fn watches(pid: i32) -> Vec<(u64, u64)> {
-    let watch = |line: &str| {
-        let field = |name| {
-            u64::from_str_radix(
-                line.split(' ').find_map(|field| field.strip_prefix(name))?,
-                16,
-            )
-            .ok()
-        };
-        field("ino:").zip(field("mask:"))
-    };
     // Home proxies watch for writers, and find them by other means as well.
     if sys::proc_text::read(format!("/proc/{pid}/comm"))
         .is_ok_and(|name| name == "homenode-homepr\n")
     {
         return Vec::new();
     }
-    String::from_iter(marks(pid))
-        .lines()
-        .filter_map(watch)
-        .collect()
+    let all = descriptors(pid).filter_map(|fd| FdInfo::of(pid, fd).ok());
+    all.flat_map(|info| info.watches()).collect()
 }

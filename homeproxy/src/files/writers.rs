@@ -10,6 +10,7 @@ use image::capture::maps;
 use nix::sys::statfs::fstatfs;
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
+use sys::proc_text::processes;
 
 use super::file_systems::OVERLAYFS;
 
@@ -57,11 +58,6 @@ pub(crate) fn may_be_written(pid: i32, addresses: Range<u64>) -> bool {
     // The link has the mode of the descriptor, which also limits mprotect(2).
     let link = fs::symlink_metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}"));
     link.map_or(true, |link| link.mode() & libc::S_IWUSR != 0)
-}
-
-pub(crate) fn processes() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// A file, by its numbers in stat(2) and in maps.

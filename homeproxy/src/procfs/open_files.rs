@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use image::capture::maps;
 use protocol::messages::procfs::BodyFile;
 use sys::pidfd;
+use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 
 /// Most texts that one process may have read in part.
@@ -44,16 +45,9 @@ impl OpenFiles {
     /// reads the texts that it has read in part: elsewhere it continues with the same ones.
     pub(crate) fn find(pid: i32) -> OpenFiles {
         let own = OpenFiles::default();
-        let entries = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten();
-        for entry in entries.flatten() {
-            let link = fs::read_link(entry.path()).unwrap_or_default();
-            let fd = entry.file_name().to_str().and_then(|fd| fd.parse().ok());
+        for (fd, link) in sys::proc_text::links(pid) {
             let link = link.to_string_lossy();
-            if let Some(fd) = fd
-                && let Some(named) = Named::parse(&link)
-            {
+            if let Some(named) = Named::parse(&link) {
                 own.note(fd, true);
                 if !named.file.is_positional()
                     && is_read_in_part(pid, fd)
@@ -94,9 +88,7 @@ impl OpenFiles {
 }
 
 fn is_read_in_part(pid: i32, fd: i32) -> bool {
-    let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).unwrap_or_default();
-    let position = info.lines().find_map(|line| line.strip_prefix("pos:"));
-    position.is_some_and(|position| position.trim() != "0")
+    FdInfo::of(pid, fd).is_ok_and(|info| info.position().is_some_and(|position| position != 0))
 }
 
 /// Has the kernel read the file behind `fd` of a process up to where the process is in `text`.

@@ -1,7 +1,7 @@
 //! What a process has done since its snapshot, and how each of it is undone or given to it again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use image::schema::{PendingSignal, SignalAction};
 use image::{Image, ImageError};
 use sys::limits::{self, Limit, Resource};
 use sys::pidfd;
-use sys::proc_text::status_field;
+use sys::proc_text::fdinfo::FdInfo;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
 use zerocopy::FromBytes;
@@ -63,22 +63,13 @@ fn changes_descriptors(call: &WireCall<'_>) -> bool {
     syscalls::row(call.nr).is_none_or(|row| row.effect_of(&call.args).changes_descriptors())
 }
 
-/// Returns the flags of a descriptor, and all of proc_pid_fdinfo(5).
-fn flags_of(deputy: Subject<'_>, fd: i32) -> Option<(i32, String)> {
-    let info = sys::proc_text::read(format!("/proc/{}/fdinfo/{fd}", deputy.pid)).ok()?;
-    let flags = i32::from_str_radix(status_field(&info, "flags:")?, 8).ok()?;
-    Some((flags, info))
+fn flags_of(deputy: Subject<'_>, fd: i32) -> Option<i32> {
+    FdInfo::of(deputy.pid, fd).ok()?.flags()
 }
 
 /// Whether the process may hold a record lock. A close of any descriptor of that file releases it, fcntl(2).
 fn has_locks(deputy: Subject<'_>) -> bool {
-    let Ok(mut all) = fs::read_dir(format!("/proc/{}/fdinfo", deputy.pid)) else {
-        return true;
-    };
-    all.any(|entry| {
-        let info = entry.and_then(|entry| sys::proc_text::read(entry.path()));
-        info.is_ok_and(|info| info.contains("\nlock:"))
-    })
+    FdInfo::all(deputy.pid).map_or(true, |mut all| all.any(|info| info.has_lock()))
 }
 
 impl Journal {
@@ -139,7 +130,7 @@ impl Journal {
             Effect::SetsCloexec(fd, is_set) => {
                 self.owns(fd)
                     || flags_of(deputy, fd)
-                        .is_some_and(|(flags, _)| (flags & libc::O_CLOEXEC != 0) == is_set)
+                        .is_some_and(|flags| (flags & libc::O_CLOEXEC != 0) == is_set)
             }
             Effect::Writes(fd) => self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd),
             Effect::OpensOutput { path } => {
@@ -262,8 +253,8 @@ impl Journal {
     fn save(&mut self, deputy: Subject<'_>, fd: i32) -> Option<&mut (Former, Option<u64>)> {
         let known = self.touched.iter().position(|(former, _)| former.fd == fd);
         if known.is_none() {
-            let (flags, info) = flags_of(deputy, fd)?;
-            (!info.contains("\nlock:")).then_some(())?;
+            let info = FdInfo::of(deputy.pid, fd).ok()?;
+            let flags = info.flags().filter(|_| !info.has_lock())?;
             let former = Former {
                 fd,
                 file: Arc::new(File::from(pidfd::getfd(deputy.pidfd, fd).ok()?)),
@@ -300,7 +291,7 @@ impl Journal {
     /// Keeps the open file of `fd`, which the deputy is about to close: others notice nothing until the journal ends.
     fn hold_close(&mut self, deputy: Subject<'_>, fd: i32) -> Option<()> {
         (held_output::may_close(deputy.pid, fd) && !has_locks(deputy)).then_some(())?;
-        let is_read = flags_of(deputy, fd)?.0 & libc::O_ACCMODE == libc::O_RDONLY;
+        let is_read = flags_of(deputy, fd)? & libc::O_ACCMODE == libc::O_RDONLY;
         self.save(deputy, fd)?.0.is_closed = true;
         if !is_read {
             self.held.begin();

@@ -98,12 +98,9 @@ fn opened_by(pid: i32, line: &Line) -> Option<File> {
 }
 
 /// Whether the file system with this device number keeps its files in memory.
-fn is_in_memory((major, minor): (u32, u32)) -> bool {
-    let mounts = sys::proc_text::read("/proc/self/mountinfo").unwrap_or_default();
-    let device = format!("{major}:{minor}");
-    mounts.lines().any(|mount| {
-        // proc_pid_mountinfo(5): the device is the third field, the type follows a hyphen.
-        let (front, back) = mount.split_once(" - ").unwrap_or_default();
-        front.split(' ').nth(2) == Some(&device) && back.starts_with("tmpfs ")
-    })
+fn is_in_memory(device: (u32, u32)) -> bool {
+    let mounts = sys::proc_text::mountinfo::own();
+    mounts
+        .iter()
+        .any(|mount| mount.device == device && mount.kind == "tmpfs")
 }

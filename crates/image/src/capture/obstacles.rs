@@ -56,9 +56,7 @@ fn ties(pid: i32) -> Option<String> {
     {
         return Some("it has a timer of CPU time".to_owned());
     }
-    let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    open.flatten().find_map(|file| {
-        let target = std::fs::read_link(file.path()).ok()?;
+    sys::proc_text::links(pid).find_map(|(_, target)| {
         let (_, what) = ACTING_HERE
             .iter()
             .find(|(name, _)| target.as_os_str() == *name)?;

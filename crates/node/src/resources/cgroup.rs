@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use sys::proc_text::mountinfo;
+
 /// Most levels of cgroups that are examined.
 const DEPTH_MAX: usize = 32;
 
@@ -121,26 +123,19 @@ pub(crate) fn hierarchy(
             };
             is_it.then_some(path)
         })?;
-        let mount = |line| mount(line, controller, version);
-        let (root, mount) = mounts.lines().find_map(mount)?;
-        Some((directories(&root, &mount, path), version))
+        let mount = mountinfo::parse(mounts).find(|mount| match version {
+            Version::One => {
+                mount.kind == "cgroup"
+                    && mount
+                        .super_options
+                        .split(',')
+                        .any(|option| option == controller)
+            }
+            Version::Two => mount.kind == "cgroup2",
+        })?;
+        Some((directories(&mount.root, &mount.point, path), version))
     };
     [Version::One, Version::Two].into_iter().find_map(by)
-}
-
-/// Root and place of a mount of the hierarchy with `controller`, from a line as of proc_pid_mountinfo(5).
-fn mount(line: &str, controller: &str, version: Version) -> Option<(PathBuf, PathBuf)> {
-    let (head, tail) = line.split_once(" - ")?;
-    let mut fields = head.split(' ').skip(3);
-    let (root, place) = (fields.next()?, fields.next()?);
-    let mut kinds = tail.split(' ');
-    let kind = kinds.next()?;
-    let options = kinds.nth(1).unwrap_or_default();
-    let is_it = match version {
-        Version::One => kind == "cgroup" && options.split(',').any(|option| option == controller),
-        Version::Two => kind == "cgroup2",
-    };
-    is_it.then(|| (root.into(), place.into()))
 }
 
 /// The cgroup at `path` of its hierarchy and all above it that can be seen where `root` is mounted.

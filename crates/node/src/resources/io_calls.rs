@@ -2,6 +2,7 @@
 //! proc_pid_stat(5).
 
 use cluster::link::Traffic;
+use sys::proc_text::fdinfo::FdInfo;
 use sys::proc_text::stat::{Field, Stat};
 
 /// Mean size from which reads are taken to be sequential, in bytes, and how many of those share a round trip.
@@ -11,7 +12,7 @@ const READ_AHEAD: f64 = 16.0;
 const FIRST_CALLS: f64 = 200.0;
 const FIRST_ROUND_TRIPS: f64 = 10.0;
 /// Descriptors below this one are examined for files that are being read.
-const STREAMS_END: u32 = 8;
+const STREAMS_END: i32 = 8;
 /// Calls that the kernel serves in a clock tick of system time, such as stat and open.
 const CALLS_IN_TICK: f64 = 2000.0;
 
@@ -19,33 +20,22 @@ const CALLS_IN_TICK: f64 = 2000.0;
 pub fn at_home(pid: i32) -> Traffic {
     let read = |file| sys::proc_text::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     // The file of the whole process includes its children that have ended.
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
+    let threads = sys::process::threads(pid);
     let streamed: f64 = (0..STREAMS_END)
-        .map(|fd| read_of(&read(format!("fdinfo/{fd}"))))
+        .map(|fd| read_of(&FdInfo::of(pid, fd).unwrap_or_default()))
         .sum();
-    let of_thread = |task: std::fs::DirEntry| {
-        counted(
-            &read(format!("task/{}/io", task.file_name().display())),
-            streamed,
-        )
-    };
+    let of_thread = |tid| counted(&read(format!("task/{tid}/io")), streamed);
     let counted = threads
-        .flatten()
+        .into_iter()
         .map(of_thread)
         .fold(Traffic::default(), |sum, one| sum + one);
     counted + Traffic::of_round_trips(uncounted(&read("stat".to_owned())))
 }
 
-/// Position of a descriptor that only reads, by its `fdinfo`.
-fn read_of(fdinfo: &str) -> f64 {
-    let field = |name, radix| {
-        let text = fdinfo.lines().find_map(|line| line.strip_prefix(name))?;
-        u64::from_str_radix(text.trim(), radix).ok()
-    };
-    let only_reads = field("flags:", 8).is_some_and(|flags| flags & 3 == 0);
-    field("pos:", 10).filter(|_| only_reads).unwrap_or(0) as f64
+/// Position of a descriptor that only reads.
+fn read_of(info: &FdInfo) -> f64 {
+    let only_reads = info.flags().is_some_and(|flags| flags & 3 == 0);
+    info.position().filter(|_| only_reads).unwrap_or(0) as f64
 }
 
 /// Traffic of reads and writes; `streamed` bytes came from files that are still open.
@@ -96,6 +86,7 @@ mod tests {
             (1414.0, 20.0)
         );
         assert_eq!(io(1600 * 8192, 0.0).round_trips, 114.0);
+        let read_of = |text: &str| read_of(&FdInfo(text.into()));
         let streamed =
             read_of("pos:\t13107200\nflags:\t0104000\n") + read_of("pos:\t9\nflags:\t0100001\n");
         assert_eq!(io(1600 * 8192, streamed).round_trips, 10.0);

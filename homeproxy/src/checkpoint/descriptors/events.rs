@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use image::checkpoint::schema::Target;
 use nix::sys::eventfd::{EfdFlags, EventFd};
-use sys::proc_text::status_field;
+use sys::proc_text::fdinfo::FdInfo;
 
 use super::Found;
 use crate::checkpoint::duplicate;
@@ -16,13 +16,13 @@ use crate::checkpoint::duplicate;
 /// Longest time from the expiry of a timer until the kernel has counted that.
 const INTERRUPT_LATENCY: Duration = Duration::from_millis(1);
 
-fn number(info: &str, name: &str, radix: u32) -> anyhow::Result<u64> {
-    let text = status_field(info, name).with_context(|| format!("Linux does not report {name}"))?;
-    Ok(u64::from_str_radix(text, radix)?)
+fn number(info: &FdInfo, name: &str, radix: u32) -> anyhow::Result<u64> {
+    info.number(name, radix)
+        .with_context(|| format!("Linux does not report {name}"))
 }
 
 pub(super) fn counter(found: &Found) -> anyhow::Result<Target> {
-    let semaphore = status_field(&found.info, "eventfd-semaphore:");
+    let semaphore = found.info.field("eventfd-semaphore:");
     ensure!(
         semaphore.is_some(),
         "Linux reports only since 6.5 whether it is a semaphore"

@@ -10,7 +10,6 @@ use image::checkpoint::schema::{PseudoTerminal, Target};
 use nix::fcntl::OFlag;
 use nix::pty;
 use nix::sys::termios::{self, ControlFlags, InputFlags, LocalFlags, OutputFlags, SetArg};
-use sys::proc_text::status_field;
 
 use super::Found;
 use crate::checkpoint::{duplicate, has_event};
@@ -44,7 +43,7 @@ impl PseudoTerminals {
     /// Adds a descriptor that [`is_end`].
     pub(super) fn add(&mut self, found: &Found) -> anyhow::Result<Target> {
         let is_master = found.meta.rdev() == MASTER;
-        let slave = match status_field(&found.info, "tty-index:").filter(|_| is_master) {
+        let slave = match found.info.field("tty-index:").filter(|_| is_master) {
             Some(index) => libc::makedev(SLAVES, index.parse()?),
             None => found.meta.rdev(),
         };

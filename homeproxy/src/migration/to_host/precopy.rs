@@ -18,7 +18,7 @@ use image::precopy::Areas;
 use image::precopy::dirty_tracker::Tracker;
 use paging::precopy::Outgoing;
 use protocol::{Receiver, Sender};
-use sys::proc_text::status_field;
+use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 
 use crate::hosts::host::Host;
@@ -127,17 +127,11 @@ impl Precopy {
 
 /// Whether process `pid` has a file open for direct input and output, open(2).
 pub(crate) fn has_direct_files(pid: i32) -> bool {
-    let open = std::fs::read_dir(format!("/proc/{pid}/fdinfo"));
-    let mut texts = open
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| sys::proc_text::read(entry.path()).ok());
-    texts.any(|text| {
-        let flags = status_field(&text, "flags:");
-        let flags = flags.and_then(|octal| i32::from_str_radix(octal, 8).ok());
-        flags.is_some_and(|flags| flags & libc::O_DIRECT != 0)
-    })
+    let is_direct = |info: FdInfo| {
+        info.flags()
+            .is_some_and(|flags| flags & libc::O_DIRECT != 0)
+    };
+    FdInfo::all(pid).is_ok_and(|mut all| all.any(is_direct))
 }
 
 /// All pre-copies of a job from home, until the bodies run.

@@ -1,7 +1,6 @@
 //! Which signals of one process stay pending at home, and which of them its host knows.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use image::interrupted_calls::signal_sources;
 use nix::sys::epoll::Epoll;
 use protocol::messages::control::HELD_MAX;
-use sys::proc_text::{set_field, status_field};
+use sys::proc_text::fdinfo::FdInfo;
+use sys::proc_text::set_field;
 use sys::thread::{Ranked, lock};
 use syscalls::wire::WireCall;
 
@@ -88,17 +88,10 @@ pub(crate) fn bit(signal: i32) -> u64 {
 /// Signals for which process `pid` has a signalfd or, if `timers`, a timer.
 pub(crate) fn of_process(pid: i32, timers: bool) -> u64 {
     let mut set = 0;
-    let entries = fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten();
-    for entry in entries.flatten() {
-        let is_signals = fs::read_link(entry.path())
-            .is_ok_and(|link| link.as_os_str() == "anon_inode:[signalfd]");
-        let name = entry.file_name();
-        if let Some(fd) = name.to_str().filter(|_| is_signals) {
-            let text = sys::proc_text::read(format!("/proc/{pid}/fdinfo/{fd}")).unwrap_or_default();
-            let mask = status_field(&text, "sigmask:");
-            set |= mask.map_or(0, |hex| u64::from_str_radix(hex, 16).unwrap_or(0));
+    for (fd, link) in sys::proc_text::links(pid) {
+        if link.as_os_str() == "anon_inode:[signalfd]" {
+            let info = FdInfo::of(pid, fd).unwrap_or_default();
+            set |= info.number("sigmask:", 16).unwrap_or(0);
         }
     }
     let text = match timers {

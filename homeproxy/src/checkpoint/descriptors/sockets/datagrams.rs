@@ -9,7 +9,6 @@ use anyhow::{Context, ensure};
 use image::checkpoint::schema::{Address, Datagram, Endpoint};
 use nix::errno::Errno;
 use nix::sys::socket::{self, MsgFlags, SockaddrLike, UnixAddr};
-use sys::proc_text::status_field;
 use sys::socket::{integer_option, set_integer_option};
 
 use crate::checkpoint::descriptors::Found;
@@ -32,7 +31,7 @@ fn name_of(address: &UnixAddr) -> Vec<u8> {
 
 /// Returns the unread datagrams of `socket`, which stay in it. SO_PEEK_OFF of socket(7) skips empty ones.
 pub(super) fn peek(socket: &OwnedFd, found: &Found) -> anyhow::Result<Vec<Datagram>> {
-    let has_descriptors = status_field(&found.info, "scm_fds:").is_some_and(|count| count != "0");
+    let has_descriptors = found.info.has_queued_descriptors();
     ensure!(!has_descriptors, "descriptors are in transit to it");
     let set_offset =
         |offset| set_integer_option(socket, libc::SOL_SOCKET, libc::SO_PEEK_OFF, offset);

@@ -10,7 +10,6 @@ use anyhow::{Context, ensure};
 use image::checkpoint::file::Writer;
 use image::checkpoint::schema::{Socket, SocketPair, Target};
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, sockopt};
-use sys::proc_text::status_field;
 
 use super::{SocketKind, refill};
 use crate::checkpoint::descriptors::Found;
@@ -128,8 +127,7 @@ struct Held {
 impl Pairs {
     /// Adds a socket of [`SocketKind::Unix`].
     pub(in crate::checkpoint) fn add(&mut self, found: &Found) -> anyhow::Result<Target> {
-        let has_descriptors =
-            status_field(&found.info, "scm_fds:").is_some_and(|count| count != "0");
+        let has_descriptors = found.info.has_queued_descriptors();
         ensure!(!has_descriptors, "descriptors are in transit to it");
         let held = Held {
             socket: duplicate(found.pid, found.number)?,
