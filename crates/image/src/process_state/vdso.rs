@@ -21,6 +21,8 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
+use object::read::elf::ElfFile64;
+use object::{LittleEndian, Object, ObjectSymbol};
 use sys::ptrace::{self, Registers};
 use sys::{memfd, vm};
 
@@ -274,58 +276,29 @@ fn redirected(home: &[u8], own: &[u8], address: u64) -> Vec<u8> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Function {
-    name: String,
+struct Function<'a> {
+    name: &'a str,
     offset: usize,
     bytes: usize,
 }
 
 /// Reads the functions of a vDSO from its ELF image, elf(5). Their addresses count from its start.
-/// Empty if the image is malformed.
-fn functions(elf: &[u8]) -> Vec<Function> {
-    const PT_DYNAMIC: u64 = 2;
-    const DT_STRTAB: u64 = 5;
-    const DT_SYMTAB: u64 = 6;
-    const SYMBOL_BYTES: usize = 24;
-    let number = |at: usize, bytes: usize| -> Option<u64> {
-        let bytes = elf.get(at..at.checked_add(bytes)?)?;
-        Some(
-            bytes
-                .iter()
-                .rev()
-                .fold(0, |n, byte| n << 8 | u64::from(*byte)),
-        )
+/// Empty if the image, which comes from a peer, is malformed.
+fn functions(elf: &[u8]) -> Vec<Function<'_>> {
+    let Ok(file) = ElfFile64::<LittleEndian>::parse(elf) else {
+        return Vec::new();
     };
-    let found = || {
-        let headers = (number(32, 8)? as usize).min(elf.len());
-        let count = number(56, 2)? as usize;
-        let mut headers = (0..count).map(|index| headers + index * 56);
-        let dynamic = headers.find(|at| number(*at, 4) == Some(PT_DYNAMIC))?;
-        let dynamic = (number(dynamic + 8, 8)? as usize).min(elf.len());
-        let tag = |wanted| {
-            let mut entries = (0..64).map(|index| dynamic + index * 16);
-            let entry = entries.find(|at| number(*at, 8) == Some(wanted))?;
-            number(entry + 8, 8).map(|address| address as usize)
-        };
-        // The linker puts the names right after the symbols.
-        let (symbols, names) = (tag(DT_SYMTAB)?, tag(DT_STRTAB)?);
-        // The image comes from a peer: count no symbols beyond its end.
-        let count = names.min(elf.len()).checked_sub(symbols)? / SYMBOL_BYTES;
-        let functions = (0..count).map(|index| symbols + index * SYMBOL_BYTES);
-        let functions = functions.filter_map(|at| {
-            let name = elf.get(names.checked_add(number(at, 4)? as usize)?..)?;
-            let name = name.split(|byte| *byte == 0).next()?;
-            let name = String::from_utf8(name.to_vec()).ok()?;
-            let (offset, bytes) = (number(at + 8, 8)? as usize, number(at + 16, 8)? as usize);
-            name.starts_with("__vdso_").then_some(Function {
-                name,
-                offset,
-                bytes,
-            })
-        });
-        Some(functions.collect())
-    };
-    found().unwrap_or_default()
+    let functions = file.dynamic_symbols().filter_map(|symbol| {
+        Some(Function {
+            name: symbol
+                .name()
+                .ok()
+                .filter(|name| name.starts_with("__vdso_"))?,
+            offset: symbol.address() as usize,
+            bytes: symbol.size() as usize,
+        })
+    });
+    functions.collect()
 }
 
 /// Lets stopped thread `tid` of process `pid`, whose mappings are `lines`, return from the vDSO:
