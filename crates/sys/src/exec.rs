@@ -1,10 +1,12 @@
 //! Finding a program and becoming it: `execvp(3)`, `access(2)`.
-#![allow(unsafe_code, reason = "raw execvp and access")]
+#![allow(unsafe_code, reason = "the environment is changed")]
 
 use std::ffi::{CString, OsStr};
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
+
+use nix::unistd::{self, AccessFlags};
 
 use crate::process;
 
@@ -40,11 +42,11 @@ pub fn replace(command: &[CString]) -> io::Error {
 }
 
 fn execvp(command: &[CString]) -> io::Error {
-    let mut pointers: Vec<*const libc::c_char> = command.iter().map(|arg| arg.as_ptr()).collect();
-    pointers.push(std::ptr::null());
-    // SAFETY: a null-terminated array of valid C strings.
-    unsafe { libc::execvp(pointers[0], pointers.as_ptr()) };
-    io::Error::last_os_error()
+    let Some(name) = command.first() else {
+        return io::ErrorKind::InvalidInput.into();
+    };
+    let Err(errno) = unistd::execvp(name, command);
+    errno.into()
 }
 
 /// The file that execvp(3) executes for a command of this name. `None`: `PATH` leads to none.
@@ -59,8 +61,5 @@ pub fn find(name: &OsStr) -> Option<PathBuf> {
 
 /// Whether `program` is there and may be executed, access(2).
 pub fn is_permitted(program: &Path) -> bool {
-    CString::new(program.as_os_str().as_bytes()).is_ok_and(|path| {
-        // SAFETY: a valid C string.
-        unsafe { libc::access(path.as_ptr(), libc::X_OK) == 0 }
-    })
+    unistd::access(program, AccessFlags::X_OK).is_ok()
 }

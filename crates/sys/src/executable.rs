@@ -1,8 +1,7 @@
 //! Whether a file may be mapped to be executed, mmap(2).
-#![allow(unsafe_code, reason = "raw mmap and munmap")]
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 
 /// Maps the first page of `file`, readable and executable, and unmaps it again: only mmap reveals a
 /// file system that is mounted `noexec`, or of a kind from which nothing is executed.
@@ -10,25 +9,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 /// # Errors
 /// Those of mmap: EPERM, or ENODEV of a file that is never mapped.
 pub fn try_map(file: BorrowedFd<'_>) -> io::Result<()> {
-    const BYTES: usize = 4096;
-    let access = libc::PROT_READ | libc::PROT_EXEC;
-    // SAFETY: a fresh mapping where the kernel chooses aliases nothing; nothing of it is read.
-    let at = unsafe {
-        libc::mmap(
-            std::ptr::null_mut(),
-            BYTES,
-            access,
-            libc::MAP_PRIVATE,
-            file.as_raw_fd(),
-            0,
-        )
-    };
-    if at == libc::MAP_FAILED {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the mapping just made; no pointer to it exists.
-    unsafe { libc::munmap(at, BYTES) };
-    Ok(())
+    crate::probe_page::with(libc::PROT_READ | libc::PROT_EXEC, Some(file), drop)
 }
 
 #[cfg(test)]

@@ -8,7 +8,11 @@ use std::io;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use crate::confinement;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::{confinement, probe_page};
 
 /// Node that needs a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -250,10 +254,7 @@ fn is_root() -> bool {
 }
 
 fn errno(ret: i64) -> i32 {
-    crate::check(ret)
-        .err()
-        .and_then(|error: io::Error| error.raw_os_error())
-        .unwrap_or(0)
+    Errno::result(ret).err().map_or(0, |errno| errno as i32)
 }
 
 fn has_pidfd_getfd() -> bool {
@@ -293,26 +294,16 @@ fn can_become_nobody() -> bool {
 }
 
 fn may_mount() -> bool {
-    const UNKNOWN_FLAG: libc::c_int = 1 << 30;
-    // SAFETY: a valid C string. EINVAL: the kernel has checked the flags, so the call itself is allowed.
-    let ret = unsafe { libc::umount2(c"".as_ptr(), UNKNOWN_FLAG) };
-    errno(i64::from(ret)) == libc::EINVAL && !confinement::has_profile_of_containers()
+    const UNKNOWN_FLAG: MntFlags = MntFlags::from_bits_retain(1 << 30);
+    // EINVAL: the kernel has checked the flags, so the call itself is allowed.
+    umount2(c"", UNKNOWN_FLAG) == Err(Errno::EINVAL) && !confinement::has_profile_of_containers()
 }
 
 fn may_execute_written_memory() -> bool {
-    const BYTES: usize = 4096;
-    let writable = libc::PROT_READ | libc::PROT_WRITE;
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-    // SAFETY: a new mapping at an address that the kernel chooses.
-    let at = unsafe { libc::mmap(std::ptr::null_mut(), BYTES, writable, flags, -1, 0) };
-    if at == libc::MAP_FAILED {
-        return false;
-    }
-    // SAFETY: the mapping is ours, and nothing refers to it.
-    let ret = unsafe { libc::mprotect(at, BYTES, libc::PROT_READ | libc::PROT_EXEC) };
-    // SAFETY: as above.
-    unsafe { libc::munmap(at, BYTES) };
-    ret == 0
+    let executable = libc::PROT_READ | libc::PROT_EXEC;
+    // SAFETY: a mapping of its own, which nothing refers to.
+    let protect = |at| unsafe { libc::mprotect(at, probe_page::BYTES, executable) };
+    probe_page::with(libc::PROT_READ | libc::PROT_WRITE, None, protect).is_ok_and(|ret| ret == 0)
 }
 
 fn has_notification() -> bool {
@@ -353,12 +344,10 @@ fn has_set_tid() -> bool {
 }
 
 fn may_make_user_namespaces() -> bool {
-    const UNKNOWN_FLAG: libc::c_int = 1;
+    const UNKNOWN_FLAG: CloneFlags = CloneFlags::from_bits_retain(1);
     let is_zero = |name| setting(name).as_deref() == Some("0");
-    // SAFETY: no pointers are passed. EINVAL: the kernel has checked the flags, so nothing has changed, and
-    // the call itself is allowed.
-    let ret = unsafe { libc::unshare(libc::CLONE_NEWUSER | UNKNOWN_FLAG) };
-    errno(i64::from(ret)) == libc::EINVAL
+    // EINVAL: the kernel has checked the flags, so nothing has changed, and the call itself is allowed.
+    unshare(CloneFlags::CLONE_NEWUSER | UNKNOWN_FLAG) == Err(Errno::EINVAL)
         && has_namespace("user")
         && !is_zero("user/max_user_namespaces")
         && (is_root() || !is_zero("kernel/unprivileged_userns_clone"))

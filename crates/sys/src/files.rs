@@ -5,6 +5,8 @@ use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+use nix::fcntl::{FcntlArg, fcntl};
+
 /// Returns the words of `struct statx` for `path`, which begins at `start` or the working directory: statx(2).
 pub fn statx(
     start: Option<BorrowedFd<'_>>,
@@ -48,18 +50,9 @@ pub fn read_directory(directory: BorrowedFd<'_>, room: &mut [u8]) -> io::Result<
 /// on each doubling of the table waits for a grace period of RCU, some milliseconds.
 pub fn reserve_descriptors(any: BorrowedFd<'_>, count: u64) {
     let allowed = crate::limits::get(0, crate::limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft);
-    // SAFETY: no pointers are passed.
-    let last = unsafe {
-        libc::fcntl(
-            any.as_raw_fd(),
-            libc::F_DUPFD_CLOEXEC,
-            count.min(allowed).saturating_sub(1),
-        )
-    };
-    if last >= 0 {
-        // SAFETY: the descriptor was just made, and nothing else has it.
-        unsafe { libc::close(last) };
-    }
+    let last = count.min(allowed).saturating_sub(1) as i32;
+    // After a failure the table grows when it has to.
+    let _ = fcntl(any, FcntlArg::F_DUPFD_CLOEXEC(last)).and_then(nix::unistd::close);
 }
 
 /// Sets an extended attribute of the file at `path`, or removes it if there is no `value`: setxattr(2).
@@ -73,7 +66,7 @@ pub fn change_xattr(path: &CStr, name: &CStr, value: Option<&[u8]>, flags: i32) 
         // SAFETY: both strings are live.
         None => unsafe { libc::removexattr(path, name) },
     };
-    crate::check(i64::from(ret)).map(drop)
+    crate::check(ret).map(drop)
 }
 
 /// Writes the dirty pages of `file` back, so that the next store through any mapping faults. On overlayfs it acts on the
@@ -97,5 +90,5 @@ fn map_extents(file: BorrowedFd<'_>, flags: u64) -> io::Result<()> {
     let mut map = [0, 1, flags, 0u64];
     // SAFETY: `map` is a live local of the structure's size, and has room for no extent behind it.
     let done = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, map.as_mut_ptr()) };
-    crate::check(i64::from(done)).map(drop)
+    crate::check(done).map(drop)
 }

@@ -1,9 +1,8 @@
 //! Waiting on a word of shared memory: `futex(2)`, not process-private.
-#![allow(unsafe_code, reason = "raw futex, mmap and munmap system calls")]
+#![allow(unsafe_code, reason = "raw futex system calls")]
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
@@ -50,23 +49,11 @@ pub fn wake_in_part(file: &File, offset: u64, content: &[u8]) -> io::Result<()> 
     if content.is_empty() {
         return Ok(());
     }
-    // SAFETY: a fresh mapping where the kernel chooses aliases nothing; nobody accesses it here.
-    let at = unsafe {
-        libc::mmap(
-            std::ptr::null_mut(),
-            content.len(),
-            libc::PROT_READ,
-            libc::MAP_SHARED,
-            file.as_raw_fd(),
-            offset as i64,
-        )
-    };
-    if at == libc::MAP_FAILED {
-        return Err(io::Error::last_os_error());
-    }
-    wake_words(at as u64, content);
-    // SAFETY: the mapping just made; no pointer to it exists.
-    unsafe { libc::munmap(at, content.len()) };
+    let mapping = memmap2::MmapOptions::new()
+        .offset(offset)
+        .len(content.len())
+        .map_raw_read_only(file)?;
+    wake_words(mapping.as_ptr() as u64, content);
     Ok(())
 }
 
@@ -74,15 +61,9 @@ pub fn wake_in_part(file: &File, offset: u64, content: &[u8]) -> io::Result<()> 
 pub fn wake_words(at: u64, content: &[u8]) {
     for (index, word) in content.chunks_exact(4).enumerate() {
         if word != [0; 4] {
+            let at = at + index as u64 * 4;
             // SAFETY: FUTEX_WAKE uses the address only as a key; the kernel checks it.
-            unsafe {
-                libc::syscall(
-                    libc::SYS_futex,
-                    at + index as u64 * 4,
-                    libc::FUTEX_WAKE,
-                    i32::MAX,
-                )
-            };
+            unsafe { libc::syscall(libc::SYS_futex, at, libc::FUTEX_WAKE, i32::MAX) };
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Guard pages: pages within a mapping to which any access is fatal, `MADV_GUARD_INSTALL` of
 //! madvise(2), since Linux 6.13.
-#![allow(unsafe_code, reason = "raw mmap, madvise and munmap")]
+#![allow(unsafe_code, reason = "an advice that nix lacks")]
 
 use std::sync::OnceLock;
+
+use crate::probe_page;
 
 /// `MADV_GUARD_INSTALL`.
 pub const INSTALL: i32 = 102;
@@ -13,17 +15,8 @@ pub const REMOVE: i32 = 103;
 pub fn are_supported() -> bool {
     static SUPPORTED: OnceLock<bool> = OnceLock::new();
     *SUPPORTED.get_or_init(|| {
-        const BYTES: usize = 4096;
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: a fresh mapping where the kernel chooses aliases nothing.
-        let at = unsafe { libc::mmap(std::ptr::null_mut(), BYTES, libc::PROT_READ, flags, -1, 0) };
-        if at == libc::MAP_FAILED {
-            return false;
-        }
-        // SAFETY: the mapping just made, which nothing refers to.
-        let installed = unsafe { libc::madvise(at, BYTES, INSTALL) };
-        // SAFETY: as above.
-        unsafe { libc::munmap(at, BYTES) };
-        installed == 0
+        // SAFETY: a mapping of its own, which nothing refers to.
+        let install = |at| unsafe { libc::madvise(at, probe_page::BYTES, INSTALL) };
+        probe_page::with(libc::PROT_READ, None, install).is_ok_and(|ret| ret == 0)
     })
 }

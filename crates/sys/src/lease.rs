@@ -26,17 +26,13 @@ fn signal() -> i32 {
 
 /// Number of the calling thread, for [`take`].
 pub fn own_thread() -> i32 {
-    // SAFETY: no arguments.
-    unsafe { libc::gettid() }
+    nix::unistd::gettid().as_raw()
 }
 
 impl Watch {
     /// Lets the calling thread receive lease breaks, and only by [`Watch::next`].
     pub fn begin() -> io::Result<Watch> {
-        // SAFETY: all bits zero are a valid set.
-        let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
-        // SAFETY: a live local.
-        unsafe { libc::sigemptyset(&mut signals) };
+        let mut signals = *nix::sys::signal::SigSet::empty().as_ref();
         // SIGIO comes instead when the queue of signals is full.
         for signal in [signal(), libc::SIGIO] {
             // SAFETY: a live local; the numbers are signals.
@@ -57,7 +53,7 @@ impl Watch {
         let mut info = [0u64; 16];
         // SAFETY: `info` is aligned and as large as a siginfo_t.
         let got = unsafe { libc::sigwaitinfo(&self.signals, info.as_mut_ptr().cast()) };
-        crate::check(i64::from(got))?;
+        crate::check(got)?;
         let fd = (got != libc::SIGIO).then(|| info[FD_AT / 8] as u32 as RawFd);
         Ok(fd)
     }
@@ -87,52 +83,41 @@ pub fn is_only_open(file: BorrowedFd<'_>, watcher: i32) -> bool {
         .and_then(|()| give_back(file))
         .is_ok();
     for command in [F_SETSIG, libc::F_SETOWN] {
-        // SAFETY: no pointers are passed.
-        unsafe { libc::fcntl(file.as_raw_fd(), command, 0) };
+        let _ = control(file, command, 0);
     }
     is_only
 }
 
+/// Gives a command of fcntl(2) that nix lacks, and that takes a number or nothing.
+fn control(file: BorrowedFd<'_>, command: i32, value: i32) -> io::Result<i32> {
+    // SAFETY: no pointers are passed.
+    crate::check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }).map(|ret| ret as i32)
+}
+
 fn take_as(file: BorrowedFd<'_>, watcher: i32, kind: i32) -> io::Result<()> {
-    let fd = file.as_raw_fd();
     let owner = Owner {
         kind: F_OWNER_TID,
         pid: watcher,
     };
-    // SAFETY: no pointers are passed.
-    crate::check(i64::from(unsafe { libc::fcntl(fd, F_SETSIG, signal()) }))?;
+    control(file, F_SETSIG, signal())?;
     // SAFETY: a live structure of the kind that the kernel reads.
-    crate::check(i64::from(unsafe {
-        libc::fcntl(fd, F_SETOWN_EX, &raw const owner)
-    }))?;
-    // SAFETY: no pointers are passed.
-    crate::check(i64::from(unsafe {
-        libc::fcntl(fd, libc::F_SETLEASE, kind)
-    }))?;
-    Ok(())
+    crate::check(unsafe { libc::fcntl(file.as_raw_fd(), F_SETOWN_EX, &raw const owner) })?;
+    control(file, libc::F_SETLEASE, kind).map(drop)
 }
 
 /// Whether the lease on `file` is held and no other process waits for it.
 pub fn is_whole(file: BorrowedFd<'_>) -> bool {
-    // SAFETY: no pointers are passed.
-    let kind = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLEASE) };
-    kind == libc::F_RDLCK
+    control(file, libc::F_GETLEASE, 0).is_ok_and(|kind| kind == libc::F_RDLCK)
 }
 
 /// Whether the write lease on `file` is held and no other process waits for it.
 pub fn is_wholly_held(file: BorrowedFd<'_>) -> bool {
-    // SAFETY: no pointers are passed.
-    let kind = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLEASE) };
-    kind == libc::F_WRLCK
+    control(file, libc::F_GETLEASE, 0).is_ok_and(|kind| kind == libc::F_WRLCK)
 }
 
 /// Gives the lease on `file` back, also where duplicates of it live on: a mapping is one.
 pub fn give_back(file: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: no pointers are passed.
-    crate::check(i64::from(unsafe {
-        libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_UNLCK)
-    }))?;
-    Ok(())
+    control(file, libc::F_SETLEASE, libc::F_UNLCK).map(drop)
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub mod patience;
 pub mod pidfd;
 pub mod priority;
 pub mod privileges;
+mod probe_page;
 pub mod proc_text;
 pub mod process;
 pub mod processor;
@@ -44,7 +45,6 @@ pub mod signal_driven;
 pub mod socket;
 pub mod stub;
 pub mod tcp;
-pub mod tee;
 pub mod thread;
 pub mod tun;
 pub mod userfault;
@@ -59,10 +59,9 @@ pub mod window;
 compile_error!("Homenode runs on x86-64 Linux only");
 
 /// Turns a raw `-1`-on-error result into `io::Result`.
-fn check(ret: i64) -> std::io::Result<i64> {
-    if ret == -1 {
-        Err(std::io::Error::last_os_error())
-    } else {
-        Ok(ret)
+fn check(ret: impl Into<i64>) -> std::io::Result<i64> {
+    match ret.into() {
+        -1 => Err(std::io::Error::last_os_error()),
+        ret => Ok(ret),
     }
 }

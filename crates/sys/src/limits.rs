@@ -3,6 +3,8 @@
 
 use std::io;
 
+use nix::unistd::{getgid, getuid};
+
 use crate::proc_text;
 
 /// A limit that is none.
@@ -78,10 +80,7 @@ impl AsUserOf {
             line.split_ascii_whitespace().next()?.parse::<u32>().ok()
         };
         let theirs = [real("Uid:")?, real("Gid:")?];
-        // SAFETY: the call takes no arguments and cannot fail.
-        let uid = unsafe { libc::getuid() };
-        // SAFETY: as above.
-        let own = [uid, unsafe { libc::getgid() }];
+        let own = [getuid().as_raw(), getgid().as_raw()];
         if own == theirs {
             return None;
         }
@@ -128,7 +127,7 @@ fn prlimit_as_we_are(pid: i32, resource: Resource, new: Option<Limit>) -> io::Re
     let at = new.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
     // SAFETY: `at` is null or points to a live local, `old` is a live local.
     let ret = unsafe { libc::prlimit64(pid, resource as _, at, &mut old) };
-    crate::check(i64::from(ret))?;
+    crate::check(ret)?;
     Ok(Limit {
         soft: old.rlim_cur,
         hard: old.rlim_max,

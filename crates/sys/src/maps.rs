@@ -1,6 +1,6 @@
 //! The mapping at an address of a process: `PROCMAP_QUERY` of `/proc/PID/maps`, since Linux 6.11,
 //! and its text.
-#![allow(unsafe_code, reason = "ioctl with a structure, raw mmap and munmap")]
+#![allow(unsafe_code, reason = "ioctl with a structure")]
 
 use std::fs::File;
 use std::io;
@@ -132,25 +132,7 @@ fn shared_area(maps: BorrowedFd<'_>, address: u64, flags: u64) -> io::Result<Opt
 /// # Errors
 /// Those of mmap(2): `file` must be open for reading.
 pub fn mapped_inode(file: BorrowedFd<'_>) -> io::Result<MappedInode> {
-    const BYTES: usize = 4096;
-    // SAFETY: a fresh mapping where the kernel chooses aliases nothing; nobody can access it.
-    let at = unsafe {
-        libc::mmap(
-            std::ptr::null_mut(),
-            BYTES,
-            libc::PROT_NONE,
-            libc::MAP_PRIVATE,
-            file.as_raw_fd(),
-            0,
-        )
-    };
-    if at == libc::MAP_FAILED {
-        return Err(io::Error::last_os_error());
-    }
-    let found = own_inode_at(at as u64);
-    // SAFETY: the mapping just made; no pointer to it exists.
-    unsafe { libc::munmap(at, BYTES) };
-    found
+    crate::probe_page::with(libc::PROT_NONE, Some(file), |at| own_inode_at(at as u64))?
 }
 
 /// The file behind our own mapping that begins at `address`.
@@ -190,14 +172,10 @@ fn query(maps: BorrowedFd<'_>, address: u64, flags: u64) -> io::Result<Option<Qu
     // SAFETY: the structure holds its own size, and lengths of zero mean that the kernel writes
     // nothing outside it.
     let result = unsafe { libc::ioctl(maps.as_raw_fd(), PROCMAP_QUERY, &raw mut query) };
-    if result < 0 {
-        let error = io::Error::last_os_error();
-        return match error.raw_os_error() {
-            Some(libc::ENOENT) => Ok(None),
-            _ => Err(error),
-        };
+    match crate::check(result) {
+        Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(None),
+        result => result.map(|_| Some(query)),
     }
-    Ok(Some(query))
 }
 
 #[cfg(test)]

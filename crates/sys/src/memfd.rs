@@ -1,11 +1,11 @@
 //! Anonymous files: `memfd_create(2)`.
-#![allow(unsafe_code, reason = "raw memfd_create system call")]
 
 use std::ffi::CStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::FromRawFd;
 use std::sync::LazyLock;
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
 
 /// A new empty anonymous file, close-on-exec. It can be mapped, also to be executed, but is no program.
 pub fn create(name: &CStr) -> io::Result<File> {
@@ -26,10 +26,5 @@ pub fn flags() -> u32 {
 }
 
 fn create_with(name: &CStr, flags: u32) -> io::Result<File> {
-    // SAFETY: `name` is a valid C string for the length of the call.
-    let fd = crate::check(i64::from(unsafe {
-        libc::memfd_create(name.as_ptr(), flags)
-    }))?;
-    // SAFETY: the kernel has just given us this descriptor.
-    Ok(unsafe { File::from_raw_fd(fd as i32) })
+    Ok(memfd_create(name, MFdFlags::from_bits_retain(flags))?.into())
 }

@@ -183,7 +183,7 @@ fn scan_for(
         // SAFETY: the structure holds its own size, and `regions` is a live local with room for the
         // number that the structure names.
         let told = unsafe { libc::ioctl(page_map.as_raw_fd(), PAGEMAP_SCAN, &raw mut scan) };
-        let told = crate::check(i64::from(told))? as usize;
+        let told = crate::check(told)? as usize;
         regions.iter().take(told).copied().for_each(&mut *tell);
         // The kernel returns how far it has come; it always advances.
         at = scan.walk_end.max(at + 1);

@@ -5,6 +5,8 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::ptr;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
 /// `struct pidfd_info` as of Linux 6.13; what later versions add is not asked for.
 #[repr(C)]
 #[derive(Default)]
@@ -63,28 +65,15 @@ pub fn parent(pidfd: BorrowedFd<'_>) -> io::Result<i32> {
     };
     // SAFETY: `info` is a live local of the size that the request encodes.
     let ret = unsafe { libc::ioctl(pidfd.as_raw_fd(), PIDFD_GET_INFO, &raw mut info) };
-    crate::check(i64::from(ret))?;
+    crate::check(ret)?;
     Ok(info.ppid as i32)
 }
 
 /// Sleeps until one of the processes behind `pidfds` has ended.
 pub fn await_end(pidfds: &[BorrowedFd<'_>]) {
-    let mut fds: Vec<libc::pollfd> = pidfds
-        .iter()
-        .map(|fd| libc::pollfd {
-            fd: fd.as_raw_fd(),
-            events: libc::POLLIN,
-            revents: 0,
-        })
-        .collect();
-    loop {
-        // SAFETY: a live array of the given length.
-        let ready = unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, -1) };
-        // Interrupted only by signals that have no handler here.
-        if ready != -1 {
-            return;
-        }
-    }
+    let mut fds = Vec::from_iter(pidfds.iter().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)));
+    // Interrupted only by signals that have no handler here.
+    while poll(&mut fds, PollTimeout::NONE).is_err() {}
 }
 
 #[cfg(test)]

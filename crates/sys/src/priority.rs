@@ -16,9 +16,7 @@ pub fn lower(nice: u8) -> io::Result<()> {
     if own >= i64::from(nice) {
         return Ok(());
     }
-    // SAFETY: no pointers are passed; 0 means the calling thread.
-    let set = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, i32::from(nice)) };
-    crate::check(i64::from(set)).map(drop)
+    set(0, nice.into())
 }
 
 /// Gives thread `tid` this nice value, -20 to 19; others are cut to that.
@@ -28,7 +26,7 @@ pub fn lower(nice: u8) -> io::Result<()> {
 pub fn set(tid: i32, nice: i32) -> io::Result<()> {
     // SAFETY: no pointers are passed.
     let set = unsafe { libc::setpriority(libc::PRIO_PROCESS, tid.cast_unsigned(), nice) };
-    crate::check(i64::from(set)).map(drop)
+    crate::check(set).map(drop)
 }
 
 #[cfg(test)]
@@ -45,8 +43,7 @@ mod tests {
             assert_eq!(nice(), 7);
             lower(3).unwrap();
             assert_eq!(nice(), 7);
-            // SAFETY: no arguments are passed.
-            set(unsafe { libc::gettid() }, 9).unwrap();
+            set(nix::unistd::gettid().as_raw(), 9).unwrap();
             assert_eq!(nice(), 9);
         })
         .join()

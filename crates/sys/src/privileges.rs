@@ -15,7 +15,14 @@ const HEADER: [u32; 2] = [0x2008_0522, 0];
 /// Effective, permitted and inheritable set, for the lower and the upper 32 capabilities.
 type Sets = [[u32; 3]; 2];
 
-fn set(sets: Sets) -> io::Result<()> {
+pub(crate) fn get() -> io::Result<Sets> {
+    let (mut header, mut sets) = (HEADER, Sets::default());
+    // SAFETY: header and sets are live, and have the layout of version 3.
+    let ret = unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) };
+    crate::check(ret).map(|_| sets)
+}
+
+pub(crate) fn set(sets: Sets) -> io::Result<()> {
     // SAFETY: header and sets have the layout of version 3.
     crate::check(unsafe { libc::syscall(libc::SYS_capset, HEADER.as_ptr(), sets.as_ptr()) })
         .map(drop)
@@ -27,10 +34,14 @@ fn set(sets: Sets) -> io::Result<()> {
 /// The process does not have it.
 pub fn keep_only(number: u32) -> io::Result<()> {
     set([0, 1].map(|half| [u32::from(number / 32 == half) << (number % 32); 3]))?;
+    raise_ambient(number)
+}
+
+pub(crate) fn raise_ambient(number: u32) -> io::Result<()> {
     let (raise, number) = (libc::PR_CAP_AMBIENT_RAISE, u64::from(number));
     // SAFETY: no pointers are passed.
     let ret = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, number, 0u64, 0u64) };
-    crate::check(i64::from(ret)).map(drop)
+    crate::check(ret).map(drop)
 }
 
 /// Drops all capabilities. No exec brings any back, not even for root.
@@ -47,11 +58,7 @@ pub fn drop_in(command: &mut Command, ids: Ids) {
 
 /// Changes to another user without further groups, and keeps the capabilities until [`drop_all`].
 pub fn change_user(ids: Ids) -> io::Result<()> {
-    let (mut header, mut sets) = (HEADER, Sets::default());
-    // SAFETY: header and sets are live, and have the layout of version 3.
-    crate::check(unsafe {
-        libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr())
-    })?;
+    let sets = get()?;
     let (uid, gid) = (Uid::from_raw(ids.uid), Gid::from_raw(ids.gid));
     setgroups(&[])?;
     setresgid(gid, gid, gid)?;

@@ -4,10 +4,19 @@
 
 use std::ffi::CStr;
 use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::mount::{MntFlags, MsFlags, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::unistd::{self, chdir};
+
+use crate::privileges;
 use crate::proc_text::stat::{self, Field};
 
 /// Which side of a fork we are on.
@@ -18,6 +27,15 @@ pub enum Side {
     Parent(i32),
 }
 
+impl Side {
+    fn of(ret: impl Into<i64>) -> io::Result<Side> {
+        match crate::check(ret)? {
+            0 => Ok(Side::Child),
+            pid => Ok(Side::Parent(pid as i32)),
+        }
+    }
+}
+
 /// Forks. The child has only the calling thread.
 ///
 /// # Panics
@@ -25,10 +43,7 @@ pub enum Side {
 pub fn fork() -> io::Result<Side> {
     assert_alone();
     // SAFETY: there is no other thread, so nothing is in an inconsistent state.
-    match crate::check(i64::from(unsafe { libc::fork() }))? {
-        0 => Ok(Side::Child),
-        pid => Ok(Side::Parent(pid as i32)),
-    }
+    Side::of(unsafe { libc::fork() })
 }
 
 pub(crate) fn assert_alone() {
@@ -57,11 +72,7 @@ pub fn fork_quietly() -> io::Result<Side> {
     assert_alone();
     // SAFETY: without flags the child gets a copy of all memory, as by fork;
     // there is no other thread, so nothing is in an inconsistent state.
-    let ret = unsafe { libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0) };
-    match crate::check(ret)? {
-        0 => Ok(Side::Child),
-        pid => Ok(Side::Parent(pid as i32)),
-    }
+    Side::of(unsafe { libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0) })
 }
 
 /// Forks the first process of new `namespaces`, flags of clone(2). The C library in it does not know its thread id,
@@ -74,11 +85,7 @@ pub fn fork_into(namespaces: i32) -> io::Result<Side> {
     let flags = namespaces & (NAMESPACES | libc::CLONE_NEWUSER) | libc::SIGCHLD;
     // SAFETY: with no flags but those of namespaces the child gets a copy of all memory, as by fork;
     // there is no other thread, so nothing is in an inconsistent state.
-    let ret = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
-    match crate::check(ret)? {
-        0 => Ok(Side::Child),
-        pid => Ok(Side::Parent(pid as i32)),
-    }
+    Side::of(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
 }
 
 /// Gives `signal` its default action.
@@ -90,10 +97,10 @@ pub fn default_action(signal: i32) {
 /// Lets the program of `command` begin in a session of its own, with no signal blocked. It outlives its `terminal`, if it gets one.
 pub fn in_own_session(command: &mut std::process::Command, terminal: Option<std::os::fd::RawFd>) {
     let prepare = move || {
-        nix::unistd::setsid()?;
+        unistd::setsid()?;
         if let Some(terminal) = terminal {
             // SAFETY: no pointers are passed.
-            crate::check(unsafe { libc::ioctl(terminal, libc::TIOCSCTTY, 0) }.into())?;
+            crate::check(unsafe { libc::ioctl(terminal, libc::TIOCSCTTY, 0) })?;
             // SAFETY: SIG_IGN needs no handler.
             unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
         }
@@ -109,7 +116,7 @@ pub fn wait_for(pid: i32) -> io::Result<i32> {
     loop {
         // SAFETY: `status` is a live local.
         let ret = unsafe { libc::waitpid(pid, &mut status, libc::__WALL) };
-        match crate::check(i64::from(ret)) {
+        match crate::check(ret) {
             Ok(_) => return Ok(status),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
@@ -136,8 +143,8 @@ pub fn exit_now(code: i32) -> ! {
 
 /// Own session, and /dev/null for the standard descriptors that are named.
 pub fn detach(keep_stderr: bool) -> io::Result<()> {
-    // SAFETY: no pointers are passed. Fails only for a group leader.
-    crate::check(i64::from(unsafe { libc::setsid() }))?;
+    // Fails only for a group leader.
+    unistd::setsid()?;
     discard(0..if keep_stderr { 2 } else { 3 })
 }
 
@@ -145,8 +152,7 @@ pub fn detach(keep_stderr: bool) -> io::Result<()> {
 pub fn discard(standard: std::ops::Range<RawFd>) -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     for fd in standard.take_while(|fd| *fd <= 2) {
-        // SAFETY: both are descriptors; `fd` is one of the standard ones.
-        crate::check(i64::from(unsafe { libc::dup2(null.as_raw_fd(), fd) }))?;
+        place(null.as_fd(), fd)?;
     }
     Ok(())
 }
@@ -158,19 +164,6 @@ pub fn close_from(first: u32) {
     unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) };
 }
 
-/// Dies with the parent, which must still be `parent`.
-pub fn die_with_parent(parent: i32) -> io::Result<()> {
-    // SAFETY: no pointers are passed.
-    crate::check(i64::from(unsafe {
-        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)
-    }))?;
-    if std::os::unix::process::parent_id() as i32 == parent {
-        Ok(())
-    } else {
-        Err(io::Error::other("the parent has ended"))
-    }
-}
-
 /// Lets `tracer` trace us where Yama restricts it (ptrace_scope 1).
 pub fn allow_tracer(tracer: i32) {
     // SAFETY: no pointers are passed. EINVAL without Yama: nothing to allow.
@@ -178,11 +171,13 @@ pub fn allow_tracer(tracer: i32) {
 }
 
 /// Whether `fd` is inherited over exec.
-pub fn set_inheritable(fd: BorrowedFd<'_>, inherit: bool) -> io::Result<()> {
-    let flags = if inherit { 0 } else { libc::FD_CLOEXEC };
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_SETFD, flags) };
-    crate::check(i64::from(ret)).map(drop)
+fn set_inheritable(fd: BorrowedFd<'_>, inherit: bool) -> io::Result<()> {
+    let flags = if inherit {
+        FdFlag::empty()
+    } else {
+        FdFlag::FD_CLOEXEC
+    };
+    Ok(fcntl(fd, FcntlArg::F_SETFD(flags)).map(drop)?)
 }
 
 /// Descriptor number given to us by the program that started us.
@@ -197,30 +192,34 @@ pub fn inherited(fd: RawFd) -> Option<OwnedFd> {
     }
     // SAFETY: the descriptor is open, and the caller guarantees that it has no other owner.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
-    set_inheritable(std::os::fd::AsFd::as_fd(&fd), false).ok()?;
+    set_inheritable(fd.as_fd(), false).ok()?;
     Some(fd)
+}
+
+/// Compares a resource of two processes, kcmp(2). Only `KCMP_FILE` uses the descriptors.
+fn have_same(kind: i32, (one, fd): (i32, i32), (other, other_fd): (i32, i32)) -> io::Result<bool> {
+    // SAFETY: no pointers are passed.
+    let ret = unsafe { libc::syscall(libc::SYS_kcmp, one, other, kind, fd, other_fd) };
+    crate::check(ret).map(|order| order == 0)
 }
 
 /// Whether two processes have the same memory, as by vfork(2): kcmp(2). An
 /// error where the kernel cannot tell, or one of them has ended.
 pub fn have_same_memory(one: i32, other: i32) -> io::Result<bool> {
     const KCMP_VM: i32 = 1;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_VM, 0, 0) };
-    match crate::check(ret) {
+    match have_same(KCMP_VM, (one, 0), (other, 0)) {
         // Containers forbid the call.
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
             have_same_dump_filter(one, other)
         }
-        order => order.map(|order| order == 0),
+        same => same,
     }
 }
 
 /// Whether two processes have the same signal handlers, kcmp(2). `false` where the kernel does not tell.
 pub fn have_same_handlers(one: i32, other: i32) -> bool {
     const KCMP_SIGHAND: i32 = 4;
-    // SAFETY: no pointers are passed.
-    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_SIGHAND, 0, 0) == 0 }
+    have_same(KCMP_SIGHAND, (one, 0), (other, 0)).unwrap_or(false)
 }
 
 /// As [`have_same_memory`], by a setting that belongs to the memory: which parts a core file gets, core(5). It is changed
@@ -249,18 +248,14 @@ fn have_same_dump_filter(one: i32, other: i32) -> io::Result<bool> {
 /// error where the kernel does not say, or one of them has ended.
 pub fn have_same_descriptors(one: i32, other: i32) -> io::Result<bool> {
     const KCMP_FILES: i32 = 2;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_FILES, 0, 0) };
-    crate::check(ret).map(|order| order == 0)
+    have_same(KCMP_FILES, (one, 0), (other, 0))
 }
 
 /// Whether two descriptors, each a pid and a number, share position and flags, as by dup(2) or fork(2):
 /// kcmp(2). An error where the kernel cannot tell, or a process has ended.
 pub fn have_same_open_file(one: (i32, i32), other: (i32, i32)) -> io::Result<bool> {
     const KCMP_FILE: i32 = 0;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::syscall(libc::SYS_kcmp, one.0, other.0, KCMP_FILE, one.1, other.1) };
-    crate::check(ret).map(|order| order == 0)
+    have_same(KCMP_FILE, one, other)
 }
 
 /// prctl(2) option that no kernel has; a runtime answers it with 1.
@@ -283,10 +278,7 @@ pub struct Ids {
 
 /// Our effective ids.
 pub fn ids() -> Ids {
-    // SAFETY: these two cannot fail.
-    let uid = unsafe { libc::geteuid() };
-    // SAFETY: as above.
-    let gid = unsafe { libc::getegid() };
+    let (uid, gid) = (unistd::geteuid().as_raw(), unistd::getegid().as_raw());
     Ids { uid, gid }
 }
 
@@ -318,8 +310,8 @@ const NAMESPACES: i32 = libc::CLONE_NEWPID
 /// # Errors
 /// What the kernel refused, with the step in words. Nothing is left behind.
 pub fn start_init(spec: &InitSpec<'_>) -> io::Result<i32> {
-    let mut up = pipe()?;
-    let mut down = pipe()?;
+    let mut up = io::pipe()?;
+    let mut down = io::pipe()?;
     let helper = match fork()? {
         Side::Child => {
             let code = match become_helper(spec, &mut up.1, &mut down.0) {
@@ -343,19 +335,11 @@ pub fn start_init(spec: &InitSpec<'_>) -> io::Result<i32> {
     result
 }
 
-fn pipe() -> io::Result<(File, File)> {
-    let (read, write) = io::pipe()?;
-    Ok((
-        File::from(OwnedFd::from(read)),
-        File::from(OwnedFd::from(write)),
-    ))
-}
-
 fn direct_helper(
     spec: &InitSpec<'_>,
     helper: i32,
-    up: &mut File,
-    down: &mut File,
+    up: &mut PipeReader,
+    down: &mut PipeWriter,
 ) -> io::Result<i32> {
     let (tag, _) = report(up)?;
     if tag != 'U' {
@@ -396,13 +380,13 @@ fn direct_helper(
 }
 
 /// Reads one line: a tag, and what belongs to it.
-fn report(from: &mut File) -> io::Result<(char, String)> {
+fn report(from: &mut PipeReader) -> io::Result<(char, String)> {
     next_report(from)?
         .ok_or_else(|| io::Error::other("the init of the guest's namespaces died while starting"))
 }
 
 /// As [`report`]; `None`: there are no more.
-fn next_report(from: &mut File) -> io::Result<Option<(char, String)>> {
+fn next_report(from: &mut PipeReader) -> io::Result<Option<(char, String)>> {
     let mut line = String::new();
     let mut byte = [0];
     while from.read(&mut byte)? == 1 && byte[0] != b'\n' && line.len() < 200 {
@@ -422,69 +406,42 @@ fn next_report(from: &mut File) -> io::Result<Option<(char, String)>> {
 
 type Step<T> = Result<T, (&'static str, io::Error)>;
 
-fn step(what: &'static str, ret: i64) -> Step<i64> {
-    crate::check(ret).map_err(|error| (what, error))
+fn step<T>(what: &'static str, result: Result<T, impl Into<io::Error>>) -> Step<T> {
+    result.map_err(|error| (what, error.into()))
 }
 
 /// The helper enters the user namespace, so that init is born into it. Runs after fork in a process of one thread.
-fn become_helper(spec: &InitSpec<'_>, up: &mut File, down: &mut File) -> Step<()> {
-    let io_step = |what: &'static str| move |error: io::Error| (what, error);
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::unshare(libc::CLONE_NEWUSER) };
+fn become_helper(spec: &InitSpec<'_>, up: &mut PipeWriter, down: &mut PipeReader) -> Step<()> {
     step(
         "new user namespace (on Ubuntu see kernel.apparmor_restrict_unprivileged_userns; \
           else user.max_user_namespaces)",
-        i64::from(ret),
+        unshare(CloneFlags::CLONE_NEWUSER),
     )?;
-    up.write_all(b"U\n").map_err(io_step("tell the parent"))?;
-    let mut go = [0; 2];
-    down.read_exact(&mut go)
-        .map_err(io_step("wait for the parent"))?;
+    step("tell the parent", up.write_all(b"U\n"))?;
+    step("wait for the parent", down.read_exact(&mut [0; 2]))?;
     keep_capabilities_over_exec()?;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe {
-        libc::syscall(
-            libc::SYS_setresgid,
-            spec.inside.gid,
-            spec.inside.gid,
-            spec.inside.gid,
-        )
-    };
-    step("set group id", ret)?;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe {
-        libc::syscall(
-            libc::SYS_setresuid,
-            spec.inside.uid,
-            spec.inside.uid,
-            spec.inside.uid,
-        )
-    };
-    step("set user id", ret)?;
+    let (uid, gid) = (spec.inside.uid.into(), spec.inside.gid.into());
+    step("set group id", unistd::setresgid(gid, gid, gid))?;
+    step("set user id", unistd::setresuid(uid, uid, uid))?;
     raise_ambient_capabilities()?;
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::unshare(NAMESPACES) };
-    step(
-        "new pid, mount, net, ipc and uts namespaces",
-        i64::from(ret),
-    )?;
+    let entered = unshare(CloneFlags::from_bits_retain(NAMESPACES));
+    step("new pid, mount, net, ipc and uts namespaces", entered)?;
     let flags = libc::CLONE_PARENT | libc::SIGCHLD;
     // SAFETY: without CLONE_VM a raw clone with no stack behaves as fork; this
     // process has one thread.
     let ret = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
-    let pid = step("fork init", ret)?;
+    let pid = step("fork init", crate::check(ret))?;
     if pid == 0 {
-        let (what, error) = match become_init(spec, up) {
-            Ok(never) => match never {},
-            Err(failure) => failure,
-        };
+        let Err((what, error)) = become_init(spec, up);
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         let _ = up.write_all(format!("E{errno} {what}\n").as_bytes());
         exit_now(1);
     }
     // In one write: init reports on the same pipe.
-    up.write_all(format!("P{pid}\n").as_bytes())
-        .map_err(io_step("tell the parent"))
+    step(
+        "tell the parent",
+        up.write_all(format!("P{pid}\n").as_bytes()),
+    )
 }
 
 /// Capabilities of a non-root user survive setresuid.
@@ -492,42 +449,25 @@ fn keep_capabilities_over_exec() -> Step<()> {
     const NO_SETUID_FIXUP: libc::c_ulong = 1 << 2;
     // SAFETY: no pointers are passed.
     let ret = unsafe { libc::prctl(libc::PR_SET_SECUREBITS, NO_SETUID_FIXUP, 0, 0, 0) };
-    step("keep capabilities", i64::from(ret))?;
-    Ok(())
+    step("keep capabilities", crate::check(ret).map(drop))
 }
 
 /// Capabilities survive the exec of a program without file capabilities.
 fn raise_ambient_capabilities() -> Step<()> {
-    let header: [u32; 2] = [0x2008_0522, 0];
-    let mut data = [[0u32; 3]; 2];
-    // SAFETY: header and data have the layout of version 3.
-    let ret = unsafe { libc::syscall(libc::SYS_capget, header.as_ptr(), data.as_mut_ptr()) };
-    step("read capabilities", ret)?;
-    for set in &mut data {
-        set[2] = set[1];
-    }
-    // SAFETY: as above.
-    let ret = unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) };
-    step("inherit capabilities", ret)?;
-    for cap in 0..64u64 {
-        let held = data[(cap / 32) as usize][1] >> (cap % 32) & 1 == 1;
-        if held {
-            // SAFETY: no pointers are passed.
-            let ret =
-                unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_RAISE, cap, 0, 0) };
-            step("raise ambient capabilities", i64::from(ret))?;
-        }
+    let sets = step("read capabilities", privileges::get())?;
+    let sets = sets.map(|[effective, permitted, _]| [effective, permitted, permitted]);
+    step("inherit capabilities", privileges::set(sets))?;
+    for cap in (0..64).filter(|cap| sets[*cap as usize / 32][1] >> (cap % 32) & 1 == 1) {
+        step("raise ambient capabilities", privileges::raise_ambient(cap))?;
     }
     Ok(())
 }
 
 /// Moves onto an empty root, arranges the descriptors, becomes the stub program.
-fn become_init(spec: &InitSpec<'_>, up: &mut File) -> Step<std::convert::Infallible> {
-    // SAFETY: no pointers are passed.
-    let ret = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
-    step("die with the parent", i64::from(ret))?;
-    // SAFETY: no pointers are passed.
-    unsafe { libc::setsid() };
+fn become_init(spec: &InitSpec<'_>, up: &mut PipeWriter) -> Step<std::convert::Infallible> {
+    step("die with the parent", prctl::set_pdeathsig(Signal::SIGKILL))?;
+    // Fails only for a group leader.
+    let _ = unistd::setsid();
     // Ignored signals would be inherited by every body. The C library refuses
     // its own two, which posix_spawn leaves ignored: so without it.
     let default = [0u64; 4];
@@ -548,86 +488,54 @@ fn become_init(spec: &InitSpec<'_>, up: &mut File) -> Step<std::convert::Infalli
     for (index, fd) in sources.iter().enumerate() {
         // SAFETY: plain numbers; this process has one thread and exec follows.
         let ret = unsafe { libc::dup2(*fd, base + index as i32) };
-        step("arrange descriptors", i64::from(ret))?;
+        step("arrange descriptors", crate::check(ret))?;
     }
     let count = spec.fds.len() as i32;
     for index in 0..count {
         // SAFETY: as above.
         let ret = unsafe { libc::dup2(base + index, index) };
-        step("arrange descriptors", i64::from(ret))?;
+        step("arrange descriptors", crate::check(ret))?;
     }
     // SAFETY: as above. Nothing between is used any more.
     let ret = unsafe { libc::syscall(libc::SYS_close_range, count, base + count - 1, 0) };
-    step("close descriptors", ret)?;
+    step("close descriptors", crate::check(ret))?;
     // SAFETY: as above.
     let ret = unsafe { libc::syscall(libc::SYS_close_range, base + count + 1, u32::MAX, 0) };
-    step("close descriptors", ret)?;
+    step("close descriptors", crate::check(ret))?;
     // SAFETY: the descriptor is open, and has no other owner.
-    let moved = unsafe { File::from_raw_fd(base + count) };
+    let moved = unsafe { PipeWriter::from_raw_fd(base + count) };
     // The former descriptor is closed already.
     std::mem::forget(std::mem::replace(up, moved));
-    let told =
-        set_inheritable(std::os::fd::AsFd::as_fd(up), false).and_then(|()| up.write_all(b"X\n"));
-    told.map_err(|error| ("tell the parent", error))?;
-    let none: [*const libc::c_char; 1] = [std::ptr::null()];
-    // SAFETY: a valid C string; both arrays are null-terminated.
-    let ret = unsafe { libc::execve(INIT_PATH.as_ptr(), none.as_ptr(), none.as_ptr()) }.into();
-    step("execute the stub program", ret)?;
-    Err(("execute the stub program", io::Error::other("returned")))
+    let told = set_inheritable((*up).as_fd(), false).and_then(|()| up.write_all(b"X\n"));
+    step("tell the parent", told)?;
+    step(
+        "execute the stub program",
+        unistd::execve::<&CStr, &CStr>(INIT_PATH, &[], &[]),
+    )
 }
 
 /// Makes a tmpfs the root, with nothing but `program`; nothing else is mounted. No other place
 /// is sure to allow executing a written file. /tmp may be
 /// mounted `noexec`, and `vm.memfd_noexec` may forbid it for memory files.
 fn empty_root(program: &[u8]) -> Step<()> {
-    let mount = |source: &CStr, target: &CStr, kind: &CStr, flags: libc::c_ulong| {
-        // SAFETY: valid C strings, no data argument.
-        i64::from(unsafe {
-            libc::mount(
-                source.as_ptr(),
-                target.as_ptr(),
-                kind.as_ptr(),
-                flags,
-                std::ptr::null(),
-            )
-        })
+    let mount = |source: &str, target: &str, kind: &str, flags| {
+        nix::mount::mount(Some(source), target, Some(kind), flags, None::<&str>)
     };
-    step(
-        "make mounts private",
-        mount(c"none", c"/", c"", libc::MS_REC | libc::MS_PRIVATE),
-    )?;
-    step(
-        "mount an empty root",
-        mount(
-            c"none",
-            c"/proc",
-            c"tmpfs",
-            libc::MS_NOSUID | libc::MS_NODEV,
-        ),
-    )?;
-    // SAFETY: a valid C string.
-    let ret = unsafe { libc::chdir(c"/proc".as_ptr()) };
-    step("enter the empty root", i64::from(ret))?;
-    // SAFETY: valid C strings.
-    let ret = unsafe { libc::syscall(libc::SYS_pivot_root, c".".as_ptr(), c".".as_ptr()) };
-    match step("pivot_root", ret) {
-        Ok(_) => {
-            // SAFETY: a valid C string.
-            let ret = unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) };
-            step("leave the old root", i64::from(ret))?;
-        }
+    let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    step("make mounts private", mount("none", "/", "", private))?;
+    let safe = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    step("mount an empty root", mount("none", "/proc", "tmpfs", safe))?;
+    step("enter the empty root", chdir("/proc"))?;
+    match unistd::pivot_root(".", ".") {
+        Ok(()) => step("leave the old root", umount2(".", MntFlags::MNT_DETACH))?,
         // The root is an initramfs, which cannot be exchanged (pivot_root(2)): cover it.
-        Err((_, error)) if error.raw_os_error() == Some(libc::EINVAL) => {
-            step("cover the root", mount(c".", c"/", c"", libc::MS_MOVE))?;
-            // SAFETY: a valid C string.
-            let ret = unsafe { libc::chroot(c".".as_ptr()) };
-            step("leave the covered root", i64::from(ret))?;
+        Err(Errno::EINVAL) => {
+            step("cover the root", mount(".", "/", "", MsFlags::MS_MOVE))?;
+            step("leave the covered root", unistd::chroot("."))?;
         }
-        Err(refused) => return Err(refused),
+        refused => step("pivot_root", refused)?,
     }
-    // SAFETY: a valid C string.
-    let ret = unsafe { libc::chdir(c"/".as_ptr()) };
-    step("enter the empty root", i64::from(ret))?;
+    step("enter the empty root", chdir("/"))?;
     let file = File::options()
         .write(true)
         .create_new(true)
@@ -643,5 +551,5 @@ pub fn place(fd: BorrowedFd<'_>, to: RawFd) -> io::Result<()> {
         return set_inheritable(fd, true);
     }
     // SAFETY: plain numbers; the caller gives up what was at `to`.
-    crate::check(i64::from(unsafe { libc::dup2(fd.as_raw_fd(), to) })).map(drop)
+    crate::check(unsafe { libc::dup2(fd.as_raw_fd(), to) }).map(drop)
 }

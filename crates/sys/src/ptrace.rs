@@ -154,7 +154,7 @@ fn wait_for_stop(tid: i32, flags: i32) -> io::Result<Option<Stop>> {
     let flags = flags | libc::WSTOPPED | libc::__WALL;
     // SAFETY: `info` is a live local.
     let result = unsafe { libc::waitid(libc::P_PID, tid as libc::id_t, &mut info, flags) };
-    match crate::check(i64::from(result)) {
+    match crate::check(result) {
         Ok(_) if info.si_signo == 0 => Ok(None),
         // SAFETY: waitid has written the fields of SIGCHLD.
         Ok(_) => Ok(Some(Stop::of(unsafe { info.si_status() }))),
@@ -177,7 +177,7 @@ fn wait4(
             true => Change::Stopped(Stop::of(status >> 8)),
             false => Change::Ended(status),
         };
-        match crate::check(i64::from(got)) {
+        match crate::check(got) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             got => return got.map(|pid| (pid != 0).then_some((pid as i32, change))),
         }
@@ -530,7 +530,7 @@ pub fn tgkill(pid: i32, tid: i32, signal: i32) -> io::Result<()> {
 /// Sends `signal` to process `pid`.
 pub fn kill(pid: i32, signal: i32) -> io::Result<()> {
     // SAFETY: no pointers are passed.
-    crate::check(i64::from(unsafe { libc::kill(pid, signal) })).map(drop)
+    crate::check(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
 /// Kills process `pid`, unless it has ended already.

@@ -46,9 +46,7 @@ pub fn of(file: &File) -> io::Result<usize> {
 pub fn unread(file: &File) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the request writes one integer, and `bytes` is a live local.
-    crate::check(i64::from(unsafe {
-        libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &mut bytes)
-    }))?;
+    crate::check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &mut bytes) })?;
     Ok(bytes as usize)
 }
 

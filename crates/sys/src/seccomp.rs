@@ -19,6 +19,7 @@ use std::sync::Mutex;
 
 use crate::features;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule, TargetArch,
@@ -410,7 +411,7 @@ impl Listener {
                 &raw mut bytes,
             )
         };
-        crate::check(i64::from(ret))?;
+        crate::check(ret)?;
         let word = |at: usize| {
             let mut word = [0; 8];
             word.copy_from_slice(&bytes.0[at..at + 8]);
@@ -437,14 +438,13 @@ impl Listener {
     }
 
     fn poll(&self, timeout_ms: i32) -> i16 {
-        let mut fd = libc::pollfd {
-            fd: self.fd.as_raw_fd(),
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        // SAFETY: `fd` is a live local.
-        unsafe { libc::poll(&mut fd, 1, timeout_ms) };
-        fd.revents
+        let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
+        // After EINTR no event is reported.
+        let _ = poll(
+            &mut fds,
+            PollTimeout::try_from(timeout_ms).unwrap_or(PollTimeout::NONE),
+        );
+        fds[0].revents().map_or(0, |events| events.bits())
     }
 
     /// Whether the caller of `id` still waits, so that what was read from its
@@ -476,7 +476,7 @@ impl Listener {
                 &raw const answer,
             )
         };
-        crate::check(i64::from(ret)).map(drop)
+        crate::check(ret).map(drop)
     }
 
     /// Answers with the result of the call; -errno for failures, -512 and
@@ -535,6 +535,6 @@ impl Listener {
         );
         // SAFETY: `request` is live, and of the type that the command expects.
         let ret = unsafe { libc::ioctl(fd, command, std::ptr::from_ref(request)) };
-        crate::check(i64::from(ret)).map(drop)
+        crate::check(ret).map(drop)
     }
 }

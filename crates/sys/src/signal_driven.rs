@@ -29,8 +29,8 @@ pub struct Owner {
 pub fn recipient(file: BorrowedFd<'_>) -> io::Result<(Owner, i32)> {
     let (fd, mut owner) = (file.as_raw_fd(), Owner::default());
     // SAFETY: a live structure of the kind that the kernel writes.
-    crate::check(unsafe { libc::fcntl(fd, F_GETOWN_EX, &raw mut owner) }.into())?;
+    crate::check(unsafe { libc::fcntl(fd, F_GETOWN_EX, &raw mut owner) })?;
     // SAFETY: no pointers are passed.
-    let signal = crate::check(unsafe { libc::fcntl(fd, F_GETSIG) }.into())?;
+    let signal = crate::check(unsafe { libc::fcntl(fd, F_GETSIG) })?;
     Ok((owner, signal as i32))
 }

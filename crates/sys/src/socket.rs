@@ -25,7 +25,7 @@ pub(crate) fn option<const WORDS: usize>(
             &raw mut length,
         )
     };
-    crate::check(i64::from(ret)).map(|_| value)
+    crate::check(ret).map(|_| value)
 }
 
 /// Reads an option whose value is an integer.
@@ -44,7 +44,7 @@ pub fn set_integer_option(socket: impl AsFd, level: i32, name: i32, value: i32) 
     let (number, at) = (socket.as_fd().as_raw_fd(), (&raw const value).cast());
     // SAFETY: `value` is a live local of the 4 bytes that the kernel reads.
     let ret = unsafe { libc::setsockopt(number, level, name, at, 4) };
-    crate::check(i64::from(ret)).map(drop)
+    crate::check(ret).map(drop)
 }
 
 /// Returns the bytes that a read of the socket waits for: `SO_RCVLOWAT`.

@@ -29,9 +29,9 @@ pub fn open(name: &str) -> io::Result<File> {
     request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
     // SAFETY: `request` is a live local of the size that the command reads and writes.
     let named = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) };
-    crate::check(named.into())?;
+    crate::check(named)?;
     let offloads = libc::c_ulong::from(libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6);
     // SAFETY: the argument is a number.
     let set = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) };
-    crate::check(set.into()).map(|_| device)
+    crate::check(set).map(|_| device)
 }

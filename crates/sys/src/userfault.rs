@@ -81,7 +81,7 @@ pub fn tells_forks(device: &File) -> bool {
     let flags = libc::O_CLOEXEC | libc::O_NONBLOCK;
     // SAFETY: no pointers are passed.
     let fd = unsafe { libc::ioctl(device.as_raw_fd(), IOC_NEW as libc::Ioctl, flags) };
-    let Ok(fd) = crate::check(i64::from(fd)) else {
+    let Ok(fd) = crate::check(fd) else {
         return false;
     };
     // SAFETY: the kernel has just given us this descriptor.
@@ -234,7 +234,7 @@ impl Userfault {
         // SAFETY: `words` is live and as long as the structure of `request`,
         // which its callers see to. What it names of our memory lives as long.
         let ret = unsafe { libc::ioctl(self.fd.as_raw_fd(), request, words.as_mut_ptr()) };
-        crate::check(i64::from(ret)).map(drop)
+        crate::check(ret).map(drop)
     }
 }
 
@@ -440,7 +440,7 @@ mod tests {
                 libc::O_CLOEXEC | libc::O_NONBLOCK,
             )
         };
-        let fd = crate::check(i64::from(fd)).unwrap();
+        let fd = crate::check(fd).unwrap();
         // SAFETY: the kernel has just given us this descriptor.
         let fd = unsafe { OwnedFd::from_raw_fd(fd as i32) };
         let userfault = Userfault::enable(fd, false).unwrap();

@@ -15,11 +15,11 @@
 use crate::thread::lock;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::ptr::NonNull;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use memmap2::{MmapOptions, MmapRaw};
 
 use crate::patience::{Patience, UNDER_WAY};
 use crate::{futex, stub};
@@ -89,18 +89,13 @@ impl Geometry {
 
 /// Our mapping of a window.
 pub struct Window {
-    start: NonNull<u8>,
+    /// Only accessed through atomics and through `Slot`s, each of which owns a disjoint part.
+    mapping: MmapRaw,
     geometry: Geometry,
     free: Mutex<u64>,
     /// Results of all requests in slots whose threads are gone; 0: the thread lives.
     gone: [AtomicI64; SLOTS_MAX],
 }
-
-// SAFETY: the mapping lives as long as the `Window` and is only accessed
-// through atomics and through `Slot`s, each of which owns a disjoint part.
-unsafe impl Send for Window {}
-// SAFETY: as above.
-unsafe impl Sync for Window {}
 
 impl Window {
     /// Sizes `file` for `geometry`, maps it, and puts the stub at its start.
@@ -108,33 +103,18 @@ impl Window {
         if file.metadata()?.len() != geometry.bytes() as u64 {
             file.set_len(geometry.bytes() as u64)?;
         }
-        // SAFETY: a fresh shared mapping chosen by the kernel aliases nothing.
-        let start = unsafe {
-            libc::mmap(
-                std::ptr::null_mut(),
-                geometry.bytes(),
-                libc::PROT_READ | libc::PROT_WRITE,
-                libc::MAP_SHARED,
-                file.as_raw_fd(),
-                0,
-            )
-        };
-        if start == libc::MAP_FAILED {
-            return Err(io::Error::last_os_error());
-        }
-        let start = NonNull::new(start.cast::<u8>())
-            .ok_or_else(|| io::Error::other("the kernel mapped the window at address 0"))?;
+        let mapping = MmapOptions::new().len(geometry.bytes()).map_raw(file)?;
         let code = stub::code();
         assert!(code.len() <= PAGE_BYTES && geometry.slots <= SLOTS_MAX);
         // SAFETY: the mapping is at least a page long and the stub fits.
-        unsafe { std::ptr::copy_nonoverlapping(code.as_ptr(), start.as_ptr(), code.len()) };
+        unsafe { std::ptr::copy_nonoverlapping(code.as_ptr(), mapping.as_mut_ptr(), code.len()) };
         let free = if geometry.slots == SLOTS_MAX {
             u64::MAX
         } else {
             (1 << geometry.slots) - 1
         };
         Ok(Arc::new(Window {
-            start,
+            mapping,
             geometry,
             free: Mutex::new(free),
             gone: [const { AtomicI64::new(0) }; SLOTS_MAX],
@@ -174,7 +154,7 @@ impl Window {
         let offset = self.slot_offset(index) + offset;
         assert!(offset < self.bytes());
         // SAFETY: the offset lies within the mapping.
-        unsafe { self.start.as_ptr().add(offset) }
+        unsafe { self.mapping.as_mut_ptr().add(offset) }
     }
 
     fn word(&self, index: usize, offset: usize) -> &AtomicU32 {
@@ -219,13 +199,6 @@ impl Window {
     /// Whether a request is under way in slot `index`.
     pub fn is_busy(&self, index: usize) -> bool {
         self.word(index, 0).load(Ordering::SeqCst) != self.word(index, DONE).load(Ordering::SeqCst)
-    }
-}
-
-impl Drop for Window {
-    fn drop(&mut self) {
-        // SAFETY: nothing borrows from the mapping once the window is dropped.
-        unsafe { libc::munmap(self.start.as_ptr().cast(), self.bytes()) };
     }
 }
 

@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use image::checkpoint::file::Writer;
 use image::checkpoint::schema::{Pipe, Target};
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, SpliceFFlags, fcntl, tee};
 use nix::sys::stat::Mode;
 
 use super::Found;
@@ -95,7 +96,7 @@ fn is_widowed(end: &File) -> bool {
 fn awaits_writer(end: &File) -> io::Result<bool> {
     let (_reader, into) = io::pipe()?;
     // An empty pipe that has a writer gives EAGAIN.
-    Ok(!is_widowed(end) && matches!(sys::tee::copy(end.as_fd(), into.as_fd(), 1), Ok(0)))
+    Ok(!is_widowed(end) && tee(end, &into, 1, SpliceFFlags::SPLICE_F_NONBLOCK) == Ok(0))
 }
 
 /// Makes the FIFO `name` if it is missing, and opens it without waiting; for writing, too, if `is_written`.
@@ -120,9 +121,14 @@ fn peek(end: &File, capacity: i32) -> io::Result<Vec<u8>> {
     let source = open(&link_to(end), false)?;
     let (mut copy, into) = io::pipe()?;
     fcntl(&into, FcntlArg::F_SETPIPE_SZ(capacity))?;
-    match sys::tee::copy(source.as_fd(), into.as_fd(), capacity as usize) {
-        Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-        _ => drop(into),
+    match tee(
+        &source,
+        &into,
+        capacity as usize,
+        SpliceFFlags::SPLICE_F_NONBLOCK,
+    ) {
+        Ok(_) | Err(Errno::EAGAIN) => drop(into),
+        Err(errno) => return Err(errno.into()),
     }
     let mut content = Vec::new();
     copy.read_to_end(&mut content).map(|_| content)
