@@ -35,10 +35,10 @@ pub(crate) fn path_of(file: &File) -> io::Result<Option<PathBuf>> {
 impl Caller {
     pub(crate) fn bytes(&self, address: u64, count: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; count];
-        match count == 0 || sys::vm::read(self.tid, address, &mut bytes)? == count {
-            true => Ok(bytes),
-            false => Err(Errno::EFAULT.into()),
+        if count > 0 {
+            sys::vm::read_exact(self.tid, address, &mut bytes)?;
         }
+        Ok(bytes)
     }
 
     pub(crate) fn write(&self, address: u64, words: &[u64]) -> io::Result<()> {

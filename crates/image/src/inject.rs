@@ -13,6 +13,7 @@ use sys::confinement;
 use sys::ptrace::{self, Registers, Stop};
 use sys::seccomp::{Listener, NOWHERE};
 use sys::vm;
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::capture::maps::Line;
@@ -292,13 +293,10 @@ impl Injector {
         args: &[u64],
         at: usize,
     ) -> io::Result<[u64; N]> {
-        let mut bytes = [0; SCRATCH_BYTES];
-        self.bytes(nr, args, at, None, &mut bytes[..N * 8])?;
-        Ok(std::array::from_fn(|index| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes[index * 8..index * 8 + 8]);
-            u64::from_ne_bytes(word)
-        }))
+        const { assert!(N * 8 <= SCRATCH_BYTES) };
+        let mut words = [0u64; N];
+        self.bytes(nr, args, at, None, words.as_mut_bytes())?;
+        Ok(words)
     }
 
     /// As [`Injector::words`] for bytes, which fill `into`. The call writes them to the scratch
@@ -321,10 +319,7 @@ impl Injector {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result as i32));
         }
-        match vm::read(self.tid, six[at], into)? == into.len() {
-            true => Ok(()),
-            false => Err(io::Error::from_raw_os_error(libc::EFAULT)),
-        }
+        vm::read_exact(self.tid, six[at], into)
     }
 
     /// Maps memory for results; `None`: the process has reached a limit.
@@ -356,9 +351,7 @@ impl Injector {
         let at = self.loan.scratch;
         if self.scratch.is_none() {
             let mut before = [0; SCRATCH_BYTES];
-            if vm::read(self.tid, at, &mut before)? != SCRATCH_BYTES {
-                return Err(io::Error::from_raw_os_error(libc::EFAULT));
-            }
+            vm::read_exact(self.tid, at, &mut before)?;
             self.scratch = Some(before);
         }
         Ok(at)

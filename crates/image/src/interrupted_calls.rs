@@ -266,7 +266,7 @@ pub fn stack_pointer(tid: i32) -> Option<u64> {
 
 /// Reads the memory of thread `tid` of this node.
 pub fn memory_of(tid: i32) -> impl Fn(u64, &mut [u8]) -> bool {
-    move |at, into| vm::read(tid, at, into).is_ok_and(|n| n == into.len())
+    move |at, into| vm::read_exact(tid, at, into).is_ok()
 }
 
 /// Returns the rest of a call that has written only `bytes`, or received them though it waits for

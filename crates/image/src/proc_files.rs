@@ -5,18 +5,24 @@ pub(crate) fn proc_file(pid: i32, name: &str) -> std::io::Result<Vec<u8>> {
     sys::proc_text::bytes(format!("/proc/{pid}/{name}"))
 }
 
-/// Returns what the kernel has told the program of process `pid` under this name, getauxval(3).
+/// Returns the names and values that the kernel has told the program of process `pid`, getauxval(3).
+///
+/// # Errors
+/// The process is gone, or hides them.
+pub fn auxiliary_vector(pid: i32) -> std::io::Result<Vec<[u64; 2]>> {
+    let bytes = proc_file(pid, "auxv")?;
+    let pairs = bytes.as_chunks::<16>().0.iter();
+    Ok(pairs.map(|pair| zerocopy::transmute!(*pair)).collect())
+}
+
+/// Returns the value with this name in that vector.
 pub(crate) fn auxiliary_value(pid: i32, name: u64) -> Option<u64> {
-    let vector = proc_file(pid, "auxv").ok()?;
-    let mut pairs = vector.chunks_exact(16);
-    let pair = pairs.find(|pair| pair[..8] == name.to_ne_bytes())?;
-    Some(u64::from_ne_bytes(*pair.last_chunk()?))
+    let mut pairs = auxiliary_vector(pid).ok()?.into_iter();
+    pairs.find(|pair| pair[0] == name).map(|[_, value]| value)
 }
 
 /// Returns the entry point of the program of process `pid`, if a dynamic loader runs before it.
 pub fn entry_point(pid: i32) -> Option<u64> {
-    const AT_BASE: u64 = 7;
-    const AT_ENTRY: u64 = 9;
-    auxiliary_value(pid, AT_BASE).filter(|base| *base != 0)?;
-    auxiliary_value(pid, AT_ENTRY)
+    auxiliary_value(pid, libc::AT_BASE).filter(|base| *base != 0)?;
+    auxiliary_value(pid, libc::AT_ENTRY)
 }

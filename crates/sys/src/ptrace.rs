@@ -397,9 +397,7 @@ pub fn signal_info(pid: i32) -> io::Result<SignalInfo> {
 
 /// Whether these are the details of a signal that a terminal has sent for a call from the background.
 pub fn is_of_terminal(info: &SignalInfo) -> bool {
-    const SI_KERNEL: i32 = 0x80;
-    let is = |number: i32| info[..4] == number.to_ne_bytes();
-    (is(libc::SIGTTIN) || is(libc::SIGTTOU)) && info[8..12] == SI_KERNEL.to_ne_bytes()
+    matches!(info.signal(), libc::SIGTTIN | libc::SIGTTOU) && info.code() == libc::SI_KERNEL
 }
 
 /// Replaces the details of the signal a tracee is about to receive.

@@ -349,10 +349,6 @@ impl Notification {
     }
 }
 
-/// Room for `struct seccomp_notif` and later versions of it.
-#[repr(C, align(8))]
-struct NotificationBytes([u8; 512]);
-
 /// The supervisor's end of a filter.
 pub struct Listener {
     fd: OwnedFd,
@@ -401,29 +397,26 @@ impl Listener {
                 Some(turn)
             }
         };
-        let mut bytes = NotificationBytes([0; 512]);
-        // SAFETY: `bytes` is live, zeroed, aligned, and larger than the
+        // Room for `struct seccomp_notif` and later versions of it.
+        let mut words = [0u64; 64];
+        // SAFETY: `words` is live, zeroed, aligned, and larger than the
         // kernel's structure.
         let ret = unsafe {
             libc::ioctl(
                 self.fd.as_raw_fd(),
                 libc::SECCOMP_IOCTL_NOTIF_RECV as libc::Ioctl,
-                &raw mut bytes,
+                &raw mut words,
             )
         };
         crate::check(ret)?;
-        let word = |at: usize| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes.0[at..at + 8]);
-            u64::from_ne_bytes(word)
-        };
+        let [id, tid, call, ip, ..] = words;
         Ok(Notification {
-            id: word(0),
-            tid: word(8) as i32,
-            nr: word(16) as i32,
-            arch: (word(16) >> 32) as u32,
-            ip: word(24),
-            args: [word(32), word(40), word(48), word(56), word(64), word(72)],
+            id,
+            tid: tid as i32,
+            nr: call as i32,
+            arch: (call >> 32) as u32,
+            ip,
+            args: std::array::from_fn(|index| words[4 + index]),
         })
     }
 

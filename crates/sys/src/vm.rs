@@ -19,6 +19,14 @@ pub fn read(pid: i32, at: u64, into: &mut [u8]) -> io::Result<usize> {
     Ok(process_vm_readv(Pid::from_raw(pid), local, remote)?)
 }
 
+/// As [`read`], but fewer bytes than asked are `EFAULT`, too.
+pub fn read_exact(pid: i32, at: u64, into: &mut [u8]) -> io::Result<()> {
+    match read(pid, at, into)? == into.len() {
+        true => Ok(()),
+        false => Err(io::Error::from_raw_os_error(libc::EFAULT)),
+    }
+}
+
 /// Writes up to `from.len()` bytes at `at` in the address space of `pid`.
 ///
 /// Honours the pages' protection. Returns how many bytes were written.

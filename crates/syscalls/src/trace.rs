@@ -253,9 +253,7 @@ fn filled_vectors(at: u64, count: u64, mut filled: u64, mem: &dyn GuestMemory) -
 fn strings(at: u64, mem: &dyn GuestMemory) -> Option<String> {
     let mut parts = Vec::new();
     for index in 0..=ELEMENTS_SHOWN {
-        let mut word = [0; 8];
-        mem.read(at.wrapping_add(index * 8), &mut word).ok()?;
-        match u64::from_le_bytes(word) {
+        match mem.read_word(at.wrapping_add(index * 8)).ok()? {
             0 => return Some(list(parts, false)),
             _ if index == ELEMENTS_SHOWN => break,
             base => parts

@@ -186,17 +186,13 @@ pub(super) fn of(image: Image, timers: Timers, kin: Kin, stat: &Stat) -> anyhow:
         name.pop_if(|last| *last == b'\n');
         Ok(name)
     });
-    let auxiliary = fs::read(format!("/proc/{pid}/auxv"))?;
-    let (pairs, _) = auxiliary.as_chunks::<8>().0.as_chunks::<2>();
+    let auxiliary = image::proc_files::auxiliary_vector(pid)?;
     Ok(Process {
         kin,
         program: program
             .ok()
             .context("the path of its program is not UTF-8")?,
-        auxiliary: pairs
-            .iter()
-            .map(|pair| pair.map(u64::from_ne_bytes))
-            .collect(),
+        auxiliary,
         directory: named(pid, "cwd", "working directory")?,
         umask: umask.unwrap_or(0o022),
         personality: u32::from_str_radix(text("personality")?.trim(), 16)?,

@@ -6,11 +6,7 @@ use sys::confinement;
 use sys::proc_text::status_field;
 
 use crate::ImageError;
-use crate::proc_files::proc_file;
-
-/// Entry of the auxiliary vector for programs that have gained privileges, getauxval(3).
-const AT_SECURE: u64 = 23;
-const AT_NULL: u64 = 0;
+use crate::proc_files::{auxiliary_vector, proc_file};
 
 /// Checks whether process `pid` may leave home. `is_counted`: it has the filter of
 /// [`Returning::count`](crate::restore::at_home::Returning::count).
@@ -86,34 +82,18 @@ pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result
             "it is process 1 of a container; start that with --init",
         ));
     }
-    let auxv =
-        proc_file(pid, "auxv").map_err(ImageError::step("read the auxiliary vector", pid))?;
-    let mut ended = false;
-    for pair in auxv.chunks_exact(16) {
-        let word = |at: usize| {
-            pair[at..at + 8]
-                .iter()
-                .rev()
-                .fold(0u64, |n, b| n << 8 | u64::from(*b))
-        };
-        match (word(0), word(8)) {
-            (AT_NULL, _) => {
-                ended = true;
-                break;
-            }
-            (AT_SECURE, 1) => {
-                return Err(stays(
-                    "it runs with privileges gained from its file (setuid)",
-                ));
-            }
-            _ => {}
-        }
+    let auxv = auxiliary_vector(pid).map_err(ImageError::step("read the auxiliary vector", pid))?;
+    let end = auxv.iter().position(|[name, _]| *name == libc::AT_NULL);
+    if auxv[..end.unwrap_or(auxv.len())].contains(&[libc::AT_SECURE, 1]) {
+        return Err(stays(
+            "it runs with privileges gained from its file (setuid)",
+        ));
     }
     // The auxiliary vector of a 32-bit program has no 64-bit end mark at a multiple of 16 bytes.
     let mut magic = [0u8; 5];
     let class = File::open(format!("/proc/{pid}/exe"))
         .and_then(|mut f| std::io::Read::read_exact(&mut f, &mut magic).map(|()| magic[4]));
-    if !ended || matches!(class, Ok(1)) {
+    if end.is_none() || matches!(class, Ok(1)) {
         return Err(stays("it is a 32-bit program"));
     }
     if status_field(status, "NSpid:").is_some_and(|pids| pids.split_whitespace().count() > 1) {

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use sys::page_map::{self, FILE, GUARD, PRESENT, SWAPPED, Writes, ZERO};
 use sys::{guard_pages, vm};
+use zerocopy::IntoBytes;
 
 use crate::capture::maps::Line;
 use crate::page_runs;
@@ -153,20 +154,19 @@ impl PageMap {
             (1 << 61, FILE),
             (1 << 58, GUARD),
         ];
-        let mut buffer = vec![0u8; 64 * 1024];
+        let mut buffer = vec![0u64; 8 * 1024];
         let mut page = start / PAGE_BYTES;
         let last = end / PAGE_BYTES;
         while page < last {
-            let bytes = ((last - page) as usize * 8).min(buffer.len());
-            let got = self.pages.read_at(&mut buffer[..bytes], page * 8)?;
+            let count = ((last - page) as usize).min(buffer.len());
+            let got = self
+                .pages
+                .read_at(buffer[..count].as_mut_bytes(), page * 8)?;
             if got < 8 {
                 break;
             }
-            for entry in buffer[..got].chunks_exact(8) {
-                let mut word = [0; 8];
-                word.copy_from_slice(entry);
-                let entry = u64::from_ne_bytes(word);
-                let kinds = BITS.iter().filter(|(bit, _)| entry & bit != 0);
+            for entry in &buffer[..got / 8] {
+                let kinds = BITS.iter().filter(|(bit, _)| *entry & bit != 0);
                 let kinds = kinds.fold(0, |all, (_, kind)| all | kind);
                 tell(page * PAGE_BYTES, (page + 1) * PAGE_BYTES, kinds);
                 page += 1;

@@ -3,6 +3,7 @@
 use sys::proc_text::set_field;
 use sys::ptrace::{self, Registers};
 use sys::vm;
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::inject::{Injector, Loan};
@@ -151,12 +152,9 @@ fn find_rseq(thread: &mut Injector) -> std::io::Result<(u64, u32, u32)> {
 /// A thread that migrates within a restartable sequence must continue at its abort handler,
 /// rseq(2).
 fn leave_critical_section(tid: i32, rseq: u64, regs: &mut Registers) -> std::io::Result<()> {
-    let word = |at: u64| -> std::io::Result<u64> {
-        let mut bytes = [0; 8];
-        match vm::read(tid, at, &mut bytes)? {
-            8 => Ok(u64::from_ne_bytes(bytes)),
-            _ => Err(std::io::Error::from_raw_os_error(libc::EFAULT)),
-        }
+    let word = |at: u64| {
+        let mut word = 0u64;
+        vm::read_exact(tid, at, word.as_mut_bytes()).map(|()| word)
     };
     let descriptor = word(rseq.wrapping_add(8))?;
     if descriptor == 0 {

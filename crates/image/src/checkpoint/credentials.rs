@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use serde::{Deserialize, Serialize};
 use sys::proc_text::{set_field, status_field};
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
@@ -87,8 +88,7 @@ impl Credentials {
             prctl(thread, libc::PR_CAPBSET_DROP, [bit, 0])?;
         }
         if self.supplementary != present.supplementary {
-            let list = self.supplementary.iter().flat_map(|id| id.to_ne_bytes());
-            let at = thread.lend(&Vec::from_iter(list));
+            let at = thread.lend(self.supplementary.as_bytes());
             let args = [self.supplementary.len() as u64, at];
             thread.add(libc::SYS_setgroups, &args, DOING);
         }
@@ -112,10 +112,9 @@ impl Credentials {
 /// Adds the call that sets the effective, permitted and inheritable capabilities of a thread.
 pub(super) fn add_capset(thread: &mut Maker<'_>, sets: [u64; 3]) {
     let halves = [0, 32].map(|shift| sets.map(|set| (set >> shift) as u32));
-    let data = halves.as_flattened().iter().flat_map(|of| of.to_ne_bytes());
     let args = [
         thread.lend_words(&[CAPABILITY_VERSION]),
-        thread.lend(&Vec::from_iter(data)),
+        thread.lend(halves.as_bytes()),
     ];
     thread.add(libc::SYS_capset, &args, "set the capabilities");
 }

@@ -16,6 +16,8 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 
 use blake3::Hasher;
 use serde::de::DeserializeOwned;
+use zerocopy::little_endian::{U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::checkpoint::schema::{Checkpoint, Extent};
 use crate::checkpoint::single_process;
@@ -32,12 +34,22 @@ const ADDED_LISTS: [usize; VERSION as usize - 2] = [3, 3, 1];
 /// `EM_X86_64` of elf(5).
 const MACHINE: u32 = 62;
 /// Bytes of the prefix.
-pub const PREFIX_BYTES: usize = 32;
+pub const PREFIX_BYTES: usize = size_of::<Prefix>();
 const DIGEST_BYTES: usize = 32;
 /// Most bytes of a head.
 const HEAD_BYTES_MAX: usize = 256 << 20;
 /// Bytes read or written at once.
 const BUFFER_BYTES: usize = 1 << 20;
+
+#[derive(FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct Prefix {
+    magic: [u8; 8],
+    version: U32,
+    machine: U32,
+    head_bytes: U64,
+    content_bytes: U64,
+}
 
 /// Reason why a checkpoint is refused.
 #[derive(Debug, thiserror::Error)]
@@ -138,12 +150,13 @@ impl<W: Write + Seek> Writer<W> {
         let contents = PREFIX_BYTES as u64..self.offset;
         let checked = decode::<Checkpoint>(&head).and_then(|read| read.check(&contents));
         checked.map_err(unusable)?;
-        let mut prefix = [0; PREFIX_BYTES];
-        prefix[..8].copy_from_slice(&MAGIC);
-        prefix[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        prefix[12..16].copy_from_slice(&MACHINE.to_le_bytes());
-        prefix[16..24].copy_from_slice(&(head.len() as u64).to_le_bytes());
-        prefix[24..32].copy_from_slice(&(contents.end - contents.start).to_le_bytes());
+        let prefix: [u8; PREFIX_BYTES] = zerocopy::transmute!(Prefix {
+            magic: MAGIC,
+            version: VERSION.into(),
+            machine: MACHINE.into(),
+            head_bytes: U64::new(head.len() as u64),
+            content_bytes: U64::new(contents.end - contents.start),
+        });
         self.append(&head)?;
         let digest = self.hasher.update(&prefix).finalize();
         self.out.write_all(digest.as_bytes())?;
@@ -242,10 +255,10 @@ fn decode<T: DeserializeOwned>(head: &[u8]) -> Result<T, String> {
 /// Reads the version, and the lengths of head and contents.
 fn parse(prefix: &[u8; PREFIX_BYTES]) -> Result<(u32, u64, u64), CheckpointError> {
     let refuse = |why: String| Err(CheckpointError::Refused(why));
-    let word = |at: usize| u32::from_le_bytes(prefix.as_chunks().0[at / 4]);
-    let long = |at: usize| u64::from_le_bytes(prefix.as_chunks().0[at / 8]);
-    let (version, machine, head_bytes) = (word(8), word(12), long(16));
-    if prefix[..8] != MAGIC {
+    let prefix: Prefix = zerocopy::transmute!(*prefix);
+    let (version, machine) = (prefix.version.get(), prefix.machine.get());
+    let head_bytes = prefix.head_bytes.get();
+    if prefix.magic != MAGIC {
         return refuse("it is not a checkpoint: its first bytes are wrong".into());
     }
     if !(single_process::VERSION..=VERSION).contains(&version) {
@@ -261,7 +274,7 @@ fn parse(prefix: &[u8; PREFIX_BYTES]) -> Result<(u32, u64, u64), CheckpointError
     if head_bytes > HEAD_BYTES_MAX as u64 {
         return Err(damaged(format!("{head_bytes} bytes of head")));
     }
-    Ok((version, head_bytes, long(24)))
+    Ok((version, head_bytes, prefix.content_bytes.get()))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use sys::ptrace::{self, Stop};
 use sys::seccomp::Listener;
 use sys::window::{BATCH_CALLS_MAX, Call, Slot};
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::process_state::resend_signals::resend;
@@ -188,7 +189,6 @@ impl<'a> Maker<'a> {
 
     /// As [`lend`](Self::lend), for words.
     pub(crate) fn lend_words(&mut self, words: &[u64]) -> u64 {
-        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
-        self.lend(&bytes)
+        self.lend(words.as_bytes())
     }
 }

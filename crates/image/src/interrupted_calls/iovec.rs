@@ -1,6 +1,8 @@
 //! Pieces of memory for readv(2), writev(2), sendmsg(2) and recvmsg(2), and the rest of them after a
 //! part was moved.
 
+use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
+
 /// Reads the program's memory; returns whether it could read all bytes.
 pub type Read<'a> = &'a dyn Fn(u64, &mut [u8]) -> bool;
 
@@ -8,29 +10,27 @@ pub type Read<'a> = &'a dyn Fn(u64, &mut [u8]) -> bool;
 pub(crate) const WRITE_BYTES_MAX: u64 = 0x7fff_f000;
 /// Most pieces of one call (UIO_MAXIOV).
 const PIECES_MAX: u64 = 1024;
-/// Bytes of a `struct iovec`.
-const PIECE_BYTES: usize = 16;
 /// Bytes of a `struct msghdr`.
-pub(crate) const HEADER_BYTES: usize = 56;
-/// Offsets in a `struct msghdr`: address and number of the pieces, and address and length of the
-/// control data.
-const HEADER_PIECES: usize = 16;
-const HEADER_COUNT: usize = 24;
-const HEADER_CONTROL: usize = 32;
-const HEADER_CONTROL_BYTES: usize = 40;
+pub(crate) const HEADER_BYTES: usize = size_of::<Header>();
+
+/// `struct msghdr`.
+#[derive(Clone, Copy, FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct Header {
+    name: [u64; 2],
+    pieces_at: u64,
+    count: u64,
+    control_at: u64,
+    control_bytes: u64,
+    flags: u64,
+}
 
 /// Pieces of memory that a call reads or writes.
 pub(crate) struct Vectors {
-    /// The `struct msghdr`, if the call has one.
-    header: Option<[u8; HEADER_BYTES]>,
+    /// `None`: the call has none.
+    header: Option<Header>,
     /// Address and length of each piece.
     pieces: Vec<[u64; 2]>,
-}
-
-fn word(bytes: &[u8], at: usize) -> u64 {
-    let mut word = [0; 8];
-    word.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_ne_bytes(word)
 }
 
 impl Vectors {
@@ -43,29 +43,22 @@ impl Vectors {
             | libc::SYS_preadv
             | libc::SYS_preadv2 => (None, args[1], args[2]),
             libc::SYS_sendmsg | libc::SYS_recvmsg => {
-                let mut header = [0; HEADER_BYTES];
-                read(args[1], &mut header).then_some(())?;
-                let (at, count) = (word(&header, HEADER_PIECES), word(&header, HEADER_COUNT));
-                (Some(header), at, count)
+                let mut header = Header::new_zeroed();
+                read(args[1], header.as_mut_bytes()).then_some(())?;
+                (Some(header), header.pieces_at, header.count)
             }
             _ => return None,
         };
         if count > PIECES_MAX {
             return None;
         }
-        let mut bytes = vec![0; count as usize * PIECE_BYTES];
-        read(at, &mut bytes).then_some(())?;
-        let pieces = bytes.chunks_exact(PIECE_BYTES);
-        let pieces = pieces
-            .map(|piece| [word(piece, 0), word(piece, 8)])
-            .collect();
-        Some(Vectors { header, pieces })
+        let mut pieces = vec![[0u64; 2]; count as usize];
+        read(at, pieces.as_mut_bytes()).then_some(Vectors { header, pieces })
     }
 
     /// Whether a message has control data, or room for them.
     pub(crate) fn has_control(&self) -> bool {
-        self.header
-            .is_some_and(|header| word(&header, HEADER_CONTROL) != 0)
+        self.header.is_some_and(|header| header.control_at != 0)
     }
 
     /// Returns the most bytes that the kernel reads or writes.
@@ -90,31 +83,25 @@ impl Vectors {
         }
         self.pieces.retain(|[_, length]| *length > 0);
         if let Some(header) = &mut self.header {
-            header[HEADER_CONTROL_BYTES..HEADER_CONTROL_BYTES + 8].fill(0);
+            header.control_bytes = 0;
         }
     }
 
     /// Changes the arguments of a call to these pieces. Returns the bytes to write to the program's
     /// memory first, and their address; they end at `below` or earlier.
     pub(crate) fn give(mut self, args: &mut [u64; 6], below: u64) -> Option<(u64, Vec<u8>)> {
-        let header_bytes = self.header.map_or(0, |header| header.len());
-        let bytes = header_bytes + self.pieces.len() * PIECE_BYTES;
+        let header_bytes = self.header.map_or(0, |_| HEADER_BYTES);
+        let bytes = header_bytes + self.pieces.as_bytes().len();
         let start = below.checked_sub(bytes as u64)? & !15;
         let pieces_at = start + header_bytes as u64;
         let count = self.pieces.len() as u64;
         args[1] = start;
         match &mut self.header {
-            Some(header) => {
-                header[HEADER_PIECES..HEADER_COUNT].copy_from_slice(&pieces_at.to_ne_bytes());
-                header[HEADER_COUNT..HEADER_COUNT + 8].copy_from_slice(&count.to_ne_bytes());
-            }
+            Some(header) => (header.pieces_at, header.count) = (pieces_at, count),
             None => args[2] = count,
         }
-        let mut given = self.header.map_or(Vec::new(), |header| header.to_vec());
-        for piece in self.pieces {
-            given.extend(piece.map(u64::to_ne_bytes).as_flattened());
-        }
-        Some((start, given))
+        let header = self.header.as_slice().as_bytes();
+        Some((start, [header, self.pieces.as_bytes()].concat()))
     }
 }
 

@@ -7,10 +7,12 @@ use std::ops::{Add, Sub};
 
 use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
+use zerocopy::{FromBytes, IntoBytes};
 
 /// CLOCK_MONOTONIC and CLOCK_BOOTTIME in nanoseconds: their values, or the difference between two
 /// nodes or namespaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, FromBytes, IntoBytes)]
+#[repr(C)]
 pub struct Clocks {
     /// CLOCK_MONOTONIC.
     pub monotonic_ns: i64,
@@ -38,25 +40,14 @@ impl Clocks {
         Ok(offsets(&pid.to_string())? - offsets("self")?)
     }
 
-    /// Wire form.
+    /// Wire form: little-endian, as every node is.
     pub fn to_bytes(self) -> [u8; 16] {
-        let words = [self.monotonic_ns, self.boottime_ns].map(i64::to_le_bytes);
-        let mut bytes = [0; 16];
-        bytes.copy_from_slice(words.as_flattened());
-        bytes
+        zerocopy::transmute!(self)
     }
 
     /// The reverse of [`to_bytes`](Self::to_bytes).
     pub fn from_bytes(bytes: [u8; 16]) -> Clocks {
-        let [monotonic_ns, boottime_ns] = [0, 8].map(|at| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes[at..at + 8]);
-            i64::from_le_bytes(word)
-        });
-        Clocks {
-            monotonic_ns,
-            boottime_ns,
-        }
+        zerocopy::transmute!(bytes)
     }
 
     /// Returns by how much these clocks are still behind `others`, or zero.

@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use sys::{processor, ptrace, vm};
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::capture::maps::Line;
@@ -50,9 +51,10 @@ pub(crate) fn enlarge(
     let Some(saving) = of_loader(pid, lines) else {
         return Ok(());
     };
-    let mut bytes = [0; 8];
-    let read = vm::read(pid, saving.bytes_at, &mut bytes);
-    if !read.is_ok_and(|read| read == 8) || !PLAUSIBLE.contains(&u64::from_le_bytes(bytes)) {
+    let mut bytes = 0u64;
+    if vm::read_exact(pid, saving.bytes_at, bytes.as_mut_bytes()).is_err()
+        || !PLAUSIBLE.contains(&bytes)
+    {
         return Ok(());
     }
     for tid in threads {

@@ -427,11 +427,7 @@ pub(crate) fn socket_pair(maker: &mut Maker<'_>) -> Result<(OwnedFd, [u64; 2]), 
     maker.add(libc::SYS_socketpair, &args, "make a socket for files");
     maker.run()?;
     let data = maker.slot.data();
-    let numbers = [0, 4].map(|at| {
-        let mut number = [0; 4];
-        number.copy_from_slice(&data[at..at + 4]);
-        u64::from(u32::from_ne_bytes(number))
-    });
+    let numbers = [0, 1].map(|index| u64::from(u32::from_ne_bytes(data.as_chunks().0[index])));
     let ours = pidfd::open(pid)
         .and_then(|process| pidfd::getfd(process.as_fd(), numbers[0] as i32))
         .map_err(step("fetch the socket for files"))?;

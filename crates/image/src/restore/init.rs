@@ -15,6 +15,7 @@ use sys::process::{Ids, InitSpec};
 use sys::ptrace::{self, Stop, options};
 use sys::window::{Call, Geometry, Slot, Window};
 use sys::{memfd, process, stub};
+use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::deputy::point_at_slot;
@@ -204,16 +205,11 @@ pub(crate) fn give_birth(
 ) -> Result<i32, ImageError> {
     let step = |doing| ImageError::step(doing, tid.unwrap_or(parent));
     let at = place + slot.data_offset();
-    // struct clone_args: flags at 0, exit_signal at 32, set_tid at 64, its size at 72.
-    let mut args = [0u8; 88];
-    args[..8].copy_from_slice(&flags.to_ne_bytes());
-    args[32..40].copy_from_slice(&signal.to_ne_bytes());
-    if let Some(tid) = tid {
-        args[64..72].copy_from_slice(&(at + 128).to_ne_bytes());
-        args[72..80].copy_from_slice(&1u64.to_ne_bytes());
-        slot.data()[128..132].copy_from_slice(&tid.to_ne_bytes());
-    }
-    slot.data()[..88].copy_from_slice(&args);
+    let (set_tid, count) = tid.map_or((0, 0), |_| (at + 128, 1));
+    // struct clone_args.
+    let args: [u64; 11] = [flags, 0, 0, 0, signal, 0, 0, 0, set_tid, count, 0];
+    slot.data()[..88].copy_from_slice(args.as_bytes());
+    slot.data()[128..132].copy_from_slice(tid.unwrap_or(0).as_bytes());
     slot.post(&[Call::new(libc::SYS_clone3, &[at, 88])]);
     let mut child = 0;
     while child == 0 {
