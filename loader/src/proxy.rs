@@ -266,9 +266,8 @@ pub(crate) fn programs() -> anyhow::Result<PathBuf> {
 /// The process that traces this one, with its name as the kernel shows it.
 fn tracer() -> anyhow::Result<Option<(i32, String)>> {
     let status = sys::proc_text::read("/proc/self/status").context("read /proc/self/status")?;
-    let pid = status
-        .lines()
-        .find_map(|line| line.strip_prefix("TracerPid:")?.trim().parse().ok())
+    let pid = sys::proc_text::status_field(&status, "TracerPid:")
+        .and_then(|pid| pid.parse().ok())
         .unwrap_or(0);
     if pid == 0 {
         return Ok(None);

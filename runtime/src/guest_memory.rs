@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use protocol::messages::coherence::Spot;
+use sys::PAGE_BYTES;
 use sys::maps::{self, Area};
 use sys::thread::lock;
 use sys::vm;
@@ -23,8 +24,6 @@ use syscalls::memory::GuestMemory;
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
 use sharing::Sharing;
-
-const PAGE_BYTES: u64 = 4096;
 
 /// Files under `/proc` for a process's memory, opened when first needed.
 #[derive(Default)]

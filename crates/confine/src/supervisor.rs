@@ -421,8 +421,6 @@ fn umask_of(tid: i32) -> Mode {
 /// Whether this process traces thread `tid`.
 fn is_of_job(tid: i32) -> io::Result<bool> {
     let status = sys::proc_text::read(format!("/proc/{tid}/status")).map_err(|_| Errno::ESRCH)?;
-    let tracer = status
-        .lines()
-        .find_map(|line| line.strip_prefix("TracerPid:"));
-    Ok(tracer.is_some_and(|tracer| Path::new("/proc/self/task").join(tracer.trim()).exists()))
+    let tracer = sys::proc_text::status_field(&status, "TracerPid:");
+    Ok(tracer.is_some_and(|tracer| Path::new("/proc/self/task").join(tracer).exists()))
 }

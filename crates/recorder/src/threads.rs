@@ -8,8 +8,7 @@ pub(crate) fn of_tracer() -> Vec<String> {
     let own = std::process::id().cast_signed();
     let mut lines = of_process(own, true);
     for pid in sys::proc_text::processes() {
-        let status = sys::proc_text::status(pid);
-        if field(&status, "TracerPid:").parse() == Ok(own) {
+        if sys::proc_text::status_number(pid, "TracerPid:") == Some(own) {
             lines.extend(of_process(pid, false));
         }
     }

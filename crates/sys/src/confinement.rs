@@ -23,9 +23,9 @@ pub fn add_filter_of_job() {
 
 /// Number of seccomp filters of a process, by its `/proc/PID/status`.
 pub fn filters_in(status: &str) -> Option<u32> {
-    let mut lines = status.lines();
-    let count = lines.find_map(|line| line.strip_prefix("Seccomp_filters:"))?;
-    count.trim().parse().ok()
+    crate::proc_text::status_field(status, "Seccomp_filters:")?
+        .parse()
+        .ok()
 }
 
 /// Who confines a process.

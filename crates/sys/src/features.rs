@@ -284,9 +284,7 @@ fn has_ptrace() -> bool {
 fn can_become_nobody() -> bool {
     const SETGID_AND_SETUID: u64 = 1 << 6 | 1 << 7;
     let status = crate::proc_text::read("/proc/self/status").unwrap_or_default();
-    let mut lines = status.lines();
-    let effective = lines.find_map(|line| line.strip_prefix("CapEff:"));
-    let effective = effective.and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
+    let effective = crate::proc_text::set_field(&status, "CapEff:");
     let may = effective.is_some_and(|set| set & SETGID_AND_SETUID == SETGID_AND_SETUID);
     !is_root()
         || confinement::root_stands_for_user()

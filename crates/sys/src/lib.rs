@@ -13,6 +13,7 @@ pub mod exec;
 pub mod executable;
 pub mod fdpass;
 pub mod features;
+pub mod file_systems;
 pub mod file_view;
 pub mod files;
 pub mod futex;
@@ -57,6 +58,9 @@ pub mod window;
     target_pointer_width = "64"
 )))]
 compile_error!("Homenode runs on x86-64 Linux only");
+
+/// Page size of x86-64.
+pub const PAGE_BYTES: u64 = 4096;
 
 /// Turns a raw `-1`-on-error result into `io::Result`.
 fn check(ret: impl Into<i64>) -> std::io::Result<i64> {

@@ -74,9 +74,9 @@ struct AsUserOf {
 impl AsUserOf {
     /// `None`: we may not, or they are the same.
     fn process(pid: i32) -> Option<AsUserOf> {
-        let status = proc_text::read(format!("/proc/{pid}/status")).ok()?;
+        let status = proc_text::status(pid);
         let real = |name| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+            let line = proc_text::status_field(&status, name)?;
             line.split_ascii_whitespace().next()?.parse::<u32>().ok()
         };
         let theirs = [real("Uid:")?, real("Gid:")?];

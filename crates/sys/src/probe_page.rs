@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// Length of the mapping.
-pub(crate) const BYTES: usize = 4096;
+pub(crate) const BYTES: usize = crate::PAGE_BYTES as usize;
 
 /// Maps the first page of `file`, or an anonymous one, with protection `prot` while `probe` runs with its address.
 pub(crate) fn with<T>(

@@ -76,6 +76,11 @@ pub fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
         .map(str::trim)
 }
 
+/// Reads one decimal field of `/proc/TID/status`. `None`: there is no such thread or field.
+pub fn status_number(tid: i32, name: &str) -> Option<i32> {
+    status_field(&status(tid), name)?.parse().ok()
+}
+
 /// As [`status_field`], for a set of signals or capabilities.
 pub fn set_field(status: &str, name: &str) -> Option<u64> {
     u64::from_str_radix(status_field(status, name)?, 16).ok()

@@ -6,9 +6,7 @@
 
 use std::io;
 
-use crate::{futex, vm};
-
-const PAGE_BYTES: u64 = 4096;
+use crate::{PAGE_BYTES, futex, vm};
 
 /// A segment that this program has attached, until it is dropped.
 pub struct Attached {

@@ -26,7 +26,7 @@ use crate::{futex, stub};
 
 /// Most calls in one batch.
 pub const BATCH_CALLS_MAX: usize = 61;
-const PAGE_BYTES: usize = 4096;
+const PAGE_BYTES: usize = crate::PAGE_BYTES as usize;
 const DONE: usize = 64;
 const COUNT: usize = 128;
 pub(crate) const CALLS: usize = 192;

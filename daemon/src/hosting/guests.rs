@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use node::api::daemon::Guest;
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
 use node::supervisor_process;
+use sys::PAGE_BYTES;
 use sys::proc_text::stat::{Field, Stat};
 use sys::thread::lock;
 
@@ -13,7 +14,6 @@ use crate::Daemon;
 
 /// Clock ticks in a second, in `/proc`, on x86-64.
 const TICKS_PER_SECOND: f64 = 100.0;
-const PAGE_BYTES: u64 = 4096;
 
 /// Returns the guests of all jobs, at most [`PROCESSES_MAX`].
 pub(crate) fn list(daemon: &Daemon) -> Vec<Guest> {

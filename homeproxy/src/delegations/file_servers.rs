@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
+use sys::file_systems::is_local_name;
 use sys::proc_text::mountinfo;
 use sys::thread::SMALL_STACK_BYTES;
-
-use super::mounts::LOCAL;
 
 /// Longest wait for the answer to a probe.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -36,7 +35,7 @@ impl FileServers {
         if self.0.is_empty() {
             let server = |kind: &str| match kind {
                 "autofs" => Server::Automounter,
-                _ if LOCAL.contains(&kind) || ["proc", "sysfs", "devtmpfs"].contains(&kind) => {
+                _ if is_local_name(kind) || ["proc", "sysfs", "devtmpfs"].contains(&kind) => {
                     Server::Local
                 }
                 _ => Server::AnswersUntil(Instant::now()),

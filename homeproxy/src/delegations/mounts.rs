@@ -6,16 +6,13 @@ use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::{Duration, Instant};
 
+use sys::file_systems::is_local_name;
 use sys::proc_text::mountinfo;
 
 use super::file_servers::FileServers;
 use super::files::attrs_at;
 use crate::files::writers;
 
-/// File systems that only this kernel changes, so that inotify reports every change.
-pub(super) const LOCAL: [&str; 10] = [
-    "ext2", "ext3", "ext4", "xfs", "btrfs", "tmpfs", "f2fs", "zfs", "bcachefs", "overlay",
-];
 /// Longest time for which a search for writers on overlayfs is used.
 const SEARCH_TERM: Duration = Duration::from_secs(1);
 
@@ -58,7 +55,7 @@ fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
         is_overlay: kind == "overlay",
         is_fuse: kind.starts_with("fuse"),
         is_automounter,
-        term: match LOCAL.contains(&kind) || is_automounter {
+        term: match is_local_name(kind) || is_automounter {
             true => None,
             false => Some(super::network_mounts::term(
                 kind,

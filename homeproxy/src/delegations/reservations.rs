@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
-use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, fstatfs};
+use sys::file_systems::{OVERLAYFS, TMPFS};
 use sys::thread::lock;
 
 use super::files::Length;
@@ -68,10 +68,10 @@ impl State {
 
 /// Returns the most credit for `file`, which is so many `bytes` long. Reserved room is memory on tmpfs, which overlayfs may hide.
 pub(super) fn credit_max(file: &File, bytes: u64) -> u64 {
-    let kind = fstatfs(file).map(|system| system.filesystem_type());
+    let kind = sys::file_systems::kind(file);
     match kind {
-        Ok(OVERLAYFS_SUPER_MAGIC) if sys::files::has_extents(file.as_fd()) => CREDIT_MAX,
-        Ok(TMPFS_MAGIC | OVERLAYFS_SUPER_MAGIC) => (bytes / 8).clamp(MEMORY_CREDIT_MIN, CREDIT_MAX),
+        Ok(OVERLAYFS) if sys::files::has_extents(file.as_fd()) => CREDIT_MAX,
+        Ok(TMPFS | OVERLAYFS) => (bytes / 8).clamp(MEMORY_CREDIT_MIN, CREDIT_MAX),
         _ => CREDIT_MAX,
     }
 }

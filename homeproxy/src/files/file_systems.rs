@@ -3,30 +3,17 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use nix::sys::statfs::{fstatfs, statfs};
+use nix::sys::statfs::statfs;
+use sys::file_systems;
 
-/// `f_type` of file systems on which a lease reports every change of a file, statfs(2).
-pub(crate) const FILE_SYSTEMS: &[u64] = &[
-    0xef53,      // ext2, ext3, ext4
-    0x5846_5342, // XFS
-    0x9123_683e, // Btrfs
-    0x0102_1994, // tmpfs
-    0xf2f5_2010, // F2FS
-    0x2fc1_2fc1, // ZFS
-    0xca45_1a4e, // bcachefs
-    OVERLAYFS,
-];
-/// A lease misses [some writers](super::writers::has_hidden_writer) there.
-pub(crate) const OVERLAYFS: u64 = 0x794c_7630;
-
-/// Whether `file` is on one of [`FILE_SYSTEMS`].
+/// Whether `file` is on a file system on which a lease reports every change.
 pub(crate) fn is_local(file: impl AsFd) -> bool {
-    fstatfs(file).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
+    file_systems::kind(file).is_ok_and(file_systems::is_local)
 }
 
 /// The same for the file at `path`.
 pub(crate) fn is_local_at(path: &Path) -> bool {
-    statfs(path).is_ok_and(|system| FILE_SYSTEMS.contains(&(system.filesystem_type().0 as u64)))
+    statfs(path).is_ok_and(|system| file_systems::is_local(system.filesystem_type().0 as u64))
 }
 
 /// Returns the room that an ordinary user has on the file system of `file`.

@@ -7,12 +7,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
 use image::capture::maps;
-use nix::sys::statfs::fstatfs;
+use sys::file_systems::{self, OVERLAYFS};
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
 use sys::proc_text::processes;
-
-use super::file_systems::OVERLAYFS;
 
 /// Permissions of a link in `/proc/PID/fd` to a file that is open for reading and writing.
 const READ_AND_WRITE: u32 = 0o600;
@@ -31,7 +29,7 @@ pub(crate) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
 /// writer of the file in the upper layer, so only its descriptor is seen. Processes of other users cannot be checked
 /// without privilege.
 pub(crate) fn has_hidden_writer(file: &File) -> bool {
-    if fstatfs(file).is_ok_and(|system| system.filesystem_type().0 as u64 != OVERLAYFS) {
+    if file_systems::kind(file).is_ok_and(|kind| kind != OVERLAYFS) {
         return false;
     }
     let Ok(MappedInode { inode, .. }) = mapped_inode(file.as_fd()) else {

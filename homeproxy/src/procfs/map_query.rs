@@ -8,6 +8,7 @@ use image::capture::maps::{self, Line};
 use object::read::elf::ElfFile64;
 use object::{Endianness, Object, ReadCache};
 use protocol::messages::map_query::{Asked, BUILD_ID_BYTES_MAX, NAME_BYTES_MAX};
+use sys::PAGE_BYTES;
 
 // Bits of `query_flags`, PROCMAP_QUERY_*. The first four describe a mapping, too.
 const READABLE: u64 = 1;
@@ -17,8 +18,6 @@ const SHARED: u64 = 8;
 const OR_NEXT: u64 = 16;
 const OF_FILE: u64 = 32;
 const KNOWN: u64 = 63;
-
-const PAGE_BYTES: u64 = 4096;
 
 /// Whether the kernel here knows the command; `maps` is any such file.
 pub(super) fn is_known(maps: &File) -> bool {

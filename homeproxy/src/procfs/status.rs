@@ -1,6 +1,7 @@
 //! Content of `/proc/PID/stat` and `/proc/PID/status` for a guest: the deputy's text completed with
 //! the body's figures. Values in, values out.
 
+use sys::PAGE_BYTES;
 use sys::proc_text::stat::{Field, Stat};
 use sys::proc_text::status_field;
 
@@ -129,7 +130,6 @@ pub(crate) struct Usage {
 impl Usage {
     /// In this text.
     pub(crate) fn of(stat: &str) -> Option<Usage> {
-        const PAGE_BYTES: u64 = 4096;
         let stat = Stat::of(stat);
         let ticks = |field| stat.get::<f64>(field);
         Some(Usage {

@@ -9,6 +9,7 @@ use image::process_state::shared_memory;
 use image::schema::is_paged;
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
+use sys::PAGE_BYTES;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
 use vfs::messages::{DATA_MAX, Digest};
@@ -22,7 +23,6 @@ use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
 
-const PAGE_BYTES: u64 = 4096;
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;
 

@@ -6,14 +6,13 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use image::capture::maps;
+use sys::PAGE_BYTES;
 use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::migration::page_stage::Stage;
 use crate::tracer::memory_policy::node_of_home;
-
-const PAGE_BYTES: u64 = 4096;
 
 pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let [pid, count, pages_at, nodes_at, status_at, _] = *args;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::sys::time::TimeVal;
 use sys::pidfd;
-use sys::proc_text::status_field;
+use sys::proc_text::status_number;
 use syscalls::interruption::Interruption;
 
 /// Which limit of its socket ends a wait.
@@ -59,9 +59,7 @@ impl AsFd for Socket {
 
 /// Returns a copy of descriptor `fd` of thread `tid`.
 pub(crate) fn descriptor_of(tid: i32, fd: i32) -> Option<OwnedFd> {
-    let status = sys::proc_text::read(format!("/proc/{tid}/status")).ok()?;
-    let pid = status_field(&status, "Tgid:")?.parse().ok()?;
-    let process = pidfd::open(pid).ok()?;
+    let process = pidfd::open(status_number(tid, "Tgid:")?).ok()?;
     pidfd::getfd(process.as_fd(), fd).ok()
 }
 

@@ -13,8 +13,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use nix::sys::statfs;
 use serde::{Deserialize, Serialize};
+use sys::file_systems;
 use sys::maps::{self, MappedInode};
 use sys::thread::lock;
 
@@ -124,8 +124,8 @@ fn examine(file: &File, version: &Version) -> io::Result<Known> {
     if Version::anywhere(&file.metadata()?) != version.without_mount() {
         return Err(io::Error::other("the file changes while it is read"));
     }
-    let mapped = match statfs::fstatfs(file)?.filesystem_type() {
-        statfs::EXT4_SUPER_MAGIC | statfs::TMPFS_MAGIC => MappedInode {
+    let mapped = match file_systems::kind(file)? {
+        file_systems::EXT | file_systems::TMPFS => MappedInode {
             device: (libc::major(version.device), libc::minor(version.device)),
             inode: version.inode,
         },

@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a page.
-pub const PAGE_BYTES: u64 = 4096;
+pub use sys::PAGE_BYTES;
 /// Lowest address that every process may map on every node: the kernel's own default for
 /// `vm.mmap_min_addr`.
 pub(crate) const LOWEST_ADDRESS: u64 = 0x1_0000;

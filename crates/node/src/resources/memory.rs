@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use cluster::load::NodeId;
 use cluster::memory_in_transit::{Footprints, Seen};
+use sys::PAGE_BYTES;
 
 use crate::resources::cgroup::Cgroups;
 
-const PAGE_BYTES: u64 = 4096;
 /// Smallest memory limit of a node, in bytes.
 pub const LIMIT_MIN: u64 = 16 << 20;
 /// Period over which pressure is measured: a shorter one is mere chance.

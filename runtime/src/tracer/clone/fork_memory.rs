@@ -3,8 +3,7 @@
 
 use image::capture::maps;
 use nix::sys::sysinfo::sysinfo;
-
-const PAGE_BYTES: u64 = 4096;
+use sys::PAGE_BYTES;
 
 /// Whether the kernel here refuses a copy of the memory of process `outer`: one area that the
 /// process may write is larger than all memory and swap space of this node,

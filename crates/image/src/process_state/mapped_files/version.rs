@@ -9,7 +9,7 @@
 //!
 //! | required of the first | because otherwise |
 //! |---|---|
-//! | its file system is in [`TIMED`] or [`IMAGES`] | a write through a mapping leaves no time (tmpfs), or the time of change can be set or is made up (FAT, FUSE) |
+//! | its file system is [timed](is_timed) or in [`IMAGES`] | a write through a mapping leaves no time (tmpfs), or the time of change can be set or is made up (FAT, FUSE) |
 //! | on overlayfs, its layer is on a disk | likewise |
 //! | it has not changed for [`SETTLED`] | a write may be under way, or fall into the same tick of the clock |
 //! | its pages are written back | a store into a dirty page leaves no time |
@@ -27,17 +27,11 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::statfs::fstatfs;
+use sys::file_systems::{self, OVERLAYFS, TMPFS};
 use sys::thread::lock;
 
-/// `f_type` of the file systems on which every write sets a time of change that no program can choose, statfs(2).
-const TIMED: &[u64] = &[
-    0xef53,      // ext2, ext3, ext4
-    0x5846_5342, // XFS
-    0x9123_683e, // Btrfs
-    0xf2f5_2010, // F2FS
-    0x2fc1_2fc1, // ZFS
-    0xca45_1a4e, // bcachefs
+/// `f_type` of the network file systems that are [timed](is_timed), statfs(2).
+const TIMED_REMOTE: &[u64] = &[
     0x6969,      // NFS
     0x00c3_6400, // CephFS
     0x0bd0_0bd0, // Lustre
@@ -49,7 +43,6 @@ const IMAGES: &[u64] = &[
     0xe0f5_e1e2, // EROFS
     0x9660,      // ISO 9660
 ];
-const OVERLAYFS: u64 = 0x794c_7630;
 
 /// Twice the time after which the kernel writes a page back (vm.dirty_expire_centisecs), so that [`proves_content`] seldom has to.
 const SETTLED: Duration = Duration::from_secs(60);
@@ -145,18 +138,24 @@ pub(super) fn proves_content(
         return times_show_writes(file);
     }
     // ZFS and the network file systems, which stamp a store late, show no extents or give no leases.
-    let kind = fstatfs(file).map_or(0, |system| system.filesystem_type().0 as u64);
+    let kind = file_systems::kind(file).unwrap_or(0);
     let stamps_at_once = version.changed.1 != 0
-        && (kind == OVERLAYFS || TIMED.contains(&kind))
+        && (kind == OVERLAYFS || is_timed(kind))
         && sys::files::has_extents(file.as_fd());
     version.age() >= TICK && stamps_at_once && is_unwritten()
 }
 
+/// Whether every write on such a file system sets a time of change that no program can choose.
+fn is_timed(kind: u64) -> bool {
+    file_systems::is_local(kind) && ![TMPFS, OVERLAYFS].contains(&kind)
+        || TIMED_REMOTE.contains(&kind)
+}
+
 fn times_show_writes(file: &File) -> bool {
     let is_written_back = || sys::files::write_back(file.as_fd()).is_ok();
-    match fstatfs(file).map(|system| system.filesystem_type().0 as u64) {
+    match file_systems::kind(file) {
         Ok(OVERLAYFS) => is_written_back(),
-        Ok(kind) if TIMED.contains(&kind) => {
+        Ok(kind) if is_timed(kind) => {
             // Those that do not know the request write back when they are asked for the times, or within [`SETTLED`].
             is_written_back();
             true
