@@ -15,6 +15,7 @@ use sys::ptrace::{self, Registers, Stop};
 use sys::window::{Call, Geometry, Slot, Window};
 
 use crate::ImageError;
+use crate::inject::ALL_SIGNALS_BUT_TRAP;
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, Loan};
@@ -48,7 +49,6 @@ pub const WINDOWS_MAX: u64 = 64;
 pub const CHILD_FLAGS: u64 = (libc::SA_NOCLDSTOP | libc::SA_NOCLDWAIT) as u64;
 /// Limit of open files with room for all mapped files of a process.
 const DESCRIPTORS: u64 = 1 << 16;
-const ALL_SIGNALS_BUT_TRAP: u64 = !(1 << (libc::SIGTRAP - 1));
 
 /// A mapped window and the leader's slot in it.
 pub struct Deputised {

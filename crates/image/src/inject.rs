@@ -21,7 +21,7 @@ use crate::proc_files::proc_file;
 use crate::process_state::resend_signals::resend;
 
 /// All but SIGTRAP, which ends a step. SIGKILL and SIGSTOP cannot be blocked.
-const ALL_SIGNALS_BUT_TRAP: u64 = !(1 << (libc::SIGTRAP - 1));
+pub(crate) const ALL_SIGNALS_BUT_TRAP: u64 = !(1 << (libc::SIGTRAP - 1));
 /// Bytes of the process's memory that are used and restored.
 pub(crate) const SCRATCH_BYTES: usize = 256;
 /// Most bytes of one mapping that are searched for an instruction.

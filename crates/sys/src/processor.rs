@@ -166,14 +166,7 @@ const OF_LIBRARIES: &[&str] = &[
 /// Returns the reason, in words, if a program that was started with the features `here` cannot continue with
 /// those of `home`.
 pub fn keeps_what_began(here: &[String], home: &[String]) -> Option<String> {
-    let missing: Vec<&str> = here
-        .iter()
-        .filter(|feature| !home.contains(feature))
-        .map(String::as_str)
-        .filter(|feature| OF_LIBRARIES.contains(feature))
-        .collect();
-    (!missing.is_empty()).then(|| {
-        let missing = missing.join(", ");
+    missing(here, home, OF_LIBRARIES).map(|missing| {
         format!(
             "it was started on this node and may use {missing}, which the processors at home lack"
         )
@@ -190,19 +183,22 @@ const UNNOTICED: &[&str] = &["abm", "bmi1"];
 /// # Errors
 /// The missing features, in words.
 pub fn agrees(there: &[String], here: &[String]) -> Result<(), String> {
-    let missing: Vec<&str> = there
-        .iter()
-        .filter(|feature| !here.contains(feature))
-        .map(String::as_str)
-        .filter(|feature| UNNOTICED.contains(feature))
-        .collect();
-    match missing.as_slice() {
-        [] => Ok(()),
-        missing => Err(format!(
-            "its processors lack {}, which programs that were started at home may use",
-            missing.join(", ")
+    match missing(there, here, UNNOTICED) {
+        None => Ok(()),
+        Some(missing) => Err(format!(
+            "its processors lack {missing}, which programs that were started at home may use"
         )),
     }
+}
+
+/// Lists the features of `used` that are `meant` and not `offered`, if there are any.
+fn missing(used: &[String], offered: &[String], meant: &[&str]) -> Option<String> {
+    let lacking = used
+        .iter()
+        .filter(|feature| !offered.contains(feature))
+        .map(String::as_str);
+    let missing = Vec::from_iter(lacking.filter(|feature| meant.contains(feature)));
+    (!missing.is_empty()).then(|| missing.join(", "))
 }
 
 #[cfg(test)]

@@ -186,6 +186,19 @@ fn guess(row: &Row, args: &[u64; 6], at: usize, plain: Resolved) -> Resolved {
     resolved
 }
 
+/// A command that home executes, without a gap.
+const fn row(nr: u32, code: u64, name: &'static str, arg: Arg) -> Command {
+    new(nr, code, name, arg, Route::Home, "")
+}
+
+const fn out(bytes: u32) -> Arg {
+    Arg::Out(Size::Bytes(bytes))
+}
+
+const fn input(bytes: u32) -> Arg {
+    Arg::In(Size::Bytes(bytes))
+}
+
 const fn new(
     nr: u32,
     code: u64,

@@ -160,23 +160,17 @@ pub fn read_with_flags(pid: i32) -> io::Result<Vec<Line>> {
     let text = proc_file(pid, "smaps")?;
     let mut lines: Vec<Line> = Vec::new();
     for text in String::from_utf8_lossy(&text).lines() {
-        if let Some(swapped) = text.strip_prefix("Swap:") {
-            if let Some(line) = lines.last_mut() {
-                line.is_swapped = swapped.trim() != "0 kB";
+        match (text.split_once(':'), lines.last_mut()) {
+            (Some(("Swap", swapped)), Some(line)) => line.is_swapped = swapped.trim() != "0 kB",
+            (Some(("ProtectionKey", key)), Some(line)) => {
+                line.key = key.trim().parse().unwrap_or(0)
             }
-        } else if let Some(key) = text.strip_prefix("ProtectionKey:") {
-            if let Some(line) = lines.last_mut() {
-                line.key = key.trim().parse().unwrap_or(0);
+            (Some(("VmFlags", flags)), Some(line)) => {
+                let letters = |word: &str| <[u8; 2]>::try_from(word.as_bytes()).ok();
+                line.flags
+                    .extend(flags.split_whitespace().filter_map(letters));
             }
-        } else if let Some(flags) = text.strip_prefix("VmFlags:") {
-            let of = lines.last_mut().map(|line| &mut line.flags);
-            let words = flags.split_whitespace();
-            let letters = words.filter_map(|word| <[u8; 2]>::try_from(word.as_bytes()).ok());
-            if let Some(of) = of {
-                of.extend(letters);
-            }
-        } else if let Some(line) = parse_line(text) {
-            lines.push(line);
+            _ => lines.extend(parse_line(text)),
         }
     }
     Ok(lines)

@@ -25,7 +25,7 @@ pub const DEVICES: [&[u8]; 5] = [
 ];
 
 /// A saved job, without the contents of its memory and files.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// Features of the processor on which the job ran, by the names of `/proc/cpuinfo`.
     pub features: Vec<String>,

@@ -145,22 +145,12 @@ impl Head {
         Checkpoint {
             features: self.features,
             kernel: self.kernel,
-            vdso: Vec::new(),
             monotonic_ns: self.taken_ns.cast_signed(),
             boottime_ns: self.taken_ns.cast_signed(),
             processes: vec![process],
-            zombies: Vec::new(),
             open,
             files,
-            pipes: Vec::new(),
-            sockets: Vec::new(),
-            connections: Vec::new(),
-            segments: Vec::new(),
-            terminals: Vec::new(),
-            credentials: Vec::new(),
-            owners: Vec::new(),
-            signal_driven: Vec::new(),
-            temporary: Vec::new(),
+            ..Checkpoint::default()
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The table lists commands whose number does not encode how much memory they touch, or encodes it
 //! wrongly. For the others the number is right. One list of data, hence the length of this file.
 
-use super::{Command, ethtool, new, nr};
+use super::{Command, ethtool, input, new, nr, out};
 use crate::effects::Effect;
 use crate::replay::Replay;
 use crate::row::{Arg, Nested, Route, Size};
@@ -71,14 +71,6 @@ const fn pointer(code: u64, name: &'static str, arg: Arg) -> Command {
 
 const fn go_home(code: u64, name: &'static str, gap: &'static str) -> Command {
     new(nr::IOCTL, code, name, Arg::Addr, Route::GoHome, gap)
-}
-
-const fn out(bytes: u32) -> Arg {
-    Arg::Out(Size::Bytes(bytes))
-}
-
-const fn input(bytes: u32) -> Arg {
-    Arg::In(Size::Bytes(bytes))
 }
 
 const fn inout(bytes: u32) -> Arg {

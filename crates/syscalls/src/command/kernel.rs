@@ -1,19 +1,7 @@
 //! Commands of calls that configure the kernel.
 
-use super::{Command, nr};
+use super::{Command, input, nr, out, row};
 use crate::row::{Arg, Route, Size};
-
-const fn row(nr: u32, code: u64, name: &'static str, arg: Arg) -> Command {
-    super::new(nr, code, name, arg, Route::Home, "")
-}
-
-const fn out(bytes: u32) -> Arg {
-    Arg::Out(Size::Bytes(bytes))
-}
-
-const fn input(bytes: u32) -> Arg {
-    Arg::In(Size::Bytes(bytes))
-}
 
 pub(super) const SYSFS: &[Command] = &[
     row(nr::SYSFS, 1, "index of a type of file system", Arg::Str),

@@ -1,6 +1,6 @@
 //! Commands of `prctl`.
 
-use super::{Command, new, nr};
+use super::{Command, new, nr, out, row};
 use crate::effects::Effect;
 use crate::replay::Replay;
 use crate::row::{Arg, Route, Size};
@@ -14,14 +14,7 @@ const fn home(code: u64, name: &'static str, gap: &'static str) -> Command {
 }
 
 const fn home_out(code: u64, name: &'static str, bytes: u32) -> Command {
-    new(
-        nr::PRCTL,
-        code,
-        name,
-        Arg::Out(Size::Bytes(bytes)),
-        Route::Home,
-        "",
-    )
+    row(nr::PRCTL, code, name, out(bytes))
 }
 
 const fn both(code: u64, name: &'static str, arg: Arg) -> Command {
