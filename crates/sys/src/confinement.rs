@@ -23,9 +23,9 @@ pub fn add_filter_of_job() {
 
 /// Number of seccomp filters of a process, by its `/proc/PID/status`.
 pub fn filters_in(status: &str) -> Option<u32> {
-    let mut lines = status.lines();
-    let count = lines.find_map(|line| line.strip_prefix("Seccomp_filters:"))?;
-    count.trim().parse().ok()
+    crate::proc_text::status_field(status, "Seccomp_filters:")?
+        .parse()
+        .ok()
 }
 
 /// Who confines a process.
@@ -188,15 +188,9 @@ fn remedy_of(confiner: Confiner, missing: &[&str]) -> Option<String> {
 /// Whether the kernel's settings cannot be seen, or are mounted read-only.
 fn lacks_settings() -> bool {
     const SETTINGS: &str = "/proc/sys";
-    let mounts = crate::proc_text::read("/proc/self/mountinfo").unwrap_or_default();
-    // The mount point and its options, proc_pid_mountinfo(5).
-    let mut places = mounts.lines().map(|line| line.split(' ').skip(4));
-    let is_read_only = places.any(|mut place| {
-        place.next() == Some(SETTINGS)
-            && place
-                .next()
-                .is_some_and(|options| options.starts_with("ro"))
-    });
+    let is_read_only = crate::proc_text::mountinfo::own()
+        .iter()
+        .any(|mount| mount.point.as_os_str() == SETTINGS && mount.options.starts_with("ro"));
     is_read_only || !fs::exists(SETTINGS).unwrap_or(false)
 }
 

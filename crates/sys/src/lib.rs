@@ -13,6 +13,7 @@ pub mod exec;
 pub mod executable;
 pub mod fdpass;
 pub mod features;
+pub mod file_systems;
 pub mod file_view;
 pub mod files;
 pub mod futex;
@@ -30,6 +31,7 @@ pub mod patience;
 pub mod pidfd;
 pub mod priority;
 pub mod privileges;
+mod probe_page;
 pub mod proc_text;
 pub mod process;
 pub mod processor;
@@ -44,7 +46,6 @@ pub mod signal_driven;
 pub mod socket;
 pub mod stub;
 pub mod tcp;
-pub mod tee;
 pub mod thread;
 pub mod tun;
 pub mod userfault;
@@ -58,11 +59,13 @@ pub mod window;
 )))]
 compile_error!("Homenode runs on x86-64 Linux only");
 
+/// Page size of x86-64.
+pub const PAGE_BYTES: u64 = 4096;
+
 /// Turns a raw `-1`-on-error result into `io::Result`.
-fn check(ret: i64) -> std::io::Result<i64> {
-    if ret == -1 {
-        Err(std::io::Error::last_os_error())
-    } else {
-        Ok(ret)
+fn check(ret: impl Into<i64>) -> std::io::Result<i64> {
+    match ret.into() {
+        -1 => Err(std::io::Error::last_os_error()),
+        ret => Ok(ret),
     }
 }

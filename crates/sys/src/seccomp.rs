@@ -19,6 +19,7 @@ use std::sync::Mutex;
 
 use crate::features;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
     SeccompRule, TargetArch,
@@ -348,10 +349,6 @@ impl Notification {
     }
 }
 
-/// Room for `struct seccomp_notif` and later versions of it.
-#[repr(C, align(8))]
-struct NotificationBytes([u8; 512]);
-
 /// The supervisor's end of a filter.
 pub struct Listener {
     fd: OwnedFd,
@@ -400,29 +397,26 @@ impl Listener {
                 Some(turn)
             }
         };
-        let mut bytes = NotificationBytes([0; 512]);
-        // SAFETY: `bytes` is live, zeroed, aligned, and larger than the
+        // Room for `struct seccomp_notif` and later versions of it.
+        let mut words = [0u64; 64];
+        // SAFETY: `words` is live, zeroed, aligned, and larger than the
         // kernel's structure.
         let ret = unsafe {
             libc::ioctl(
                 self.fd.as_raw_fd(),
                 libc::SECCOMP_IOCTL_NOTIF_RECV as libc::Ioctl,
-                &raw mut bytes,
+                &raw mut words,
             )
         };
-        crate::check(i64::from(ret))?;
-        let word = |at: usize| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&bytes.0[at..at + 8]);
-            u64::from_ne_bytes(word)
-        };
+        crate::check(ret)?;
+        let [id, tid, call, ip, ..] = words;
         Ok(Notification {
-            id: word(0),
-            tid: word(8) as i32,
-            nr: word(16) as i32,
-            arch: (word(16) >> 32) as u32,
-            ip: word(24),
-            args: [word(32), word(40), word(48), word(56), word(64), word(72)],
+            id,
+            tid: tid as i32,
+            nr: call as i32,
+            arch: (call >> 32) as u32,
+            ip,
+            args: std::array::from_fn(|index| words[4 + index]),
         })
     }
 
@@ -437,14 +431,13 @@ impl Listener {
     }
 
     fn poll(&self, timeout_ms: i32) -> i16 {
-        let mut fd = libc::pollfd {
-            fd: self.fd.as_raw_fd(),
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        // SAFETY: `fd` is a live local.
-        unsafe { libc::poll(&mut fd, 1, timeout_ms) };
-        fd.revents
+        let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
+        // After EINTR no event is reported.
+        let _ = poll(
+            &mut fds,
+            PollTimeout::try_from(timeout_ms).unwrap_or(PollTimeout::NONE),
+        );
+        fds[0].revents().map_or(0, |events| events.bits())
     }
 
     /// Whether the caller of `id` still waits, so that what was read from its
@@ -476,7 +469,7 @@ impl Listener {
                 &raw const answer,
             )
         };
-        crate::check(i64::from(ret)).map(drop)
+        crate::check(ret).map(drop)
     }
 
     /// Answers with the result of the call; -errno for failures, -512 and
@@ -535,6 +528,6 @@ impl Listener {
         );
         // SAFETY: `request` is live, and of the type that the command expects.
         let ret = unsafe { libc::ioctl(fd, command, std::ptr::from_ref(request)) };
-        crate::check(i64::from(ret)).map(drop)
+        crate::check(ret).map(drop)
     }
 }

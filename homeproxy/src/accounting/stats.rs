@@ -459,7 +459,10 @@ mod tests {
         );
         assert_eq!(
             (&child["stays"], &child["status"]),
-            (&"setuid".into(), &serde_json::Value::Null)
+            (
+                &reasons::Reason::Setuid.to_string().into(),
+                &serde_json::Value::Null
+            )
         );
         assert_eq!(child["hosts"][1]["to_us"], serde_json::Value::Null);
     }

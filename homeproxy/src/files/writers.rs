@@ -7,11 +7,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
 use image::capture::maps;
-use nix::sys::statfs::fstatfs;
+use sys::file_systems::{self, OVERLAYFS};
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
-
-use super::file_systems::OVERLAYFS;
+use sys::proc_text::processes;
 
 /// Permissions of a link in `/proc/PID/fd` to a file that is open for reading and writing.
 const READ_AND_WRITE: u32 = 0o600;
@@ -30,7 +29,7 @@ pub(crate) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
 /// writer of the file in the upper layer, so only its descriptor is seen. Processes of other users cannot be checked
 /// without privilege.
 pub(crate) fn has_hidden_writer(file: &File) -> bool {
-    if fstatfs(file).is_ok_and(|system| system.filesystem_type().0 as u64 != OVERLAYFS) {
+    if file_systems::kind(file).is_ok_and(|kind| kind != OVERLAYFS) {
         return false;
     }
     let Ok(MappedInode { inode, .. }) = mapped_inode(file.as_fd()) else {
@@ -57,11 +56,6 @@ pub(crate) fn may_be_written(pid: i32, addresses: Range<u64>) -> bool {
     // The link has the mode of the descriptor, which also limits mprotect(2).
     let link = fs::symlink_metadata(format!("/proc/{pid}/map_files/{start:x}-{end:x}"));
     link.map_or(true, |link| link.mode() & libc::S_IWUSR != 0)
-}
-
-pub(crate) fn processes() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// A file, by its numbers in stat(2) and in maps.

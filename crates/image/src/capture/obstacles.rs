@@ -7,11 +7,7 @@ use sys::confinement;
 use sys::proc_text::status_field;
 
 use crate::ImageError;
-use crate::proc_files::proc_file;
-
-/// Entry of the auxiliary vector for programs that have gained privileges, getauxval(3).
-const AT_SECURE: u64 = 23;
-const AT_NULL: u64 = 0;
+use crate::proc_files::{auxiliary_vector, proc_file};
 
 /// Checks whether process `pid` may leave home. `is_counted`: it has the filter of
 /// [`Returning::count`](crate::restore::at_home::Returning::count).
@@ -57,9 +53,7 @@ fn ties(pid: i32) -> Option<Reason> {
     {
         return Some(Reason::CpuTimer);
     }
-    let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-    open.flatten().find_map(|file| {
-        let target = std::fs::read_link(file.path()).ok()?;
+    sys::proc_text::links(pid).find_map(|(_, target)| {
         let (_, reason) = ACTING_HERE
             .into_iter()
             .find(|(name, _)| target.as_os_str() == *name)?;
@@ -81,32 +75,16 @@ pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result
     if pid == 1 {
         return Err(stays(Reason::IsInit));
     }
-    let auxv =
-        proc_file(pid, "auxv").map_err(ImageError::step("read the auxiliary vector", pid))?;
-    let mut ended = false;
-    for pair in auxv.chunks_exact(16) {
-        let word = |at: usize| {
-            pair[at..at + 8]
-                .iter()
-                .rev()
-                .fold(0u64, |n, b| n << 8 | u64::from(*b))
-        };
-        match (word(0), word(8)) {
-            (AT_NULL, _) => {
-                ended = true;
-                break;
-            }
-            (AT_SECURE, 1) => {
-                return Err(stays(Reason::Setuid));
-            }
-            _ => {}
-        }
+    let auxv = auxiliary_vector(pid).map_err(ImageError::step("read the auxiliary vector", pid))?;
+    let end = auxv.iter().position(|[name, _]| *name == libc::AT_NULL);
+    if auxv[..end.unwrap_or(auxv.len())].contains(&[libc::AT_SECURE, 1]) {
+        return Err(stays(Reason::Setuid));
     }
     // The auxiliary vector of a 32-bit program has no 64-bit end mark at a multiple of 16 bytes.
     let mut magic = [0u8; 5];
     let class = File::open(format!("/proc/{pid}/exe"))
         .and_then(|mut f| std::io::Read::read_exact(&mut f, &mut magic).map(|()| magic[4]));
-    if !ended || matches!(class, Ok(1)) {
+    if end.is_none() || matches!(class, Ok(1)) {
         return Err(stays(Reason::Is32Bit));
     }
     if status_field(status, "NSpid:").is_some_and(|pids| pids.split_whitespace().count() > 1) {
