@@ -1,5 +1,6 @@
 //! The tracer: the one thread on the host that traces init and all bodies.
 
+mod arrivals;
 mod body;
 mod body_exit;
 mod clone;
@@ -22,7 +23,7 @@ pub(crate) mod to_host;
 mod traced_calls;
 mod write_watch;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -42,7 +43,8 @@ use crate::forwarding::client::CallLane;
 use crate::guest::{Process, Sent, Task, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::{Arrival, Order};
+use crate::tracer::inbox::Order;
+use arrivals::Arrivals;
 use body::Body;
 use filters::Filters;
 use resume::Resume;
@@ -67,16 +69,7 @@ pub(crate) struct Tracer {
     newborn: HashMap<i32, Birth>,
     /// Newborn children that have stopped before their parent's event, and since when.
     early: HashMap<i32, Instant>,
-    /// Programs that wait for the end of the old body with the same pid.
-    arrivals: HashMap<i32, Box<Arrival>>,
-    /// Processes that wait for others with the same memory, by the number of their departure.
-    gathering: HashMap<u64, Vec<Arrival>>,
-    /// Departures from which not all processes arrive.
-    withdrawn: HashSet<u64>,
-    /// Programs that wait for signals which home has sent them before.
-    unheard: HashMap<i32, Box<Arrival>>,
-    /// Number of the last signal that home has sent to any process.
-    heard: u64,
+    arrivals: Arrivals,
     /// Signals for programs (pid at home) that are about to run here.
     waiting: HashMap<i32, Vec<(i32, Sent)>>,
     /// Number of the last signal that home has sent for a process (pid at home).
@@ -85,8 +78,6 @@ pub(crate) struct Tracer {
     frozen: HashMap<BodyId, Vec<i32>>,
     /// Bodies by pid at home, until their leaders are reaped.
     bodies: HashMap<i32, Body>,
-    /// Bodies that wait for their images, by pid at home.
-    prepared: HashMap<i32, to_host::precopy::Waiting>,
     /// Threads that may wait for a signal under a temporary mask.
     suspended: HashMap<i32, signal_delivery::suspension::Suspended>,
     /// Threads that repeat an interrupted call.
@@ -110,16 +101,11 @@ impl Tracer {
             child_lanes: HashMap::new(),
             newborn: HashMap::new(),
             early: HashMap::new(),
-            arrivals: HashMap::new(),
-            gathering: HashMap::new(),
-            withdrawn: HashSet::new(),
-            unheard: HashMap::new(),
-            heard: 0,
+            arrivals: Arrivals::default(),
             waiting: HashMap::new(),
             sent: HashMap::new(),
             frozen: HashMap::new(),
             bodies: HashMap::new(),
-            prepared: HashMap::new(),
             suspended: HashMap::new(),
             shortenings: Shortenings::new(is_executed_here),
         }

@@ -30,14 +30,13 @@ impl Tracer {
             return;
         };
         let pid = process.pid;
-        let has_left = process.is_captured();
-        if has_left && self.arrivals.contains_key(&pid) {
+        let successor = self.arrivals.successor(outer);
+        if process.is_captured() && successor.is_some() {
             // The process has returned before its old body ended. Its image included this usage.
             return;
         }
-        if let Some(arrival) = self.arrivals.get_mut(&pid) {
+        if let Some(image) = successor {
             // Home did not know this usage when it captured the program.
-            let image = &mut arrival.image;
             image.spent = image.spent.plus(used);
             for thread in &mut image.threads {
                 // Count it for all threads: most programs had only one.
@@ -64,8 +63,9 @@ impl Tracer {
         self.newborn.remove(&outer);
         self.early.remove(&outer);
         self.shortenings.forget(outer);
+        let successor = self.arrivals.ended(outer);
         let Some(thread) = self.supervisor.threads.remove(outer) else {
-            return self.prepared_ended(outer);
+            return;
         };
         let process = Arc::clone(&thread.process);
         lock(&process.receivers).forget(outer);
@@ -112,8 +112,8 @@ impl Tracer {
         self.frozen.remove(&process.body);
         self.leave_without(process.pid);
         latency::report(&self.supervisor.home, process.pid, process.calls.as_ref());
-        if let Some(arrival) = self.arrivals.remove(&process.pid) {
-            self.settle(arrival);
+        if let Some(arrival) = successor {
+            self.admit(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
             let body = process.body;
             match has_written {

@@ -90,7 +90,7 @@ impl Tracer {
                 number,
                 goes_on,
             } => self.precede(body.pid, number, goes_on),
-            Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
+            Order::Unprepare { pid, departure } => self.arrivals.cancel_precopy(pid, departure),
             Order::Home(message) => self.told_by_home(message),
             Order::Resume { outer } => self.resume(outer, Resume::Run)?,
             Order::Respond { outer, result } => self.respond(outer, result)?,
@@ -106,19 +106,13 @@ impl Tracer {
                 tid,
                 seq,
                 info,
-            } => {
-                self.sent_by_home(pid, tid, seq, Sent::Signal(info));
-                self.hear(seq);
-            }
+            } => self.signalled_by_home(pid, tid, seq, Sent::Signal(info)),
             ToHost::Waits {
                 pid,
                 tid,
                 seq,
                 signal,
-            } => {
-                self.sent_by_home(pid, tid, seq, Sent::Word(signal));
-                self.hear(seq);
-            }
+            } => self.signalled_by_home(pid, tid, seq, Sent::Word(signal)),
             ToHost::Kill { pid } => {
                 self.waiting.remove(&pid);
                 self.sent.remove(&pid);
@@ -145,7 +139,10 @@ impl Tracer {
                     apart,
                 },
             ),
-            ToHost::Withdraw { departure } => self.withdraw(departure),
+            ToHost::Withdraw { departure } => {
+                let admission = self.arrivals.withdraw(departure);
+                self.settle(admission);
+            }
             ToHost::Remain {
                 body,
                 recall,
@@ -157,6 +154,14 @@ impl Tracer {
             | ToHost::Object { .. }
             | ToHost::Heartbeat
             | ToHost::Shutdown => {}
+        }
+    }
+
+    /// Handles a signal of home, and then starts the processes that have waited for it.
+    fn signalled_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
+        self.sent_by_home(pid, tid, seq, sent);
+        for admission in self.arrivals.signal_sent(seq) {
+            self.settle(admission);
         }
     }
 

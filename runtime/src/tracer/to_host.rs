@@ -1,15 +1,15 @@
 //! Makes bodies of images that have arrived. Processes that share memory start together, when all
 //! bodies are made.
 
-pub(crate) mod precopy;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use image::capacity;
 use image::deputy::CHILD_FLAGS;
 use image::postcopy::fault_handler::Filler;
+use image::precopy::Areas;
 use image::process_state::clocks::Clocks;
 use image::process_state::cpu_time::{CpuTime, TICK_NS};
 use image::process_state::guard_pages;
@@ -17,14 +17,17 @@ use image::process_state::memory_locks::{Held, Unheld};
 use image::process_state::{shared_memory, vdso};
 use image::restore::body::{self, Body, Ground, Shipment};
 use image::restore::init::BODY_OPTIONS;
+use image::restore::precopy_target;
 use image::schema::{Backing, Mapping, READ_ONLY, SignalAction};
 use image::{Image, ImageError};
+use paging::precopy::Incoming;
 use protocol::messages::control::{BodyId, ToHome};
 use reasons::Reason;
 use sys::ptrace;
 use sys::thread::lock;
 use vfs::client::Caller;
 
+use super::arrivals::{Admission, PrecopyTarget};
 use super::filters::Kind;
 use super::inbox::Arrival;
 use super::signal_delivery::begun_call;
@@ -53,57 +56,72 @@ impl Tracer {
                 if !old.is_captured() {
                     self.take_back_signals(&old);
                 }
-                self.arrivals.insert(pid, arrival);
+                self.arrivals.replace(old.outer, arrival);
                 ptrace::kill_if_alive(old.outer);
             }
-            None => self.settle(arrival),
+            None => self.admit(*arrival),
         }
     }
 
-    /// The old body is gone: makes the new one when all signals have been received that home had
-    /// sent before.
-    pub(crate) fn settle(&mut self, arrival: Box<Arrival>) {
-        match arrival.signals <= self.heard {
-            true => self.gather(arrival),
-            false => drop(self.unheard.insert(arrival.image.pid, arrival)),
+    /// The process has no body here: makes the new one, unless that has to wait.
+    pub(super) fn admit(&mut self, arrival: Arrival) {
+        if let Some(admission) = self.arrivals.admit(arrival) {
+            self.settle(admission);
         }
     }
 
-    /// Home has sent the signal with this number.
-    pub(crate) fn hear(&mut self, seq: u64) {
-        self.heard = self.heard.max(seq);
-        let heard = self.heard;
-        let ready = |_: &i32, arrival: &mut Box<Arrival>| arrival.signals <= heard;
-        let ready: Vec<_> = self.unheard.extract_if(ready).collect();
-        for (_, arrival) in ready {
-            self.gather(arrival);
+    /// Starts processes whose wait is over, or returns them to home.
+    pub(super) fn settle(&mut self, admission: Admission) {
+        match admission {
+            Admission::Complete(all) => self.make_bodies(all),
+            Admission::Withdrawn(all) => {
+                let ids = Vec::from_iter(all.iter().map(Arrival::body));
+                self.cannot_make(&ids, &Reason::GroupChanged);
+            }
         }
     }
 
-    /// Makes the body of a process as soon as all processes have arrived that share memory with it.
-    pub(crate) fn gather(&mut self, arrival: Box<Arrival>) {
-        let (departure, count) = (arrival.image.departure, arrival.image.group.len());
-        if count == 0 {
-            return self.make_bodies(vec![*arrival]);
-        }
-        if self.withdrawn.contains(&departure) {
-            return self.cannot_make(&[arrival.body()], &Reason::GroupChanged);
-        }
-        let here = self.gathering.entry(departure).or_default();
-        here.push(*arrival);
-        if here.len() == count {
-            let all = self.gathering.remove(&departure).unwrap_or_default();
-            self.make_bodies(all);
+    /// Makes a body that waits for its image, with room for pre-copied pages in `areas`.
+    pub(super) fn prepare(
+        &mut self,
+        pid: i32,
+        departure: u64,
+        areas: Areas,
+        done: &Sender<Result<Arc<Incoming>, String>>,
+    ) {
+        // An error means that the lane is closed: the body is not needed.
+        if done.send(self.make_target(pid, departure, areas)).is_err() {
+            self.arrivals.cancel_precopy(pid, departure);
         }
     }
 
-    /// Not all processes of this departure will arrive: returns those to home that are here and do
-    /// not run yet.
-    pub(crate) fn withdraw(&mut self, departure: u64) {
-        self.withdrawn.insert(departure);
-        let here = self.gathering.remove(&departure).unwrap_or_default();
-        let ids = Vec::from_iter(here.iter().map(Arrival::body));
-        self.cannot_make(&ids, &Reason::GroupChanged);
+    fn make_target(
+        &mut self,
+        pid: i32,
+        departure: u64,
+        areas: Areas,
+    ) -> Result<Arc<Incoming>, String> {
+        if self.process(pid).is_some() || self.arrivals.precopy_targets().any(|(of, _)| of == pid) {
+            return Err("its previous copy on that node has not exited yet".to_owned());
+        }
+        let body = self
+            .set_clocks(departure)
+            .and_then(|()| precopy_target::prepare(&mut self.init, pid, areas))
+            .map_err(|error| error.to_string())?;
+        let received = match Incoming::by(body.pid) {
+            Ok(received) => Arc::new(received),
+            Err(error) => {
+                body.discard();
+                return Err(format!("open its memory: {error}"));
+            }
+        };
+        let target = PrecopyTarget {
+            departure,
+            body,
+            received: Arc::clone(&received),
+        };
+        self.arrivals.begin_precopy(pid, target);
+        Ok(received)
     }
 
     /// Makes the bodies and starts them; none starts if one cannot be made.
@@ -159,7 +177,7 @@ impl Tracer {
 
     fn make_body(&mut self, arrival: &Arrival) -> Result<Body, ImageError> {
         let image = &arrival.image;
-        let prepared = self.prepared_for(image);
+        let prepared = self.arrivals.take_precopied(image);
         let fault = protocol::fault_injection::point("rebuild");
         if let Err(fault) = fault.map_err(ImageError::step("create the guest process", image.pid)) {
             if let Some((prepared, _)) = prepared {
@@ -195,7 +213,7 @@ impl Tracer {
 
     /// Sets the clocks for the next body, of a process with this departure, to home's. The body of a
     /// program that was started by a process here has that process's clocks, which may differ a little.
-    pub(crate) fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
+    fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
         if departure == 0 && !self.bodies.is_empty() {
             return Ok(());
         }

@@ -23,10 +23,13 @@ impl Tracer {
 
     /// Ends what the kernel has made of them.
     pub(crate) fn end_orphans(&mut self) {
-        let prepared = &self.prepared;
-        let is_orphan = |outer: &i32, since: &mut Instant| {
-            since.elapsed() >= EVENT_MAX && !prepared.values().any(|body| body.outer() == *outer)
+        let is_prepared = |outer| {
+            self.arrivals
+                .precopy_targets()
+                .any(|(_, of)| of.body.pid == outer)
         };
+        let is_orphan =
+            |outer: &i32, since: &mut Instant| since.elapsed() >= EVENT_MAX && !is_prepared(*outer);
         for (outer, _) in self.early.extract_if(is_orphan) {
             ptrace::kill_if_alive(outer);
         }
