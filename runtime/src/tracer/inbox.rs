@@ -150,7 +150,11 @@ pub(crate) enum Order {
 }
 
 impl Order {
-    /// The body that has to be here for the order. Outer ids and departures are not used again, so orders that name those need none.
+    /// The body that has to be here for the order. Each order without one has a reason.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(crate) fn body(&self) -> Option<BodyId> {
         match self {
             Order::Deliver { body, .. }
@@ -162,7 +166,32 @@ impl Order {
             | Order::Home(ToHost::CallHome { body, .. } | ToHost::Remain { body, .. }) => {
                 Some(*body)
             }
-            _ => None,
+            // Outer ids are not used again.
+            Order::Resume { .. }
+            | Order::Respond { .. }
+            | Order::Born { .. }
+            | Order::Checked { .. }
+            | Order::Taken { .. }
+            | Order::Interrupt { .. } => None,
+            // The body is not made yet, and departures are not used again.
+            Order::Arrive(_)
+            | Order::Prepare { .. }
+            | Order::Unprepare { .. }
+            | Order::Home(ToHost::Withdraw { .. }) => None,
+            // A body that is still in transit stops before its first instruction.
+            Order::Home(ToHost::Freeze { .. } | ToHost::Thaw { .. }) => None,
+            // These belong to the process, whichever body it has by now.
+            Order::Home(ToHost::Signal { .. } | ToHost::Waits { .. } | ToHost::Kill { .. }) => None,
+            // These end the runtime.
+            Order::Over | Order::Home(ToHost::Shutdown) => None,
+            // The control lane's thread handles these itself.
+            Order::Home(
+                ToHost::Place { .. }
+                | ToHost::Prepare { .. }
+                | ToHost::Files { .. }
+                | ToHost::Object { .. }
+                | ToHost::Heartbeat,
+            ) => None,
         }
     }
 }
