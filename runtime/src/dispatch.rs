@@ -26,7 +26,7 @@ use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::forwarding::responder::Responder;
 use crate::forwarding::trace;
 use crate::forwarding::workers::Serve;
-use crate::guest::{Task, Thread};
+use crate::guest::{HostTid, Task, Thread};
 use crate::handlers;
 use crate::supervisor::Supervisor;
 
@@ -49,7 +49,11 @@ pub(crate) fn workers(supervisor: &Arc<Supervisor>) -> Box<dyn Fn() -> Serve + S
 
 /// Serves one notification.
 pub(crate) fn serve(worker: &mut Worker, responder: Responder, notified: &Notification) {
-    let Some(thread) = worker.supervisor.threads.get(notified.tid) else {
+    let Some(thread) = worker
+        .supervisor
+        .threads
+        .get(HostTid::from_kernel(notified.tid))
+    else {
         // The thread has ended, and the tracer has reaped it.
         return drop(responder.respond(Some(ENOSYS)));
     };

@@ -1,5 +1,6 @@
 //! Processes and threads of guests as this host knows them.
 
+mod host_tid;
 pub(crate) mod phase;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -36,6 +37,7 @@ use crate::pipes::Shortcuts;
 use crate::pipes::reads::Reads;
 use crate::signals::pending;
 use crate::signals::receivers::Receivers;
+pub(crate) use host_tid::HostTid;
 
 /// A program that has used so much CPU time may have read it from a clock that is not traced.
 const UNSEEN_NS: u64 = 100_000_000;
@@ -116,7 +118,7 @@ pub(crate) struct Process {
     /// This body of the process.
     pub(crate) body: BodyId,
     /// Pid on this node.
-    pub(crate) outer: i32,
+    pub(crate) outer: HostTid,
     /// Workers that serve the process's calls.
     pub(crate) pool: Arc<Pool>,
     pub(crate) dispositions: Mutex<Dispositions>,
@@ -203,7 +205,7 @@ pub(crate) struct Executing {
 impl Process {
     pub(crate) fn new(
         body: BodyId,
-        outer: i32,
+        outer: HostTid,
         pool: Arc<Pool>,
         dispositions: Dispositions,
         memory_shared: Arc<Common>,
@@ -484,7 +486,7 @@ pub(crate) struct Thread {
     /// Id at home and in the guest's namespace.
     pub(crate) tid: i32,
     /// Id on this node.
-    pub(crate) outer: i32,
+    pub(crate) outer: HostTid,
     pub(crate) process: Arc<Process>,
     /// The thread's lane; empty only while the thread is being set up.
     pub(crate) link: Ranked<Option<CallLane>>,
@@ -499,7 +501,7 @@ pub(crate) struct Thread {
 impl Thread {
     pub(crate) fn new(
         tid: i32,
-        outer: i32,
+        outer: HostTid,
         process: Arc<Process>,
         mut link: Option<CallLane>,
     ) -> Thread {
@@ -521,7 +523,7 @@ impl Thread {
     /// Memory of the process, accessed through this thread because the leader may have ended.
     pub(crate) fn memory(&self) -> BodyMemory<'_> {
         BodyMemory {
-            pid: self.outer,
+            outer: self.outer,
             files: &self.memory_files,
             common: &self.process.memory_shared,
         }
@@ -556,10 +558,10 @@ impl Thread {
 
 /// Threads of all guests on this host, by their id on this node.
 #[derive(Default)]
-pub(crate) struct Threads(Mutex<HashMap<i32, Arc<Thread>>>);
+pub(crate) struct Threads(Mutex<HashMap<HostTid, Arc<Thread>>>);
 
 impl Threads {
-    pub(crate) fn get(&self, outer: i32) -> Option<Arc<Thread>> {
+    pub(crate) fn get(&self, outer: HostTid) -> Option<Arc<Thread>> {
         lock(&self.0).get(&outer).cloned()
     }
 
@@ -567,7 +569,7 @@ impl Threads {
         lock(&self.0).insert(thread.outer, Arc::clone(thread));
     }
 
-    pub(crate) fn remove(&self, outer: i32) -> Option<Arc<Thread>> {
+    pub(crate) fn remove(&self, outer: HostTid) -> Option<Arc<Thread>> {
         lock(&self.0).remove(&outer)
     }
 
@@ -581,7 +583,7 @@ impl Threads {
 
     /// Outer ids of all processes. A process whose leader has exited shows its memory only by its other threads,
     /// so these are listed as well.
-    pub(crate) fn leaders(&self) -> HashSet<i32> {
+    pub(crate) fn leaders(&self) -> HashSet<HostTid> {
         let threads: Vec<_> = lock(&self.0).values().cloned().collect();
         let id = |t: &Arc<Thread>| match lock(&t.process.receivers).has_exited(t.process.outer) {
             true => t.outer,

@@ -22,6 +22,7 @@ use syscalls::memory::GuestMemory;
 
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
+use crate::guest::HostTid;
 use sharing::Sharing;
 
 const PAGE_BYTES: u64 = 4096;
@@ -85,10 +86,10 @@ impl Common {
     }
 }
 
-/// Memory of the process with this pid on this node.
+/// Memory of a body, accessed through one of its threads.
 #[derive(Clone, Copy)]
 pub(crate) struct BodyMemory<'a> {
-    pub(crate) pid: i32,
+    pub(crate) outer: HostTid,
     pub(crate) files: &'a MemoryFiles,
     pub(crate) common: &'a Common,
 }
@@ -96,7 +97,7 @@ pub(crate) struct BodyMemory<'a> {
 impl BodyMemory<'_> {
     /// Returns the mapping at `at`, or an error if the kernel cannot tell.
     fn area(&self, at: u64) -> std::io::Result<Option<Area>> {
-        let open = || File::open(format!("/proc/{}/maps", self.pid)).ok();
+        let open = || self.outer.open("maps").ok();
         match self.files.maps.get_or_init(open) {
             Some(file) => maps::at(file.as_fd(), at),
             None => Err(std::io::ErrorKind::Unsupported.into()),
@@ -105,7 +106,7 @@ impl BodyMemory<'_> {
 
     /// Reads as a debugger may: lets a stack grow, and ignores protections.
     fn read_by_force(&self, at: u64, into: &mut [u8]) -> usize {
-        let open = || File::open(format!("/proc/{}/mem", self.pid)).ok();
+        let open = || self.outer.open("mem").ok();
         let file = self.files.content.get_or_init(open).as_ref();
         file.and_then(|file| file.read_at(into, at).ok())
             .unwrap_or(0)
@@ -126,7 +127,9 @@ impl BodyMemory<'_> {
                 let bytes = (area.end - at).min(into.len() as u64) as usize;
                 self.read_by_force(at, &mut into[..bytes])
             }
-            Ok(None) if self.grown(at).is_some() => vm::read(self.pid, at, into).unwrap_or(0),
+            Ok(None) if self.grown(at).is_some() => {
+                vm::read(self.outer.raw(), at, into).unwrap_or(0)
+            }
             _ => 0,
         }
     }
@@ -155,7 +158,7 @@ impl BodyMemory<'_> {
         mut copy: impl FnMut(u64, Option<(&Apart, Spot)>, Range<usize>) -> bool,
     ) -> Option<usize> {
         let apart = self.common.apart.as_ref()?;
-        let areas = apart.areas(self.pid, at, bytes as u64);
+        let areas = apart.areas(self.outer, at, bytes as u64);
         areas.first()?;
         let mut done = 0;
         while done < bytes {
@@ -175,7 +178,12 @@ impl BodyMemory<'_> {
     fn read_plain(&self, at: u64, into: &mut [u8]) -> usize {
         let mut got = 0;
         while got < into.len() {
-            got += vm::read(self.pid, at.saturating_add(got as u64), &mut into[got..]).unwrap_or(0);
+            got += vm::read(
+                self.outer.raw(),
+                at.saturating_add(got as u64),
+                &mut into[got..],
+            )
+            .unwrap_or(0);
             if got == into.len() {
                 break;
             }
@@ -193,19 +201,19 @@ impl BodyMemory<'_> {
         }
         let writing = &self.common.writing;
         let _writes = writing.read().unwrap_or_else(PoisonError::into_inner);
-        let wrote = vm::write(self.pid, at, from).unwrap_or(0);
+        let wrote = vm::write(self.outer.raw(), at, from).unwrap_or(0);
         let hole = at.saturating_add(wrote as u64);
         if wrote == from.len() || self.grown(hole).is_none() {
             return wrote;
         }
-        wrote + vm::write(self.pid, hole, &from[wrote..]).unwrap_or(0)
+        wrote + vm::write(self.outer.raw(), hole, &from[wrote..]).unwrap_or(0)
     }
 }
 
 impl GuestMemory for BodyMemory<'_> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
         let read = self.copy_paged(at, into.len(), |at, paged, part| match paged {
-            Some((apart, spot)) => apart.read(self.pid, (at, spot), &mut into[part]),
+            Some((apart, spot)) => apart.read(self.outer, (at, spot), &mut into[part]),
             None => self.read_plain(at, &mut into[part]) > 0,
         });
         read.unwrap_or_else(|| self.read_plain(at, into))
@@ -213,7 +221,7 @@ impl GuestMemory for BodyMemory<'_> {
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
         let written = self.copy_paged(at, from.len(), |at, paged, part| match paged {
-            Some((apart, spot)) => apart.write(self.pid, (at, spot), &from[part]),
+            Some((apart, spot)) => apart.write(self.outer, (at, spot), &from[part]),
             None => self.write_plain(at, &from[part]) > 0,
         });
         written.unwrap_or_else(|| self.write_plain(at, from))

@@ -187,7 +187,7 @@ fn with_filters(status: &[u8], count: usize) -> Vec<u8> {
 /// Waits until the pages from `at` on have arrived: `/proc/PID/mem` ends at a missing page.
 fn await_pages(thread: &Thread, at: u64, into: &mut [u8]) {
     // Ignore the error: the access to the file reports it.
-    let _ = sys::vm::read(thread.outer, at, into);
+    let _ = sys::vm::read(thread.outer.raw(), at, into);
 }
 
 /// Hides frame numbers, as the kernel does from unprivileged readers.

@@ -204,10 +204,10 @@ fn inject_first(
     let signalled = match receiver {
         Some(thread) => {
             receivers.sends(thread.outer, signal, tid == 0);
-            ptrace::tgkill(process.outer, thread.outer, signal)
+            ptrace::tgkill(process.outer.raw(), thread.outer.raw(), signal)
         }
         // All threads block the signal: it stays pending for the process.
-        None => ptrace::kill(process.outer, signal),
+        None => ptrace::kill(process.outer.raw(), signal),
     };
     drop(receivers);
     if signalled.is_err() {
@@ -260,7 +260,7 @@ const FIRST_QUEUED: i32 = 32;
 
 /// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
 pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
-    let limit = || limits::get(process.outer, limits::RLIMIT_SIGPENDING);
+    let limit = || limits::get(process.outer.raw(), limits::RLIMIT_SIGPENDING);
     Sent::Signal(*info).signal() >= FIRST_QUEUED
         && info.code() != libc::SI_USER
         && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
@@ -274,7 +274,7 @@ fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32)
         None if !is_sent(process, signal) => return false,
         None => (process.outer, "ShdPnd:"),
     };
-    let status = sys::proc_text::status(outer);
+    let status = sys::proc_text::status(outer.raw());
     let pending = set_field(&status, set);
     pending.unwrap_or(0) & bit(signal) != 0
 }

@@ -40,7 +40,7 @@ use syscalls::{filter, row};
 
 use crate::clone::Birth;
 use crate::forwarding::client::CallLane;
-use crate::guest::{Process, Sent, Task, Thread};
+use crate::guest::{HostTid, Process, Sent, Task, Thread};
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::Order;
@@ -61,25 +61,25 @@ pub(crate) struct Tracer {
     filters: Filters,
     /// Most memory that a body may lock here, in bytes.
     lockable_bytes: u64,
-    /// Calls of the clone family under way, by the parent's outer id.
-    births: HashMap<i32, Birth>,
+    /// Calls of the clone family under way, by the parent.
+    births: HashMap<HostTid, Birth>,
     /// Lanes for their children, likewise.
-    child_lanes: HashMap<i32, CallLane>,
+    child_lanes: HashMap<HostTid, CallLane>,
     /// Newborn children that have not stopped yet, with their parent's call.
-    newborn: HashMap<i32, Birth>,
+    newborn: HashMap<HostTid, Birth>,
     /// Newborn children that have stopped before their parent's event, and since when.
-    early: HashMap<i32, Instant>,
+    early: HashMap<HostTid, Instant>,
     arrivals: Arrivals,
     /// Signals for programs (pid at home) that are about to run here.
     waiting: HashMap<i32, Vec<(i32, Sent)>>,
     /// Number of the last signal that home has sent for a process (pid at home).
     sent: HashMap<i32, u64>,
     /// Bodies whose processes are stopped at home, and their threads that have stopped so far. A body may still be in transit.
-    frozen: HashMap<BodyId, Vec<i32>>,
+    frozen: HashMap<BodyId, Vec<HostTid>>,
     /// Bodies by pid at home, until their leaders are reaped.
     bodies: HashMap<i32, Body>,
     /// Threads that may wait for a signal under a temporary mask.
-    suspended: HashMap<i32, signal_delivery::suspension::Suspended>,
+    suspended: HashMap<HostTid, signal_delivery::suspension::Suspended>,
     /// Threads that repeat an interrupted call.
     shortenings: Shortenings,
 }
@@ -116,10 +116,11 @@ impl Tracer {
     pub(crate) fn run(mut self) {
         loop {
             while let Some((outer, change, usage)) = ptrace::next_change_counting() {
-                let tid = self.supervisor.threads.get(outer).map_or(0, |of| of.tid);
+                let outer = HostTid::from_kernel(outer);
+                let tid = self.thread(outer).map_or(0, |of| of.tid);
                 recorder::event!("stop {outer}={tid} {change:?}");
                 match change {
-                    Change::Ended(status) if outer == self.init.pid => {
+                    Change::Ended(status) if outer.raw() == self.init.pid => {
                         return tracing::error!(
                             "the init of the guests' namespaces has ended with status {status:#x}"
                         );
@@ -148,7 +149,7 @@ impl Tracer {
         }
     }
 
-    fn handle(&mut self, outer: i32, stop: Stop) {
+    fn handle(&mut self, outer: HostTid, stop: Stop) {
         let result = match stop {
             Stop::Signal(signal) => self.signal(outer, signal),
             Stop::Trap(signal) => self.stop(outer, signal),
@@ -163,13 +164,16 @@ impl Tracer {
     }
 
     /// A thread is stopped by the filter before a call.
-    fn stopped_by_filter(&mut self, outer: i32) -> Result<()> {
-        let regs = ptrace::registers(outer)?;
-        match self.supervisor.threads.get(outer) {
+    fn stopped_by_filter(&mut self, outer: HostTid) -> Result<()> {
+        let regs = outer.registers()?;
+        match self.thread(outer) {
             Some(thread)
                 if self.supervisor.traces_calls
-                    && let Some(call) =
-                        sys::seccomp::traced::call(outer, ptrace::event_message(outer)?, &regs) =>
+                    && let Some(call) = sys::seccomp::traced::call(
+                        outer.raw(),
+                        ptrace::event_message(outer.raw())?,
+                        &regs,
+                    ) =>
             {
                 self.hand_to_worker(thread, call);
                 Ok(())
@@ -178,30 +182,34 @@ impl Tracer {
                 let args = stopped_call::arguments(&regs);
                 match row(regs.orig_rax as u32).filter(|row| points_into(&thread, row, &args)) {
                     Some(_) if thread.process.is_leaving() => self.repeat_call(outer, regs),
-                    Some(row) => self.park(outer, &thread, reason(row)),
-                    None => self.read_cpu_time(outer, &thread),
+                    Some(row) => self.park(&thread, reason(row)),
+                    None => self.read_cpu_time(&thread),
                 }
             }
             Some(thread) if filter::POLICY_CALLS.contains(&(regs.orig_rax as u32)) => {
-                self.ask_home(outer, &thread, memory_policy::check)
+                self.ask_home(&thread, memory_policy::check)
             }
             Some(thread) if high_descriptors::is_about_them(regs.orig_rax) => {
-                self.asked_about_descriptor(outer, &thread)
+                self.asked_about_descriptor(&thread)
             }
             _ => self.asked_for_birth(outer),
         }
     }
 
     /// A thread is about to read its CPU time.
-    fn read_cpu_time(&mut self, outer: i32, thread: &Thread) -> Result<()> {
+    fn read_cpu_time(&mut self, thread: &Thread) -> Result<()> {
         thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
         let elsewhere = Elsewhere {
             process: thread.process.spent,
             thread: thread.spent,
             ..Elsewhere::default()
         };
-        cpu_time::read_by(outer, &elsewhere)?;
-        self.resume(outer, Resume::Run)
+        cpu_time::read_by(thread.outer.raw(), &elsewhere)?;
+        self.resume(thread.outer, Resume::Run)
+    }
+
+    fn thread(&self, outer: HostTid) -> Option<Arc<Thread>> {
+        self.supervisor.threads.get(outer)
     }
 
     /// The process with this pid at home.
@@ -215,9 +223,9 @@ impl Tracer {
     }
 
     /// PTRACE_EVENT_STOP: the thread is newborn, or was interrupted by the tracer.
-    fn stop(&mut self, outer: i32, signal: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
-            if outer != self.init.pid {
+    fn stop(&mut self, outer: HostTid, signal: i32) -> Result<()> {
+        let Some(thread) = self.thread(outer) else {
+            if outer.raw() != self.init.pid {
                 self.early.insert(outer, Instant::now());
                 return Ok(());
             }
@@ -229,7 +237,7 @@ impl Tracer {
         // Before all else: others wait for these, and the thread may stay stopped.
         let mappings = thread.take_tasks(Task::is_mapping);
         let has_remapped = !mappings.is_empty();
-        if !self.run_tasks(outer, &thread, mappings, None)? {
+        if !self.run_tasks(&thread, mappings, None)? {
             return Ok(());
         }
         if let Some(held) = self.frozen.get_mut(&thread.process.body) {
@@ -241,18 +249,18 @@ impl Tracer {
         }
         let had_tasks = has_remapped || !lock(&thread.state).tasks.is_empty();
         let tasks = thread.take_tasks(|task| !matches!(task, Task::Suspend(_)));
-        let mut wait = self.shortenings.end(outer)?;
-        if !had_tasks && self.hold(outer, &thread, wait)? {
+        let mut wait = self.shortenings.end(outer.raw())?;
+        if !had_tasks && self.hold(&thread, wait)? {
             return Ok(());
         }
-        if !self.run_tasks(outer, &thread, tasks, wait)? {
+        if !self.run_tasks(&thread, tasks, wait)? {
             return Ok(());
         }
-        wait = self.mind_suspension(outer, &thread, wait)?;
-        self.shortenings.prepare(outer, wait)?;
+        wait = self.mind_suspension(&thread, wait)?;
+        self.shortenings.prepare(outer.raw(), wait)?;
         // After any stop within that wait, too: the program may have a filter that refuses the call.
         if lock(&thread.state).suspended.is_some() {
-            self.shortenings.call_from_nowhere(outer);
+            self.shortenings.call_from_nowhere(outer.raw());
         }
         self.resume(
             outer,

@@ -11,7 +11,7 @@ use sys::vm;
 
 use super::spaces::Apart;
 use super::{Asked, Coherence, State};
-use crate::guest::Process;
+use crate::guest::{HostTid, Process};
 
 /// Reason why a page cannot be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,9 +111,14 @@ impl Coherence {
 
 impl Apart {
     /// Reads from `address` of thread `outer`, where `spot` is mapped, within one page. Returns whether it could.
-    pub(crate) fn read(&self, outer: i32, (address, spot): (u64, Spot), into: &mut [u8]) -> bool {
+    pub(crate) fn read(
+        &self,
+        outer: HostTid,
+        (address, spot): (u64, Spot),
+        into: &mut [u8],
+    ) -> bool {
         match self.coherence.hold(spot, Access::Read, None) {
-            Ok(_held) => vm::read(outer, address, into).is_ok(),
+            Ok(_held) => vm::read(outer.raw(), address, into).is_ok(),
             Err(Absent::Behind) => false,
             Err(Absent::Closed) => {
                 let question = Question::Read(spot, into.len() as u16);
@@ -125,14 +130,14 @@ impl Apart {
     }
 
     /// As [`read`](Self::read), but writes.
-    pub(crate) fn write(&self, outer: i32, (address, spot): (u64, Spot), from: &[u8]) -> bool {
+    pub(crate) fn write(&self, outer: HostTid, (address, spot): (u64, Spot), from: &[u8]) -> bool {
         match self.coherence.hold(spot, Access::Write, None) {
             Ok(held) => {
                 let page = spot.offset / PAGE_BYTES;
                 if let Some(space) = held.spaces.get(&self.id) {
                     space.protect(spot.object, &(page..page + 1), false);
                 }
-                vm::write(outer, address, from).is_ok()
+                vm::write(outer.raw(), address, from).is_ok()
             }
             Err(Absent::Behind) => false,
             Err(Absent::Closed) => {

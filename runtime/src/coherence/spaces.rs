@@ -2,7 +2,6 @@
 //! them again before the thread continues.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
@@ -17,6 +16,7 @@ use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use super::Coherence;
+use crate::guest::HostTid;
 
 /// A mapping of a paged object.
 #[derive(Debug, Clone, Copy)]
@@ -132,7 +132,7 @@ impl Apart {
 
     /// Returns the mappings of paged objects that have some of the `bytes` from `address` on. `outer` is a thread
     /// of the guest.
-    pub(crate) fn areas(&self, outer: i32, address: u64, bytes: u64) -> Vec<Area> {
+    pub(crate) fn areas(&self, outer: HostTid, address: u64, bytes: u64) -> Vec<Area> {
         let is_within =
             |area: &&Area| area.start < address.saturating_add(bytes) && address < area.end;
         let within = |areas: &[Area]| areas.iter().filter(is_within).copied().collect();
@@ -148,13 +148,13 @@ impl Apart {
     }
 
     /// Returns what is mapped at `address`, if that is a paged object.
-    pub(crate) fn find(&self, outer: i32, address: u64) -> Option<Spot> {
+    pub(crate) fn find(&self, outer: HostTid, address: u64) -> Option<Spot> {
         self.areas(outer, address, 1).first()?.at(address)
     }
 
     /// Asks the kernel for the mappings of paged objects.
-    pub(crate) fn list(&self, outer: i32) -> io::Result<Vec<Area>> {
-        let shared = maps::shared_areas(outer, File::open(format!("/proc/{outer}/maps"))?.as_fd())?;
+    pub(crate) fn list(&self, outer: HostTid) -> io::Result<Vec<Area>> {
+        let shared = maps::shared_areas(outer.raw(), outer.open("maps")?.as_fd())?;
         let state = lock(&self.coherence.state);
         let numbers: HashMap<u64, u64> = state
             .objects

@@ -27,6 +27,7 @@ use protocol::messages::shared_objects::{Changes, FromHome, FromHost, is_watchab
 use sys::thread::{Ranked, lock};
 use sys::userfault::{WriteWatch, watches_writes};
 
+use crate::guest::HostTid;
 use crate::home::Home;
 use crate::lock_order::OBJECTS;
 use writers::Writers;
@@ -43,7 +44,7 @@ pub(crate) struct SharedObjects {
     /// Whether a guest is to get a watch of its writes.
     is_watch_wanted: AtomicBool,
     /// Returns the pids of all guests.
-    bodies: Box<dyn Fn() -> HashSet<i32> + Send + Sync>,
+    bodies: Box<dyn Fn() -> HashSet<HostTid> + Send + Sync>,
     state: Ranked<State>,
     /// Number of messages of home that have been processed.
     heard: Mutex<u64>,
@@ -114,7 +115,9 @@ struct Recent {
 
 impl SharedObjects {
     /// Creates an empty list for the guests whose pids `bodies` returns.
-    pub(crate) fn new(bodies: impl Fn() -> HashSet<i32> + Send + Sync + 'static) -> SharedObjects {
+    pub(crate) fn new(
+        bodies: impl Fn() -> HashSet<HostTid> + Send + Sync + 'static,
+    ) -> SharedObjects {
         let state = State {
             objects: BTreeMap::new(),
             writers: Writers::default(),
@@ -196,9 +199,9 @@ impl SharedObjects {
         state.tell_changes(home, is_meant)
     }
 
-    /// Whether guest `pid` (on this node) is to get a watch of its writes.
-    pub(crate) fn wants_watch(&self, pid: i32) -> bool {
-        self.is_watch_wanted.load(Ordering::SeqCst) && lock(&self.state).writers.wants_watch(pid)
+    /// Whether guest `outer` is to get a watch of its writes.
+    pub(crate) fn wants_watch(&self, outer: HostTid) -> bool {
+        self.is_watch_wanted.load(Ordering::SeqCst) && lock(&self.state).writers.wants_watch(outer)
     }
 
     /// Whether the time of the file of this object matters, and this node can see every store into it.
@@ -207,23 +210,23 @@ impl SharedObjects {
         state.objects.get(&number).is_some_and(|of| of.is_timed) && watches_writes()
     }
 
-    /// Watches the mappings of guest `pid`, which is stopped. `make` makes its watch if it has none; `None`: the kernel has refused it.
-    pub(crate) fn watch(&self, pid: i32, make: impl FnOnce() -> Option<WriteWatch>) {
+    /// Watches the mappings of guest `outer`, which is stopped. `make` makes its watch if it has none; `None`: the kernel has refused it.
+    pub(crate) fn watch(&self, outer: HostTid, make: impl FnOnce() -> Option<WriteWatch>) {
         // Without the lock: the guest's worker takes part.
-        let lacks_watch = lock(&self.state).writers.lacks_watch(pid);
+        let lacks_watch = lock(&self.state).writers.lacks_watch(outer);
         let made = lacks_watch.then(make);
         let State {
             writers, objects, ..
         } = &mut *lock(&self.state);
-        writers.watch(pid, made, objects);
+        writers.watch(outer, made, objects);
     }
 
-    /// Ends the watch of guest `pid`, which is about to leave or has ended: what it has written since
+    /// Ends the watch of guest `outer`, which is about to leave or has ended: what it has written since
     /// the last call is not known any more.
-    pub(crate) fn end_watch(&self, pid: i32) {
+    pub(crate) fn end_watch(&self, outer: HostTid) {
         if self.is_used() {
             let state = &mut *lock(&self.state);
-            state.writers.forget(pid);
+            state.writers.forget(outer);
             let objects = state.objects.values_mut();
             objects.for_each(|object| object.copy.suspect_all());
         }
@@ -289,7 +292,7 @@ impl SharedObjects {
 
     /// Tells home which objects none of the processes `bodies` (pids on this node) has mapped, so
     /// that it can close their files. Returns whether there are any.
-    pub(crate) fn tell_unused(&self, home: &Home, bodies: impl Iterator<Item = i32>) -> bool {
+    pub(crate) fn tell_unused(&self, home: &Home, bodies: impl Iterator<Item = HostTid>) -> bool {
         let unused = match self.is_used() {
             true => self.unused(bodies),
             false => Vec::new(),
@@ -309,14 +312,14 @@ impl SharedObjects {
 
     /// Finds the objects that none of these processes has mapped, nor is about to, and marks them.
     /// Returns their numbers, with how many messages of home had been processed.
-    fn unused(&self, bodies: impl Iterator<Item = i32>) -> Vec<(u64, u64)> {
+    fn unused(&self, bodies: impl Iterator<Item = HostTid>) -> Vec<(u64, u64)> {
         // Check who is about to map an object before the mappings: they show whoever has done so
         // meanwhile.
         let idle = lock(&self.state).idle();
         if idle.is_empty() {
             return Vec::new();
         }
-        let lines = bodies.flat_map(|pid| maps::read(pid).unwrap_or_default());
+        let lines = bodies.flat_map(|outer| maps::read(outer.raw()).unwrap_or_default());
         let mapped: BTreeSet<u64> = lines
             .filter(|line| line.shared)
             .map(|line| line.inode)

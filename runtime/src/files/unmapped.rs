@@ -10,6 +10,8 @@ use std::os::fd::AsFd;
 use image::capture::maps;
 use image::process_state::mapped_files::{FileIdentity, LocalFiles};
 
+use crate::guest::HostTid;
+
 /// Most files that are checked.
 const FILES_MAX: usize = 16;
 /// Most mappings of a process in which they are searched.
@@ -47,7 +49,11 @@ impl MappedData {
     }
 
     /// Removes and returns the files that process `outer` has unmapped.
-    pub(crate) fn take_unmapped(&mut self, local: &LocalFiles, outer: i32) -> Vec<FileIdentity> {
+    pub(crate) fn take_unmapped(
+        &mut self,
+        local: &LocalFiles,
+        outer: HostTid,
+    ) -> Vec<FileIdentity> {
         self.try_take_unmapped(local, outer).unwrap_or_else(|| {
             (self.files, self.list, self.is_off) = (Vec::new(), None, true);
             Vec::new()
@@ -55,9 +61,13 @@ impl MappedData {
     }
 
     /// `None`: that cannot be checked cheaply.
-    fn try_take_unmapped(&mut self, local: &LocalFiles, outer: i32) -> Option<Vec<FileIdentity>> {
+    fn try_take_unmapped(
+        &mut self,
+        local: &LocalFiles,
+        outer: HostTid,
+    ) -> Option<Vec<FileIdentity>> {
         if self.list.is_none() {
-            self.list = File::open(format!("/proc/{outer}/maps")).ok();
+            self.list = outer.open("maps").ok();
         }
         let (list, mut are_found) = (self.list.as_ref()?.as_fd(), true);
         for (_, place) in &self.files {
@@ -70,7 +80,7 @@ impl MappedData {
         if are_found {
             return Some(Vec::new());
         }
-        let lines = maps::read(outer)
+        let lines = maps::read(outer.raw())
             .ok()
             .filter(|lines| lines.len() <= MAPPINGS_MAX)?;
         self.files.iter_mut().for_each(|(_, place)| *place = None);

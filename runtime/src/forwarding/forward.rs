@@ -41,7 +41,7 @@ impl Worker {
     /// Forwards a call in pieces if it is a large read or write.
     fn forward_in_pieces(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
         let memory = thread.memory();
-        let read = interrupted_calls::memory_of(thread.outer);
+        let read = interrupted_calls::memory_of(thread.outer.raw());
         let waits_for_all = receive_all::waits(thread, row.nr, args);
         let began_ns = match waits_for_all {
             true => interrupted_calls::now_ns(),
@@ -113,9 +113,9 @@ impl Worker {
         call: &Repeated<'_>,
     ) -> Verdict {
         let (row, args) = (call.row, call.args);
-        let wait = interrupted_calls::of_call(thread.outer, row.nr, args, call.began_ns)
+        let wait = interrupted_calls::of_call(thread.outer.raw(), row.nr, args, call.began_ns)
             .or_else(|| socket_timeout::wait(self, thread, row.nr, args, call.began_ns));
-        let read = interrupted_calls::memory_of(thread.outer);
+        let read = interrupted_calls::memory_of(thread.outer.raw());
         let mut limited = None;
         let mut blocks_terminal = false;
         let verdict = loop {
@@ -127,10 +127,10 @@ impl Worker {
             if let Some(wait) = &wait {
                 let now_limited = socket_timeout::shorten(self, thread, args, wait);
                 limited = limited.or(now_limited);
-                let stack = interrupted_calls::stack_pointer(thread.outer).unwrap_or(0);
+                let stack = interrupted_calls::stack_pointer(thread.outer.raw()).unwrap_or(0);
                 let now_ns = interrupted_calls::now_ns();
                 let shortened = interrupted_calls::shorten(wait, args, stack, now_ns, &read);
-                if let Some(shortened) = shortened.filter(|rest| rest.put(thread.outer)) {
+                if let Some(shortened) = shortened.filter(|rest| rest.put(thread.outer.raw())) {
                     rest = shortened.args;
                 }
             }
@@ -205,7 +205,7 @@ impl Worker {
                 return Verdict::Answer(done as i64);
             }
             done += bytes as u64;
-            let read = interrupted_calls::memory_of(thread.outer);
+            let read = interrupted_calls::memory_of(thread.outer.raw());
             let short = interrupted_calls::of_transfer(row.nr, args, done as i64, &read).is_some();
             let full = cut && bytes as usize >= CALL_BYTES_MAX;
             let goes_on = match (short, waits_for_all) {

@@ -85,7 +85,7 @@ impl Resumed {
             .map(|call| Unfinished { mask: None, ..call });
         let in_place = since_ns
             .filter(|_| interrupted_calls::is_told_in_place(nr))
-            .and_then(|since| interrupted_calls::of_call(thread.outer, nr, args, since));
+            .and_then(|since| interrupted_calls::of_call(thread.outer.raw(), nr, args, since));
         Ok(Resumed {
             notified,
             done,
@@ -115,7 +115,7 @@ impl Resumed {
         let since_ns = self.since_ns.filter(|_| is_interrupted);
         let interrupted = since_ns.and_then(|since| {
             self.wait
-                .or_else(|| interrupted_calls::of_call(thread.outer, nr, args, since))
+                .or_else(|| interrupted_calls::of_call(thread.outer.raw(), nr, args, since))
                 .or_else(|| {
                     // Asks home.
                     let is_leaving = thread.process.is_leaving();
@@ -195,8 +195,8 @@ fn shorten(
     unfinished: &Unfinished,
     mark: Option<u64>,
 ) -> Result<(Notification, u64), u64> {
-    let read = interrupted_calls::memory_of(thread.outer);
-    let shortened = interrupted_calls::stack_pointer(thread.outer).and_then(|stack| {
+    let read = interrupted_calls::memory_of(thread.outer.raw());
+    let shortened = interrupted_calls::stack_pointer(thread.outer.raw()).and_then(|stack| {
         let (args, now_ns) = (&notified.args, interrupted_calls::now_ns());
         match (unfinished.rest, mark) {
             (Rest::Written(done), Some(mark)) => {
@@ -206,7 +206,7 @@ fn shorten(
         }
     });
     match (shortened, unfinished.rest) {
-        (Some(shortened), _) if shortened.put(thread.outer) => {
+        (Some(shortened), _) if shortened.put(thread.outer.raw()) => {
             notified.args = shortened.args;
             Ok((notified, shortened.done))
         }

@@ -17,7 +17,7 @@ const MINIMUM_AT: usize = std::mem::offset_of!(libc::termios, c_cc) + libc::VMIN
 
 /// Returns the mark up to which a read continues that home has found cut short, if its descriptor has one.
 pub(crate) fn mark(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6]) -> Option<u64> {
-    asked(nr, args, &memory_of(thread.outer))?;
+    asked(nr, args, &memory_of(thread.outer.raw()))?;
     if let Some(value) = option(worker, thread, args[0], libc::SO_RCVLOWAT) {
         // An error of the socket is for the next read.
         let goes_on = receive_all::goes_on(worker, thread, nr, args);

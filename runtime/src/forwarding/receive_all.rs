@@ -15,13 +15,13 @@ const POLLED: u64 = 0x1000;
 
 /// Whether a call waits for all of its bytes.
 pub(crate) fn waits(thread: &Thread, nr: u32, args: &[u64; 6]) -> bool {
-    receives(nr) && wanted(nr, args, &interrupted_calls::memory_of(thread.outer)).is_some()
+    receives(nr) && wanted(nr, args, &interrupted_calls::memory_of(thread.outer.raw())).is_some()
 }
 
 /// Whether the rest of a receive that came back short can be received.
 pub(crate) fn goes_on(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64; 6]) -> bool {
     let source = source(worker, thread, args[0]);
-    let read = interrupted_calls::memory_of(thread.outer);
+    let read = interrupted_calls::memory_of(thread.outer.raw());
     source.is_some_and(|source| source.goes_on(nr, args, &read))
 }
 

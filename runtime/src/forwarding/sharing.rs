@@ -2,7 +2,6 @@
 //!
 //! Such a process can tell of a write between any two instructions, so its writes to pipes and terminals are not deferred.
 
-use std::fs::File;
 use std::os::fd::AsFd;
 
 use image::capture::maps;
@@ -16,8 +15,10 @@ impl Supervisor {
     /// Whether the process of `thread` shares memory with another one.
     pub(crate) fn shares_memory(&self, thread: &Thread) -> bool {
         thread.process.memory_shared.sharing.get(|| {
-            File::open(format!("/proc/{}/maps", thread.outer))
-                .and_then(|file| maps::shared_areas(thread.outer, file.as_fd()))
+            thread
+                .outer
+                .open("maps")
+                .and_then(|file| maps::shared_areas(thread.outer.raw(), file.as_fd()))
                 .map_or(true, |areas| {
                     areas.iter().any(|area| !self.files.is_copy(area.inode))
                 })

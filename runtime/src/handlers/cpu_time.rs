@@ -29,7 +29,7 @@ pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         return verdict;
     }
     let process = &thread.process;
-    let Ok(here) = CpuTime::in_ticks(process.outer) else {
+    let Ok(here) = CpuTime::in_ticks(process.outer.raw()) else {
         return Verdict::Gone;
     };
     let mut own = [0; 16];

@@ -165,7 +165,8 @@ impl Call<'_> {
         let now = match clock {
             None => Duration::ZERO,
             Some(ClockId::CLOCK_MONOTONIC) => {
-                let seen = Clocks::now() + Clocks::ahead_in(self.thread.outer).unwrap_or_default();
+                let seen =
+                    Clocks::now() + Clocks::ahead_in(self.thread.outer.raw()).unwrap_or_default();
                 Duration::from_nanos(seen.monotonic_ns as u64)
             }
             Some(clock) => clock_gettime(clock).map_or(Duration::ZERO, Duration::from),

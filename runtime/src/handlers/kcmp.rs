@@ -35,7 +35,8 @@ fn first_sharer(worker: &Worker, tid: i32, kind: i32) -> Option<i32> {
     let own = threads.at_home(tid)?;
     let shares = |other: &Arc<Thread>| {
         Arc::ptr_eq(&other.process.memory_shared, &own.process.memory_shared)
-            && (kind == KCMP_VM || sys::process::have_same_handlers(own.outer, other.outer))
+            && (kind == KCMP_VM
+                || sys::process::have_same_handlers(own.outer.raw(), other.outer.raw()))
     };
     let others = threads
         .leaders()

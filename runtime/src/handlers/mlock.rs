@@ -8,6 +8,7 @@ use sys::proc_text::status_field;
 use syscalls::row::Row;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::guest::HostTid;
 use crate::tracer::inbox::Decision;
 
 pub(crate) fn lock(worker: &Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
@@ -26,13 +27,13 @@ pub(crate) fn lock(worker: &Worker, Syscall { thread, row, args }: Syscall) -> V
 }
 
 /// Whether a call of body `outer` has the same result here as at home.
-fn is_within_limit(outer: i32, row: &Row, args: &[u64; 6]) -> bool {
-    let status = sys::proc_text::status(outer);
+fn is_within_limit(outer: HostTid, row: &Row, args: &[u64; 6]) -> bool {
+    let status = sys::proc_text::status(outer.raw());
     let bytes = |name| {
         let kib = status_field(&status, name)?.split_whitespace().next()?;
         Some(kib.parse::<u64>().ok()? << 10)
     };
-    let limit = limits::get(outer, limits::RLIMIT_MEMLOCK).map_or(0, |limit| limit.soft);
+    let limit = limits::get(outer.raw(), limits::RLIMIT_MEMLOCK).map_or(0, |limit| limit.soft);
     let fits = |locked: Option<u64>| locked.is_some_and(|locked| limit > 0 && locked <= limit);
     match i64::from(row.nr) {
         libc::SYS_mlock | libc::SYS_mlock2 => {

@@ -17,7 +17,7 @@ pub(crate) fn exchange(worker: &mut Worker, Syscall { thread, row, args }: Sysca
                 // Home has received fewer messages than there was room for, and knows why.
                 let was_all = i64::from(row.nr) == libc::SYS_sendmmsg
                     || count as u64 == worker.call.argument(2);
-                let read = interrupted_calls::memory_of(thread.outer);
+                let read = interrupted_calls::memory_of(thread.outer.raw());
                 let is_left =
                     || interrupted_calls::of_transfer(row.nr, args, done, &read).is_some();
                 let goes_on = was_all
@@ -46,7 +46,7 @@ pub(crate) fn complete_last(
     args: &[u64; 6],
     done: u64,
 ) -> bool {
-    let read = interrupted_calls::memory_of(thread.outer);
+    let read = interrupted_calls::memory_of(thread.outer.raw());
     let partial = || mmsg::Last::if_partial(nr, args, done, &read);
     let (Some(last), Some(sendmsg)) = (partial(), syscalls::row(libc::SYS_sendmsg as u32)) else {
         return true;

@@ -10,6 +10,7 @@ use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::guest::HostTid;
 use crate::migration::page_stage::Stage;
 use crate::tracer::memory_policy::node_of_home;
 
@@ -71,10 +72,10 @@ struct Pages {
 }
 
 impl Pages {
-    fn of(outer: i32) -> std::io::Result<Pages> {
+    fn of(outer: HostTid) -> std::io::Result<Pages> {
         Ok(Pages {
-            lines: maps::read(outer)?,
-            map: File::open(format!("/proc/{outer}/pagemap"))?,
+            lines: maps::read(outer.raw())?,
+            map: outer.open("pagemap")?,
         })
     }
 

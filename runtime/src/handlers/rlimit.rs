@@ -36,7 +36,7 @@ pub(crate) fn limit(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         }
         // Fails only if the body is gone.
         let left = rlimits::rest(resource, Limit { soft, hard }, process.spent);
-        let _ = rlimits::change(process.outer, resource, left);
+        let _ = rlimits::change(process.outer.raw(), resource, left);
     }
     verdict
 }
@@ -82,5 +82,5 @@ fn set_lockable(worker: &mut Worker, thread: &Thread) {
         hard: word(&limit, 8),
     });
     // Fails only if the body is gone.
-    let _ = rlimits::change(thread.process.outer, limits::RLIMIT_MEMLOCK, limit);
+    let _ = rlimits::change(thread.process.outer.raw(), limits::RLIMIT_MEMLOCK, limit);
 }

@@ -11,7 +11,7 @@ use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest::{Attachment, Task, Thread};
+use crate::guest::{Attachment, HostTid, Task, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::migration::page_stage::Stage;
 
@@ -144,8 +144,8 @@ fn describe(
 
 /// Returns where body `outer` has segments attached, all or segment `id`: the address of the attachment,
 /// and address and length of each part.
-fn attachments(worker: &Worker, outer: i32, id: Option<i32>) -> Vec<(u64, (u64, u64))> {
-    let lines = maps::read(outer).unwrap_or_default().into_iter();
+fn attachments(worker: &Worker, outer: HostTid, id: Option<i32>) -> Vec<(u64, (u64, u64))> {
+    let lines = maps::read(outer.raw()).unwrap_or_default().into_iter();
     let is_one = |line: &maps::Line| {
         let found = worker.supervisor.object_of(line.inode).and_then(segment_of);
         line.shared && found.is_some_and(|found| id.is_none_or(|id| id == found))

@@ -13,7 +13,7 @@ use protocol::messages::control::ToHome;
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError};
 use reasons::Reason;
-use sys::{pidfd, ptrace};
+use sys::pidfd;
 
 use crate::background::STACK_BYTES;
 use crate::guest::Process;
@@ -39,7 +39,7 @@ pub(crate) fn start(
     });
     if let Err(error) = started {
         starved(supervisor, process, &format!("no thread: {error}"));
-        ptrace::kill_if_alive(process.outer);
+        process.outer.kill_if_alive();
         process.pages.set(Stage::Alone);
     }
     drop(last);
@@ -53,7 +53,7 @@ fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) 
     if let Some(error) = lost {
         starved(supervisor, process, &error);
         // ESRCH: it has ended.
-        if let Ok(body) = pidfd::open(process.outer) {
+        if let Ok(body) = pidfd::open(process.outer.raw()) {
             pidfd::await_end(&[body.as_fd()]);
         }
     }
@@ -132,7 +132,7 @@ pub(crate) fn follow(
                 of.pid
             );
         }
-        ptrace::kill_if_alive(of.outer);
+        of.outer.kill_if_alive();
     });
     if let Err(error) = started {
         // Home waits in vain for the pages, and ends the process.
@@ -140,7 +140,7 @@ pub(crate) fn follow(
             "the remaining pages of process {} cannot be sent home: {error}",
             process.pid
         );
-        ptrace::kill_if_alive(process.outer);
+        process.outer.kill_if_alive();
     }
 }
 
@@ -157,7 +157,7 @@ fn send_home(
     };
     let (mut sender, mut receiver) = open(supervisor, opening(Which::Offered))?;
     let (mut asks, mut asked) = open(supervisor, opening(Which::OfferedWanted))?;
-    let pid = process.outer;
+    let pid = process.outer.raw();
     let wanted = Arc::clone(&later);
     // The thread ends when home closes the lane.
     sys::thread::spawn("wanted-pages", STACK_BYTES, move || {

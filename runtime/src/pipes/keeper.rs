@@ -57,7 +57,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
                 body: owner.body,
                 reason,
             });
-            sys::ptrace::kill_if_alive(owner.outer);
+            owner.outer.kill_if_alive();
         }
     }
     shortcut.set_over();

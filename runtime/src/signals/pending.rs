@@ -2,6 +2,8 @@
 
 use sys::proc_text::set_field;
 
+use crate::guest::HostTid;
+
 /// Pending and blocked signals of a thread. Those pending for its process are included.
 pub(crate) struct Sets {
     pub(crate) pending: u64,
@@ -11,7 +13,7 @@ pub(crate) struct Sets {
 }
 
 /// Reads the sets of thread `outer`; `None`: it has ended.
-pub(crate) fn sets(outer: i32) -> Option<Sets> {
+pub(crate) fn sets(outer: HostTid) -> Option<Sets> {
     let status = sys::proc_text::read(format!("/proc/{outer}/status")).ok()?;
     let set = |name| set_field(&status, name);
     Some(Sets {
@@ -22,7 +24,7 @@ pub(crate) fn sets(outer: i32) -> Option<Sets> {
 }
 
 /// Signals that a thread blocks.
-pub(crate) fn blocked(outer: i32) -> u64 {
+pub(crate) fn blocked(outer: HostTid) -> u64 {
     sets(outer).map_or(0, |sets| sets.blocked)
 }
 

@@ -12,13 +12,14 @@ use image::schema::PageRun;
 use paging::precopy::Incoming;
 
 use super::inbox::Arrival;
+use crate::guest::HostTid;
 
 /// What an arriving process waits for.
 enum Phase {
     /// Its image, while pre-copied pages arrive. This lasts beside the later phases, until the body is made.
     Precopy(PrecopyTarget),
     /// The end of its old body, which has this pid on this node.
-    Replacing(i32, Box<Arrival>),
+    Replacing(HostTid, Box<Arrival>),
     /// The signals that home has sent before the image.
     AwaitingSignals(Box<Arrival>),
     /// The other processes with the same memory.
@@ -119,12 +120,12 @@ impl Arrivals {
     }
 
     /// Keeps an image until the body `old` of its process has ended.
-    pub(super) fn replace(&mut self, old: i32, arrival: Box<Arrival>) {
+    pub(super) fn replace(&mut self, old: HostTid, arrival: Box<Arrival>) {
         self.enter(arrival.image.pid, Phase::Replacing(old, arrival));
     }
 
     /// Returns the image that waits for the end of body `outer`.
-    pub(super) fn successor(&mut self, outer: i32) -> Option<&mut Image> {
+    pub(super) fn successor(&mut self, outer: HostTid) -> Option<&mut Image> {
         self.waiting.iter_mut().find_map(|(_, phase)| match phase {
             Phase::Replacing(old, arrival) if *old == outer => Some(&mut arrival.image),
             _ => None,
@@ -132,9 +133,9 @@ impl Arrivals {
     }
 
     /// Thread `outer` has ended and is reaped: ends the phase that depends on it. Returns the image that replaces it.
-    pub(super) fn ended(&mut self, outer: i32) -> Option<Arrival> {
+    pub(super) fn ended(&mut self, outer: HostTid) -> Option<Arrival> {
         let depends = |phase: &Phase| match phase {
-            Phase::Precopy(target) => target.body.pid == outer,
+            Phase::Precopy(target) => target.body.pid == outer.raw(),
             Phase::Replacing(old, _) => *old == outer,
             Phase::AwaitingSignals(_) | Phase::Gathering(_) => false,
         };

@@ -14,8 +14,8 @@ use sys::ptrace::SignalInfo;
 use super::to_home::precopy::Preceding;
 use super::to_home::requests::Request;
 use super::to_home::snapshots::Baseline;
-use crate::guest::Process;
 use crate::guest::phase::Phase;
+use crate::guest::{HostTid, Process};
 
 /// The tracer's state of one body.
 pub(crate) struct Body {
@@ -51,12 +51,12 @@ pub(crate) struct Departure {
     pub(crate) recall: Recall,
     /// When the threads were told to stop.
     pub(crate) since: Option<Instant>,
-    /// Signals that threads (outer id) are to receive at home.
-    pub(crate) signals: HashMap<i32, SignalInfo>,
+    /// Signals that threads are to receive at home.
+    pub(crate) signals: HashMap<HostTid, SignalInfo>,
     /// Threads that are stopped, and the calls that this interrupted.
-    pub(crate) held: HashMap<i32, Option<Unfinished>>,
+    pub(crate) held: HashMap<HostTid, Option<Unfinished>>,
     /// Waits of the threads at the time when they were told to stop.
-    pub(crate) waits: HashMap<i32, Seen>,
+    pub(crate) waits: HashMap<HostTid, Seen>,
     /// Processes with the same memory that home was asked to recall as well.
     pub(crate) called: HashSet<i32>,
     /// Pages that are sent after the image, and the number for their lanes.

@@ -12,16 +12,16 @@ use sys::thread::lock;
 use super::Tracer;
 use crate::forwarding::client::CallLane;
 use crate::forwarding::latency;
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 
 /// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
 const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
-    pub(crate) fn has_used(&mut self, outer: i32, usage: Usage) {
+    pub(crate) fn has_used(&mut self, outer: HostTid, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);
-        let thread = self.supervisor.threads.get(outer);
+        let thread = self.thread(outer);
         let Some(process) = thread
             .as_ref()
             .map(|thread| &thread.process)
@@ -55,14 +55,14 @@ impl Tracer {
     }
 
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
-    pub(crate) fn ended(&mut self, outer: i32, wait_status: i32) {
+    pub(crate) fn ended(&mut self, outer: HostTid, wait_status: i32) {
         if let Some(birth) = self.births.remove(&outer) {
             self.has_no_body(birth.pid);
         }
         self.child_lanes.remove(&outer);
         self.newborn.remove(&outer);
         self.early.remove(&outer);
-        self.shortenings.forget(outer);
+        self.shortenings.forget(outer.raw());
         let successor = self.arrivals.ended(outer);
         let Some(thread) = self.supervisor.threads.remove(outer) else {
             return;

@@ -26,7 +26,7 @@ use super::{Result, Tracer};
 use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
 use crate::forwarding::client::{CallLane, GONE, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
-use crate::guest::{Process, Task, Thread};
+use crate::guest::{HostTid, Process, Task, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::handlers::paged_memory;
 use crate::migration::page_stage::Stage;
@@ -35,11 +35,11 @@ use crate::supervisor::Supervisor;
 
 impl Tracer {
     /// A thread is stopped at a call of the clone family.
-    pub(crate) fn asked_for_birth(&mut self, outer: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(crate) fn asked_for_birth(&mut self, outer: HostTid) -> Result<()> {
+        let Some(thread) = self.thread(outer) else {
             return self.resume(outer, Resume::Run);
         };
-        let regs = ptrace::registers(outer)?;
+        let regs = outer.registers()?;
         let memory = thread.memory();
         if thread.process.is_leaving() && !self.births.contains_key(&outer) {
             return self.repeat_call(outer, regs);
@@ -51,7 +51,7 @@ impl Tracer {
         let started = self.supervisor.observed.then(Instant::now);
         let birth = match Birth::read(&regs, memory, started) {
             Ok(birth) => birth,
-            Err(Refusal::GoHome(what)) => return self.park(outer, &thread, what),
+            Err(Refusal::GoHome(what)) => return self.park(&thread, what),
             Err(Refusal::Errno(errno)) => return self.answer_call(outer, regs, -i64::from(errno)),
         };
         if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
@@ -64,7 +64,6 @@ impl Tracer {
             && self.obstacle(&thread.process).is_none()
         {
             return self.park(
-                outer,
                 &thread,
                 HomeCall::described("fork", "fork with more memory than its host has"),
             );
@@ -72,16 +71,12 @@ impl Tracer {
         if self.supervisor.survive && !birth.is_thread() && self.obstacle(&thread.process).is_none()
         {
             // No snapshot shows a child before it exists.
-            return self.park(
-                outer,
-                &thread,
-                HomeCall::described("fork", "fork under --survive"),
-            );
+            return self.park(&thread, HomeCall::described("fork", "fork under --survive"));
         }
         if let Some(what) = paged_memory::hinders_birth(&thread, &birth)
             && self.obstacle(&thread.process).is_none()
         {
-            return self.park(outer, &thread, what);
+            return self.park(&thread, what);
         }
         if !capacity::suffices_for(self.supervisor.threads.count() + self.births.len() + 1) {
             return self.fork_at_home(outer);
@@ -112,7 +107,7 @@ impl Tracer {
     /// Home has answered the fork.
     pub(crate) fn home_forked(
         &mut self,
-        outer: i32,
+        outer: HostTid,
         result: i64,
         lane: Option<Box<CallLane>>,
     ) -> Result<()> {
@@ -142,27 +137,25 @@ impl Tracer {
             return self.release(outer);
         }
         self.births.remove(&outer);
-        self.answer_call(outer, ptrace::registers(outer)?, answer)
+        self.answer_call(outer, outer.registers()?, answer)
     }
 
     /// Lets a body fork, with the pid that home has given. One at a time: the pid is the next one
     /// of the whole namespace.
-    pub(crate) fn release(&mut self, outer: i32) -> Result<()> {
+    pub(crate) fn release(&mut self, outer: HostTid) -> Result<()> {
         let Some(birth) = self.births.get(&outer).copied() else {
             return self.resume(outer, Resume::Run);
         };
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+        let Some(thread) = self.thread(outer) else {
             return Ok(());
         };
         let memory = thread.memory();
         self.init
             .set_next_pid(birth.pid)
             .map_err(std::io::Error::other)?;
-        let mut regs = ptrace::registers(outer)?;
-        birth.rewrite(&mut regs, memory);
-        ptrace::set_registers(outer, &regs)?;
+        outer.change_registers(|regs| birth.rewrite(regs, memory))?;
         self.resume(outer, Resume::ToCallEnd)?;
-        match ptrace::await_stop(outer)? {
+        match ptrace::await_stop(outer.raw())? {
             Stop::Signal(libc::SIGTRAP) => self.not_forked(outer, &birth, memory),
             _ => self.born(outer),
         }
@@ -172,18 +165,18 @@ impl Tracer {
     /// after the signal. Otherwise this host lacks something that home has.
     pub(crate) fn not_forked(
         &mut self,
-        outer: i32,
+        outer: HostTid,
         birth: &Birth,
         memory: BodyMemory,
     ) -> Result<()> {
-        let mut regs = ptrace::registers(outer)?;
+        let mut regs = outer.registers()?;
         if regs.rax as i64 == ERESTARTNOINTR {
             birth.put_behind(&mut regs);
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
         } else {
             birth.restore(&mut regs, memory);
             regs.orig_rax = birth.nr();
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
             self.undo_birth(outer, birth);
             return Ok(());
         }
@@ -191,17 +184,12 @@ impl Tracer {
     }
 
     /// The body has forked and is stopped. Its child has stopped or is about to.
-    pub(crate) fn born(&mut self, parent: i32) -> Result<()> {
-        let child = ptrace::event_message(parent)? as i32;
-        let (Some(thread), Some(birth)) = (
-            self.supervisor.threads.get(parent),
-            self.births.remove(&parent),
-        ) else {
+    pub(crate) fn born(&mut self, parent: HostTid) -> Result<()> {
+        let child = HostTid::from_kernel(ptrace::event_message(parent.raw())? as i32);
+        let (Some(thread), Some(birth)) = (self.thread(parent), self.births.remove(&parent)) else {
             return self.resume(parent, Resume::Run);
         };
-        let mut regs = ptrace::registers(parent)?;
-        birth.restore(&mut regs, thread.memory());
-        ptrace::set_registers(parent, &regs)?;
+        parent.change_registers(|regs| birth.restore(regs, thread.memory()))?;
         let process = if birth.is_thread() {
             Arc::clone(&thread.process)
         } else {
@@ -265,7 +253,7 @@ impl Tracer {
                 // with its process.
                 if !birth.is_thread() {
                     self.bodies.remove(&birth.pid);
-                    ptrace::kill_if_alive(child);
+                    child.kill_if_alive();
                 }
                 self.give_held_back(&thread);
                 return self.resume(parent, Resume::Run);
@@ -290,21 +278,21 @@ impl Tracer {
         }
     }
 
-    pub(crate) fn start_newborn(&mut self, child: i32) -> Result<()> {
+    pub(crate) fn start_newborn(&mut self, child: HostTid) -> Result<()> {
         let Some(birth) = self.newborn.remove(&child) else {
             return Ok(());
         };
-        if let Some(thread) = self.supervisor.threads.get(child)
+        if let Some(thread) = self.thread(child)
             && !birth.shares_memory()
             && !self.watch_paged(child, &thread.process, None)
         {
             return Ok(());
         }
-        let mut regs = ptrace::registers(child)?;
-        if let Some(thread) = self.supervisor.threads.get(child) {
+        let mut regs = child.registers()?;
+        if let Some(thread) = self.thread(child) {
             birth.restore(&mut regs, thread.memory());
         }
-        ptrace::set_registers(child, &regs)?;
+        child.set_registers(&regs)?;
         self.resume(child, Resume::Run)
     }
 }

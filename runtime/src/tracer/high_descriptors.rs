@@ -11,7 +11,6 @@ use std::sync::mpsc;
 
 use image::process_state::own_filters;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
-use sys::ptrace;
 use sys::seccomp::stopping;
 use syscalls::{descriptors, row};
 
@@ -21,7 +20,7 @@ use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
 use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 
 /// Whether the second filter stops threads before call `nr`.
 pub(crate) fn is_about_them(nr: u64) -> bool {
@@ -50,29 +49,25 @@ fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Op
 
 impl Tracer {
     /// A thread is stopped before a call about a high descriptor.
-    pub(crate) fn asked_about_descriptor(
-        &mut self,
-        outer: i32,
-        thread: &Arc<Thread>,
-    ) -> Result<()> {
-        let regs = ptrace::registers(outer)?;
+    pub(crate) fn asked_about_descriptor(&mut self, thread: &Arc<Thread>) -> Result<()> {
+        let regs = thread.outer.registers()?;
         match self
             .supervisor
             .answer_closed(thread, arguments(&regs)[0] as i32)
         {
-            Some(errno) => self.home_has_checked(outer, Checked::Answer(errno), None),
-            None => self.ask_home(outer, thread, execute),
+            Some(errno) => self.home_has_checked(thread.outer, Checked::Answer(errno), None),
+            None => self.ask_home(thread, execute),
         }
     }
 
-    /// Installs the second filter, if the process of stopped thread `outer` needs it and does not
+    /// Installs the second filter, if the process of a stopped thread needs it and does not
     /// have it yet.
-    pub(crate) fn guard(&mut self, outer: i32, thread: &Arc<Thread>) -> Result<()> {
+    pub(crate) fn guard(&mut self, thread: &Arc<Thread>) -> Result<()> {
         let process = &thread.process;
         if process.is_guarded.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
-        if let Err(error) = install(outer) {
+        if let Err(error) = install(thread.outer) {
             if error.raw_os_error() == Some(libc::ESRCH) {
                 // The thread has ended.
                 return Err(error);
@@ -87,7 +82,7 @@ impl Tracer {
     }
 }
 
-fn install(outer: i32) -> io::Result<()> {
+fn install(outer: HostTid) -> io::Result<()> {
     let filter = stopping(&HIGH_DESCRIPTORS);
     match inject(outer, false, |thread| {
         own_filters::install_internal(thread, &filter)

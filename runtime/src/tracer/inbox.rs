@@ -20,7 +20,7 @@ use sys::thread::lock;
 use vfs::messages::Granted;
 
 use crate::forwarding::client::CallLane;
-use crate::guest::Received;
+use crate::guest::{HostTid, Received};
 
 /// A program to run, fetched from home.
 pub(crate) struct Arrival {
@@ -82,35 +82,35 @@ pub(crate) enum Checked {
 /// A request to the tracer.
 pub(crate) enum Order {
     /// Let a stopped thread continue.
-    Resume { outer: i32 },
+    Resume { outer: HostTid },
     /// End the traced call of this thread with a result; `None`: let it make the call.
-    Respond { outer: i32, result: Option<i64> },
+    Respond { outer: HostTid, result: Option<i64> },
     /// Make a body. An old one of the same pid is replaced.
     Arrive(Box<Arrival>),
-    /// Home's answer to a call of the clone family by this thread (outer id), and the lane for its child.
+    /// Home's answer to a call of the clone family by this thread, and the lane for its child.
     Born {
-        outer: i32,
+        outer: HostTid,
         result: i64,
         lane: Option<Box<CallLane>>,
     },
-    /// Home has checked the call at which this thread (outer id) is stopped.
+    /// Home has checked the call at which this thread is stopped.
     Checked {
-        outer: i32,
+        outer: HostTid,
         checked: Checked,
         started: Option<Instant>,
     },
-    /// Home's answer for a thread (outer id) that was notified of a signal pending at home: the
+    /// Home's answer for a thread that was notified of a signal pending at home: the
     /// signal's details, or `None` if another thread has taken it.
     Taken {
-        outer: i32,
+        outer: HostTid,
         received: Received,
         info: Option<SignalInfo>,
     },
     /// The execve of a body has failed: send the signals into it that were
     /// deferred meanwhile, then notify the sender.
     Deliver { body: BodyId, done: Sender<()> },
-    /// Stop this thread (outer id) before its notification is answered, then notify the sender.
-    Interrupt { outer: i32, done: Sender<()> },
+    /// Stop this thread before its notification is answered, then notify the sender.
+    Interrupt { outer: HostTid, done: Sender<()> },
     /// Migrate this process home; the sender receives the decision.
     GoHome {
         body: BodyId,

@@ -6,31 +6,34 @@ use image::ImageError;
 use image::capture::maps;
 use image::inject::{Injector, Loan};
 use image::process_state::resend_signals::resend;
-use sys::ptrace;
+
+use crate::guest::HostTid;
 
 /// Finds what calls of process `outer` need. `unfiltered`: they come from where workers and the program's filters let them pass.
-pub(super) fn loan(outer: i32, unfiltered: bool) -> Result<Loan, ImageError> {
-    let lines = maps::read(outer).map_err(ImageError::step("read the mappings", outer))?;
-    let mut loan = Loan::of(outer, &lines)?;
+pub(super) fn loan(outer: HostTid, unfiltered: bool) -> Result<Loan, ImageError> {
+    let lines =
+        maps::read(outer.raw()).map_err(ImageError::step("read the mappings", outer.raw()))?;
+    let mut loan = Loan::of(outer.raw(), &lines)?;
     loan.from_nowhere |= unfiltered;
     Ok(loan)
 }
 
 /// Has thread `outer` make `calls`, and leaves it as it was. See [`loan`].
 pub(super) fn inject<T>(
-    outer: i32,
+    outer: HostTid,
     unfiltered: bool,
     calls: impl FnOnce(&mut Injector) -> io::Result<T>,
 ) -> io::Result<T> {
-    let mut injector = Injector::begin(outer, loan(outer, unfiltered).map_err(io::Error::other)?)?;
+    let mut injector = Injector::begin(
+        outer.raw(),
+        loan(outer, unfiltered).map_err(io::Error::other)?,
+    )?;
     let result = calls(&mut injector);
-    resend(outer, &injector.end()?)?;
+    resend(outer.raw(), &injector.end()?)?;
     result
 }
 
 /// Changes the result of the call behind which thread `outer` is stopped.
-pub(super) fn set_result(outer: i32, result: i64) -> io::Result<()> {
-    let mut regs = ptrace::registers(outer)?;
-    regs.rax = result as u64;
-    ptrace::set_registers(outer, &regs)
+pub(super) fn set_result(outer: HostTid, result: i64) -> io::Result<()> {
+    outer.change_registers(|regs| regs.rax = result as u64)
 }

@@ -12,7 +12,7 @@ use image::interrupted_calls::SCRATCH_BELOW;
 use image::process_state::memory_policy::{ANSWER_BYTES, MPOL_F_ADDR, NODES_MAX, Place, Policy};
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
-use sys::ptrace::{self, Registers};
+use sys::ptrace::Registers;
 use syscalls::memory::GuestMemory;
 use syscalls::row;
 
@@ -23,7 +23,7 @@ use crate::forwarding::latency::Outcome;
 use crate::forwarding::own_calls::{ALLOWED_NODES, BIND, NODE_OF_DEPUTY, ROOM_FOR_NODES};
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::trace;
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 use crate::guest_memory::{Literal, Scratch};
 
 const MPOL_F_NODE: u64 = 1;
@@ -48,26 +48,26 @@ impl Tracer {
     /// Home has checked the call at which a thread is stopped.
     pub(crate) fn home_has_checked(
         &mut self,
-        outer: i32,
+        outer: HostTid,
         checked: Checked,
         started: Option<Instant>,
     ) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+        let Some(thread) = self.thread(outer) else {
             return Ok(());
         };
-        let regs = ptrace::registers(outer)?;
+        let regs = outer.registers()?;
         let (nr, args) = (regs.orig_rax as u32, arguments(&regs));
         let result = match checked {
             Checked::Answer(ERESTARTNOINTR) => return self.repeat_call(outer, regs),
             Checked::Answer(result) => result,
-            Checked::GoHome(what) => return self.park(outer, &thread, what),
+            Checked::GoHome(what) => return self.park(&thread, what),
             Checked::Set(policy) => {
                 let result = self.set_policy(&thread, &regs, policy)?;
                 if policy.is_some() && result != 0 && result != EFAULT {
                     let what =
                         HomeCall::described("mbind", "mbind, which its host's kernel refuses");
-                    ptrace::set_registers(outer, &regs)?;
-                    return self.park(outer, &thread, what);
+                    outer.set_registers(&regs)?;
+                    return self.park(&thread, what);
                 }
                 result
             }
@@ -142,8 +142,8 @@ impl Tracer {
         [
             other.rdi, other.rsi, other.rdx, other.r10, other.r8, other.r9,
         ] = args;
-        ptrace::set_registers(outer, &other)?;
-        Ok(finish_call(outer)?.rax as i64)
+        outer.set_registers(&other)?;
+        Ok(finish_call(outer.raw())?.rax as i64)
     }
 }
 

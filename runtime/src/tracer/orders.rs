@@ -52,7 +52,7 @@ impl Tracer {
             } => self.taken(outer, received, info)?,
             Order::Interrupt { outer, done } => {
                 // ESRCH: it has ended. The sender continues in any case.
-                ptrace::interrupt_if_alive(outer);
+                ptrace::interrupt_if_alive(outer.raw());
                 let _ = done.send(());
             }
             Order::Deliver { body, done } => {
@@ -65,7 +65,7 @@ impl Tracer {
             Order::Discard { body } => {
                 if let Some(process) = self.process(body.pid) {
                     self.return_signals(&process);
-                    ptrace::kill_if_alive(process.outer);
+                    process.outer.kill_if_alive();
                 }
             }
             Order::GoHome {
@@ -119,7 +119,7 @@ impl Tracer {
                 self.frozen.retain(|body, _| body.pid != pid);
                 if let Some(process) = self.process(pid) {
                     process.silent.store(true, Ordering::SeqCst);
-                    ptrace::kill_if_alive(process.outer);
+                    process.outer.kill_if_alive();
                 }
             }
             ToHost::Freeze { body } => self.freeze(body),
@@ -177,7 +177,7 @@ impl Tracer {
         for thread in self.supervisor.threads.of(pid) {
             thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
-            ptrace::interrupt_if_alive(thread.outer);
+            ptrace::interrupt_if_alive(thread.outer.raw());
         }
     }
 }

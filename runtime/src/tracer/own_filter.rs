@@ -10,16 +10,16 @@ use sys::thread::lock;
 use super::injection::{inject, set_result};
 use crate::guest::Thread;
 
-/// Installs the filter for which thread `outer` has called seccomp(2) or prctl(2), and gives the thread
+/// Installs the filter for which a thread has called seccomp(2) or prctl(2), and gives the thread
 /// the result. It is stopped behind that call.
-pub(crate) fn install(outer: i32, thread: &Thread, filter: Filter) -> io::Result<()> {
+pub(crate) fn install(thread: &Thread, filter: Filter) -> io::Result<()> {
     let process = &thread.process;
     // Workers let the call pass, which is notified.
     let only = std::slice::from_ref(&filter);
-    let result = inject(outer, false, |thread| {
+    let result = inject(thread.outer, false, |thread| {
         own_filters::install(thread, only, |flags| flags, Place::Host, None)
     })?;
-    set_result(outer, result)?;
+    set_result(thread.outer, result)?;
     if result == 0 {
         lock(&process.filters).push(filter);
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use image::ImageError;
 use image::precopy::dirty_tracker;
 use protocol::messages::control::ToHome;
-use sys::ptrace;
 use sys::thread::lock;
 use sys::userfault::Userfault;
 
@@ -15,15 +14,15 @@ use super::injection;
 use super::resume::Resume;
 use super::{Result, Tracer, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
-use crate::guest::Process;
 use crate::guest::phase::Phase;
+use crate::guest::{HostTid, Process};
 
 impl Tracer {
     /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its
     /// thread `outer` is stopped. Returns whether that thread may continue.
     pub(crate) fn watch_paged(
         &mut self,
-        outer: i32,
+        outer: HostTid,
         process: &Process,
         change: Option<Change>,
     ) -> bool {
@@ -38,7 +37,7 @@ impl Tracer {
         ) {
             Ok(()) => return true,
             // It has been killed.
-            Err(error) if error.has_ended() || ptrace::registers(outer).is_err() => {}
+            Err(error) if error.has_ended() || outer.registers().is_err() => {}
             Err(error) => {
                 // Home ends the body, and takes a process back that has not run yet.
                 if let Some(body) = self.bodies.get_mut(&process.pid) {
@@ -52,8 +51,8 @@ impl Tracer {
     }
 
     /// A thread of a guest that runs apart is about to end.
-    pub(crate) fn exiting(&mut self, outer: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(crate) fn exiting(&mut self, outer: HostTid) -> Result<()> {
+        let Some(thread) = self.thread(outer) else {
             return self.resume(outer, Resume::Run);
         };
         let supervisor = Arc::clone(&self.supervisor);
@@ -73,13 +72,21 @@ impl Tracer {
     }
 }
 
-fn watch(outer: i32, process: &Process, apart: &Apart, change: Change) -> Result<(), ImageError> {
+fn watch(
+    outer: HostTid,
+    process: &Process,
+    apart: &Apart,
+    change: Change,
+) -> Result<(), ImageError> {
     let step = || ImageError::step("watch its shared memory", process.pid);
     let areas = apart.list(outer).map_err(step())?;
     if !areas.is_empty() && !apart.is_watched() {
         let loan = injection::loan(outer, true)?;
-        let faults =
-            Userfault::enable_shared(dirty_tracker::userfault(process.outer, outer, loan)?);
+        let faults = Userfault::enable_shared(dirty_tracker::userfault(
+            process.outer.raw(),
+            outer.raw(),
+            loan,
+        )?);
         faults
             .and_then(|faults| apart.watch(faults))
             .map_err(step())?;

@@ -10,6 +10,7 @@ use sys::thread::lock;
 use super::body::Body;
 use super::signal_delivery::suspension::Suspended;
 use super::{Result, Tracer};
+use crate::guest::HostTid;
 
 /// How a stopped thread continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,9 +29,9 @@ pub(crate) enum Resume {
 
 impl Tracer {
     #[expect(clippy::disallowed_methods, reason = "this is the place")]
-    pub(crate) fn resume(&self, outer: i32, how: Resume) -> Result<()> {
+    pub(crate) fn resume(&self, outer: HostTid, how: Resume) -> Result<()> {
         if how == Resume::Listen {
-            return ptrace::listen(outer);
+            return ptrace::listen(outer.raw());
         }
         if how != Resume::Uninterrupted && self.owes_stop(outer) {
             self.request_stop(outer);
@@ -40,28 +41,28 @@ impl Tracer {
         } else {
             0
         };
-        match how == Resume::ToCallEnd || self.shortenings.is_running(outer) {
-            true => ptrace::resume_to_call_end(outer, signal),
-            false => ptrace::resume(outer, signal),
+        match how == Resume::ToCallEnd || self.shortenings.is_running(outer.raw()) {
+            true => ptrace::resume_to_call_end(outer.raw(), signal),
+            false => ptrace::resume(outer.raw(), signal),
         }
     }
 
     /// Resumes a thread that is about to make the `rest` of a call, if there is one.
-    pub(crate) fn resume_call(&mut self, outer: i32, rest: Option<Unfinished>) -> Result<()> {
-        self.shortenings.prepare(outer, rest)?;
+    pub(crate) fn resume_call(&mut self, outer: HostTid, rest: Option<Unfinished>) -> Result<()> {
+        self.shortenings.prepare(outer.raw(), rest)?;
         self.resume(outer, Resume::Run)
     }
 
     /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
-    pub(crate) fn request_stop(&self, outer: i32) {
+    pub(crate) fn request_stop(&self, outer: HostTid) {
         if !self.births.contains_key(&outer) {
-            ptrace::interrupt_if_alive(outer);
+            ptrace::interrupt_if_alive(outer.raw());
         }
     }
 
     /// Whether a thread has tasks for the tracer, is suspended in vain, or its body is recalled or frozen.
-    pub(super) fn owes_stop(&self, outer: i32) -> bool {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(super) fn owes_stop(&self, outer: HostTid) -> bool {
+        let Some(thread) = self.thread(outer) else {
             return false;
         };
         let process = &thread.process;

@@ -55,7 +55,7 @@ pub(crate) fn release(thread: &Thread, apart: &Apart) {
 
 /// Empties the list of a thread whose process has moved: it still holds its futexes there.
 pub(crate) fn keep(thread: &Thread) {
-    if let Ok((head @ 1.., _)) = ptrace::robust_list(thread.outer) {
+    if let Ok((head @ 1.., _)) = ptrace::robust_list(thread.outer.raw()) {
         // If the list cannot be reached, the kernel cannot follow it either.
         let _ = thread
             .memory()
@@ -68,7 +68,7 @@ fn listed(thread: &Thread) -> Option<Vec<u64>> {
     let read = |at| thread.memory().read_word(at).ok();
     // The lowest bit of a pointer marks priority inheritance.
     let next = |entry: &u64| read(*entry).map(|pointer| pointer & !1);
-    let (head, _) = ptrace::robust_list(thread.outer).ok()?;
+    let (head, _) = ptrace::robust_list(thread.outer.raw()).ok()?;
     let (offset, pending) = (read(head.wrapping_add(8))?, next(&head.wrapping_add(16))?);
     let entries = std::iter::successors(next(&head), next).take_while(|entry| *entry != head);
     let entries = entries

@@ -17,12 +17,14 @@ use crate::guest::{Attachment, Thread};
 /// map that one at the same moment would get the segment instead.
 const DESCRIPTOR_MAX: u64 = 1023;
 
-/// Does what thread `outer` has called shmat(2) or shmdt(2) for, and gives it the result. It is stopped behind
+/// Does what a thread has called shmat(2) or shmdt(2) for, and gives it the result. It is stopped behind
 /// that call.
-pub(crate) fn attach(outer: i32, thread: &Thread, attachment: Attachment) -> io::Result<()> {
+pub(crate) fn attach(thread: &Thread, attachment: Attachment) -> io::Result<()> {
     set_result(
-        outer,
-        inject(outer, true, |injector| change(injector, thread, attachment))?,
+        thread.outer,
+        inject(thread.outer, true, |injector| {
+            change(injector, thread, attachment)
+        })?,
     )
 }
 
@@ -40,7 +42,7 @@ fn change(injector: &mut Injector, thread: &Thread, attachment: Attachment) -> i
         } => {
             let bytes = segment.metadata()?.len();
             let flags = (libc::MAP_SHARED | fixed) as u64;
-            let limit = limits::get(thread.process.outer, limits::RLIMIT_NOFILE)?.soft;
+            let limit = limits::get(thread.process.outer.raw(), limits::RLIMIT_NOFILE)?.soft;
             let fd = limit.saturating_sub(1).min(DESCRIPTOR_MAX);
             let mapped = map(
                 injector,

@@ -22,47 +22,47 @@ use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::guest::phase::Phase;
-use crate::guest::{Disposition, Process, Received, Sent, Thread};
+use crate::guest::{Disposition, HostTid, Process, Received, Sent, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
 
 impl Tracer {
     /// A thread is about to receive a signal.
-    pub(crate) fn signal(&mut self, outer: i32, signal: i32) -> Result<()> {
-        if signal == libc::SIGTRAP && self.shortenings.stopped(outer)? {
+    pub(crate) fn signal(&mut self, outer: HostTid, signal: i32) -> Result<()> {
+        if signal == libc::SIGTRAP && self.shortenings.stopped(outer.raw())? {
             return self.resume(outer, Resume::Run);
         }
         if self.discard_strange(outer, signal)? {
             return Ok(());
         }
-        if self.shortenings.is_not_ended_by(outer, signal) {
+        if self.shortenings.is_not_ended_by(outer.raw(), signal) {
             return self.ignored(outer, signal);
         }
-        if self.shortenings.waits_through(outer, signal)
-            && let Some(thread) = self.supervisor.threads.get(outer)
+        if self.shortenings.waits_through(outer.raw(), signal)
+            && let Some(thread) = self.thread(outer)
         {
             signals::take_incoming(&thread.process, thread.tid, signal);
             let pid = thread.process.pid;
             self.supervisor.home.tell(&ToHome::StopSelf { pid, signal });
             return self.resume(outer, Resume::Run);
         }
-        self.shortenings.signalled(outer)?;
-        let written = self.supervisor.threads.get(outer).and_then(|thread| {
+        self.shortenings.signalled(outer.raw())?;
+        let written = self.thread(outer).and_then(|thread| {
             let arrived = &mut lock(&thread.state).arrived;
             arrived.take_if(|call| {
                 matches!(call.rest, Rest::Written(_))
-                    && !interrupted_calls::resume::ignores(outer, signal)
+                    && !interrupted_calls::resume::ignores(outer.raw(), signal)
             })
         });
         if let Some(unfinished) = written {
-            interrupted_calls::end_before_signal(outer, &unfinished)?;
+            interrupted_calls::end_before_signal(outer.raw(), &unfinished)?;
         }
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+        let Some(thread) = self.thread(outer) else {
             return self.resume(outer, Resume::Signal(signal));
         };
         match origin(&thread, signal)? {
             Origin::Here => {}
-            Origin::Sent(info) => ptrace::set_signal_info(outer, &info)?,
+            Origin::Sent(info) => ptrace::set_signal_info(outer.raw(), &info)?,
             Origin::Word if self.births.contains_key(&outer) => {
                 lock(&thread.held_back).push(Sent::Word(signal));
                 return self.resume(outer, Resume::Run);
@@ -78,42 +78,43 @@ impl Tracer {
             }
         }
         if self.births.contains_key(&outer) {
-            return self.hold_back(outer, &thread);
+            return self.hold_back(&thread);
         }
-        self.deliver(outer, &thread, signal)
+        self.deliver(&thread, signal)
     }
 
     /// A thread is about to receive a signal that its program ignores, while it makes or waits for
     /// the rest of a call.
-    fn ignored(&mut self, outer: i32, signal: i32) -> Result<()> {
-        let thread = self.supervisor.threads.get(outer);
+    fn ignored(&mut self, outer: HostTid, signal: i32) -> Result<()> {
+        let thread = self.thread(outer);
         if let Some(thread) = &thread {
             signals::take_incoming(&thread.process, thread.tid, signal);
         }
-        let rest = self.shortenings.end(outer)?;
+        let rest = self.shortenings.end(outer.raw())?;
         let Some(thread) = thread.filter(|thread| lock(&thread.state).suspended.is_some()) else {
             return self.resume_call(outer, rest);
         };
         // The signal has ended a call with a temporary mask. As natively, the call is repeated, or
         // ends nevertheless.
-        self.end_suspension(outer, &thread)?;
-        let mut regs = ptrace::registers(outer)?;
+        self.end_suspension(&thread)?;
+        let mut regs = outer.registers()?;
         if let libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 = regs.orig_rax as i64 {
             lock(&thread.state).interrupted = None;
             regs.rax = -i64::from(libc::EINTR) as u64;
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
         }
         self.resume(outer, Resume::Run)
     }
 
     /// Delivers a signal, whose details are in place, to a thread that is about to receive it.
-    pub(crate) fn deliver(&mut self, outer: i32, thread: &Arc<Thread>, signal: i32) -> Result<()> {
+    pub(crate) fn deliver(&mut self, thread: &Arc<Thread>, signal: i32) -> Result<()> {
+        let outer = thread.outer;
         let process = &thread.process;
-        if signal == libc::SIGILL && self.may_be_executed_elsewhere(outer, thread)? {
+        if signal == libc::SIGILL && self.may_be_executed_elsewhere(thread)? {
             return Ok(());
         }
-        Self::undo_early_interruption(outer, thread)?;
-        self.end_suspension(outer, thread)?;
+        Self::undo_early_interruption(thread)?;
+        self.end_suspension(thread)?;
         let disposition = lock(&process.dispositions).of[signal.clamp(0, 64) as usize];
         let stops = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if stops && disposition == Disposition::Default {
@@ -124,14 +125,14 @@ impl Tracer {
             return self.resume(outer, Resume::Run);
         }
         if disposition == Disposition::Handled {
-            if self.has_paged_stack(outer, thread)? {
+            if self.has_paged_stack(thread)? {
                 return Ok(());
             }
-            Self::end_call(outer, thread)?;
+            Self::end_call(thread)?;
             let place = || process.vdso.clone();
-            vdso::leave_before_signal(process.outer, outer, signal, place)?;
+            vdso::leave_before_signal(process.outer.raw(), outer.raw(), signal, place)?;
         }
-        if self.leaves_core(outer, thread, signal)? {
+        if self.leaves_core(thread, signal)? {
             return Ok(());
         }
         self.resume(outer, Resume::Signal(signal))
@@ -139,7 +140,7 @@ impl Tracer {
 
     /// A handler ends the call that was answered with a restart code. The next call may be interrupted early
     /// again, and has all its time.
-    fn end_call(outer: i32, thread: &Thread) -> Result<()> {
+    fn end_call(thread: &Thread) -> Result<()> {
         let mut state = lock(&thread.state);
         state.restarting = false;
         state.interrupted = None;
@@ -147,7 +148,7 @@ impl Tracer {
         if state.arrived.is_some() {
             // With other results the call is made after the handler.
             const ENDED: [i64; 3] = [ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK];
-            let regs = ptrace::registers(outer)?;
+            let regs = thread.outer.registers()?;
             let is_over = regs.orig_rax as i64 >= 0 && ENDED.contains(&(regs.rax as i64));
             state.arrived.take_if(|_| is_over);
         }
@@ -156,19 +157,20 @@ impl Tracer {
 
     /// Defers a signal that came between the deputy's fork and the body's: it is sent again when
     /// the child exists.
-    pub(crate) fn hold_back(&mut self, outer: i32, thread: &Thread) -> Result<()> {
-        let info = ptrace::signal_info(outer)?;
+    pub(crate) fn hold_back(&mut self, thread: &Thread) -> Result<()> {
+        let info = thread.outer.signal_info()?;
         lock(&thread.held_back).push(Sent::Signal(info));
-        self.resume(outer, Resume::Run)
+        self.resume(thread.outer, Resume::Run)
     }
 
     /// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
     /// before the call. A call that had begun before a migration counts as interrupted all the same.
-    pub(crate) fn undo_early_interruption(outer: i32, thread: &Thread) -> Result<()> {
-        let mut regs = ptrace::registers(outer)?;
+    pub(crate) fn undo_early_interruption(thread: &Thread) -> Result<()> {
+        let outer = thread.outer;
+        let mut regs = outer.registers()?;
         let begun = lock(&thread.state).begun;
         if let Some(regs) = begun.and_then(|call| call.interrupted(regs)) {
-            return ptrace::set_registers(outer, &regs);
+            return outer.set_registers(&regs);
         }
         if regs.rax as i64 != ERESTARTSYS
             || (regs.orig_rax as i64) < 0
@@ -190,7 +192,7 @@ impl Tracer {
         regs.rip -= 2;
         regs.rax = regs.orig_rax;
         regs.orig_rax = u64::MAX;
-        ptrace::set_registers(outer, &regs)
+        outer.set_registers(&regs)
     }
 
     /// A thread has returned from sigtimedwait: writes the details of a signal from home to `at`.
@@ -198,12 +200,12 @@ impl Tracer {
     /// not, it was notified of a signal that is pending at home.
     pub(crate) fn give_details(
         &self,
-        outer: i32,
         thread: &Arc<Thread>,
         at: u64,
         rest: Option<Unfinished>,
     ) -> Result<bool> {
-        let regs = ptrace::registers(outer)?;
+        let outer = thread.outer;
+        let regs = outer.registers()?;
         let signal = regs.rax as i64;
         if signal == -i64::from(libc::EINTR) {
             wait_again(outer)?;
@@ -236,21 +238,21 @@ impl Tracer {
     /// Home has returned a signal that was pending there, or has none any more.
     pub(crate) fn taken(
         &mut self,
-        outer: i32,
+        outer: HostTid,
         received: Received,
         info: Option<ptrace::SignalInfo>,
     ) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+        let Some(thread) = self.thread(outer) else {
             return Ok(());
         };
         match (received, info) {
             (Received::Delivered(signal), Some(info)) => {
-                ptrace::set_signal_info(outer, &info)?;
-                self.deliver(outer, &thread, signal)
+                ptrace::set_signal_info(outer.raw(), &info)?;
+                self.deliver(&thread, signal)
             }
             (Received::Delivered(_), None) => {
                 // There is no signal: the thread continues what it was doing.
-                self.end_suspension(outer, &thread)?;
+                self.end_suspension(&thread)?;
                 self.resume(outer, Resume::Run)
             }
             (Received::Waited { at, rest }, info) => {
@@ -327,8 +329,8 @@ impl Tracer {
 }
 
 /// Returns the forwarded call in which stopped thread `outer` has been waiting.
-pub(crate) fn begun_call(outer: i32) -> Option<BegunCall> {
-    let call = BegunCall::of(&ptrace::registers(outer).ok()?)?;
+pub(crate) fn begun_call(outer: HostTid) -> Option<BegunCall> {
+    let call = BegunCall::of(&outer.registers().ok()?)?;
     (row(call.nr.try_into().ok()?)?.route != Route::Here).then_some(call)
 }
 
@@ -343,7 +345,7 @@ enum Origin {
 }
 
 fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
-    let (process, info) = (&thread.process, ptrace::signal_info(thread.outer)?);
+    let (process, info) = (&thread.process, thread.outer.signal_info()?);
     let (code, sender) = (info.code(), info.sender());
     if !(code == libc::SI_USER || code == libc::SI_TKILL) {
         return Ok(Origin::Here);
@@ -365,12 +367,12 @@ fn is_from_outside_at(thread: &Thread, at: u64) -> bool {
 }
 
 /// Has a thread repeat the sigtimedwait that it has just returned from.
-fn wait_again(outer: i32) -> Result<()> {
-    let mut regs = ptrace::registers(outer)?;
+fn wait_again(outer: HostTid) -> Result<()> {
+    let mut regs = outer.registers()?;
     regs.rip -= 2;
     regs.rax = libc::SYS_rt_sigtimedwait as u64;
     regs.orig_rax = u64::MAX;
-    ptrace::set_registers(outer, &regs)
+    outer.set_registers(&regs)
 }
 
 /// Takes a signal that is pending at home, for a thread that stays stopped meanwhile.

@@ -3,40 +3,41 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use sys::ptrace::{self, Registers};
+use sys::ptrace::Registers;
 
 use super::inbox::{Checked, Order};
 use super::resume::Resume;
 use super::{Result, Tracer};
 use crate::forwarding::remote_call::Worker;
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 
 /// Asks home about a call, given by its number and arguments. `None`: the thread is gone.
 pub(crate) type Check = fn(&mut Worker, &Thread, u64, &[u64; 6]) -> Option<Checked>;
 
 impl Tracer {
     /// Resumes a thread so that it makes its call again, after any stop that it owes.
-    pub(crate) fn repeat_call(&self, outer: i32, mut regs: Registers) -> Result<()> {
+    pub(crate) fn repeat_call(&self, outer: HostTid, mut regs: Registers) -> Result<()> {
         regs.rip -= 2;
         let nr = regs.orig_rax as i64;
         self.answer_call(outer, regs, nr)
     }
 
     /// Resumes a thread with the `result` of its call, which is not made.
-    pub(crate) fn answer_call(&self, outer: i32, mut regs: Registers, result: i64) -> Result<()> {
+    pub(crate) fn answer_call(
+        &self,
+        outer: HostTid,
+        mut regs: Registers,
+        result: i64,
+    ) -> Result<()> {
         (regs.rax, regs.orig_rax) = (result as u64, u64::MAX);
-        ptrace::set_registers(outer, &regs)?;
+        outer.set_registers(&regs)?;
         self.resume(outer, Resume::Run)
     }
 
     /// Has a helper ask home what becomes of the call at which a thread is stopped.
-    pub(crate) fn ask_home(
-        &mut self,
-        outer: i32,
-        thread: &Arc<Thread>,
-        check: Check,
-    ) -> Result<()> {
-        let regs = ptrace::registers(outer)?;
+    pub(crate) fn ask_home(&mut self, thread: &Arc<Thread>, check: Check) -> Result<()> {
+        let outer = thread.outer;
+        let regs = outer.registers()?;
         if thread.process.is_leaving() {
             return self.repeat_call(outer, regs);
         }

@@ -11,7 +11,6 @@ impl Tracer {
     /// Does the `tasks` of a stopped thread, which may be in a `wait`. Returns whether the caller is to resume it.
     pub(crate) fn run_tasks(
         &mut self,
-        outer: i32,
         thread: &Arc<Thread>,
         tasks: Vec<Task>,
         wait: Option<Unfinished>,
@@ -19,19 +18,19 @@ impl Tracer {
         for task in tasks {
             let goes_on = match task {
                 Task::Attach(attachment) => {
-                    segments::attach(outer, thread, attachment)?;
+                    segments::attach(thread, attachment)?;
                     // Home counts who has a segment attached.
                     self.supervisor.tell_unused_objects();
                     true
                 }
-                Task::Remap(change) => self.watch_paged(outer, &thread.process, Some(change)),
-                Task::GiveDetails(at) => self.give_details(outer, thread, at, wait)?,
-                Task::Install(filter) => {
-                    own_filter::install(outer, thread, filter).map(|()| true)?
+                Task::Remap(change) => {
+                    self.watch_paged(thread.outer, &thread.process, Some(change))
                 }
-                Task::Guard => self.guard(outer, thread).map(|()| true)?,
+                Task::GiveDetails(at) => self.give_details(thread, at, wait)?,
+                Task::Install(filter) => own_filter::install(thread, filter).map(|()| true)?,
+                Task::Guard => self.guard(thread).map(|()| true)?,
                 Task::WatchWrites => {
-                    self.watch_writes(outer, &thread.process);
+                    self.watch_writes(thread.outer, &thread.process);
                     true
                 }
                 // `mind_suspension` takes it, after all others.

@@ -28,7 +28,6 @@ use image::interrupted_calls::wait_start;
 use protocol::messages::control::{Before, BodyId, ToHome};
 use reasons::Reason;
 use sys::process::has_lost_leader;
-use sys::ptrace;
 use sys::thread::lock;
 
 use super::body::{Body, Recall};
@@ -86,7 +85,7 @@ impl Tracer {
         let process = Arc::clone(&body.process);
         let refusal = match () {
             () if self.frozen.contains_key(&process.body) => Some(Reason::Stopped),
-            () if has_lost_leader(process.outer) => Some(Reason::LostLeader),
+            () if has_lost_leader(process.outer.raw()) => Some(Reason::LostLeader),
             () => self.present_obstacle(&process),
         };
         if let Some(refusal) = refusal {
@@ -113,8 +112,9 @@ impl Tracer {
 
     fn stop_threads(&mut self, process: &Process, recall: Recall) {
         let threads = self.supervisor.threads.of(process.pid);
-        let wait =
-            |thread: &Arc<Thread>| Some((thread.outer, wait_start::of_blocked(thread.outer)?));
+        let wait = |thread: &Arc<Thread>| {
+            Some((thread.outer, wait_start::of_blocked(thread.outer.raw())?))
+        };
         let waits = threads.iter().filter_map(wait).collect();
         // Before the phase changes: a worker that sees the new one answers with a restart code, which only a stop hides.
         threads
@@ -195,7 +195,7 @@ impl Tracer {
             let waited = body.departure.since?.elapsed();
             let refusal = if waited >= LEADER_LOOK
                 && lacks_leader(body)
-                && has_lost_leader(body.process.outer)
+                && has_lost_leader(body.process.outer.raw())
             {
                 Reason::LostLeader
             } else if waited > STILL_TIMEOUT {
@@ -263,8 +263,7 @@ impl Tracer {
             Some((number, later)) => {
                 postcopy::follow(&self.supervisor, &body.process, number, later)
             }
-            // ESRCH: it has been killed.
-            None => drop(ptrace::kill(body.process.outer, libc::SIGKILL)),
+            None => body.process.outer.kill_if_alive(),
         }
     }
 
@@ -288,11 +287,11 @@ impl Tracer {
             self.send_again(outer, info);
         }
         for (outer, wait) in departure.held {
-            if let Some(thread) = self.supervisor.threads.get(outer) {
+            if let Some(thread) = self.thread(outer) {
                 lock(&thread.state).begun = begun_call(outer);
                 // Home receives the rest of a call, as from a thread that has just arrived.
                 lock(&thread.state).arrived = wait.filter(|call| {
-                    !is_executed_here(call.nr) && interrupted_calls::is_next(outer, call)
+                    !is_executed_here(call.nr) && interrupted_calls::is_next(outer.raw(), call)
                 });
             }
             // ESRCH: it has ended.

@@ -35,7 +35,7 @@ use super::{Tracer, is_executed_here};
 use crate::dispatch;
 use crate::forwarding::round_trip;
 use crate::forwarding::workers::Pool;
-use crate::guest::{Disposition, Dispositions, Process, Thread};
+use crate::guest::{Disposition, Dispositions, HostTid, Process, Thread};
 use crate::guest_memory::Common;
 use crate::migration::page_stage::Pages;
 use crate::migration::postcopy;
@@ -57,7 +57,7 @@ impl Tracer {
                     self.take_back_signals(&old);
                 }
                 self.arrivals.replace(old.outer, arrival);
-                ptrace::kill_if_alive(old.outer);
+                old.outer.kill_if_alive();
             }
             None => self.admit(*arrival),
         }
@@ -246,7 +246,7 @@ impl Tracer {
             program,
             ..
         } = arrival;
-        let pid = image.pid;
+        let (pid, leader) = (image.pid, HostTid::from_kernel(body.pid));
         // An error means that the body has ended.
         let ahead = Clocks::ahead_in(body.pid).unwrap_or_default();
         image.shift_waits(-ahead.monotonic_ns);
@@ -260,7 +260,7 @@ impl Tracer {
         );
         let mut process = Process::new(
             id,
-            body.pid,
+            leader,
             Arc::clone(&pool),
             dispositions(&image.actions),
             Arc::new(Common::new(
@@ -314,6 +314,7 @@ impl Tracer {
         self.bodies.insert(pid, super::Body::new(&process));
         for (index, link) in links.into_iter().enumerate() {
             let (outer, tid) = body.threads[index];
+            let outer = HostTid::from_kernel(outer);
             let mut thread = Thread::new(tid, outer, Arc::clone(&process), Some(link));
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;
@@ -323,10 +324,10 @@ impl Tracer {
             pool.join();
             if is_apart {
                 // ESRCH: it has ended.
-                let _ = ptrace::set_options(outer, BODY_OPTIONS | ptrace::options::EXIT);
+                let _ = ptrace::set_options(outer.raw(), BODY_OPTIONS | ptrace::options::EXIT);
             }
         }
-        if !self.watch_paged(body.pid, &process, None) {
+        if !self.watch_paged(leader, &process, None) {
             return;
         }
         self.deliver_waiting(&process);
@@ -339,7 +340,7 @@ impl Tracer {
         }
         for ((outer, tid), thread) in body.threads.into_iter().zip(&image.threads) {
             // Forwarded calls are shortened when they are notified.
-            if let Err(error) = self.resume_call(outer, thread.unfinished) {
+            if let Err(error) = self.resume_call(HostTid::from_kernel(outer), thread.unfinished) {
                 tracing::debug!("start thread {tid} of body {pid}: {error}");
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use image::inject::{finish_call, finish_from_nowhere};
 use sys::errno::RESTARTS;
-use sys::ptrace::{self, Registers, SignalFields};
+use sys::ptrace::{Registers, SignalFields};
 use sys::seccomp::Notification;
 use sys::thread::lock;
 
@@ -14,7 +14,7 @@ use super::{Result, Tracer};
 use crate::dispatch;
 use crate::forwarding::remote_call::Worker;
 use crate::forwarding::responder::Responder;
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 
 /// The `si_code` of a stop by a filter.
 const STOPPED_BY_FILTER: i32 = libc::SIGTRAP | libc::PTRACE_EVENT_SECCOMP << 8;
@@ -33,44 +33,41 @@ impl Tracer {
     }
 
     /// Resumes thread `outer` with the `result` of its call; `None`: it makes the call.
-    pub(super) fn respond(&mut self, outer: i32, result: Option<i64>) -> Result<()> {
-        let is_waiting = ptrace::signal_info(outer)?.code() == STOPPED_BY_FILTER;
-        let Some(thread) = self.supervisor.threads.get(outer).filter(|_| is_waiting) else {
+    pub(super) fn respond(&mut self, outer: HostTid, result: Option<i64>) -> Result<()> {
+        let is_waiting = outer.signal_info()?.code() == STOPPED_BY_FILTER;
+        let Some(thread) = self.thread(outer).filter(|_| is_waiting) else {
             return Ok(());
         };
         let has_file = lock(&thread.state).lent.is_some();
         let restarts = result.is_some_and(|result| RESTARTS.contains(&result));
         let regs = match result {
-            None if has_file => finish_from_nowhere(outer)?,
+            None if has_file => finish_from_nowhere(outer.raw())?,
             None => return self.resume(outer, Resume::Run),
             Some(result) => {
                 let regs = Registers {
                     rax: result as u64,
-                    ..ptrace::registers(outer)?
+                    ..outer.registers()?
                 };
-                ptrace::set_registers(
-                    outer,
-                    &Registers {
-                        orig_rax: u64::MAX,
-                        ..regs
-                    },
-                )?;
+                outer.set_registers(&Registers {
+                    orig_rax: u64::MAX,
+                    ..regs
+                })?;
                 if !(restarts
                     || has_file
                     || self.owes_stop(outer)
-                    || self.shortenings.is_running(outer))
+                    || self.shortenings.is_running(outer.raw()))
                 {
                     return self.resume(outer, Resume::Run);
                 }
                 // A restart, and the next stop, need the number of the call that was skipped.
-                finish_call(outer).map(|_| regs)?
+                finish_call(outer.raw()).map(|_| regs)?
             }
         };
         let mut state = lock(&thread.state);
         (state.lent, state.installed) = (None, None);
         drop(state);
-        ptrace::set_registers(outer, &regs)?;
-        self.shortenings.stopped(outer)?;
+        outer.set_registers(&regs)?;
+        self.shortenings.stopped(outer.raw())?;
         if restarts {
             // The kernel restarts a call only on its way to a signal or a stop.
             self.request_stop(outer);

@@ -5,15 +5,15 @@ use image::precopy::dirty_tracker;
 
 use super::Tracer;
 use super::injection::loan;
-use crate::guest::Process;
+use crate::guest::{HostTid, Process};
 
 impl Tracer {
     /// Begins to watch what `process` writes into shared objects. Its thread `outer` is stopped behind a
     /// call.
-    pub(crate) fn watch_writes(&self, outer: i32, process: &Process) {
+    pub(crate) fn watch_writes(&self, outer: HostTid, process: &Process) {
         let log =
             |error: &ImageError| tracing::debug!("no watch for process {}: {error}", process.pid);
-        let watch = |loan| dirty_tracker::watch(process.outer, outer, loan);
+        let watch = |loan| dirty_tracker::watch(process.outer.raw(), outer.raw(), loan);
         let make = || loan(outer, true).and_then(watch).inspect_err(log).ok();
         self.supervisor.objects.watch(process.outer, make);
     }

@@ -16,6 +16,7 @@ use sys::page_map::{self, Region};
 use sys::userfault::{WriteWatch, watches_writes};
 
 use super::Object;
+use crate::guest::HostTid;
 
 /// Length up to which an object is compared whole: that takes no longer than to ask who has written it.
 const WHOLE_BYTES_MAX: u64 = 64 << 10;
@@ -25,11 +26,11 @@ const WRITERS_MAX: usize = 512;
 
 /// Guests that may have large objects mapped, by their pid on this node.
 #[derive(Default)]
-pub(super) struct Writers(BTreeMap<i32, Writer>);
+pub(super) struct Writers(BTreeMap<HostTid, Writer>);
 
 /// One of them. Its files belong to its memory: they fail when it executes a program.
 struct Writer {
-    pid: i32,
+    outer: HostTid,
     maps: File,
     page_map: File,
     watch: Watch,
@@ -58,7 +59,7 @@ impl Writers {
     /// objects. Returns whether one of them lacks a watch.
     pub(super) fn find(
         &mut self,
-        bodies: impl FnOnce() -> HashSet<i32>,
+        bodies: impl FnOnce() -> HashSet<HostTid>,
         are_mapping: bool,
         objects: &mut BTreeMap<u64, Object>,
         is_meant: impl Fn(&Object) -> bool,
@@ -75,13 +76,13 @@ impl Writers {
             self.0.clear();
             return false;
         }
-        for pid in bodies() {
-            let found = match self.0.remove(&pid) {
+        for outer in bodies() {
+            let found = match self.0.remove(&outer) {
                 Some(known) => Ok(known),
                 None => {
                     suspect_all(&mut large);
                     match self.0.len() < WRITERS_MAX {
-                        true => Writer::open(pid),
+                        true => Writer::open(outer),
                         false => continue,
                     }
                 }
@@ -91,7 +92,7 @@ impl Writers {
                 Ok(writer)
             });
             match checked {
-                Ok(writer) => drop(self.0.insert(pid, writer)),
+                Ok(writer) => drop(self.0.insert(outer, writer)),
                 // It has ended, or is about to.
                 Err(_) => suspect_all(&mut large),
             }
@@ -100,58 +101,57 @@ impl Writers {
         writers.any(|writer| matches!(writer.watch, Watch::Wanted))
     }
 
-    /// Whether guest `pid` lacks a watch.
-    pub(super) fn wants_watch(&self, pid: i32) -> bool {
-        let writer = self.0.get(&pid);
+    /// Whether guest `outer` lacks a watch.
+    pub(super) fn wants_watch(&self, outer: HostTid) -> bool {
+        let writer = self.0.get(&outer);
         writer.is_some_and(|writer| matches!(writer.watch, Watch::Wanted))
     }
 
-    /// Whether guest `pid` has no watch, and has not been refused one.
-    pub(super) fn lacks_watch(&self, pid: i32) -> bool {
-        let writer = self.0.get(&pid);
+    /// Whether guest `outer` has no watch, and has not been refused one.
+    pub(super) fn lacks_watch(&self, outer: HostTid) -> bool {
+        let writer = self.0.get(&outer);
         writer.is_none_or(|writer| matches!(writer.watch, Watch::None | Watch::Wanted))
     }
 
-    /// Gives guest `pid` the watch that was `made`, if any, and registers its mappings of timed objects with its watch. From then
+    /// Gives guest `outer` the watch that was `made`, if any, and registers its mappings of timed objects with its watch. From then
     /// on a load leaves their pages protected, so that the first store faults.
     pub(super) fn watch(
         &mut self,
-        pid: i32,
+        outer: HostTid,
         made: Option<Option<WriteWatch>>,
         objects: &BTreeMap<u64, Object>,
     ) {
         let has_room = self.0.len() < WRITERS_MAX;
-        let new = || has_room.then(|| Writer::open(pid).ok())?;
-        let Some(mut writer) = self.0.remove(&pid).or_else(new) else {
+        let new = || has_room.then(|| Writer::open(outer).ok())?;
+        let Some(mut writer) = self.0.remove(&outer).or_else(new) else {
             return;
         };
         if let Some(made) = made {
             writer.watch = made.map_or(Watch::Refused, Watch::Is);
         }
         if let Watch::Is(watch) = &writer.watch {
-            let areas = maps::shared_areas(pid, writer.maps.as_fd()).unwrap_or_default();
+            let areas = maps::shared_areas(outer.raw(), writer.maps.as_fd()).unwrap_or_default();
             let is_timed = |inode| objects.values().any(|of| of.is_timed && of.inode == inode);
             for area in areas.iter().filter(|area| is_timed(area.inode)) {
                 // EPERM: it can never be written.
                 let _ = watch.register(area.start, area.end - area.start);
             }
         }
-        self.0.insert(pid, writer);
+        self.0.insert(outer, writer);
     }
 
-    /// Forgets guest `pid`, and ends its watch.
-    pub(super) fn forget(&mut self, pid: i32) {
-        self.0.remove(&pid);
+    /// Forgets guest `outer`, and ends its watch.
+    pub(super) fn forget(&mut self, outer: HostTid) {
+        self.0.remove(&outer);
     }
 }
 
 impl Writer {
-    fn open(pid: i32) -> io::Result<Writer> {
-        let open = |name| File::open(format!("/proc/{pid}/{name}"));
+    fn open(outer: HostTid) -> io::Result<Writer> {
         Ok(Writer {
-            pid,
-            maps: open("maps")?,
-            page_map: open("pagemap")?,
+            outer,
+            maps: outer.open("maps")?,
+            page_map: outer.open("pagemap")?,
             watch: Watch::None,
             shared: None,
             mapped: Vec::new(),
@@ -172,7 +172,7 @@ impl Writer {
         let still_hold =
             |all: &Vec<SharedArea>| !is_mapping && all.iter().all(|area| is_unchanged(maps, area));
         let known = self.shared.take().filter(still_hold);
-        let mut mapped = known.map_or_else(|| maps::shared_areas(self.pid, maps), Ok)?;
+        let mut mapped = known.map_or_else(|| maps::shared_areas(self.outer.raw(), maps), Ok)?;
         self.shared = Some(mapped.clone());
         mapped.retain(|area| large.contains_key(&area.inode));
         let former = std::mem::replace(&mut self.mapped, mapped);
@@ -226,7 +226,7 @@ impl Writer {
             Err(error) if error.raw_os_error() == Some(libc::EPERM) => return Ok(true),
             // Begin to watch before the comparison.
             Ok(()) => drop(page_map::take_written(pages, start, end, &mut |_| {})),
-            Err(error) => tracing::debug!("watch a mapping of process {}: {error}", self.pid),
+            Err(error) => tracing::debug!("watch a mapping of process {}: {error}", self.outer),
         }
         copy.suspect_all();
         Ok(true)

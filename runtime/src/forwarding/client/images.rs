@@ -10,6 +10,7 @@ use protocol::{Kind, LaneError};
 use reasons::Reason;
 
 use super::CallLane;
+use crate::guest::HostTid;
 
 /// Most bytes for which memory is reserved before they arrive.
 const RESERVED_BYTES_MAX: u64 = 1 << 30;
@@ -73,7 +74,7 @@ impl CallLane {
     pub(crate) fn send_home(
         &mut self,
         image: &Image,
-        outer: i32,
+        outer: HostTid,
         seen: Clocks,
     ) -> Result<Result<(), Reason>, LaneError> {
         let encoded = match image.encode() {
@@ -93,7 +94,7 @@ impl CallLane {
             sender.send_packed(Kind::Return, request)?;
         }
         crash_point("amid-image");
-        let mut source = Source::new(outer, &image.pages);
+        let mut source = Source::new(outer.raw(), &image.pages);
         let io = |source| LaneError::Io {
             doing: "read the pages of a process",
             source,

@@ -4,12 +4,14 @@
 use image::capture::maps;
 use nix::sys::sysinfo::sysinfo;
 
+use crate::guest::HostTid;
+
 const PAGE_BYTES: u64 = 4096;
 
 /// Whether the kernel here refuses a copy of the memory of process `outer`: one area that the
 /// process may write is larger than all memory and swap space of this node,
 /// `/proc/sys/vm/overcommit_memory` in proc_sys_vm(5).
-pub(crate) fn is_refused(outer: i32) -> bool {
+pub(crate) fn is_refused(outer: HostTid) -> bool {
     let Ok(node) = sysinfo() else {
         return false;
     };
@@ -22,7 +24,7 @@ pub(crate) fn is_refused(outer: i32) -> bool {
     }
     let mode = std::fs::read("/proc/sys/vm/overcommit_memory").unwrap_or_default();
     // Unreadable: the process is ending.
-    let areas = maps::read_with_flags(outer).unwrap_or_default();
+    let areas = maps::read_with_flags(outer.raw()).unwrap_or_default();
     let is_copied = |area: &maps::Line| area.has(b"ac") && !area.has(b"dc");
     mode.starts_with(b"0")
         && areas

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHome;
-use sys::ptrace;
 
+use crate::guest::HostTid;
 use crate::tracer::Tracer;
 
 /// Time after which the event of a birth is lost.
@@ -23,15 +23,16 @@ impl Tracer {
 
     /// Ends what the kernel has made of them.
     pub(crate) fn end_orphans(&mut self) {
-        let is_prepared = |outer| {
+        let is_prepared = |outer: HostTid| {
             self.arrivals
                 .precopy_targets()
-                .any(|(_, of)| of.body.pid == outer)
+                .any(|(_, of)| of.body.pid == outer.raw())
         };
-        let is_orphan =
-            |outer: &i32, since: &mut Instant| since.elapsed() >= EVENT_MAX && !is_prepared(*outer);
+        let is_orphan = |outer: &HostTid, since: &mut Instant| {
+            since.elapsed() >= EVENT_MAX && !is_prepared(*outer)
+        };
         for (outer, _) in self.early.extract_if(is_orphan) {
-            ptrace::kill_if_alive(outer);
+            outer.kill_if_alive();
         }
     }
 }

@@ -5,29 +5,29 @@ use std::sync::Arc;
 use image::capacity;
 use protocol::messages::control::ToHome;
 use reasons::HomeCall;
-use sys::ptrace;
 use sys::thread::lock;
 
 use crate::clone::{Birth, FORKS_AT_HOME};
 use crate::forwarding::remote_call::Worker;
+use crate::guest::HostTid;
 use crate::tracer::inbox::Order;
 use crate::tracer::{Result, Tracer};
 
 impl Tracer {
     /// A thread is stopped at such a fork, and its deputy has no child. If the process cannot migrate, the call fails
     /// as at a limit of the kernel.
-    pub(crate) fn fork_at_home(&mut self, outer: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(crate) fn fork_at_home(&mut self, outer: HostTid) -> Result<()> {
+        let Some(thread) = self.thread(outer) else {
             return Ok(());
         };
         self.give_held_back(&thread);
-        let regs = ptrace::registers(outer)?;
+        let regs = outer.registers()?;
         if thread.process.is_leaving() {
             return self.repeat_call(outer, regs);
         }
         let what = HomeCall::described("clone", format!("clone, for {}", capacity::OUTGROWN));
         let Some(why) = self.obstacle(&thread.process) else {
-            return self.park(outer, &thread, what);
+            return self.park(&thread, what);
         };
         let pid = thread.process.pid;
         if lock(&thread.process.said).insert(what.to_string()) {
@@ -41,9 +41,9 @@ impl Tracer {
 
     /// The deputy has forked, but the body could not: removes the deputy's child, which has run no code of the
     /// program. The thread stays stopped, and then forks at home.
-    pub(crate) fn undo_birth(&mut self, outer: i32, birth: &Birth) {
+    pub(crate) fn undo_birth(&mut self, outer: HostTid, birth: &Birth) {
         self.child_lanes.remove(&outer);
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+        let Some(thread) = self.thread(outer) else {
             return;
         };
         let (supervisor, birth) = (Arc::clone(&self.supervisor), *birth);

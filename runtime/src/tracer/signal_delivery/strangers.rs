@@ -2,10 +2,10 @@
 
 use sys::errno::ERESTARTNOHAND;
 use sys::ptrace::SignalFields;
-use sys::ptrace::{self, SignalInfo};
+use sys::ptrace::SignalInfo;
 use sys::thread::lock;
 
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 use crate::tracer::{Result, Tracer};
 
 /// Whether a signal with these details was sent from outside the guests' namespace, which shows as pid 0.
@@ -23,20 +23,20 @@ fn is_expected(thread: &Thread, signal: i32) -> bool {
 
 impl Tracer {
     /// Discards the signal that thread `outer` is about to receive if a stranger has sent it. Returns whether it did.
-    pub(crate) fn discard_strange(&mut self, outer: i32, signal: i32) -> Result<bool> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(crate) fn discard_strange(&mut self, outer: HostTid, signal: i32) -> Result<bool> {
+        let Some(thread) = self.thread(outer) else {
             return Ok(false);
         };
-        if is_expected(&thread, signal) || !is_from_outside(&ptrace::signal_info(outer)?) {
+        if is_expected(&thread, signal) || !is_from_outside(&outer.signal_info()?) {
             return Ok(false);
         }
-        let rest = self.shortenings.interrupted(outer)?;
-        self.end_suspension(outer, &thread)?;
-        let mut regs = ptrace::registers(outer)?;
+        let rest = self.shortenings.interrupted(outer.raw())?;
+        self.end_suspension(&thread)?;
+        let mut regs = outer.registers()?;
         if regs.orig_rax as i64 >= 0 && regs.rax as i64 == -i64::from(libc::EINTR) {
             // The call is repeated, unless a handler runs first.
             regs.rax = ERESTARTNOHAND as u64;
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
         }
         self.resume_call(outer, rest).map(|()| true)
     }

@@ -32,7 +32,6 @@ impl Tracer {
     /// signal is gone. Takes and returns the call that the thread is to continue.
     pub(crate) fn mind_suspension(
         &mut self,
-        outer: i32,
         thread: &Thread,
         wait: Option<Unfinished>,
     ) -> Result<Option<Unfinished>> {
@@ -40,7 +39,7 @@ impl Tracer {
             .take_tasks(|task| matches!(task, Task::Suspend(_)))
             .pop();
         if let Some(Task::Suspend(temporary)) = asked {
-            return Ok(self.suspend(outer, thread, temporary)?.or(wait));
+            return Ok(self.suspend(thread, temporary)?.or(wait));
         }
         let is_suspended = lock(&thread.state).suspended.is_some();
         let Some(mask) = wait.filter(|_| is_suspended).and_then(|wait| wait.mask) else {
@@ -48,11 +47,11 @@ impl Tracer {
         };
         if signals::is_due(thread, Some(TemporaryMask { mask, at: 0 })) {
             self.suspended
-                .insert(outer, Suspended::Since(Instant::now()));
+                .insert(thread.outer, Suspended::Since(Instant::now()));
             return Ok(wait);
         }
-        self.suspended.remove(&outer);
-        self.end_suspension(outer, thread)?;
+        self.suspended.remove(&thread.outer);
+        self.end_suspension(thread)?;
         // The kernel repeats the thread's own call, which waits for the rest of its time.
         let mut state = lock(&thread.state);
         state.arrived = state.interrupted.take();
@@ -60,13 +59,9 @@ impl Tracer {
     }
 
     /// Replaces the interrupted call of a stopped thread by rt_sigsuspend, which is returned.
-    fn suspend(
-        &mut self,
-        outer: i32,
-        thread: &Thread,
-        temporary: TemporaryMask,
-    ) -> Result<Option<Unfinished>> {
-        let mut regs = ptrace::registers(outer)?;
+    fn suspend(&mut self, thread: &Thread, temporary: TemporaryMask) -> Result<Option<Unfinished>> {
+        let outer = thread.outer;
+        let mut regs = outer.registers()?;
         if regs.rax as i64 != ERESTARTNOHAND {
             return Ok(None);
         }
@@ -80,7 +75,7 @@ impl Tracer {
         regs.orig_rax = u64::MAX;
         regs.rdi = temporary.at;
         regs.rsi = 8;
-        ptrace::set_registers(outer, &regs)?;
+        outer.set_registers(&regs)?;
         self.suspended
             .insert(outer, Suspended::Since(Instant::now()));
         Ok(Some(Unfinished::suspension(temporary.mask)))
@@ -94,20 +89,20 @@ impl Tracer {
             let lasts = thread.is_some_and(|thread| lock(&thread.state).suspended.is_some());
             let is_late =
                 matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
-            if lasts && is_late && stat::field(*outer, Field::State) == Some('S') {
+            if lasts && is_late && stat::field(outer.raw(), Field::State) == Some('S') {
                 *suspended = Suspended::InVain;
-                ptrace::interrupt_if_alive(*outer);
+                ptrace::interrupt_if_alive(outer.raw());
             }
             lasts
         });
     }
 
     /// Ends the wait under a temporary mask: restores the guest's own call.
-    pub(crate) fn end_suspension(&self, outer: i32, thread: &Thread) -> Result<()> {
+    pub(crate) fn end_suspension(&self, thread: &Thread) -> Result<()> {
         let Some(own) = lock(&thread.state).suspended.take() else {
             return Ok(());
         };
-        let mut regs = ptrace::registers(outer)?;
+        let mut regs = thread.outer.registers()?;
         if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
             // The thread's own mask lets the signal through, too, so that it never began to wait.
             regs.rip += 2;
@@ -116,6 +111,6 @@ impl Tracer {
         regs.orig_rax = own.nr;
         regs.rdi = own.rdi;
         regs.rsi = own.rsi;
-        ptrace::set_registers(outer, &regs)
+        thread.outer.set_registers(&regs)
     }
 }

@@ -14,53 +14,48 @@ use sys::ptrace;
 use sys::ptrace::SignalFields;
 
 use super::requests::Waiter;
-use crate::guest::{Incoming, Thread};
+use crate::guest::{HostTid, Incoming, Thread};
 use crate::handlers::paged_memory;
 use crate::tracer::{Result, Tracer};
 use sys::thread::lock;
 
 impl Tracer {
-    /// Thread `outer` is about to receive `signal`, whose details are in place. If that would leave a
+    /// A thread is about to receive `signal`, whose details are in place. If that would leave a
     /// core file the thread stays stopped until home has decided: the result is true.
-    pub(crate) fn leaves_core(
-        &mut self,
-        outer: i32,
-        thread: &Arc<Thread>,
-        signal: i32,
-    ) -> Result<bool> {
+    pub(crate) fn leaves_core(&mut self, thread: &Arc<Thread>, signal: i32) -> Result<bool> {
         let body = thread.process.body;
-        match fatal_signals::dumps_core(outer, signal) {
-            true => self.receive_at_home(outer, thread, ToHome::Crashed { body }),
+        match fatal_signals::dumps_core(thread.outer.raw(), signal) {
+            true => self.receive_at_home(thread, ToHome::Crashed { body }),
             false => Ok(false),
         }
     }
 
     /// As [`Self::leaves_core`], for a signal with a handler: the kernel here would not wait for a page of the
     /// stack that is on another node.
-    pub(crate) fn has_paged_stack(&mut self, outer: i32, thread: &Thread) -> Result<bool> {
+    pub(crate) fn has_paged_stack(&mut self, thread: &Thread) -> Result<bool> {
         /// Enough for a signal frame with the largest registers.
         const FRAME_BYTES: u64 = 16 << 10;
         if thread.process.apart().is_none() {
             return Ok(false);
         }
-        let frame = ptrace::registers(outer)?.rsp.saturating_sub(FRAME_BYTES);
+        let frame = thread.outer.registers()?.rsp.saturating_sub(FRAME_BYTES);
         if !paged_memory::is_paged(thread, frame, FRAME_BYTES) {
             return Ok(false);
         }
         let body = thread.process.body;
         let reason = Reason::PagedStack;
-        self.receive_at_home(outer, thread, ToHome::AskReturn { body, reason })
+        self.receive_at_home(thread, ToHome::AskReturn { body, reason })
     }
 
     /// Keeps a thread stopped before its signal and sends home `request`, unless the process cannot migrate.
-    fn receive_at_home(&mut self, outer: i32, thread: &Thread, request: ToHome) -> Result<bool> {
+    fn receive_at_home(&mut self, thread: &Thread, request: ToHome) -> Result<bool> {
         if self.obstacle(&thread.process).is_some() {
             return Ok(false);
         }
         self.request(
             &thread.process,
             request,
-            Waiter::Signal(outer, ptrace::signal_info(outer)?),
+            Waiter::Signal(thread.outer, thread.outer.signal_info()?),
         );
         Ok(true)
     }
@@ -79,13 +74,13 @@ impl Tracer {
     }
 
     /// Sends thread `outer` a signal again that it was to receive at home.
-    pub(crate) fn send_again(&self, outer: i32, info: ptrace::SignalInfo) {
+    pub(crate) fn send_again(&self, outer: HostTid, info: ptrace::SignalInfo) {
         let signal = info.signal();
-        if let Some(thread) = self.supervisor.threads.get(outer) {
+        if let Some(thread) = self.thread(outer) {
             let tid = thread.tid;
             lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });
             // ESRCH: it has been killed.
-            let _ = ptrace::tgkill(thread.process.outer, outer, signal);
+            let _ = ptrace::tgkill(thread.process.outer.raw(), outer.raw(), signal);
         }
     }
 }

@@ -40,13 +40,13 @@ impl Tracer {
         }
         // A process that is owed a signal must receive it, at home, before it does anything else.
         let is_to_come = body.departure.needs_home || process.is_owed_signal.load(Ordering::SeqCst);
-        if is_to_come || !watches_writes() || resident_bytes(outer) < bytes_min {
+        if is_to_come || !watches_writes() || resident_bytes(outer.raw()) < bytes_min {
             return false;
         }
         body.enter(Phase::Stopped);
         // Smaller mappings travel with the image.
-        let outgoing = match Tracker::begin(outer, bytes_min / 4) {
-            Ok(tracker) => Arc::new(Outgoing::new(outer, tracker)),
+        let outgoing = match Tracker::begin(outer.raw(), bytes_min / 4) {
+            Ok(tracker) => Arc::new(Outgoing::new(outer.raw(), tracker)),
             Err(why) => {
                 tracing::debug!("memory of process {pid} is not pre-copied home: {why}");
                 return false;

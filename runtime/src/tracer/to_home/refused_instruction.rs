@@ -15,15 +15,11 @@ use crate::tracer::{Result, Tracer};
 const REMEMBERED_MAX: usize = 1024;
 
 impl Tracer {
-    /// Thread `outer` is about to receive SIGILL. If another processor may execute its instruction, the
+    /// A thread is about to receive SIGILL. If another processor may execute its instruction, the
     /// thread stays stopped until home has decided: the result is true.
-    pub(crate) fn may_be_executed_elsewhere(
-        &mut self,
-        outer: i32,
-        thread: &Arc<Thread>,
-    ) -> Result<bool> {
+    pub(crate) fn may_be_executed_elsewhere(&mut self, thread: &Arc<Thread>) -> Result<bool> {
         let process = &thread.process;
-        let Some(instruction) = refused_instruction::of(outer)? else {
+        let Some(instruction) = refused_instruction::of(thread.outer.raw())? else {
             return Ok(false);
         };
         if lock(&process.refused).contains(&instruction) || self.obstacle(process).is_some() {
@@ -33,7 +29,7 @@ impl Tracer {
         self.request(
             process,
             ToHome::Refused { body, instruction },
-            Waiter::Instruction(outer, instruction),
+            Waiter::Instruction(thread.outer, instruction),
         );
         Ok(true)
     }

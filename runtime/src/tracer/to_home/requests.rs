@@ -5,11 +5,11 @@ use std::sync::mpsc::Sender;
 use protocol::messages::control::ToHome;
 use reasons::{HomeCall, Reason};
 use sys::ptrace::SignalFields;
-use sys::ptrace::{self, SignalInfo};
+use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 
 use crate::guest::phase::Phase;
-use crate::guest::{Process, Thread};
+use crate::guest::{HostTid, Process, Thread};
 use crate::tracer::inbox::Decision;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
@@ -21,18 +21,18 @@ pub(crate) struct Request {
     pub(crate) waiter: Waiter,
 }
 
-/// Who waits for the answer to a request. Threads are stopped, and named by their outer ids.
+/// Who waits for the answer to a request. Threads are stopped.
 pub(crate) enum Waiter {
     /// A worker whose call works only at home.
     Worker(Sender<Decision>),
     /// A thread before such a call.
-    Call(i32),
+    Call(HostTid),
     /// A thread before a vfork, which works on the host too.
-    Vfork(i32),
+    Vfork(HostTid),
     /// A thread before a signal with these details.
-    Signal(i32, SignalInfo),
+    Signal(HostTid, SignalInfo),
     /// A thread at an instruction that the processor does not know.
-    Instruction(i32, Code),
+    Instruction(HostTid, Code),
 }
 
 impl Tracer {
@@ -67,9 +67,11 @@ impl Tracer {
         // Errors: the thread has been killed.
         match waiter {
             Waiter::Worker(decided) => drop(decided.send(Decision::Leaves)),
-            Waiter::Call(outer) | Waiter::Vfork(outer) => {
-                drop(ptrace::registers(outer).and_then(|regs| self.repeat_call(outer, regs)))
-            }
+            Waiter::Call(outer) | Waiter::Vfork(outer) => drop(
+                outer
+                    .registers()
+                    .and_then(|regs| self.repeat_call(outer, regs)),
+            ),
             Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
                 drop(self.resume(outer, Resume::Run))
             }
@@ -118,23 +120,24 @@ impl Tracer {
     }
 
     /// A thread is stopped before a call that works only at home. It stays there until home has decided.
-    pub(crate) fn park(&mut self, outer: i32, thread: &Thread, what: HomeCall) -> Result<()> {
+    pub(crate) fn park(&mut self, thread: &Thread, what: HomeCall) -> Result<()> {
+        let outer = thread.outer;
         let process = &thread.process;
         if let Some(why) = self.obstacle(process) {
             self.supervisor.say_remains(process, &what, &why);
-            return self.answer_call(outer, ptrace::registers(outer)?, -i64::from(libc::ENOSYS));
+            return self.answer_call(outer, outer.registers()?, -i64::from(libc::ENOSYS));
         }
         self.ask_to_return(process, Reason::Called(what), Waiter::Call(outer));
         Ok(())
     }
 
     /// A thread is stopped before a vfork: it makes the call at home, or here if its process cannot migrate.
-    pub(crate) fn vfork_at_home(&mut self, outer: i32) -> Result<()> {
-        let Some(thread) = self.supervisor.threads.get(outer) else {
+    pub(crate) fn vfork_at_home(&mut self, outer: HostTid) -> Result<()> {
+        let Some(thread) = self.thread(outer) else {
             return Ok(());
         };
         if self.obstacle(&thread.process).is_some() {
-            return self.repeat_call(outer, ptrace::registers(outer)?);
+            return self.repeat_call(outer, outer.registers()?);
         }
         self.ask_to_return(
             &thread.process,

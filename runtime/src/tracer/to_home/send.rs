@@ -22,7 +22,7 @@ use sys::thread::lock;
 
 use crate::forwarding::latency;
 use crate::guest::phase::Phase;
-use crate::guest::{Process, Thread};
+use crate::guest::{HostTid, Process, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
 use crate::tracer::Tracer;
@@ -81,15 +81,17 @@ impl Tracer {
         let others = self
             .processes()
             .filter(|other| other.outer != process.outer);
-        let others: Vec<i32> = others.map(|other| other.outer).collect();
+        let others = Vec::from_iter(others.map(|other| other.outer.raw()));
         let is_paged = |inode| {
             self.supervisor
                 .object_of(inode)
                 .is_some_and(image::schema::is_paged)
         };
-        let sharers = shared_memory::sharers(process.outer, &others, is_paged);
-        let at_home = |outer: &i32| Some(self.supervisor.threads.get(*outer)?.process.pid);
-        sharers.iter().filter_map(at_home).collect()
+        let sharers = shared_memory::sharers(process.outer.raw(), &others, is_paged);
+        let threads = sharers
+            .into_iter()
+            .filter_map(|id| self.thread(HostTid::from_kernel(id)));
+        threads.map(|thread| thread.process.pid).collect()
     }
 
     /// Sends a captured process; home decides about it.
@@ -119,7 +121,7 @@ impl Tracer {
             }
         }
         latency::report(&self.supervisor.home, pid, process.calls.as_ref());
-        if let Some(peak_bytes) = peak_memory::of(process.outer) {
+        if let Some(peak_bytes) = peak_memory::of(process.outer.raw()) {
             self.supervisor.home.tell(&ToHome::Used {
                 pid,
                 user_ns: 0,
@@ -130,7 +132,7 @@ impl Tracer {
         let supervisor = Arc::clone(&self.supervisor);
         let (outer, body) = (process.outer, process.body);
         // An error means that the body has ended.
-        let ahead = Clocks::ahead_in(outer).unwrap_or_default();
+        let ahead = Clocks::ahead_in(outer.raw()).unwrap_or_default();
         image.shift_waits(ahead.monotonic_ns);
         let seen = Clocks::now() + ahead;
         self.supervisor.helpers.run(Box::new(move || {
@@ -172,12 +174,12 @@ impl Tracer {
         let stopped: Vec<StoppedThread> = threads
             .iter()
             .map(|thread| StoppedThread {
-                tid: thread.outer,
+                tid: thread.outer.raw(),
                 at_home: thread.tid,
                 unfinished: held.and_then(|held| *held.get(&thread.outer)?),
             })
             .collect();
-        let others: Vec<i32> = self
+        let others: Vec<HostTid> = self
             .processes()
             .filter(|other| group.binary_search(&other.pid).is_err())
             .map(|other| other.outer)
@@ -215,8 +217,8 @@ impl Tracer {
             watched: &watched,
             group: has_group.then_some(memory),
             sharer: &|line| {
-                let mapped = |outer: &&i32| maps::shares(**outer, line);
-                others.iter().find(mapped).copied()
+                let mut others = others.iter().map(|outer| outer.raw());
+                others.find(|id| maps::shares(*id, line))
             },
         };
         protocol::fault_injection::point("capture")
@@ -232,10 +234,10 @@ impl Tracer {
         image.filters.clone_from(&lock(&process.filters));
         let common = &process.memory_shared;
         if common.has_policies.load(Ordering::SeqCst) {
-            memory_policy::capture(process.outer, &mut image, Place::Host)?;
+            memory_policy::capture(process.outer.raw(), &mut image, Place::Host)?;
         }
         if common.has_keys.load(Ordering::SeqCst) {
-            image.keys = Keys::of(process.outer)?;
+            image.keys = Keys::of(process.outer.raw())?;
         }
         if let Some(locks) = &process.unheld_locks {
             locks.put(&mut image);

@@ -10,8 +10,8 @@ use image::schema::{PAGE_BYTES, PageRun};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
-use crate::guest::Process;
 use crate::guest::phase::Phase;
+use crate::guest::{HostTid, Process};
 use crate::tracer::Tracer;
 use crate::tracer::body::Body;
 
@@ -41,7 +41,7 @@ impl Tracer {
         else {
             return;
         };
-        match Tracker::begin(process.outer, WATCHED_BYTES_MIN) {
+        match Tracker::begin(process.outer.raw(), WATCHED_BYTES_MIN) {
             Ok(tracker) => {
                 body.baseline = Some(Baseline {
                     tracker,
@@ -112,7 +112,9 @@ impl Tracer {
                 (baseline.clean, baseline.digests) = Default::default();
             }
             // An error means that the body has ended.
-            let clean = baseline.tracker.renew(process.outer, WATCHED_BYTES_MIN);
+            let clean = baseline
+                .tracker
+                .renew(process.outer.raw(), WATCHED_BYTES_MIN);
             baseline.clean = page_runs::common(&baseline.clean, &clean.unwrap_or_default());
             bytes = page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean));
         }
@@ -140,13 +142,13 @@ impl Tracer {
 
 impl Baseline {
     /// Returns those of the pages `suspects` of process `outer` that were suspected last time too, and are the same.
-    fn compare(&mut self, outer: i32, suspects: &[PageRun]) -> Vec<PageRun> {
+    fn compare(&mut self, outer: HostTid, suspects: &[PageRun]) -> Vec<PageRun> {
         let former = std::mem::take(&mut self.digests);
         let (mut same, mut contents) = (Vec::<PageRun>::new(), Vec::new());
         if page_runs::bytes(suspects) > COMPARED_BYTES_MAX {
             return same;
         }
-        let mut source = Source::new(outer, suspects);
+        let mut source = Source::new(outer.raw(), suspects);
         // An error means that the body has ended.
         while source.contents(&mut contents).unwrap_or(false) {}
         let addresses = suspects

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use image::interrupted_calls::wait_start;
 use image::interrupted_calls::{self, Unfinished};
 use protocol::messages::control::ToHome;
-use sys::ptrace;
 use sys::thread::lock;
 
 use crate::guest::Thread;
@@ -20,10 +19,10 @@ impl Tracer {
     /// Returns whether it stays stopped because its process migrates.
     pub(crate) fn hold(
         &mut self,
-        outer: i32,
         thread: &Arc<Thread>,
         unfinished: Option<Unfinished>,
     ) -> Result<bool> {
+        let outer = thread.outer;
         let pid = thread.process.pid;
         let Some(body) = self
             .bodies
@@ -37,8 +36,8 @@ impl Tracer {
             return Ok(false);
         }
         // Restore the call first: where the thread resumes, a signal may come before it and end it.
-        Self::undo_early_interruption(outer, thread)?;
-        let waiting = interrupted_calls::with_mask(outer, unfinished)?;
+        Self::undo_early_interruption(thread)?;
+        let waiting = interrupted_calls::with_mask(outer.raw(), unfinished)?;
         // A wait with a mask of its own would have to begin again to receive a signal, and the next stop would come first.
         let is_masked = waiting.is_some_and(|wait| wait.mask.is_some());
         let is_due = |sets: Sets| sets.pending & !sets.blocked != 0;
@@ -50,7 +49,7 @@ impl Tracer {
         }
         let own = lock(&thread.state).suspended.take();
         if let Some(own) = own {
-            let mut regs = ptrace::registers(outer)?;
+            let mut regs = outer.registers()?;
             match (regs.orig_rax as i64) < 0 {
                 // The thread is stopped before the call that replaces its own.
                 true => regs.rax = own.nr,
@@ -58,7 +57,7 @@ impl Tracer {
             }
             regs.rdi = own.rdi;
             regs.rsi = own.rsi;
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
         }
         let (interrupted, arrived) = {
             let mut state = lock(&thread.state);
@@ -69,11 +68,11 @@ impl Tracer {
         let remembered = interrupted.or(arrived);
         let known = unfinished
             .filter(|_| own.is_none())
-            .or(remembered.filter(|call| interrupted_calls::is_next(outer, call)));
+            .or(remembered.filter(|call| interrupted_calls::is_next(outer.raw(), call)));
         let seen = leaving.waits.remove(&outer);
-        let known = self.shortenings.interrupted(outer)?.or(known);
-        let unfinished = known.or_else(|| wait_start::of_stopped(outer, seen));
-        let unfinished = interrupted_calls::with_mask(outer, unfinished)?;
+        let known = self.shortenings.interrupted(outer.raw())?.or(known);
+        let unfinished = known.or_else(|| wait_start::of_stopped(outer.raw(), seen));
+        let unfinished = interrupted_calls::with_mask(outer.raw(), unfinished)?;
         leaving.held.insert(outer, unfinished);
         self.leave_if_still(pid);
         Ok(true)
