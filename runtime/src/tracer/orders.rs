@@ -51,8 +51,8 @@ impl Tracer {
                 info,
             } => self.taken(outer, received, info)?,
             Order::Interrupt { outer, done } => {
-                // ESRCH: it has ended. The sender continues in any case.
-                ptrace::interrupt_if_alive(outer.raw());
+                // The sender continues even if the thread has ended.
+                self.request_stop(outer);
                 let _ = done.send(());
             }
             Order::Deliver { body, done } => {
@@ -177,6 +177,10 @@ impl Tracer {
         for thread in self.supervisor.threads.of(pid) {
             thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "a frozen thread may stop before its body's fork, which it repeats after the thaw"
+            )]
             ptrace::interrupt_if_alive(thread.outer.raw());
         }
     }

@@ -1,4 +1,4 @@
-//! The one place where a thread of a body is resumed.
+//! The one place where a thread of a body is resumed or interrupted.
 //!
 //! Any stop uses up a pending interruption, ptrace(2). So the stop that a thread still owes is derived from its state, and
 //! requested again, each time that it resumes.
@@ -54,6 +54,7 @@ impl Tracer {
     }
 
     /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
+    #[expect(clippy::disallowed_methods, reason = "this is the place")]
     pub(crate) fn request_stop(&self, outer: HostTid) {
         if !self.births.contains_key(&outer) {
             ptrace::interrupt_if_alive(outer.raw());

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use image::interrupted_calls::Unfinished;
 use sys::errno::ERESTARTNOHAND;
 use sys::proc_text::stat::{self, Field};
-use sys::ptrace;
 use sys::thread::lock;
 
 use crate::guest::{Borrowed, Task, TemporaryMask, Thread};
@@ -83,18 +82,19 @@ impl Tracer {
 
     /// Stops the threads that sleep in their suspension, which a pending signal would have ended.
     pub(crate) fn wake_suspended(&mut self) {
-        let threads = &self.supervisor.threads;
-        self.suspended.retain(|outer, suspended| {
-            let thread = threads.get(*outer);
+        let mut all = std::mem::take(&mut self.suspended);
+        all.retain(|outer, suspended| {
+            let thread = self.thread(*outer);
             let lasts = thread.is_some_and(|thread| lock(&thread.state).suspended.is_some());
             let is_late =
                 matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
             if lasts && is_late && stat::field(outer.raw(), Field::State) == Some('S') {
                 *suspended = Suspended::InVain;
-                ptrace::interrupt_if_alive(outer.raw());
+                self.request_stop(*outer);
             }
             lasts
         });
+        self.suspended = all;
     }
 
     /// Ends the wait under a temporary mask: restores the guest's own call.
