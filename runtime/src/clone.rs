@@ -85,7 +85,7 @@ impl Birth {
         regs: &Registers,
         memory: BodyMemory,
         started: Option<Instant>,
-    ) -> Result<Birth, Refusal> {
+    ) -> Result<Birth, CloneError> {
         let fork = libc::SIGCHLD as u64;
         let mut birth = Birth {
             nr: regs.orig_rax as u32,
@@ -113,7 +113,7 @@ impl Birth {
                 if birth.flags & CLONE_PIDFD != 0 {
                     birth.pidfd = std::mem::take(&mut birth.parent_tid);
                     if birth.flags & (libc::CLONE_PARENT_SETTID | libc::CLONE_THREAD) as u64 != 0 {
-                        return Err(Refusal::Errno(libc::EINVAL));
+                        return Err(CloneError::Errno(libc::EINVAL));
                     }
                 }
             }
@@ -124,17 +124,17 @@ impl Birth {
         if needs(libc::CLONE_THREAD, libc::CLONE_SIGHAND)
             || needs(libc::CLONE_SIGHAND, libc::CLONE_VM)
         {
-            return Err(Refusal::Errno(libc::EINVAL));
+            return Err(CloneError::Errno(libc::EINVAL));
         }
         if birth.flags & (ONLY_AT_HOME | INTO_CGROUP) != 0 {
-            return Err(Refusal::GoHome(HomeCall::described(
+            return Err(CloneError::GoHome(HomeCall::described(
                 "clone",
                 "clone with new namespaces",
             )));
         }
         if birth.flags & UNTRACED != 0 && birth.shares_memory() && !birth.is_thread() {
             // LeakSanitizer: the child traces its parent.
-            return Err(Refusal::GoHome(HomeCall::described(
+            return Err(CloneError::GoHome(HomeCall::described(
                 "clone",
                 "clone for a process that traces it",
             )));
@@ -143,17 +143,17 @@ impl Birth {
         Ok(birth)
     }
 
-    fn read_clone3(&mut self, regs: &Registers, memory: BodyMemory) -> Result<(), Refusal> {
+    fn read_clone3(&mut self, regs: &Registers, memory: BodyMemory) -> Result<(), CloneError> {
         let bytes = regs.rsi as usize;
         if bytes < 64 {
-            return Err(Refusal::Errno(libc::EINVAL));
+            return Err(CloneError::Errno(libc::EINVAL));
         }
         if bytes > 4096 {
-            return Err(Refusal::Errno(libc::E2BIG));
+            return Err(CloneError::Errno(libc::E2BIG));
         }
         let mut args = [0u8; 4096];
         if memory.read(regs.rdi, &mut args[..bytes]).is_err() {
-            return Err(Refusal::Errno(libc::EFAULT));
+            return Err(CloneError::Errno(libc::EFAULT));
         }
         let word = |index: usize| {
             let mut word = [0; 8];
@@ -161,7 +161,7 @@ impl Birth {
             u64::from_ne_bytes(word)
         };
         if args[88..].iter().any(|byte| *byte != 0) {
-            return Err(Refusal::Errno(libc::E2BIG));
+            return Err(CloneError::Errno(libc::E2BIG));
         }
         let [
             flags,
@@ -174,7 +174,7 @@ impl Birth {
             tls,
         ] = std::array::from_fn(word);
         if word(9) != 0 {
-            return Err(Refusal::GoHome(HomeCall::described(
+            return Err(CloneError::GoHome(HomeCall::described(
                 "clone3",
                 "clone3 with a chosen pid",
             )));
@@ -184,7 +184,7 @@ impl Birth {
             || flags >= FLAGS_END
             || (stack == 0) != (stack_bytes == 0)
         {
-            return Err(Refusal::Errno(libc::EINVAL));
+            return Err(CloneError::Errno(libc::EINVAL));
         }
         self.flags = (flags & !CLEAR_SIGHAND) | signal;
         self.stack = stack.wrapping_add(stack_bytes);
@@ -314,7 +314,7 @@ fn write_words(memory: BodyMemory, at: u64, words: [u64; 5]) {
 }
 
 /// Why a call of the clone family is not made.
-pub(crate) enum Refusal {
+pub(crate) enum CloneError {
     /// The kernel would return this errno.
     Errno(i32),
     /// The call works only at home.

@@ -62,7 +62,7 @@ pub(crate) fn serve(worker: &mut Worker, responder: Responder, notified: &Notifi
         return pass_to_tracer(&thread, responder, notified, is_captured);
     }
     recorder::call(thread.tid, notified.nr as u32, Call::Begins);
-    worker.supervisor.objects.has_mapped(thread.tid);
+    worker.supervisor.objects.end_mapping(thread.tid);
     let begun = lock(&thread.state).begun.take();
     let call = match Resumed::begin(worker, &thread, notified) {
         Ok(call) => call,

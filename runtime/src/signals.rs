@@ -60,17 +60,17 @@ fn is_sent(process: &Process, signal: i32) -> bool {
     process.holds(signal) || incoming.iter().any(|sent| sent.signal == signal)
 }
 
-/// Whether a signal may be due that home does not know of, now that a call of this thread is under
+/// Returns whether a signal may be due that home does not know of, now that a call of this thread is under
 /// way. A signal that was due before the call has been delivered before it, since the thread's mask
 /// changes only between calls. So only signals that have arrived since the last check count, unless
 /// the call waits with a mask of its own.
-pub(crate) fn may_be_due(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
+pub(crate) fn poll_arrivals(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
     let arrivals = thread.process.arrivals.load(Ordering::SeqCst);
     let looked = std::mem::replace(&mut lock(&thread.state).looked, arrivals);
     looked != arrivals || temporary.is_some() && !lock(&thread.process.incoming).is_empty()
 }
 
-/// Has [`may_be_due`] say yes for the next piece of a call: the last one may have ended before its interruption.
+/// Has [`poll_arrivals`] say yes for the next piece of a call: the last one may have ended before its interruption.
 pub(crate) fn check_again(thread: &Thread) {
     lock(&thread.state).looked = 0;
 }
@@ -385,7 +385,7 @@ pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> Signal
 
 /// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if
 /// it has to receive one first.
-pub(crate) fn may_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
+pub(crate) fn prepare_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
     let process = &thread.process;
     let mut receivers = lock(&process.receivers);
     let chosen = receivers.for_process(thread.outer);

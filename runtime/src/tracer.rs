@@ -126,7 +126,7 @@ impl Tracer {
                         );
                     }
                     Change::Ended(status) => {
-                        self.has_used(outer, usage);
+                        self.report_usage(outer, usage);
                         self.ended(outer, status);
                     }
                     Change::Stopped(stop) => self.handle(outer, stop),

@@ -233,7 +233,7 @@ impl SharedObjects {
     }
 
     /// Home has executed a call that came after this message.
-    pub(crate) fn has_arrived(&self, told: u64) {
+    pub(crate) fn confirm_changes(&self, told: u64) {
         if told == 0 {
             return;
         }
@@ -276,7 +276,7 @@ impl SharedObjects {
     }
 
     /// Thread `tid` (at home) has mapped what it was about to map, or never will.
-    pub(crate) fn has_mapped(&self, tid: i32) {
+    pub(crate) fn end_mapping(&self, tid: i32) {
         if self.is_used() {
             let state = &mut *lock(&self.state);
             let done = state.mapping.extract_if(.., |(of, _)| *of == tid);
@@ -510,15 +510,15 @@ mod tests {
         share(&objects, 1);
         // Thread 1 maps it after its process was checked, and goes on.
         let late = std::iter::from_fn(|| {
-            objects.has_mapped(1);
+            objects.end_mapping(1);
             None
         });
         assert_eq!(objects.unused(late), []);
-        objects.has_mapped(1);
+        objects.end_mapping(1);
         // The same, and home lets it do so only then.
         let later = std::iter::from_fn(|| {
             share(&objects, 1);
-            objects.has_mapped(1);
+            objects.end_mapping(1);
             None
         });
         assert_eq!(objects.unused(later), []);

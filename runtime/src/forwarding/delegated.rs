@@ -304,7 +304,7 @@ impl Worker {
         delegations.await_updates(applied + 1);
         if let Some(link) = lock(&thread.link).as_mut() {
             link.stopwatch
-                .has_read(fd, since.elapsed(), &mut link.sender);
+                .record_stall(fd, since.elapsed(), &mut link.sender);
         }
     }
 

@@ -141,7 +141,7 @@ impl Stopwatch {
     }
 
     /// Notes that a read of `fd` has waited for content.
-    pub(crate) fn has_read(&mut self, fd: i32, stalled: Duration, sender: &mut Sender) {
+    pub(crate) fn record_stall(&mut self, fd: i32, stalled: Duration, sender: &mut Sender) {
         if !self.is_on || stalled.is_zero() {
             return;
         }

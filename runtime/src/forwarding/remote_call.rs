@@ -154,7 +154,7 @@ impl Worker {
             if let Err(error) = asked.and_then(|()| link.send_call(kind, &self.call)) {
                 return self.lost(thread, &error);
             }
-            if interruptible && signals::may_be_due(thread, temporary) {
+            if interruptible && signals::poll_arrivals(thread, temporary) {
                 signals::interrupt_if_due(&self.supervisor.home, thread);
             }
             let received = link.await_answer();
@@ -171,7 +171,7 @@ impl Worker {
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();
             }
-            self.supervisor.objects.has_arrived(told);
+            self.supervisor.objects.confirm_changes(told);
             if answer.result == GONE {
                 return Verdict::Gone;
             }

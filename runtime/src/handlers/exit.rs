@@ -11,8 +11,8 @@ pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
     let (supervisor, process) = (&worker.supervisor, &thread.process);
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
     let what = "exit in its main thread";
-    if loses_leader && paged_memory::leaves_before(worker, thread, "exit", what)
-        || !signals::may_exit(supervisor, thread)
+    if loses_leader && paged_memory::leave_before(worker, thread, "exit", what)
+        || !signals::prepare_exit(supervisor, thread)
     {
         return Verdict::Answer(ERESTARTNOINTR);
     }

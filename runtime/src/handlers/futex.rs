@@ -199,7 +199,7 @@ impl Call<'_> {
     fn sleep(&self, asked: &Asked, deadline: Option<Instant>) -> bool {
         let process = &self.thread.process;
         let mut seen = process.changes();
-        let mut may_be_due = signals::may_be_due(self.thread, None);
+        let mut may_be_due = signals::poll_arrivals(self.thread, None);
         loop {
             let left = deadline.map_or(SIGNALS_LOOK, |end| {
                 end.saturating_duration_since(Instant::now())

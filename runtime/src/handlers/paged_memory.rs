@@ -29,7 +29,7 @@ pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     let has = |index: usize, flag: i32| args[index] & flag as u64 != 0;
     let is_read_only =
         || lock(&apart.read_only).overlaps(&(args[0]..args[0].saturating_add(args[1].max(1))));
-    if would_pin(thread, row, args) && leaves_before(worker, thread, row.name, row.name) {
+    if would_pin(thread, row, args) && leave_before(worker, thread, row.name, row.name) {
         return Verdict::Answer(ERESTARTNOINTR);
     }
     let needs_home = match i64::from(row.nr) {
@@ -89,7 +89,7 @@ fn would_pin(thread: &Thread, row: &Row, args: &[u64; 6]) -> bool {
 
 /// A thread is about to do `what` by the call `name`, after which its process could not follow its shared memory home. So a process
 /// that runs apart migrates home now. Returns whether it does: the thread then repeats its call there.
-pub(crate) fn leaves_before(worker: &Worker, thread: &Thread, name: &str, what: &str) -> bool {
+pub(crate) fn leave_before(worker: &Worker, thread: &Thread, name: &str, what: &str) -> bool {
     let leave = || {
         let what = format!("{what} while it shares memory with other nodes");
         worker

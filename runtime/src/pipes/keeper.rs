@@ -83,7 +83,7 @@ fn keep(supervisor: &Supervisor, shortcut: &Shortcut, lane: &mut Lane) -> Result
     supervisor.delegations.with(vfs::Client::forget_idle);
     shortcut.open(capacity.min(CAPACITY_MAX), content);
     while !happens(|| shortcut.is_disturbed())
-        && shortcut.was_read()
+        && shortcut.take_was_read()
         && ask(lane, Step::Check, &[])?.is_some()
     {}
     let content = shortcut.close();

@@ -194,8 +194,8 @@ impl Shortcut {
         self.changed.notify_all();
     }
 
-    /// Whether it was read since this was last asked.
-    pub(super) fn was_read(&self) -> bool {
+    /// Returns whether it was read since this was last asked.
+    pub(super) fn take_was_read(&self) -> bool {
         std::mem::take(&mut lock(&self.state).was_read)
     }
 

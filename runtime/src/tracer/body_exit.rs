@@ -19,7 +19,7 @@ const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
-    pub(crate) fn has_used(&mut self, outer: HostTid, usage: Usage) {
+    pub(crate) fn report_usage(&mut self, outer: HostTid, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);
         let thread = self.thread(outer);
         let Some(process) = thread
@@ -57,7 +57,7 @@ impl Tracer {
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
     pub(crate) fn ended(&mut self, outer: HostTid, wait_status: i32) {
         if let Some(birth) = self.births.remove(&outer) {
-            self.has_no_body(birth.pid);
+            self.report_unborn(birth.pid);
         }
         self.child_lanes.remove(&outer);
         self.newborn.remove(&outer);
@@ -84,7 +84,7 @@ impl Tracer {
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
         if !process.is_captured() {
-            self.supervisor.objects.has_mapped(thread.tid);
+            self.supervisor.objects.end_mapping(thread.tid);
         }
         if outer != process.outer {
             if !process.silent.load(Ordering::SeqCst) {

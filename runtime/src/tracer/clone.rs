@@ -23,7 +23,7 @@ use super::body::Body;
 use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::clone::{Birth, FORKS_AT_HOME, Refusal};
+use crate::clone::{Birth, CloneError, FORKS_AT_HOME};
 use crate::forwarding::client::{CallLane, GONE, VFORKS_AT_HOME};
 use crate::forwarding::own_calls::CLONE;
 use crate::guest::{HostTid, Process, Task, Thread};
@@ -51,8 +51,10 @@ impl Tracer {
         let started = self.supervisor.observed.then(Instant::now);
         let birth = match Birth::read(&regs, memory, started) {
             Ok(birth) => birth,
-            Err(Refusal::GoHome(what)) => return self.park(&thread, what),
-            Err(Refusal::Errno(errno)) => return self.answer_call(outer, regs, -i64::from(errno)),
+            Err(CloneError::GoHome(what)) => return self.park(&thread, what),
+            Err(CloneError::Errno(errno)) => {
+                return self.answer_call(outer, regs, -i64::from(errno));
+            }
         };
         if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
             // The child may get high descriptors by calls of the parent, and the other way round.
@@ -112,7 +114,7 @@ impl Tracer {
         lane: Option<Box<CallLane>>,
     ) -> Result<()> {
         let Some(birth) = self.births.get_mut(&outer) else {
-            self.has_no_body(i32::try_from(result).unwrap_or(0));
+            self.report_unborn(i32::try_from(result).unwrap_or(0));
             return Ok(());
         };
         if result == VFORKS_AT_HOME {

@@ -55,7 +55,7 @@ impl Tracer {
             .supervisor
             .answer_closed(thread, arguments(&regs)[0] as i32)
         {
-            Some(errno) => self.home_has_checked(thread.outer, Checked::Answer(errno), None),
+            Some(errno) => self.finish_checked_call(thread.outer, Checked::Answer(errno), None),
             None => self.ask_home(thread, execute),
         }
     }
@@ -76,7 +76,7 @@ impl Tracer {
             let reason = reasons::Reason::NoRoomForFilter(error.to_string());
             // The process migrates home, or continues here: nobody waits for the decision.
             let (decided, _) = mpsc::channel();
-            self.asked_to_return(process, reason, decided);
+            self.request_for_worker(process, reason, decided);
         }
         Ok(())
     }

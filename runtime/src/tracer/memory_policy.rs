@@ -46,7 +46,7 @@ const ERRORS: std::ops::Range<i64> = -4095..0;
 
 impl Tracer {
     /// Home has checked the call at which a thread is stopped.
-    pub(crate) fn home_has_checked(
+    pub(crate) fn finish_checked_call(
         &mut self,
         outer: HostTid,
         checked: Checked,

@@ -44,7 +44,7 @@ impl Tracer {
                 outer,
                 checked,
                 started,
-            } => self.home_has_checked(outer, checked, started)?,
+            } => self.finish_checked_call(outer, checked, started)?,
             Order::Taken {
                 outer,
                 received,
@@ -74,7 +74,7 @@ impl Tracer {
                 decided,
             } => {
                 if let Some(process) = self.process(body.pid) {
-                    self.asked_to_return(&process, reason, decided);
+                    self.request_for_worker(&process, reason, decided);
                 }
             }
             Order::Returned { body, result } => self.returned(body.pid, result),

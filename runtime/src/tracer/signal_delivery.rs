@@ -110,7 +110,7 @@ impl Tracer {
     pub(crate) fn deliver(&mut self, thread: &Arc<Thread>, signal: i32) -> Result<()> {
         let outer = thread.outer;
         let process = &thread.process;
-        if signal == libc::SIGILL && self.may_be_executed_elsewhere(thread)? {
+        if signal == libc::SIGILL && self.divert_instruction(thread)? {
             return Ok(());
         }
         Self::undo_early_interruption(thread)?;
@@ -125,14 +125,14 @@ impl Tracer {
             return self.resume(outer, Resume::Run);
         }
         if disposition == Disposition::Handled {
-            if self.has_paged_stack(thread)? {
+            if self.divert_paged_stack(thread)? {
                 return Ok(());
             }
             Self::end_call(thread)?;
             let place = || process.vdso.clone();
             vdso::leave_before_signal(process.outer.raw(), outer.raw(), signal, place)?;
         }
-        if self.leaves_core(thread, signal)? {
+        if self.divert_crash(thread, signal)? {
             return Ok(());
         }
         self.resume(outer, Resume::Signal(signal))

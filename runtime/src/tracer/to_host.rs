@@ -167,7 +167,7 @@ impl Tracer {
 
     fn cannot_make(&self, bodies: &[BodyId], reason: &Reason) {
         for body in bodies {
-            self.supervisor.objects.has_mapped(body.pid);
+            self.supervisor.objects.end_mapping(body.pid);
             self.supervisor.home.tell(&ToHome::Cannot {
                 body: *body,
                 reason: reason.clone(),

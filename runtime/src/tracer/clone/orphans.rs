@@ -15,7 +15,7 @@ pub(crate) const ORPHANS_LOOK: Duration = Duration::from_millis(500);
 
 impl Tracer {
     /// Reports that the child with this pid at home gets no body. 0: home has not given it one.
-    pub(crate) fn has_no_body(&self, pid: i32) {
+    pub(crate) fn report_unborn(&self, pid: i32) {
         if pid > 1 {
             self.supervisor.home.tell(&ToHome::Unborn { pid });
         }

@@ -22,7 +22,7 @@ use sys::thread::lock;
 impl Tracer {
     /// A thread is about to receive `signal`, whose details are in place. If that would leave a
     /// core file the thread stays stopped until home has decided: the result is true.
-    pub(crate) fn leaves_core(&mut self, thread: &Arc<Thread>, signal: i32) -> Result<bool> {
+    pub(crate) fn divert_crash(&mut self, thread: &Arc<Thread>, signal: i32) -> Result<bool> {
         let body = thread.process.body;
         match fatal_signals::dumps_core(thread.outer.raw(), signal) {
             true => self.receive_at_home(thread, ToHome::Crashed { body }),
@@ -30,9 +30,9 @@ impl Tracer {
         }
     }
 
-    /// As [`Self::leaves_core`], for a signal with a handler: the kernel here would not wait for a page of the
+    /// As [`Self::divert_crash`], for a signal with a handler: the kernel here would not wait for a page of the
     /// stack that is on another node.
-    pub(crate) fn has_paged_stack(&mut self, thread: &Thread) -> Result<bool> {
+    pub(crate) fn divert_paged_stack(&mut self, thread: &Thread) -> Result<bool> {
         /// Enough for a signal frame with the largest registers.
         const FRAME_BYTES: u64 = 16 << 10;
         if thread.process.apart().is_none() {

@@ -26,7 +26,7 @@ pub(crate) struct Preceding {
 impl Tracer {
     /// All threads of a process are stopped: asks home for room if pre-copy is allowed and
     /// worthwhile. Returns whether the process waits for the answer.
-    pub(crate) fn asks_for_room(&mut self, process: &Arc<Process>) -> bool {
+    pub(crate) fn ask_for_room(&mut self, process: &Arc<Process>) -> bool {
         let (pid, outer) = (process.pid, process.outer);
         let Some(body) = self.bodies.get_mut(&pid) else {
             return false;

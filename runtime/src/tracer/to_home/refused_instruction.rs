@@ -17,7 +17,7 @@ const REMEMBERED_MAX: usize = 1024;
 impl Tracer {
     /// A thread is about to receive SIGILL. If another processor may execute its instruction, the
     /// thread stays stopped until home has decided: the result is true.
-    pub(crate) fn may_be_executed_elsewhere(&mut self, thread: &Arc<Thread>) -> Result<bool> {
+    pub(crate) fn divert_instruction(&mut self, thread: &Arc<Thread>) -> Result<bool> {
         let process = &thread.process;
         let Some(instruction) = refused_instruction::of(thread.outer.raw())? else {
             return Ok(false);

@@ -54,7 +54,7 @@ impl Tracer {
     }
 
     /// As [`request`](Self::request), for this `reason`.
-    pub(crate) fn ask_to_return(&mut self, process: &Process, reason: Reason, waiter: Waiter) {
+    pub(crate) fn request_return(&mut self, process: &Process, reason: Reason, waiter: Waiter) {
         let body = process.body;
         self.request(process, ToHome::AskReturn { body, reason }, waiter);
     }
@@ -106,7 +106,7 @@ impl Tracer {
     }
 
     /// A worker's thread makes a call that works only at home.
-    pub(crate) fn asked_to_return(
+    pub(crate) fn request_for_worker(
         &mut self,
         process: &Process,
         reason: Reason,
@@ -115,7 +115,7 @@ impl Tracer {
         match self.obstacle(process) {
             // Fails if the worker is gone.
             Some(obstacle) => drop(decided.send(Decision::Remains(obstacle))),
-            None => self.ask_to_return(process, reason, Waiter::Worker(decided)),
+            None => self.request_return(process, reason, Waiter::Worker(decided)),
         }
     }
 
@@ -127,7 +127,7 @@ impl Tracer {
             self.supervisor.say_remains(process, &what, &why);
             return self.answer_call(outer, outer.registers()?, -i64::from(libc::ENOSYS));
         }
-        self.ask_to_return(process, Reason::Called(what), Waiter::Call(outer));
+        self.request_return(process, Reason::Called(what), Waiter::Call(outer));
         Ok(())
     }
 
@@ -139,7 +139,7 @@ impl Tracer {
         if self.obstacle(&thread.process).is_some() {
             return self.repeat_call(outer, outer.registers()?);
         }
-        self.ask_to_return(
+        self.request_return(
             &thread.process,
             Reason::VforkOfDebugger,
             Waiter::Vfork(outer),

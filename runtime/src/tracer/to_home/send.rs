@@ -58,10 +58,11 @@ impl Tracer {
                 Err(error) => return self.give_up(group, &error.reason()),
             }
         }
-        let large = images
-            .iter()
-            .filter(|(process, _, image)| self.is_too_large(process, image));
-        let has_large = large.count() > 0;
+        let mut has_large = false;
+        for (process, _, image) in &images {
+            self.find_written(process);
+            has_large |= self.is_too_large(process.pid, image);
+        }
         let asks = |pid| {
             self.bodies
                 .get(pid)
@@ -167,7 +168,7 @@ impl Tracer {
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
         for thread in threads {
-            self.supervisor.objects.has_mapped(thread.tid);
+            self.supervisor.objects.end_mapping(thread.tid);
         }
         let body = self.bodies.get(&process.pid);
         let held = body.map(|body| &body.departure.held);

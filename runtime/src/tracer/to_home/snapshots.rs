@@ -101,13 +101,11 @@ impl Tracer {
         }
     }
 
-    /// Finds the pages that `process` has written since the last call. Returns whether its `image` has more of them than home wants.
-    pub(crate) fn is_too_large(&mut self, process: &Process, image: &Image) -> bool {
-        let Some((since, _, bytes_max)) = self.asked_snapshot(process.pid) else {
-            return false;
-        };
-        let mut bytes = image.page_bytes();
-        if let Some(baseline) = self.baseline(process.pid) {
+    /// Finds the pages that `process` has written since the last call, if home has asked for a snapshot.
+    pub(crate) fn find_written(&mut self, process: &Process) {
+        if let Some((since, ..)) = self.asked_snapshot(process.pid)
+            && let Some(baseline) = self.baseline(process.pid)
+        {
             if baseline.number != since {
                 (baseline.clean, baseline.digests) = Default::default();
             }
@@ -116,13 +114,25 @@ impl Tracer {
                 .tracker
                 .renew(process.outer.raw(), WATCHED_BYTES_MIN);
             baseline.clean = page_runs::common(&baseline.clean, &clean.unwrap_or_default());
-            bytes = page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean));
         }
-        bytes > bytes_max
+    }
+
+    /// Whether `image` of process `pid` has more written pages than home wants.
+    pub(crate) fn is_too_large(&self, pid: i32, image: &Image) -> bool {
+        let bytes = || match self
+            .bodies
+            .get(&pid)
+            .and_then(|body| body.baseline.as_ref())
+        {
+            Some(baseline) => page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean)),
+            None => image.page_bytes(),
+        };
+        self.asked_snapshot(pid)
+            .is_some_and(|(.., bytes_max)| bytes() > bytes_max)
     }
 
     /// Takes the pages that home has out of the image of `process`, which is the next baseline. Call
-    /// [`is_too_large`](Self::is_too_large) first.
+    /// [`find_written`](Self::find_written) first.
     pub(crate) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
         let Some((_, number, _)) = self.asked_snapshot(process.pid) else {
             return;

@@ -79,7 +79,7 @@ impl Tracer {
     }
 
     /// Whether a recalled process is stopped completely and not yet sent.
-    fn stands_still(&self, pid: i32) -> bool {
+    fn is_stopped(&self, pid: i32) -> bool {
         let threads = self.supervisor.threads.of(pid);
         let is_still = |body: &Body| {
             let holds = |thread: &Arc<Thread>| body.departure.held.contains_key(&thread.outer);
@@ -91,7 +91,7 @@ impl Tracer {
     /// Captures and sends the process if all its threads are stopped. Processes that share its
     /// memory migrate with it, so waits until they are stopped, too.
     pub(crate) fn leave_if_still(&mut self, pid: i32) {
-        if !self.stands_still(pid) {
+        if !self.is_stopped(pid) {
             return;
         }
         let Some(process) = self.process(pid) else {
@@ -106,10 +106,10 @@ impl Tracer {
         let moving: Vec<i32> = group
             .iter()
             .copied()
-            .filter(|of| !self.stands_still(*of))
+            .filter(|of| !self.is_stopped(*of))
             .collect();
         if moving.is_empty() {
-            if group.len() > 1 || !self.asks_for_room(&process) {
+            if group.len() > 1 || !self.ask_for_room(&process) {
                 self.send_group(&group);
                 // Others wait for those that shared their memory when they were stopped.
                 group.into_iter().for_each(|left| self.leave_without(left));
@@ -143,7 +143,7 @@ impl Tracer {
             self.bodies
                 .get(other)
                 .is_some_and(|body| body.phase() != Phase::Sent)
-                && !self.stands_still(*other)
+                && !self.is_stopped(*other)
         };
         Some(Vec::from_iter(called.iter().copied().filter(is_late))).filter(|late| !late.is_empty())
     }
