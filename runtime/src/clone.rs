@@ -12,6 +12,7 @@ use sys::ptrace::Registers;
 use sys::seccomp::NOWHERE;
 use syscalls::marshal::Marshalled;
 use syscalls::memory::GuestMemory;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::own_calls::CLONE;
@@ -151,16 +152,14 @@ impl Birth {
         if bytes > 4096 {
             return Err(CloneError::Errno(libc::E2BIG));
         }
-        let mut args = [0u8; 4096];
-        if memory.read(regs.rdi, &mut args[..bytes]).is_err() {
+        let mut words = [0u64; 512];
+        if memory
+            .read(regs.rdi, &mut words.as_mut_bytes()[..bytes])
+            .is_err()
+        {
             return Err(CloneError::Errno(libc::EFAULT));
         }
-        let word = |index: usize| {
-            let mut word = [0; 8];
-            word.copy_from_slice(&args[index * 8..index * 8 + 8]);
-            u64::from_ne_bytes(word)
-        };
-        if args[88..].iter().any(|byte| *byte != 0) {
+        if words[11..].iter().any(|word| *word != 0) {
             return Err(CloneError::Errno(libc::E2BIG));
         }
         let [
@@ -172,8 +171,9 @@ impl Birth {
             stack,
             stack_bytes,
             tls,
-        ] = std::array::from_fn(word);
-        if word(9) != 0 {
+            ..,
+        ] = words;
+        if words[9] != 0 {
             return Err(CloneError::GoHome(HomeCall::described(
                 "clone3",
                 "clone3 with a chosen pid",
@@ -308,9 +308,8 @@ impl Birth {
 
 /// Writes the first words of a `struct clone_args`.
 fn write_words(memory: BodyMemory, at: u64, words: [u64; 5]) {
-    let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
     // The structure was readable a moment ago. If it cannot be written, clone3 returns the error.
-    let _ = memory.write(at, &bytes);
+    let _ = memory.write(at, words.as_bytes());
 }
 
 /// Why a call of the clone family is not made.

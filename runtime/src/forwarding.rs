@@ -10,6 +10,7 @@ mod long_writes;
 mod low_water;
 pub(crate) mod own_calls;
 pub(crate) mod piped;
+pub(crate) mod queries;
 mod receive_all;
 pub(crate) mod remote_call;
 pub(crate) mod responder;

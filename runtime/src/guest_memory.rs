@@ -12,13 +12,14 @@ use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use protocol::messages::coherence::Spot;
 use sys::maps::{self, Area};
 use sys::thread::lock;
 use sys::vm;
 use syscalls::memory::GuestMemory;
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
@@ -274,13 +275,7 @@ impl GuestMemory for ByPages<'_> {
                 .ok()
                 .map(|()| at - offset);
         }
-        kept.map_or(0, |at_page| {
-            Literal {
-                at: at_page,
-                bytes: page,
-            }
-            .read_some(at, into)
-        })
+        kept.map_or(0, |_| copy_front(&page[offset as usize..], into))
     }
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
@@ -293,21 +288,28 @@ impl GuestMemory for ByPages<'_> {
     }
 }
 
-/// Bytes of the runtime to which an internal call points, as if at address `at`.
-pub(crate) struct Literal<'a> {
-    pub(crate) at: u64,
-    pub(crate) bytes: &'a [u8],
+/// Address at which an internal call finds a [`Literal`] or a [`Scratch`]. No program has memory there.
+pub(crate) const OWN: u64 = 0x1000;
+
+/// Returns the offset of address `at` in so many `bytes` at [`OWN`]; their end if it is outside.
+fn own_offset(at: u64, bytes: usize) -> usize {
+    at.checked_sub(OWN)
+        .map_or(bytes, |offset| bytes.min(offset as usize))
 }
+
+/// Copies as many bytes as both have, and returns their number.
+fn copy_front(from: &[u8], into: &mut [u8]) -> usize {
+    let n = from.len().min(into.len());
+    into[..n].copy_from_slice(&from[..n]);
+    n
+}
+
+/// Bytes of the runtime to which an internal call points. Writes are discarded.
+pub(crate) struct Literal<'a>(pub(crate) &'a [u8]);
 
 impl GuestMemory for Literal<'_> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
-        let from = at
-            .checked_sub(self.at)
-            .and_then(|offset| self.bytes.get(offset as usize..))
-            .unwrap_or(&[]);
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        copy_front(&self.0[own_offset(at, self.0.len())..], into)
     }
 
     fn write_some(&self, _at: u64, from: &[u8]) -> usize {
@@ -319,49 +321,30 @@ impl GuestMemory for Literal<'_> {
     }
 }
 
-/// Writable memory of the runtime to which an internal call points, as if at address `at`.
-pub(crate) struct Scratch<const N: usize> {
-    at: u64,
-    bytes: Mutex<[u8; N]>,
-}
+/// A writable value of the runtime to which an internal call points.
+pub(crate) struct Scratch<T>(RefCell<T>);
 
-impl<const N: usize> Scratch<N> {
-    pub(crate) fn new(at: u64, bytes: [u8; N]) -> Scratch<N> {
-        Scratch {
-            at,
-            bytes: Mutex::new(bytes),
-        }
+impl<T> Scratch<T> {
+    pub(crate) fn new(value: T) -> Scratch<T> {
+        Scratch(value.into())
     }
 
-    /// The present content.
-    pub(crate) fn bytes(&self) -> [u8; N] {
-        *lock(&self.bytes)
-    }
-
-    fn offset(&self, at: u64) -> usize {
-        at.checked_sub(self.at)
-            .map_or(N, |offset| offset.min(N as u64) as usize)
+    pub(crate) fn into_inner(self) -> T {
+        self.0.into_inner()
     }
 }
 
-impl<const N: usize> GuestMemory for Scratch<N> {
+impl<T: FromBytes + IntoBytes + Immutable> GuestMemory for Scratch<T> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
-        let bytes = lock(&self.bytes);
-        let from = &bytes[self.offset(at)..];
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        Literal(self.0.borrow().as_bytes()).read_some(at, into)
     }
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
-        let mut bytes = lock(&self.bytes);
-        let into = &mut bytes[self.offset(at)..];
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        let offset = own_offset(at, size_of::<T>());
+        copy_front(from, &mut self.0.borrow_mut().as_mut_bytes()[offset..])
     }
 
     fn writable(&self, at: u64, bytes: u64) -> u64 {
-        bytes.min((N - self.offset(at)) as u64)
+        bytes.min((size_of::<T>() - own_offset(at, size_of::<T>())) as u64)
     }
 }

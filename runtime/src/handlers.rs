@@ -104,7 +104,7 @@ fn prctl(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict
             return match args[1] {
                 FILTER => seccomp::install(worker, thread, 0, args[2], row.name),
                 STRICT => worker.migrate_home(thread, HomeCall::named(row.name)),
-                _ => Verdict::Answer(-i64::from(libc::EINVAL)),
+                _ => Verdict::error(libc::EINVAL),
             };
         }
         libc::PR_SET_NAME if worker.supervisor.defer_name(thread, args[1]) => {

@@ -23,7 +23,7 @@ use syscalls::marshal::Marshalled;
 use crate::forwarding::own_calls::TAKE_DETAILS;
 use crate::guest::Threads;
 use crate::guest::{Disposition, Incoming, Process, Sent, TemporaryMask, Thread};
-use crate::guest_memory::Scratch;
+use crate::guest_memory::{OWN, Scratch};
 use crate::home::Home;
 use crate::supervisor::Supervisor;
 
@@ -320,14 +320,14 @@ pub(crate) fn forget_taken(threads: &Threads, process: &Process, set: u64) {
 /// Takes a signal that is pending at home for `thread` or its process. `None`: another thread has
 /// taken it.
 pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
-    const SET: u64 = 0x1000;
-    const TIME: u64 = SET + 8;
+    // The set, a timeout of zero, and room for the details.
+    const TIME: u64 = OWN + 8;
     const INFO: u64 = TIME + 16;
-    let mut bytes = [0; 24 + 128];
-    bytes[..8].copy_from_slice(&bit(signal).to_le_bytes());
-    let memory = Scratch::new(SET, bytes);
+    let mut words = [0; 3 + 16];
+    words[0] = bit(signal);
+    let memory = Scratch::new(words);
     let mut call = Marshalled::new();
-    call.marshal(&TAKE_DETAILS, &[SET, INFO, TIME, 8, 0, 0], &memory)
+    call.marshal(&TAKE_DETAILS, &[OWN, INFO, TIME, 8, 0, 0], &memory)
         .ok()?;
     let mut link = lock(&thread.link);
     let link = link.as_mut()?;
@@ -338,9 +338,8 @@ pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
     thread
         .process
         .apply_signal_number(answer.signals & !MORE_SIGNALS);
-    let mut details = [0; 128];
-    details.copy_from_slice(&memory.bytes()[24..]);
-    (result == i64::from(signal)).then_some(details)
+    let [_, _, _, details @ ..] = memory.into_inner();
+    (result == i64::from(signal)).then_some(zerocopy::transmute!(details))
 }
 
 /// Takes the signals of `set` that are pending in the body because `thread` blocks them, with their
@@ -375,12 +374,9 @@ const SI_KERNEL: i32 = 0x80;
 
 /// `siginfo_t` of kill(2) or tgkill(2) by process `pid` of user `uid`.
 pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> SignalInfo {
-    let mut info = [0; 128];
-    info[0..4].copy_from_slice(&signal.to_ne_bytes());
-    info[8..12].copy_from_slice(&code.to_ne_bytes());
-    info[16..20].copy_from_slice(&pid.to_ne_bytes());
-    info[20..24].copy_from_slice(&uid.to_ne_bytes());
-    info
+    let mut fields = [0; 32];
+    fields[..6].copy_from_slice(&[signal, 0, code, 0, pid, uid.cast_signed()]);
+    zerocopy::transmute!(fields)
 }
 
 /// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if

@@ -12,6 +12,7 @@ use vfs::Client;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
+use zerocopy::IntoBytes;
 
 use super::own_calls::{NOTHING, RENEW};
 use super::remote_call::{Verdict, Worker};
@@ -344,19 +345,13 @@ impl Worker {
             .with(|client| client.begin(&caller, forwarded, &mut ask));
         self.ask = (ask != Ask::default()).then_some(ask);
         let verdict = execute(self);
-        let result = match verdict {
-            Verdict::Answer(result) => Some(result),
-            Verdict::Native | Verdict::Gone => None,
-        };
-        let mut ends = [[0; 4]; 2];
+        let result = verdict.result();
+        let mut ends = [0i32; 2];
         let has_pipe = matches!(
             (row.nr.into(), result),
             (libc::SYS_pipe | libc::SYS_pipe2, Some(0))
         ) && thread.process.is_alone()
-            && thread
-                .memory()
-                .read(args[0], ends.as_flattened_mut())
-                .is_ok();
+            && thread.memory().read(args[0], ends.as_mut_bytes()).is_ok();
         let caller = Caller {
             epoch: self.epoch.take(),
             ..self.supervisor.caller(thread)
@@ -364,7 +359,7 @@ impl Worker {
         let reply = self.reply.take();
         self.supervisor.delegations.with(|client| {
             if has_pipe {
-                client.made_pipe(caller.table, ticket, ends.map(i32::from_ne_bytes));
+                client.made_pipe(caller.table, ticket, ends);
             }
             client.end(&caller, ticket, result, reply);
         });

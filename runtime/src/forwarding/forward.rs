@@ -136,7 +136,7 @@ impl Worker {
             }
             if self.call.marshal(row, &rest, memory).is_err() {
                 // Another thread has unmapped the memory meanwhile.
-                break Verdict::Answer(-i64::from(libc::EFAULT));
+                break Verdict::error(libc::EFAULT);
             }
             match self.round_trip(thread, call.kind, memory, call.temporary, true) {
                 Verdict::Answer(REPEAT) => {}

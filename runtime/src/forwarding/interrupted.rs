@@ -7,12 +7,10 @@ use sys::seccomp::Notification;
 use sys::thread::lock;
 
 use crate::forwarding::low_water;
-use crate::forwarding::own_calls::STATUS;
 use crate::forwarding::receive_all;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::socket_timeout::{self, Limited};
 use crate::guest::{TemporaryMask, Thread};
-use crate::guest_memory::Scratch;
 use crate::handlers::mmsg;
 
 /// A notified call, and what must be known if it is interrupted.
@@ -167,24 +165,13 @@ fn can_transfer_rest(
     done: u64,
 ) -> bool {
     if let Some(output) = copies::output(nr, args) {
-        return mode_of(worker, thread, output).is_some_and(copies::continues_into);
+        let status = worker.status(thread, output);
+        return status.is_ok_and(|status| copies::continues_into(status.mode));
     }
     match receive_all::waits(thread, nr, args) {
         true => receive_all::goes_on(worker, thread, nr, args),
         false => mmsg::complete_last(worker, thread, nr, args, done),
     }
-}
-
-/// Returns `st_mode` of a descriptor.
-fn mode_of(worker: &mut Worker, thread: &Thread, fd: u64) -> Option<u32> {
-    const AT: u64 = 0x1000;
-    let status = Scratch::new(AT, [0; size_of::<libc::stat>()]);
-    let Verdict::Answer(0) = worker.internal_call(thread, &STATUS, &[fd, AT, 0, 0, 0, 0], &status)
-    else {
-        return None;
-    };
-    let mode = *status.bytes()[std::mem::offset_of!(libc::stat, st_mode)..].first_chunk()?;
-    Some(u32::from_le_bytes(mode))
 }
 
 /// Shortens a call that the thread has arrived in to its rest, a read to that up to `mark`. Returns it with the bytes that were

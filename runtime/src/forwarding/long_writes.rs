@@ -6,6 +6,7 @@ use syscalls::Marshalled;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 use syscalls::wire::{CALL_BYTES_MAX, WHOLE_BYTES_MAX};
+use zerocopy::IntoBytes;
 
 use crate::forwarding::own_calls::FLAGS;
 use crate::forwarding::remote_call::{Verdict, Worker};
@@ -17,9 +18,9 @@ fn length(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<u64> {
     match i64::from(row.nr) {
         libc::SYS_write | libc::SYS_pwrite64 => Some(args[2]),
         libc::SYS_writev | libc::SYS_pwritev | libc::SYS_pwritev2 => {
-            let mut vectors = vec![[0; 16]; args[2].min(libc::UIO_MAXIOV as u64) as usize];
-            memory.read(args[1], vectors.as_flattened_mut()).ok()?;
-            let length = |vector: &[u8; 16]| (u128::from_le_bytes(*vector) >> 64) as u64;
+            let mut vectors = vec![[0u64; 2]; args[2].min(libc::UIO_MAXIOV as u64) as usize];
+            memory.read(args[1], vectors.as_mut_bytes()).ok()?;
+            let length = |[_, length]: &[u64; 2]| *length;
             Some(vectors.iter().map(length).fold(0, u64::saturating_add))
         }
         _ => None,

@@ -9,10 +9,8 @@ use sys::thread::lock;
 use syscalls::Row;
 use syscalls::descriptor_use::may_use;
 
-use super::own_calls::STATUS;
 use super::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::Scratch;
 use crate::pipes::keeper;
 use crate::pipes::shortcut::Shortcut;
 use crate::pipes::transfer::Transfer;
@@ -99,18 +97,14 @@ impl Worker {
 
     /// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
     pub(crate) fn learn_pipe(&mut self, thread: &Thread, row: &Row, args: &[u64; 6], result: i64) {
-        /// Address of `struct stat` in the internal call.
-        const AT: u64 = 0x1000;
         let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
         if !reads || !self.supervisor.writes_behind || !lock(&thread.state).reads.add() {
             return;
         }
-        let status = Scratch::new(AT, [0; 144]);
-        self.internal_call(thread, &STATUS, &[args[0], AT, 0, 0, 0, 0], &status);
-        let [inode, mode] =
-            [1, 3].map(|word| u64::from_ne_bytes(status.bytes().as_chunks().0[word]));
-        if mode as u32 & libc::S_IFMT == libc::S_IFIFO {
-            keeper::start(&self.supervisor, inode);
+        if let Ok(status) = self.status(thread, args[0])
+            && status.mode & libc::S_IFMT == libc::S_IFIFO
+        {
+            keeper::start(&self.supervisor, status.inode);
         }
     }
 

@@ -8,10 +8,7 @@ use crate::forwarding::own_calls::POLL;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::forwarding::socket_timeout::{self, option};
 use crate::guest::Thread;
-use crate::guest_memory::Scratch;
-
-/// Address in the internal call at which the `struct pollfd` appears.
-const POLLED: u64 = 0x1000;
+use crate::guest_memory::{OWN, Scratch};
 
 /// Whether a call waits for all of its bytes.
 pub(crate) fn waits(thread: &Thread, nr: u32, args: &[u64; 6]) -> bool {
@@ -26,18 +23,12 @@ pub(crate) fn goes_on(worker: &mut Worker, thread: &Thread, nr: u32, args: &[u64
 }
 
 fn source(worker: &mut Worker, thread: &Thread, fd: u64) -> Option<Source> {
-    let mut number = |name| {
-        let value = option(worker, thread, fd, name)?;
-        let bytes = value.first_chunk()?;
-        Some(i32::from_le_bytes(*bytes))
-    };
+    let mut number = |name| Some(option(worker, thread, fd, name)?[0] as i32);
     let (kind, domain) = (number(libc::SO_TYPE)?, number(libc::SO_DOMAIN)?);
-    let mut polled = [0; 8];
-    polled[..4].copy_from_slice(&(fd as u32).to_le_bytes());
-    let polled = Scratch::new(POLLED, polled);
-    worker.internal_call(thread, &POLL, &[POLLED, 1, 0, 0, 0, 0], &polled);
-    let events = polled.bytes();
-    let events = i16::from_le_bytes([events[6], events[7]]);
+    // `struct pollfd`: the descriptor, and then `events` and `revents`.
+    let polled = Scratch::new([fd as i32, 0]);
+    worker.internal_call(thread, &POLL, &[OWN, 1, 0, 0, 0, 0], &polled);
+    let [_events, events]: [i16; 2] = zerocopy::transmute!(polled.into_inner()[1]);
     Some(Source {
         is_stream: kind == libc::SOCK_STREAM,
         is_unix: domain == libc::AF_UNIX,

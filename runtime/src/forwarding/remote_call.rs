@@ -45,6 +45,21 @@ pub(crate) enum Verdict {
     Gone,
 }
 
+impl Verdict {
+    /// The call fails with this errno.
+    pub(crate) fn error(errno: i32) -> Verdict {
+        Verdict::Answer(-i64::from(errno))
+    }
+
+    /// The result, if the call is answered.
+    pub(crate) fn result(&self) -> Option<i64> {
+        match self {
+            Verdict::Answer(result) => Some(*result),
+            Verdict::Native | Verdict::Gone => None,
+        }
+    }
+}
+
 /// Makes calls at home for guests, one at a time. Its buffers are reused from call to call.
 pub(crate) struct Worker {
     pub(crate) supervisor: Arc<Supervisor>,
@@ -112,7 +127,7 @@ impl Worker {
         self.call
             .marshal(row, args, memory)
             .map_err(|error| match error {
-                MarshalError::Errno(Errno(errno)) => Verdict::Answer(-i64::from(errno)),
+                MarshalError::Errno(Errno(errno)) => Verdict::error(errno),
                 MarshalError::GoHome(reason) => self.migrate_home(thread, with_gap(row, reason)),
             })
     }
@@ -229,7 +244,7 @@ impl Worker {
             Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),
             Decision::Remains(why) => {
                 self.supervisor.say_remains(&thread.process, &call, &why);
-                Verdict::Answer(-i64::from(libc::ENOSYS))
+                Verdict::error(libc::ENOSYS)
             }
         }
     }

@@ -9,10 +9,8 @@ use image::interrupted_calls::{self, Rest, Unfinished};
 use crate::forwarding::own_calls::{GET_OPTION, SET_OPTION};
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::Scratch;
+use crate::guest_memory::{OWN, Scratch};
 
-/// Address in the internal calls at which values and their lengths appear.
-const SCRATCH: u64 = 0x1000;
 /// Bytes of a `struct timeval`.
 const VALUE_BYTES: u64 = 16;
 
@@ -23,29 +21,15 @@ pub(crate) struct Limited {
     own: Duration,
 }
 
-/// Returns an option of a socket at level SOL_SOCKET. If its value is shorter than that, the rest is
+/// Returns an option of a socket at level SOL_SOCKET. If its value is shorter than two words, the rest is
 /// not defined.
-pub(crate) fn option(
-    worker: &mut Worker,
-    thread: &Thread,
-    fd: u64,
-    name: i32,
-) -> Option<[u8; VALUE_BYTES as usize]> {
-    let mut bytes = [0; 20];
-    bytes[16..].copy_from_slice(&(VALUE_BYTES as u32).to_le_bytes());
-    let memory = Scratch::new(SCRATCH, bytes);
-    let args = [
-        fd,
-        libc::SOL_SOCKET as u64,
-        name as u64,
-        SCRATCH,
-        SCRATCH + VALUE_BYTES,
-        0,
-    ];
-    let Verdict::Answer(0) = worker.internal_call(thread, &GET_OPTION, &args, &memory) else {
-        return None;
-    };
-    memory.bytes().first_chunk().copied()
+pub(crate) fn option(worker: &mut Worker, thread: &Thread, fd: u64, name: i32) -> Option<[u64; 2]> {
+    let memory = Scratch::new([0, 0, VALUE_BYTES]);
+    let level = libc::SOL_SOCKET as u64;
+    let args = [fd, level, name as u64, OWN, OWN + VALUE_BYTES, 0];
+    let verdict = worker.internal_call(thread, &GET_OPTION, &args, &memory);
+    let [value @ .., _length] = memory.into_inner();
+    matches!(verdict, Verdict::Answer(0)).then_some(value)
 }
 
 /// Returns the socket of a call with the timeout that it has, if it has one.
@@ -62,23 +46,15 @@ fn timeout(
     fd: u64,
     direction: Direction,
 ) -> Option<Duration> {
-    let value = option(worker, thread, fd, direction.option())?;
-    let word = |at: usize| {
-        let mut word = [0; 8];
-        word.copy_from_slice(&value[at..at + 8]);
-        u64::from_le_bytes(word)
-    };
-    let limit = Duration::new(word(0), (word(8) as u32).checked_mul(1000)?);
+    let [seconds, micros] = option(worker, thread, fd, direction.option())?;
+    let limit = Duration::new(seconds, (micros as u32).checked_mul(1000)?);
     (!limit.is_zero()).then_some(limit)
 }
 
 fn set(worker: &mut Worker, thread: &Thread, fd: u64, direction: Direction, limit: Duration) {
-    let words = [limit.as_secs(), u64::from(limit.subsec_micros())].map(u64::to_le_bytes);
-    let mut bytes = [0; 16];
-    bytes.copy_from_slice(words.as_flattened());
-    let memory = Scratch::new(SCRATCH, bytes);
+    let memory = Scratch::new([limit.as_secs(), limit.subsec_micros().into()]);
     let (level, option) = (libc::SOL_SOCKET as u64, direction.option() as u64);
-    let args = [fd, level, option, SCRATCH, VALUE_BYTES, 0];
+    let args = [fd, level, option, OWN, VALUE_BYTES, 0];
     // Ignore the error: another thread has closed the socket.
     worker.internal_call(thread, &SET_OPTION, &args, &memory);
 }

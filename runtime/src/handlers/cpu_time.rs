@@ -36,6 +36,6 @@ pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     here.plus(process.spent).add_to_ticks(&mut own);
     match thread.memory().write(args[0], &own) {
         Ok(()) => verdict,
-        Err(_) => Verdict::Answer(-i64::from(libc::EFAULT)),
+        Err(_) => Verdict::error(libc::EFAULT),
     }
 }

@@ -8,11 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use protocol::Kind;
 use syscalls::memory::GuestMemory;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::own_calls::CLOCK;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::{BodyMemory, Scratch};
+use crate::guest_memory::{BodyMemory, OWN, Scratch};
 
 /// Earliest deadline that is a time of day, the year 2001. The calls do not name their clock, but no
 /// other clock gets that far: those count from boot.
@@ -41,20 +42,20 @@ pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
 /// Returns the deadline at address `at` by the clock of home. `None`: it needs no change, or it is
 /// wrong, which home reports.
 fn at_home(worker: &mut Worker, thread: &Thread, at: u64) -> Option<Duration> {
-    const ANSWER: u64 = 0x1000;
-    let mut bytes = [0; 16];
-    if at == 0 || thread.memory().read(at, &mut bytes).is_err() {
-        return None;
-    }
-    let deadline = from_timespec(bytes).filter(|deadline| *deadline >= TIME_OF_DAY_MIN)?;
+    let time = (at != 0).then(|| thread.memory().read_words(at))?.ok()?;
+    let deadline = from_timespec(time).filter(|deadline| *deadline >= TIME_OF_DAY_MIN)?;
     let now = || SystemTime::UNIX_EPOCH.elapsed().ok();
-    let answer = Scratch::new(ANSWER, [0; 16]);
-    let args = [libc::CLOCK_REALTIME as u64, ANSWER, 0, 0, 0, 0];
+    let answer = Scratch::new([0u64; 2]);
+    let args = [libc::CLOCK_REALTIME as u64, OWN, 0, 0, 0, 0];
     let asked = now()?;
     let Verdict::Answer(0) = worker.internal_call(thread, &CLOCK, &args, &answer) else {
         return None;
     };
-    shift(deadline, asked..=now()?, from_timespec(answer.bytes())?)
+    shift(
+        deadline,
+        asked..=now()?,
+        from_timespec(answer.into_inner())?,
+    )
 }
 
 /// Shifts `deadline` to a clock that showed `home` at some moment of `trip`, so that it never passes
@@ -73,9 +74,8 @@ fn shift(
     (!trip.contains(&home)).then(|| shifted.clamp(earliest, latest))
 }
 
-fn from_timespec(bytes: [u8; 16]) -> Option<Duration> {
-    let (words, _) = bytes.as_chunks();
-    let [seconds, ns] = [words[0], words[1]].map(i64::from_le_bytes);
+fn from_timespec(time: [u64; 2]) -> Option<Duration> {
+    let [seconds, ns] = time.map(u64::cast_signed);
     (seconds >= 0 && (0..1_000_000_000).contains(&ns))
         .then(|| Duration::new(seconds as u64, ns as u32))
 }
@@ -95,7 +95,7 @@ impl GuestMemory for Shifted<'_> {
             && let Some(place) = into[..read].last_chunk_mut::<16>()
         {
             let words = [self.deadline.as_secs(), self.deadline.subsec_nanos().into()];
-            place.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+            place.copy_from_slice(words.as_bytes());
         }
         read
     }

@@ -9,6 +9,7 @@ use protocol::Kind;
 use protocol::messages::control::ToHome;
 use reasons::Reason;
 use sys::thread::lock;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::client::{EXECUTED, STAYS};
 use crate::forwarding::latency::{self, Outcome};
@@ -16,13 +17,10 @@ use crate::forwarding::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::forwarding::trace;
 use crate::guest::{Incoming, Thread};
-use crate::guest_memory::{ByPages, Literal};
+use crate::guest_memory::{ByPages, Literal, OWN};
 use crate::handlers::seccomp;
 use crate::signals;
 use crate::tracer::inbox::Order;
-
-/// Address in the internal calls at which the signal set appears.
-const LITERAL: u64 = 0x1000;
 
 pub(crate) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, process) = (call.thread, &call.thread.process);
@@ -140,24 +138,17 @@ fn push_mask(worker: &mut Worker, thread: &Thread, mask: Option<u64>) -> bool {
 
 /// Makes a signal pending for the deputy's thread, which blocks it.
 fn push_signal(worker: &mut Worker, thread: &Thread, incoming: &Incoming) {
-    let memory = Literal {
-        at: LITERAL,
-        bytes: &incoming.info,
-    };
+    let memory = Literal(&incoming.info);
     let (pid, tid) = (thread.process.pid as u64, thread.tid as u64);
-    let args = [pid, tid, incoming.signal as u64, LITERAL, 0, 0];
+    let args = [pid, tid, incoming.signal as u64, OWN, 0, 0];
     // Ignore the error: a full queue loses signals natively, too.
     worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory);
 }
 
 /// Takes back one of the signals that were made pending for the deputy.
 fn pull_signal(worker: &mut Worker, thread: &Thread, mask: u64) {
-    let mut bytes = [0; 24];
-    bytes[..8].copy_from_slice(&mask.to_le_bytes());
-    let memory = Literal {
-        at: LITERAL,
-        bytes: &bytes,
-    };
-    let args = [LITERAL, 0, LITERAL + 8, 8, 0, 0];
-    worker.internal_call(thread, &TAKE_SIGNAL, &args, &memory);
+    // The set, and a timeout of zero.
+    let words = [mask, 0, 0];
+    let args = [OWN, 0, OWN + 8, 8, 0, 0];
+    worker.internal_call(thread, &TAKE_SIGNAL, &args, &Literal(words.as_bytes()));
 }

@@ -21,7 +21,7 @@ use crate::coherence::{Asked, Coherence};
 use crate::forwarding::own_calls::TRY_LOCK;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::Literal;
+use crate::guest_memory::{Literal, OWN};
 use crate::signals;
 
 /// Bits of a waiter or waker that names none, and the count that wakes all.
@@ -358,12 +358,8 @@ impl Call<'_> {
 
     /// Asks home's kernel whether thread `owner` has ended, by trying a lock that names it.
     fn has_ended(&self, worker: &mut Worker, owner: u32) -> bool {
-        const AT: u64 = 0x1000;
-        let word = Literal {
-            at: AT,
-            bytes: &owner.to_ne_bytes(),
-        };
-        let args = [AT, libc::FUTEX_TRYLOCK_PI as u64, 0, 0, 0, 0];
+        let word = Literal(&owner.to_ne_bytes());
+        let args = [OWN, libc::FUTEX_TRYLOCK_PI as u64, 0, 0, 0, 0];
         let verdict = worker.internal_call(self.thread, &TRY_LOCK, &args, &word);
         matches!(verdict, Verdict::Answer(result) if result == error(libc::ESRCH))
     }

@@ -1,19 +1,14 @@
 //! ioctl(2), also with an unknown command, whose argument may be a pointer to anything. Only a
 //! device can interpret such a command; other files return an error without following the pointer.
 
-use std::cell::Cell;
-
 use protocol::Kind;
 use protocol::messages::map_query::PROCMAP_QUERY;
-use syscalls::memory::GuestMemory;
 use syscalls::row::Route;
 
 use super::{map_query, terminal};
-use crate::forwarding::own_calls::{STATUS, UNKNOWN_CONTROL};
+use crate::forwarding::own_calls::UNKNOWN_CONTROL;
+use crate::forwarding::queries::FileStatus;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker, with_gap};
-
-/// Address in the internal call to which home's answer goes.
-const LITERAL: u64 = 0x1000;
 
 pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
     let Syscall { thread, row, args } = call;
@@ -27,68 +22,26 @@ pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
     if resolved.route != Route::GoHome || resolved.command.is_some() {
         return worker.forward(thread, row, args);
     }
-    let status = Status(Cell::new([0; STATUS_BYTES]));
-    let asked = [args[0], LITERAL, 0, 0, 0, 0];
-    match worker.internal_call(thread, &STATUS, &asked, &status) {
-        Verdict::Answer(0) if status.is_device() => {
+    match worker.status(thread, args[0]) {
+        Ok(status) if is_device(&status) => {
             worker.migrate_home(thread, with_gap(row, resolved.gap))
         }
-        Verdict::Answer(0) => {
+        Ok(_) => {
             let memory = thread.memory();
             worker.forward_once(thread, Kind::Call, &UNKNOWN_CONTROL, args, &memory, None)
         }
-        other => other,
+        Err(verdict) => verdict,
     }
 }
 
-const STATUS_BYTES: usize = 144;
-
-/// A `struct stat` that home fills.
-struct Status(Cell<[u8; STATUS_BYTES]>);
-
-impl Status {
-    /// Whether this is a device with commands of its own: neither a terminal nor one of the memory
-    /// devices (null, zero, random).
-    fn is_device(&self) -> bool {
-        const MEMORY: u32 = 1;
-        let bytes = self.0.get();
-        let word = |at: usize| {
-            let bytes = bytes[at..at + 4].iter().rev();
-            bytes.fold(0u32, |word, byte| word << 8 | u32::from(*byte))
-        };
-        let (mode, device) = (word(24), word(40));
-        match mode & libc::S_IFMT {
-            libc::S_IFBLK => true,
-            libc::S_IFCHR => {
-                let major = libc::major(u64::from(device));
-                // Virtual and serial terminals; /dev/tty and consoles; pseudo-terminals.
-                !matches!(major, MEMORY | 4 | 5 | 128..=143)
-            }
-            _ => false,
-        }
-    }
-}
-
-impl GuestMemory for Status {
-    fn read_some(&self, _at: u64, _into: &mut [u8]) -> usize {
-        0
-    }
-
-    fn write_some(&self, at: u64, from: &[u8]) -> usize {
-        let mut bytes = self.0.get();
-        let Some(into) = at
-            .checked_sub(LITERAL)
-            .and_then(|offset| bytes.get_mut(offset as usize..))
-        else {
-            return 0;
-        };
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        self.0.set(bytes);
-        n
-    }
-
-    fn writable(&self, _at: u64, bytes: u64) -> u64 {
-        bytes
+/// Whether a file is a device with commands of its own: neither a terminal nor one of the memory
+/// devices (null, zero, random).
+fn is_device(status: &FileStatus) -> bool {
+    const MEMORY: u32 = 1;
+    match status.mode & libc::S_IFMT {
+        libc::S_IFBLK => true,
+        // Virtual and serial terminals; /dev/tty and consoles; pseudo-terminals.
+        libc::S_IFCHR => !matches!(libc::major(status.rdev), MEMORY | 4 | 5 | 128..=143),
+        _ => false,
     }
 }

@@ -113,7 +113,7 @@ pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
 fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict {
     let process = &thread.process;
     if signals::is_queue_full(process, &info) {
-        return Verdict::Answer(-i64::from(libc::EAGAIN));
+        return Verdict::error(libc::EAGAIN);
     }
     if signals::inject(&worker.supervisor, process, tid, &Sent::Signal(info)) {
         // Natively no thread continues after a fatal signal. The wait is limited because another

@@ -17,7 +17,7 @@ pub(crate) fn advise(worker: &Worker, thread: &Arc<Thread>, row: &Row, args: &[u
     if !is_about_guards || known.at_home && known.here {
         return Verdict::Native;
     }
-    let unknown = Verdict::Answer(-i64::from(libc::EINVAL));
+    let unknown = Verdict::error(libc::EINVAL);
     if !known.at_home {
         return unknown;
     }

@@ -9,10 +9,8 @@ use syscalls::memory::GuestMemory;
 use crate::forwarding::own_calls::FIND_MAPPING;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::Scratch;
+use crate::guest_memory::{OWN, Scratch};
 
-/// Address in the internal call at which the question appears.
-const LITERAL: u64 = 0x10000;
 /// Largest structure that the kernel accepts.
 const SIZE_MAX: u64 = 4096;
 /// Smallest one: it ends behind the address.
@@ -21,16 +19,16 @@ const SIZE_MIN: u64 = 24;
 pub(crate) fn find(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
     let memory = thread.memory();
     let query = read(&memory, args[2]);
-    let mut question = [0; Asked::BYTES];
+    let mut question = [0u8; Asked::BYTES];
     question.copy_from_slice(Asked::new(&query.unwrap_or_default()).as_bytes());
-    let room = Scratch::new(LITERAL, question);
-    let asked = [args[0], args[1], LITERAL, 0, 0, 0];
+    let room = Scratch::new(question);
+    let asked = [args[0], args[1], OWN, 0, 0, 0];
     let result = match worker.internal_call(thread, &FIND_MAPPING, &asked, &room) {
         Verdict::Answer(result) => result,
         other => return other,
     };
     const BEFORE_ARGUMENTS: [i64; 2] = [-(libc::EBADF as i64), -(libc::ENOTTY as i64)];
-    Verdict::Answer(match (query, Asked::from_bytes(&room.bytes())) {
+    Verdict::Answer(match (query, Asked::from_bytes(&room.into_inner())) {
         _ if BEFORE_ARGUMENTS.contains(&result) => result,
         (Err(errno), _) => -i64::from(errno),
         (Ok(query), Some(found)) if result == 0 => write(&memory, args[2], &query, found),
@@ -40,11 +38,7 @@ pub(crate) fn find(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -
 
 /// Reads the guest's structure, with the errors of the kernel.
 fn read(memory: &dyn GuestMemory, at: u64) -> Result<MapQuery, i32> {
-    let mut size = [0; 8];
-    if memory.read_some(at, &mut size) != size.len() {
-        return Err(libc::EFAULT);
-    }
-    let size = u64::from_ne_bytes(size);
+    let size = memory.read_word(at).map_err(|_| libc::EFAULT)?;
     if size > SIZE_MAX {
         return Err(libc::E2BIG);
     }

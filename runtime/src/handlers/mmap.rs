@@ -70,13 +70,13 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
         };
         if let Ok(Mappable::AtHome(_)) = described {
             worker.supervisor.say_remains(&thread.process, &what, &why);
-            return Verdict::Answer(-i64::from(libc::ENOSYS));
+            return Verdict::error(libc::ENOSYS);
         }
     }
     if let Some(errno) = wrong
         && !matches!(described, Err(libc::EBADF))
     {
-        return Verdict::Answer(-i64::from(errno));
+        return Verdict::error(errno);
     }
     let is_paged = matches!(described, Ok(Mappable::Shared { object, .. }) if is_paged(object));
     if is_paged && flags as i32 & libc::MAP_LOCKED != 0 {
@@ -101,7 +101,7 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             is_read_only,
         }) => object_file(worker, thread, object, is_read_only),
         Ok(Mappable::AtHome(what)) => return worker.migrate_home(thread, what),
-        Err(errno) => return Verdict::Answer(-i64::from(errno)),
+        Err(errno) => return Verdict::error(errno),
     };
     let file = match found {
         Ok(file) => file,
@@ -124,7 +124,7 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             "put a file at descriptor {fd} of process {}: {error}",
             thread.process.pid
         );
-        return Verdict::Answer(-i64::from(error.raw_os_error().unwrap_or(libc::ENODEV)));
+        return Verdict::error(error.raw_os_error().unwrap_or(libc::ENODEV));
     }
     lock(&thread.state).installed = Some(now);
     if is_timed && !thread.process.is_leaving() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use image::capture::maps;
 use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::HostTid;
@@ -31,10 +32,10 @@ pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Sys
     };
     let memory = thread.memory();
     // The call has transferred as much already.
-    let mut pages = vec![0; count as usize * 8];
-    let mut nodes = vec![0; count as usize * 4];
-    let is_read = memory.read(pages_at, &mut pages).is_ok()
-        && (nodes_at == 0 || memory.read(nodes_at, &mut nodes).is_ok());
+    let mut pages = vec![0u64; count as usize];
+    let mut nodes = vec![0i32; count as usize];
+    let is_read = memory.read(pages_at, pages.as_mut_bytes()).is_ok()
+        && (nodes_at == 0 || memory.read(nodes_at, nodes.as_mut_bytes()).is_ok());
     if !is_read {
         return verdict;
     }
@@ -42,26 +43,21 @@ pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Sys
         let Some(node) = node_of_home(worker, thread) else {
             return Verdict::Gone;
         };
-        let own = node.to_le_bytes();
-        nodes = own.repeat(count as usize);
+        nodes.fill(node);
     }
     // A page that is still in transit would count as absent.
     target.process.pages.wait_for(Stage::Alone);
     let Ok(seen) = Pages::of(target.outer) else {
         return verdict;
     };
-    let (pages, _) = pages.as_chunks::<8>();
-    let (nodes, _) = nodes.as_chunks::<4>();
-    let each = pages.iter().zip(nodes);
-    let status: Vec<u8> = each
-        .flat_map(|(page, node)| match seen.errno(u64::from_le_bytes(*page)) {
-            0 => *node,
-            errno => (-errno).to_le_bytes(),
-        })
-        .collect();
-    match memory.write(status_at, &status) {
+    let status = |(page, node)| match seen.errno(page) {
+        0 => node,
+        errno => -errno,
+    };
+    let status = Vec::from_iter(pages.into_iter().zip(nodes).map(status));
+    match memory.write(status_at, status.as_bytes()) {
         Ok(()) => verdict,
-        Err(_) => Verdict::Answer(-i64::from(libc::EFAULT)),
+        Err(_) => Verdict::error(libc::EFAULT),
     }
 }
 

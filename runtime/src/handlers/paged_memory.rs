@@ -34,7 +34,7 @@ pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     }
     let needs_home = match i64::from(row.nr) {
         libc::SYS_futex => return futex::call(worker, thread, apart, args),
-        libc::SYS_mprotect if is_read_only() => return Verdict::Answer(-i64::from(libc::EACCES)),
+        libc::SYS_mprotect if is_read_only() => return Verdict::error(libc::EACCES),
         libc::SYS_mremap if is_read_only() => true,
         libc::SYS_mprotect => false,
         libc::SYS_mmap if !has(3, libc::MAP_FIXED) => false,
@@ -164,7 +164,7 @@ fn advise(thread: &Thread, apart: &Apart, &[at, bytes, advice, ..]: &[u64; 6]) -
                         .write(page, &[0; PAGE_BYTES as usize])
                         .is_err()
                     {
-                        return Verdict::Answer(-i64::from(libc::EACCES));
+                        return Verdict::error(libc::EACCES);
                     }
                 }
             }

@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering;
 use reasons::HomeCall;
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::own_calls::PROBE_MEMORY;
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Process, new_rights};
+use crate::guest_memory::{Literal, OWN};
 
 /// Longest array of ranges.
 const RANGES_MAX: u64 = 1024;
@@ -52,8 +54,8 @@ pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
     let rights = [thread, &other].map(|of| of.process.rights.load(Ordering::SeqCst));
     if lock(&thread.state).may_access.get(&other.tid) != Some(&rights) {
         // EFAULT: the home kernel has granted access, for it accesses the memory only after that.
-        let probe = [pid, NOWHERE, 1, NOWHERE, 1, 0];
-        match worker.internal_call(thread, &PROBE_MEMORY, &probe, &Nowhere) {
+        let (probe, range) = ([pid, OWN, 1, OWN, 1, 0], [NOWHERE, 1]);
+        match worker.internal_call(thread, &PROBE_MEMORY, &probe, &Literal(range.as_bytes())) {
             Verdict::Answer(EFAULT) => {}
             answer => return answer,
         }
@@ -91,7 +93,7 @@ fn move_bytes(
 ) -> u64 {
     let mut piece = Vec::new();
     let mut moved = 0;
-    while let (Some((from_at, there)), Some((to_at, room))) = (from.next(), to.next()) {
+    while let (Some([from_at, there]), Some([to_at, room])) = (from.next(), to.next()) {
         let bytes = there
             .min(room)
             .min(PIECE_BYTES)
@@ -110,7 +112,7 @@ fn move_bytes(
 }
 
 /// The rest of an array of ranges, in reverse order.
-struct Ranges(Vec<(u64, u64)>);
+struct Ranges(Vec<[u64; 2]>);
 
 impl Ranges {
     /// Reads an array of ranges as the kernel does, or returns the kernel's error.
@@ -118,15 +120,9 @@ impl Ranges {
         if count > RANGES_MAX {
             return Err(EINVAL);
         }
-        let mut bytes = vec![0; count as usize * 16];
-        memory.read(at, &mut bytes).map_err(|_| EFAULT)?;
-        let ranges = bytes
-            .as_chunks()
-            .0
-            .iter()
-            .map(|range| u128::from_le_bytes(*range));
-        let mut ranges = Vec::from_iter(ranges.map(|range| (range as u64, (range >> 64) as u64)));
-        if ranges.iter().any(|(_, length)| *length > i64::MAX as u64) {
+        let mut ranges = vec![[0u64; 2]; count as usize];
+        memory.read(at, ranges.as_mut_bytes()).map_err(|_| EFAULT)?;
+        if ranges.iter().any(|[_, length]| *length > i64::MAX as u64) {
             return Err(EINVAL);
         }
         ranges.reverse();
@@ -134,42 +130,22 @@ impl Ranges {
     }
 
     fn bytes(&self) -> u64 {
-        let lengths = self.0.iter().map(|(_, length)| *length);
+        let lengths = self.0.iter().map(|[_, length]| *length);
         lengths.fold(0, u64::saturating_add)
     }
 
     /// The address of the next bytes, and their number.
-    fn next(&mut self) -> Option<(u64, u64)> {
-        while self.0.last().is_some_and(|(_, length)| *length == 0) {
+    fn next(&mut self) -> Option<[u64; 2]> {
+        while self.0.last().is_some_and(|[_, length]| *length == 0) {
             self.0.pop();
         }
         self.0.last().copied()
     }
 
     fn skip(&mut self, bytes: u64) {
-        if let Some((at, length)) = self.0.last_mut() {
+        if let Some([at, length]) = self.0.last_mut() {
             *at = at.wrapping_add(bytes);
             *length -= bytes;
         }
-    }
-}
-
-/// An array with one range of one byte at [`NOWHERE`].
-struct Nowhere;
-
-impl GuestMemory for Nowhere {
-    fn read_some(&self, _at: u64, into: &mut [u8]) -> usize {
-        let range = [NOWHERE.to_ne_bytes(), 1u64.to_ne_bytes()].concat();
-        let n = into.len().min(range.len());
-        into[..n].copy_from_slice(&range[..n]);
-        n
-    }
-
-    fn write_some(&self, _at: u64, _from: &[u8]) -> usize {
-        0
-    }
-
-    fn writable(&self, _at: u64, _bytes: u64) -> u64 {
-        0
     }
 }

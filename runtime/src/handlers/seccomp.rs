@@ -7,17 +7,15 @@ use image::process_state::own_filters::{FILTERS_MAX, Filter, KNOWN_FLAGS};
 use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
-use crate::forwarding::own_calls::{ACTION_KNOWN, GET_CAPABILITIES, LISTENER_SIZES, NOTE_FILTER};
+use crate::forwarding::own_calls::{ACTION_KNOWN, LISTENER_SIZES, NOTE_FILTER};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Task, Thread};
-use crate::guest_memory::{Literal, Scratch};
+use crate::guest_memory::{Literal, OWN};
 use sys::thread::lock;
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 const EFAULT: i64 = -(libc::EFAULT as i64);
 const EACCES: i64 = -(libc::EACCES as i64);
-/// Address in the internal calls at which the runtime's memory appears.
-const LITERAL: u64 = 0x10000;
 /// Most instructions of a filter, and bytes of one.
 const INSTRUCTIONS_MAX: usize = 4096;
 const INSTRUCTION_BYTES: usize = 8;
@@ -55,11 +53,10 @@ pub(crate) fn install(
         return worker.migrate_home(thread, HomeCall::named(call));
     }
     let memory = thread.memory();
-    let mut head = [0; 16];
-    if memory.read_some(at, &mut head) != head.len() {
+    let Ok([count, from]) = memory.read_words(at) else {
         return Verdict::Answer(EFAULT);
-    }
-    let count = usize::from(u16::from_ne_bytes([head[0], head[1]]));
+    };
+    let count = usize::from(count as u16);
     if !(1..=INSTRUCTIONS_MAX).contains(&count) {
         return Verdict::Answer(EINVAL);
     }
@@ -68,8 +65,6 @@ pub(crate) fn install(
         Some(false) => return Verdict::Answer(EACCES),
         None => return Verdict::Gone,
     }
-    let [.., a, b, c, d, e, f, g, h] = head;
-    let from = u64::from_ne_bytes([a, b, c, d, e, f, g, h]);
     let mut program = vec![0; count * INSTRUCTION_BYTES];
     if memory.read_some(from, &mut program) != program.len() {
         return Verdict::Answer(EFAULT);
@@ -88,27 +83,19 @@ pub(crate) fn install(
 /// Whether the deputy may install a filter: it can gain no privileges, or administers the system.
 /// `None`: it has ended.
 fn may_install(worker: &mut Worker, thread: &Thread) -> Option<bool> {
-    const VERSION: u64 = 0x2008_0522;
     const CAP_SYS_ADMIN: u32 = 21;
-    let mut head = [0; 32];
-    head[..8].copy_from_slice(&VERSION.to_le_bytes());
-    let room = Scratch::new(LITERAL, head);
     let row = syscalls::row(libc::SYS_prctl as u32)?;
     let args = [libc::PR_GET_NO_NEW_PRIVS as u64, 0, 0, 0, 0, 0];
-    match worker.internal_call(thread, row, &args, &room) {
-        Verdict::Answer(1) => return Some(true),
-        Verdict::Answer(_) => {}
-        Verdict::Native | Verdict::Gone => return None,
+    if worker
+        .internal_call(thread, row, &args, &Literal(&[]))
+        .result()?
+        == 1
+    {
+        return Some(true);
     }
-    let args = [LITERAL, LITERAL + 8, 0, 0, 0, 0];
-    match worker.internal_call(thread, &GET_CAPABILITIES, &args, &room) {
-        // Effective capabilities, the lower half.
-        Verdict::Answer(0) => {
-            let effective = room.bytes()[8..].first_chunk().copied().unwrap_or_default();
-            Some(u32::from_le_bytes(effective) & 1 << CAP_SYS_ADMIN != 0)
-        }
-        Verdict::Answer(_) => Some(false),
-        Verdict::Native | Verdict::Gone => None,
+    match worker.capabilities(thread) {
+        Ok([effective, _]) => Some(effective & 1 << CAP_SYS_ADMIN != 0),
+        Err(verdict) => verdict.result().map(|_| false),
     }
 }
 
@@ -118,12 +105,9 @@ pub(crate) fn note(worker: &mut Worker, thread: &Thread) -> bool {
     let filters = lock(&thread.process.filters).clone();
     filters.iter().enumerate().all(|(index, filter)| {
         let program = filter.program();
-        let memory = Literal {
-            at: LITERAL,
-            bytes: program,
-        };
+        let memory = Literal(program);
         let length = program.len() as u64;
-        let args = [index as u64, filter.flags(), LITERAL, length, 0, 0];
+        let args = [index as u64, filter.flags(), OWN, length, 0, 0];
         let noted = worker.internal_call(thread, &NOTE_FILTER, &args, &memory);
         matches!(noted, Verdict::Answer(0))
     })

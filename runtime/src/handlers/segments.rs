@@ -53,7 +53,7 @@ pub(crate) fn attach(worker: &mut Worker, Syscall { thread, row, args }: Syscall
         Ok(Ok(Mappable::Copied(_))) => {
             return worker.migrate_home(thread, HomeCall::named(row.name));
         }
-        Ok(Err(errno)) => return Verdict::Answer(-i64::from(errno)),
+        Ok(Err(errno)) => return Verdict::error(errno),
         Err(verdict) => return verdict,
     };
     let segment = match found {

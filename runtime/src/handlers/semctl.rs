@@ -5,13 +5,11 @@ use reasons::HomeCall;
 
 use crate::forwarding::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest_memory::Scratch;
+use crate::guest_memory::{OWN, Scratch};
 
-/// Address in the internal call at which the set's description appears.
-const LITERAL: u64 = 0x10000;
-/// Length of `struct semid_ds`, and offset of `sem_nsems`.
-const DESCRIPTION_BYTES: usize = 104;
-const COUNT_AT: usize = 80;
+/// Words of `struct semid_ds`, and the index of `sem_nsems`.
+const DESCRIPTION_WORDS: usize = 13;
+const COUNT_AT: usize = 10;
 
 const GETALL: i32 = 13;
 const SETALL: i32 = 17;
@@ -22,8 +20,8 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
         SETALL => &SET_SEMAPHORES,
         _ => return worker.forward(thread, row, args),
     };
-    let room = Scratch::<DESCRIPTION_BYTES>::new(LITERAL, [0; DESCRIPTION_BYTES]);
-    let asked = [args[0], 0, libc::IPC_STAT as u64, LITERAL, 0, 0];
+    let room = Scratch::new([0u64; DESCRIPTION_WORDS]);
+    let asked = [args[0], 0, libc::IPC_STAT as u64, OWN, 0, 0];
     match worker.internal_call(thread, row, &asked, &room) {
         Verdict::Answer(0) => {}
         // A set that the caller may write, but not read.
@@ -32,8 +30,7 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
         }
         other => return other,
     }
-    let count = room.bytes()[COUNT_AT..].first_chunk().copied();
-    let count = u64::from_ne_bytes(count.unwrap_or_default());
+    let count = room.into_inner()[COUNT_AT];
     // The kernel ignores the fifth argument.
     let args = [args[0], args[1], args[2], args[3], count, 0];
     worker.forward_once(thread, Kind::Call, all, &args, &thread.memory(), None)

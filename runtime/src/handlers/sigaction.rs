@@ -7,34 +7,28 @@ use std::sync::atomic::Ordering::SeqCst;
 use image::deputy::CHILD_FLAGS;
 use sys::thread::lock;
 use syscalls::memory::GuestMemory;
+use zerocopy::IntoBytes;
 
 use crate::forwarding::own_calls::SET_ACTION;
 use crate::forwarding::remote_call::{Verdict, Worker};
 use crate::guest::{Disposition, Thread};
-use crate::guest_memory::Literal;
+use crate::guest_memory::{Literal, OWN};
 
 /// Signals whose disposition has an effect at home at any time. Any other one stops the deputy even if that ignores it,
 /// ptrace(2), and is passed on: home needs its disposition only for children and for the next program.
 const ACT_AT_HOME: [i32; 4] = [libc::SIGCHLD, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
-/// Address in the internal call at which the structure appears.
-const LITERAL: u64 = 0x1000;
 
 pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
     let [signal, new, _, set_bytes, ..] = *args;
-    let mut action = [0u8; 32];
     let settable = (1..=64).contains(&signal)
         && ![libc::SIGKILL as u64, libc::SIGSTOP as u64].contains(&signal);
     // The kernel here refuses anything else, and home must not be told.
-    if new == 0 || !settable || set_bytes != 8 || thread.memory().read(new, &mut action).is_err() {
+    if new == 0 || !settable || set_bytes != 8 {
         return Verdict::Native;
     }
-    let word = |at: usize| {
-        action[at..at + 8]
-            .iter()
-            .rev()
-            .fold(0u64, |n, b| n << 8 | u64::from(*b))
+    let Ok([handler, flags, _, _]) = thread.memory().read_words(new) else {
+        return Verdict::Native;
     };
-    let (handler, flags) = (word(0), word(8));
     let now = match handler as usize {
         libc::SIG_DFL => Disposition::Default,
         libc::SIG_IGN => Disposition::Ignored,
@@ -60,21 +54,14 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
     // are pending there.
     differs |= thread.process.holds(signal as i32) && now != Disposition::Handled;
     if differs {
-        let mut mirrored = [0u8; 32];
         let handler = if ignored {
             libc::SIG_IGN
         } else {
             libc::SIG_DFL
         };
-        mirrored[..8].copy_from_slice(&(handler as u64).to_le_bytes());
-        mirrored[8..16].copy_from_slice(&child_flags.to_le_bytes());
-        let memory = Literal {
-            at: LITERAL,
-            bytes: &mirrored,
-        };
-        if let Verdict::Gone =
-            worker.internal_call(thread, &SET_ACTION, &[signal, LITERAL, 0, 8, 0, 0], &memory)
-        {
+        let mirrored = [handler as u64, child_flags, 0, 0];
+        let (args, memory) = ([signal, OWN, 0, 8, 0, 0], Literal(mirrored.as_bytes()));
+        if let Verdict::Gone = worker.internal_call(thread, &SET_ACTION, &args, &memory) {
             return Verdict::Gone;
         }
     }

@@ -16,11 +16,8 @@ use syscalls::row::Row;
 use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL, QUEUE_SIGNAL};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Incoming, Thread};
-use crate::guest_memory::{Literal, Scratch};
+use crate::guest_memory::{Literal, OWN, Scratch};
 use crate::signals;
-
-/// Address in the internal calls at which their data appear.
-const LITERAL: u64 = 0x1000;
 
 /// Forwards a call that may make further signals stay pending at home.
 pub(crate) fn hold(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
@@ -79,21 +76,18 @@ fn wanted(thread: &Thread, row: &Row, args: &[u64; 6]) -> u64 {
 /// Sends a signal that was pending in the body to the deputy.
 fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
     let Incoming { signal, info, .. } = incoming;
-    let memory = Literal {
-        at: LITERAL,
-        bytes: info,
-    };
+    let memory = Literal(info);
     let code = info.code();
     let (pid, tid) = (thread.process.pid as u64, thread.tid as u64);
     let signal = *signal as u64;
     let verdict = match code {
         libc::SI_TKILL => {
-            let args = [pid, tid, signal, LITERAL, 0, 0];
+            let args = [pid, tid, signal, OWN, 0, 0];
             worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory)
         }
         _ => {
             // Only under its own id may a thread name another sender. The signal is for its process all the same.
-            let args = [tid, signal, LITERAL, 0, 0, 0];
+            let args = [tid, signal, OWN, 0, 0, 0];
             worker.internal_call(thread, &QUEUE_PROCESS_SIGNAL, &args, &memory)
         }
     };
@@ -106,21 +100,21 @@ pub(crate) fn pending(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]
     if held == 0 || args[1] > 8 {
         return Verdict::Native;
     }
-    let memory = Scratch::new(LITERAL, [0; 8]);
-    match worker.internal_call(thread, &PENDING, &[LITERAL, 8, 0, 0, 0, 0], &memory) {
+    let memory = Scratch::new(0u64);
+    match worker.internal_call(thread, &PENDING, &[OWN, 8, 0, 0, 0, 0], &memory) {
         Verdict::Answer(0) => {}
         other => return other,
     }
     let Some(sets) = signals::sets(thread.outer) else {
         return Verdict::Gone;
     };
-    let there = u64::from_le_bytes(memory.bytes()) & held;
+    let there = memory.into_inner() & held;
     let all = there | sets.pending & sets.blocked & !held;
     match thread
         .memory()
         .write(args[0], &all.to_le_bytes()[..args[1] as usize])
     {
         Ok(()) => Verdict::Answer(0),
-        Err(_) => Verdict::Answer(-i64::from(libc::EFAULT)),
+        Err(_) => Verdict::error(libc::EFAULT),
     }
 }

@@ -59,20 +59,20 @@ fn await_pending(thread: &Thread, set: u64, deadline: Option<Instant>) -> Verdic
         };
         if deadly(thread, sets.pending & set & !sets.blocked) {
             // Only a blocked signal can be waited for.
-            return Verdict::Answer(-i64::from(libc::EINTR));
+            return Verdict::error(libc::EINTR);
         }
         if sets.pending & set != 0 {
             return Verdict::Native;
         }
         if sets.pending & !sets.blocked != 0 {
-            return Verdict::Answer(-i64::from(libc::EINTR));
+            return Verdict::error(libc::EINTR);
         }
         if thread.process.is_leaving() {
             return Verdict::Answer(ERESTARTNOINTR);
         }
         let left = deadline.map(|at| at.saturating_duration_since(Instant::now()));
         if left == Some(Duration::ZERO) {
-            return Verdict::Answer(-i64::from(libc::EAGAIN));
+            return Verdict::error(libc::EAGAIN);
         }
         let limit = left.map_or(LOOK_INTERVAL, |left| left.min(LOOK_INTERVAL));
         thread.process.await_change(limit);

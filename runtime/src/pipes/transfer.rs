@@ -2,6 +2,7 @@
 
 use syscalls::memory::GuestMemory;
 use syscalls::wire::USER_END;
+use zerocopy::IntoBytes;
 
 /// Most parts of a vector, and most bytes of a part. Home deals with more.
 const PARTS_MAX: usize = 8;
@@ -28,17 +29,8 @@ impl<'a> Transfer<'a> {
         match i64::from(nr) {
             libc::SYS_read | libc::SYS_write => parts[0] = [at, count],
             libc::SYS_readv | libc::SYS_writev => {
-                let mut vector = [[[0; 8]; 2]; PARTS_MAX];
-                memory
-                    .read(
-                        at,
-                        vector
-                            .get_mut(..count as usize)?
-                            .as_flattened_mut()
-                            .as_flattened_mut(),
-                    )
-                    .ok()?;
-                parts = vector.map(|part| part.map(u64::from_ne_bytes));
+                let vector = parts.get_mut(..count as usize)?;
+                memory.read(at, vector.as_mut_bytes()).ok()?;
             }
             _ => return None,
         }

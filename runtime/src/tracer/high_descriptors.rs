@@ -19,7 +19,7 @@ use super::inbox::Checked;
 use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::Worker;
 use crate::guest::{HostTid, Thread};
 
 /// Whether the second filter stops threads before call `nr`.
@@ -35,16 +35,13 @@ fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Op
         Ok(result) => return Some(Checked::Answer(result)),
         Err(miss) => miss.ask,
     };
-    match worker.at_home(thread, (row, args), (ask, None), |worker| {
-        worker.forward(thread, row, args)
-    }) {
+    let forward = |worker: &mut Worker| worker.forward(thread, row, args);
+    let verdict = worker.at_home(thread, (row, args), (ask, None), forward);
+    Some(Checked::Answer(match verdict.result()? {
         // The process is about to migrate.
-        Verdict::Answer(result) if RESTARTS.contains(&result) => {
-            Some(Checked::Answer(ERESTARTNOINTR))
-        }
-        Verdict::Answer(result) => Some(Checked::Answer(result)),
-        Verdict::Native | Verdict::Gone => None,
-    }
+        result if RESTARTS.contains(&result) => ERESTARTNOINTR,
+        result => result,
+    }))
 }
 
 impl Tracer {

@@ -15,16 +15,17 @@ use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::Registers;
 use syscalls::memory::GuestMemory;
 use syscalls::row;
+use zerocopy::IntoBytes;
 
 use super::inbox::Checked;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
 use crate::forwarding::latency::Outcome;
 use crate::forwarding::own_calls::{ALLOWED_NODES, BIND, NODE_OF_DEPUTY, ROOM_FOR_NODES};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::remote_call::Worker;
 use crate::forwarding::trace;
 use crate::guest::{HostTid, Thread};
-use crate::guest_memory::{Literal, Scratch};
+use crate::guest_memory::{Literal, OWN, Scratch};
 
 const MPOL_F_NODE: u64 = 1;
 const MPOL_F_MEMS_ALLOWED: u64 = 4;
@@ -34,8 +35,6 @@ const MODE_FLAGS: u32 = 0xe000;
 const PAGE_BYTES: u64 = 4096;
 /// An address at which no process has memory, nor a deputy.
 const NOWHERE: u64 = 0x1000;
-/// Address in the internal calls at which memory of the runtime appears.
-const LITERAL: u64 = 0x10000;
 /// Largest capacity of a set of nodes that is sent home: more than the kernel accepts.
 const CAPACITY_MAX: u64 = 1 << 16;
 
@@ -217,10 +216,11 @@ fn read_nodes(thread: &Thread, at: u64, capacity: u64) -> Result<Option<u64>, i6
     if at == 0 || bytes == 0 {
         return Ok(Some(0));
     }
-    let mut set = vec![0; bytes];
-    thread.memory().read(at, &mut set).map_err(|_| EFAULT)?;
-    let (words, _) = set.as_chunks::<8>();
-    let mut words: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
+    let mut words = vec![0u64; bytes / 8];
+    thread
+        .memory()
+        .read(at, words.as_mut_bytes())
+        .map_err(|_| EFAULT)?;
     // The kernel ignores the rest of the last word.
     let rest = (capacity - 1) % 64;
     if let Some(last) = words.last_mut()
@@ -269,14 +269,9 @@ pub(crate) fn check(
 /// Makes the call at home as the table describes it.
 fn at_home(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Option<i64> {
     let row = row(nr as u32)?;
-    answer(worker.internal_call(thread, row, args, &thread.memory()))
-}
-
-fn answer(verdict: Verdict) -> Option<i64> {
-    match verdict {
-        Verdict::Answer(result) => Some(result),
-        Verdict::Native | Verdict::Gone => None,
-    }
+    worker
+        .internal_call(thread, row, args, &thread.memory())
+        .result()
 }
 
 fn check_bind(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<Checked> {
@@ -284,7 +279,9 @@ fn check_bind(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<C
     let (start, bytes) = nowhere(start, bytes);
     let capacity = capacity.min(CAPACITY_MAX);
     let asked = [start, bytes, mode, nodes_at, capacity, flags];
-    let result = answer(worker.internal_call(thread, &BIND, &asked, &thread.memory()))?;
+    let result = worker
+        .internal_call(thread, &BIND, &asked, &thread.memory())
+        .result()?;
     // The kernel accesses the memory only when all else is right.
     if result != EFAULT {
         return Some(Checked::Answer(result));
@@ -295,16 +292,15 @@ fn check_bind(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<C
     };
     let mut allowed = 0;
     if nodes != Some(0) {
-        let room = Scratch::<128>::new(LITERAL, [0; 128]);
-        let asked = [0, LITERAL, NODES_MAX, 0, MPOL_F_MEMS_ALLOWED, 0];
-        let result = answer(worker.internal_call(thread, &ALLOWED_NODES, &asked, &room))?;
+        let room = Scratch::new([0u64; 16]);
+        let asked = [0, OWN, NODES_MAX, 0, MPOL_F_MEMS_ALLOWED, 0];
+        let result = worker
+            .internal_call(thread, &ALLOWED_NODES, &asked, &room)
+            .result()?;
         if ERRORS.contains(&result) {
             return Some(Checked::Answer(result));
         }
-        let told = room.bytes();
-        allowed = told
-            .first_chunk()
-            .map_or(0, |word| u64::from_le_bytes(*word));
+        allowed = room.into_inner()[0];
     }
     let policy = nodes.map(|nodes| Policy::of_arguments(mode as u32, nodes, allowed));
     let fits = |policy: &Option<Policy>| policy.is_none_or(|p| p.arguments(Place::Host).is_some());
@@ -326,12 +322,11 @@ fn check_get(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<Ch
     }
     if nodes_at != 0 {
         let capacity = capacity.min(CAPACITY_MAX);
-        let asked = [0, LITERAL, capacity, 0, MPOL_F_MEMS_ALLOWED, 0];
-        let nothing = Literal {
-            at: LITERAL,
-            bytes: &[],
-        };
-        let result = answer(worker.internal_call(thread, &ROOM_FOR_NODES, &asked, &nothing))?;
+        let asked = [0, OWN, capacity, 0, MPOL_F_MEMS_ALLOWED, 0];
+        let nothing = Literal(&[]);
+        let result = worker
+            .internal_call(thread, &ROOM_FOR_NODES, &asked, &nothing)
+            .result()?;
         if result != 0 {
             return Some(Checked::Answer(result));
         }
@@ -345,10 +340,11 @@ fn check_get(worker: &mut Worker, thread: &Thread, args: &[u64; 6]) -> Option<Ch
 
 /// Returns the node that has memory of the thread's deputy. `None`: the thread is gone.
 pub(crate) fn node_of_home(worker: &mut Worker, thread: &Thread) -> Option<i32> {
-    let room = Scratch::<16>::new(LITERAL, [0; 16]);
+    let room = Scratch::new([0i32; 4]);
     let flags = MPOL_F_NODE | MPOL_F_ADDR;
-    let asked = [LITERAL, 0, 0, LITERAL + 8, flags, 0];
-    answer(worker.internal_call(thread, &NODE_OF_DEPUTY, &asked, &room))?;
-    let [a, b, c, d, ..] = room.bytes();
-    Some(i32::from_le_bytes([a, b, c, d]))
+    let asked = [OWN, 0, 0, OWN + 8, flags, 0];
+    worker
+        .internal_call(thread, &NODE_OF_DEPUTY, &asked, &room)
+        .result()?;
+    Some(room.into_inner()[0])
 }
