@@ -488,7 +488,7 @@ pub(crate) struct Thread {
     /// Id on this node.
     pub(crate) outer: HostTid,
     pub(crate) process: Arc<Process>,
-    /// The thread's lane; empty only while the thread is being set up.
+    /// The thread's lane; empty when the thread has ended or has executed a program.
     pub(crate) link: Ranked<Option<CallLane>>,
     pub(crate) state: Mutex<CallState>,
     /// Signals that came between the deputy's fork and the body's.
@@ -503,16 +503,14 @@ impl Thread {
         tid: i32,
         outer: HostTid,
         process: Arc<Process>,
-        mut link: Option<CallLane>,
+        mut link: CallLane,
     ) -> Thread {
-        if let Some(link) = &mut link {
-            link.fences.table = process.table;
-        }
+        link.fences.table = process.table;
         Thread {
             tid,
             outer,
             process,
-            link: Ranked::new(&LINK, link),
+            link: Ranked::new(&LINK, Some(link)),
             state: Mutex::new(CallState::default()),
             held_back: Mutex::new(Vec::new()),
             spent: CpuTime::default(),

@@ -14,6 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::Spot;
 use sys::maps::{self, Area};
 use sys::thread::lock;
@@ -25,8 +26,6 @@ use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
 use crate::guest::HostTid;
 use sharing::Sharing;
-
-const PAGE_BYTES: u64 = 4096;
 
 /// Files under `/proc` for a process's memory, opened when first needed.
 #[derive(Default)]

@@ -27,6 +27,7 @@ mod sigtimedwait;
 mod terminal;
 mod vmsplice;
 
+use std::convert::identity;
 use std::sync::atomic::Ordering;
 
 use reasons::HomeCall;
@@ -42,7 +43,7 @@ pub(crate) fn handle(worker: &mut Worker, call: Syscall, responder: Responder) -
     match i64::from(row.nr) {
         libc::SYS_execve | libc::SYS_execveat => exec::execute(worker, call),
         libc::SYS_mmap if args[3] as i32 & libc::MAP_ANONYMOUS != 0 => Verdict::Native,
-        libc::SYS_mmap => mmap::map(worker, call, responder),
+        libc::SYS_mmap => mmap::map(worker, call, responder).unwrap_or_else(identity),
         libc::SYS_exit => exit::exit(worker, thread),
         libc::SYS_kcmp => kcmp::compare(worker, call),
         libc::SYS_rt_sigaction => sigaction::set(worker, thread, args),
@@ -84,7 +85,7 @@ pub(crate) fn handle(worker: &mut Worker, call: Syscall, responder: Responder) -
         libc::SYS_rt_sigtimedwait => sigtimedwait::wait(worker, thread, args),
         libc::SYS_prctl => prctl(worker, call),
         libc::SYS_seccomp => seccomp::control(worker, call),
-        libc::SYS_shmat => segments::attach(worker, call),
+        libc::SYS_shmat => segments::attach(worker, call).unwrap_or_else(identity),
         libc::SYS_shmdt => segments::detach(worker, thread, args),
         libc::SYS_shmctl => segments::control(worker, call),
         libc::SYS_semctl => semctl::control(worker, call),

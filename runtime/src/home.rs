@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use node::api::daemon::Client;
-use protocol::messages::control::{self, ToHome};
+use protocol::messages::control::{self, BodyId, ToHome};
 use protocol::messages::hello::{HELLO_BYTES, Id};
 use protocol::messages::supervisor_setup::{ByDaemon, Hosting, RuntimeSetup};
 use protocol::transport::key_bytes::from_hex;
 use protocol::{HANDSHAKE_TIMEOUT, Kind, Lane, LaneError, Receiver, SILENCE_MAX, Secret, Sender};
+use reasons::Reason;
 use sys::thread::lock;
 
 use crate::files::delegations::Delegations;
@@ -228,6 +229,11 @@ impl Home {
         if let Err(error) = self.send(message) {
             tracing::debug!("send {message:?} to home: {error}");
         }
+    }
+
+    /// Reports that `body` cannot be made, or cannot continue.
+    pub(crate) fn tell_cannot(&self, body: BodyId, reason: Reason) {
+        self.tell(&ToHome::Cannot { body, reason });
     }
 
     /// As [`tell`](Self::tell), for a message that another one follows soon: both wake home once. The caller

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use node::resources::cpu_quota;
 use protocol::Receiver;
-use protocol::messages::control::{self, BodyId, ToHome, ToHost};
+use protocol::messages::control::{self, BodyId, ToHost};
 use reasons::Reason;
 
 use crate::background::STACK_BYTES;
@@ -66,16 +66,13 @@ fn place(supervisor: &Arc<Supervisor>, body: BodyId) {
         });
         match arrived {
             Ok(arrival) => own.inbox.send(Order::Arrive(Box::new(arrival))),
-            Err(error) => own.home.tell(&ToHome::Cannot {
-                body,
-                reason: Reason::failed(error),
-            }),
+            Err(error) => own.home.tell_cannot(body, Reason::failed(error)),
         }
     };
     if let Err(error) = sys::thread::spawn("migrate-in", STACK_BYTES, fetch) {
-        supervisor.home.tell(&ToHome::Cannot {
+        supervisor.home.tell_cannot(
             body,
-            reason: Reason::Failed(format!("cannot start a thread: {error}")),
-        });
+            Reason::Failed(format!("cannot start a thread: {error}")),
+        );
     }
 }

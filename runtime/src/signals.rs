@@ -261,7 +261,7 @@ const FIRST_QUEUED: i32 = 32;
 /// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
 pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
     let limit = || limits::get(process.outer.raw(), limits::RLIMIT_SIGPENDING);
-    Sent::Signal(*info).signal() >= FIRST_QUEUED
+    info.signal() >= FIRST_QUEUED
         && info.code() != libc::SI_USER
         && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
 }
@@ -286,6 +286,11 @@ pub(crate) fn ends(signal: i32) -> bool {
             signal,
             libc::SIGCONT | libc::SIGSTOP | libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU
         )
+}
+
+/// Whether a signal has come from kill(2) or tgkill(2), as those of the runtime do.
+pub(crate) fn is_plain(info: &SignalInfo) -> bool {
+    matches!(info.code(), libc::SI_USER | libc::SI_TKILL)
 }
 
 /// Takes the details of `signal` at its delivery to thread `tid`, if the runtime has sent it.

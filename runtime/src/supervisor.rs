@@ -356,12 +356,16 @@ impl Supervisor {
     /// Tells the guest's user, once, of a call that works only at home, where the process cannot
     /// go.
     pub(crate) fn say_remains(&self, process: &Process, what: &HomeCall, why: &Reason) {
+        let outcome =
+            format!("which works only at home, and cannot go there since {why}: answered ENOSYS");
+        self.say_once(process, what, &outcome);
+    }
+
+    /// Tells the guest's user, once, the `outcome` of a call that would have succeeded at home.
+    pub(crate) fn say_once(&self, process: &Process, what: &HomeCall, outcome: &str) {
         if lock(&process.said).insert(what.to_string()) {
             let pid = process.pid;
-            let text = format!(
-                "process {pid} calls {what}, which works only at home, and cannot go there since \
-                 {why}: answered ENOSYS (run it with --home)"
-            );
+            let text = format!("process {pid} calls {what}, {outcome} (run it with --home)");
             self.home.tell(&ToHome::Say { pid, text });
         }
     }

@@ -31,7 +31,7 @@ use std::time::Instant;
 use image::interrupted_calls::resume::Shortenings;
 use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
-use protocol::messages::control::{BodyId, ToHost};
+use protocol::messages::control::{BodyId, ToHome, ToHost};
 use sys::limits::{self, UNLIMITED};
 use sys::ptrace::{self, Change, Stop};
 use sys::thread::lock;
@@ -206,6 +206,10 @@ impl Tracer {
         };
         cpu_time::read_by(thread.outer.raw(), &elsewhere)?;
         self.resume(thread.outer, Resume::Run)
+    }
+
+    fn tell(&self, message: &ToHome) {
+        self.supervisor.home.tell(message);
     }
 
     fn thread(&self, outer: HostTid) -> Option<Arc<Thread>> {

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Condvar};
 use std::time::Duration;
 
-use image::process_state::mapped_files::{FileIdentity, LocalFiles};
+use image::process_state::mapped_files::LocalFiles;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use protocol::messages::coherence::{Access, Description, FromHome, FromHost};
@@ -17,6 +17,7 @@ use sys::userfault::Event;
 
 use super::pages::{Fault, Object, Revoked};
 use super::{Coherence, Outgoing, State};
+use crate::files::contents::shared_identity;
 use crate::files::delegations::Delegations;
 
 /// Stands for the timer among the numbers of spaces.
@@ -175,22 +176,12 @@ impl Coherence {
 
     fn make(&self, description: &Description) -> io::Result<Object> {
         let object = Object::new()?;
-        let Description {
-            path,
-            device,
-            inode,
-            ..
-        } = description.clone();
-        self.files.stands_for(
-            &object.file,
-            FileIdentity {
-                digest: [0; 32],
-                bytes: 0,
-                path,
-                device,
-                inode,
-            },
-        )?;
+        let at_home = shared_identity(
+            description.path.clone(),
+            description.device,
+            description.inode,
+        );
+        self.files.stands_for(&object.file, at_home)?;
         Ok(object)
     }
 }

@@ -46,6 +46,17 @@ pub(crate) fn identity(
     }
 }
 
+/// Returns what a mapping shows of a shared file at home, whose content has no digest.
+pub(crate) fn shared_identity(path: String, device: (u32, u32), inode: u64) -> FileIdentity {
+    FileIdentity {
+        digest: [0; 32],
+        bytes: 0,
+        path,
+        device,
+        inode,
+    }
+}
+
 /// Fault injected here: no file of this node has the content.
 fn has_own_files() -> bool {
     protocol::fault_injection::point("local-file").is_ok()

@@ -17,7 +17,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use image::capture::maps;
-use image::process_state::mapped_files::{FileIdentity, LocalFiles};
+use image::process_state::mapped_files::LocalFiles;
 use image::process_state::shared_memory;
 use image::schema::{READ_ONLY, segment_of};
 use paging::comparison_budget::Budget;
@@ -27,6 +27,7 @@ use protocol::messages::shared_objects::{Changes, FromHome, FromHost, is_watchab
 use sys::thread::{Ranked, lock};
 use sys::userfault::{WriteWatch, watches_writes};
 
+use crate::files::contents::shared_identity;
 use crate::guest::HostTid;
 use crate::home::Home;
 use crate::lock_order::OBJECTS;
@@ -413,14 +414,7 @@ impl State {
                 }
                 let file = shared_memory::create()?;
                 let is_timed = segment_of(number).is_none() && is_watchable(&path);
-                let at_home = FileIdentity {
-                    digest: [0; 32],
-                    bytes: 0,
-                    path,
-                    device,
-                    inode,
-                };
-                files.stands_for(&file, at_home)?;
+                files.stands_for(&file, shared_identity(path, device, inode))?;
                 let object = Object {
                     inode: file.metadata()?.ino(),
                     copy: ObjectCopy::new(Contents::File(Arc::new(file))),

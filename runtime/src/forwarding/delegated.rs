@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
-use protocol::Kind;
 use sys::thread::lock;
 use syscalls::{GuestMemory, Row};
 use vfs::Client;
@@ -78,6 +77,12 @@ impl Supervisor {
             && self
                 .delegations
                 .with(|client| client.name_thread(thread.process.table, thread.tid, name))
+    }
+
+    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
+    pub(crate) fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
+        let table = thread.process.table;
+        self.delegations.with(|client| client.stream(table))
     }
 
     /// Answers a call about a descriptor that is known not to be open.
@@ -210,12 +215,10 @@ impl Worker {
                 Ok(more) => (done, has_asked) = (done + more as u64, false),
                 Err(ask) if ask.file.is_some() && !has_asked => {
                     has_asked = true;
-                    self.at_home(
-                        thread,
-                        (&RENEW, &[fd as u64, 0, 0, 0, 0, 0]),
-                        (ask, None),
-                        |worker| worker.ask_only(thread),
-                    );
+                    let args = [fd as u64, 0, 0, 0, 0, 0];
+                    self.at_home(thread, (&RENEW, &args), (ask, None), |worker| {
+                        worker.call_with_ask(thread, &NOTHING, &[0; 6], &thread.memory())
+                    });
                 }
                 Err(_) => {
                     return Err(Miss {
@@ -224,14 +227,6 @@ impl Worker {
                     });
                 }
             }
-        }
-    }
-
-    fn ask_only(&mut self, thread: &Thread) -> Verdict {
-        let memory = thread.memory();
-        match self.marshal(thread, &NOTHING, &[0; 6], &memory) {
-            Ok(()) => self.round_trip(thread, Kind::Call, &memory, None, false),
-            Err(verdict) => verdict,
         }
     }
 
@@ -369,18 +364,11 @@ impl Worker {
 
     /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
     pub(crate) fn end_transient(&self, thread: &Thread) {
-        let table = thread.process.table;
-        match self
-            .supervisor
-            .delegations
-            .with(|client| client.stream(table))
-        {
+        let (delegations, table) = (&self.supervisor.delegations, thread.process.table);
+        match self.supervisor.stream(thread) {
             // The thread's next call reports a lost connection.
             Some((_, true)) => drop(lock(&thread.link).as_mut().map(|link| link.barrier())),
-            _ => self
-                .supervisor
-                .delegations
-                .with(|client| client.end_transient(table)),
+            _ => delegations.with(|client| client.end_transient(table)),
         }
     }
 }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::mem;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -16,6 +15,7 @@ use protocol::messages::waited::Waited;
 use protocol::{Kind, Sender};
 use sys::thread::lock;
 
+use crate::guest::Process;
 use crate::home::Home;
 
 /// Longest latency that is told apart: an hour.
@@ -108,11 +108,11 @@ impl Timed {
     }
 }
 
-/// Sends home the calls of process `pid` since the last report.
-pub(crate) fn report(home: &Home, pid: i32, calls: Option<&Mutex<Calls>>) {
-    let Some(calls) = calls else { return };
+/// Sends home the calls of a process since the last report.
+pub(crate) fn report(home: &Home, process: &Process) {
+    let Some(calls) = &process.calls else { return };
     let calls = mem::take(&mut *lock(calls));
-    for part in calls.parts(pid) {
+    for part in calls.parts(process.pid) {
         home.tell(&part);
     }
 }

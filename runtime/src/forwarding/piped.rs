@@ -44,7 +44,10 @@ impl Worker {
                 continue;
             };
             // Write-back is faster for a burst of small writes.
-            let is_burst = self.stream(thread).is_some_and(|(fd, _)| fd == end.fd);
+            let is_burst = self
+                .supervisor
+                .stream(thread)
+                .is_some_and(|(fd, _)| fd == end.fd);
             let call = Transfer::of(row.nr, args, &memory)
                 .filter(|call| call.writes == end.writes && !is_burst);
             let Some(call) = call else {
@@ -77,7 +80,7 @@ impl Worker {
             let process = &thread.process;
             (gathered.contains(&thread.tid)
                 || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
-                && self.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+                && self.supervisor.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
                 && !self.supervisor.delegations.with(|client| client.has_deferred_duplicates(process.table))
                 // It could tell another host of writes that are still in the log.
                 && process.apart().is_none()
@@ -106,12 +109,5 @@ impl Worker {
         {
             keeper::start(&self.supervisor, status.inode);
         }
-    }
-
-    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
-    fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
-        self.supervisor
-            .delegations
-            .with(|client| client.stream(thread.process.table))
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE, ToHome};
+use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
 use protocol::{Kind, LaneError};
 use reasons::{HomeCall, Reason};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
@@ -105,12 +105,23 @@ impl Worker {
         memory: &dyn GuestMemory,
     ) -> Verdict {
         let ask = self.ask.take();
-        let verdict = match self.marshal(thread, row, args, memory) {
-            Ok(()) => self.round_trip(thread, Kind::Call, memory, None, false),
-            Err(verdict) => verdict,
-        };
+        let verdict = self.call_with_ask(thread, row, args, memory);
         self.ask = ask;
         verdict
+    }
+
+    /// As [`internal_call`](Self::internal_call), and asks for the delegations of the guest's call.
+    pub(crate) fn call_with_ask(
+        &mut self,
+        thread: &Thread,
+        row: &Row,
+        args: &[u64; 6],
+        memory: &dyn GuestMemory,
+    ) -> Verdict {
+        match self.marshal(thread, row, args, memory) {
+            Ok(()) => self.round_trip(thread, Kind::Call, memory, None, false),
+            Err(verdict) => verdict,
+        }
     }
 
     /// Copies a call's arguments out of `memory`.
@@ -231,10 +242,10 @@ impl Worker {
     /// Ends the process, because the thread's lane is lost: home ends the deputy with a message,
     /// and then the body. If home itself is lost, that ends all.
     pub(crate) fn lost(&self, thread: &Thread, error: &LaneError) -> Verdict {
-        self.supervisor.home.tell(&ToHome::Cannot {
-            body: thread.process.body,
-            reason: Reason::Failed(format!("the connection of thread {}: {error}", thread.tid)),
-        });
+        self.supervisor.home.tell_cannot(
+            thread.process.body,
+            Reason::Failed(format!("the connection of thread {}: {error}", thread.tid)),
+        );
         Verdict::Gone
     }
 

@@ -41,10 +41,7 @@ impl Worker {
             }
         }
         self.end_transient(thread);
-        if delegations
-            .with(|client| client.stream(other.process.table))
-            .is_some()
-        {
+        if self.supervisor.stream(other).is_some() {
             self.supervisor.catch_up_all();
             delegations.with(|client| client.end_transient(other.process.table));
         }

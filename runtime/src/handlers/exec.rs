@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
 use protocol::Kind;
-use protocol::messages::control::ToHome;
 use reasons::Reason;
 use sys::thread::lock;
 use zerocopy::IntoBytes;
@@ -60,14 +59,11 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
     let Syscall { thread, row, args } = call;
     let pending = signals::take_pending(worker.supervisor.uid, thread, blocked);
     for incoming in &pending {
+        // Ignore the error: a full queue loses signals natively, too.
         push_signal(worker, thread, incoming);
     }
     // Report before the call: if it succeeds, home may see the program's end before another report.
-    latency::report(
-        &worker.supervisor.home,
-        thread.process.pid,
-        thread.process.calls.as_ref(),
-    );
+    latency::report(&worker.supervisor.home, &thread.process);
     // A program that was written through a mapping cannot be executed while home has it open.
     worker.supervisor.tell_unused_objects();
     if !seccomp::note(worker, thread) {
@@ -94,10 +90,10 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
                         .inbox
                         .send(Order::Arrive(Box::new(arrival)));
                 }
-                Err(error) => worker.supervisor.home.tell(&ToHome::Cannot {
-                    body: process.body,
-                    reason: Reason::failed(error),
-                }),
+                Err(error) => worker
+                    .supervisor
+                    .home
+                    .tell_cannot(process.body, Reason::failed(error)),
             }
             Verdict::Gone
         }
@@ -137,12 +133,11 @@ fn push_mask(worker: &mut Worker, thread: &Thread, mask: Option<u64>) -> bool {
 }
 
 /// Makes a signal pending for the deputy's thread, which blocks it.
-fn push_signal(worker: &mut Worker, thread: &Thread, incoming: &Incoming) {
+pub(super) fn push_signal(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> Verdict {
     let memory = Literal(&incoming.info);
     let (pid, tid) = (thread.process.pid as u64, thread.tid as u64);
     let args = [pid, tid, incoming.signal as u64, OWN, 0, 0];
-    // Ignore the error: a full queue loses signals natively, too.
-    worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory);
+    worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory)
 }
 
 /// Takes back one of the signals that were made pending for the deputy.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::process_state::shared_memory;
-use image::schema::is_paged;
+use image::schema::{PAGE_BYTES, is_paged};
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
 use reasons::HomeCall;
@@ -23,11 +23,15 @@ use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
 
-const PAGE_BYTES: u64 = 4096;
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;
 
-pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> Verdict {
+/// An error is the verdict of a step that has ended the call.
+pub(crate) fn map(
+    worker: &mut Worker,
+    call: Syscall,
+    responder: Responder,
+) -> Result<Verdict, Verdict> {
     let Syscall { thread, args, .. } = call;
     let [_, _, prot, flags, fd, offset] = *args;
     let kind = flags as i32 & libc::MAP_TYPE;
@@ -35,23 +39,17 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
     if offset % PAGE_BYTES != 0 || (fd as i32) < 0 {
         // The kernel here returns the error: it checks the offset before the file, or the
         // descriptor is invalid.
-        return Verdict::Native;
+        return Ok(Verdict::Native);
     }
     let wrong = found_before_file(args);
     let shared = kind != libc::MAP_PRIVATE;
     let _change = shared.then(|| begin_change(thread));
-    let mut described = match describe(worker, thread, fd as i32, shared, prot, false) {
-        Ok(described) => described,
-        Err(verdict) => return verdict,
-    };
+    let mut described = describe(worker, thread, fd as i32, shared, prot, false)?;
     if let Ok(Mappable::AtHome(_)) = described
         && worker.supervisor.tell_unused_objects()
     {
         // Home had a file open for guests that do not map it any more.
-        described = match describe(worker, thread, fd as i32, shared, prot, false) {
-            Ok(described) => described,
-            Err(verdict) => return verdict,
-        };
+        described = describe(worker, thread, fd as i32, shared, prot, false)?;
     }
     if let Ok(Mappable::AtHome(what)) = &described
         && wrong.is_none()
@@ -60,37 +58,29 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             .supervisor
             .migrate_home(&thread.process, what.clone())
         else {
-            return Verdict::Answer(ERESTARTNOINTR);
+            return Ok(Verdict::Answer(ERESTARTNOINTR));
         };
         let what = what.clone();
         // Map a copy of the present content: there is no better answer.
-        described = match describe(worker, thread, fd as i32, shared, prot, true) {
-            Ok(described) => described,
-            Err(verdict) => return verdict,
-        };
+        described = describe(worker, thread, fd as i32, shared, prot, true)?;
         if let Ok(Mappable::AtHome(_)) = described {
             worker.supervisor.say_remains(&thread.process, &what, &why);
-            return Verdict::error(libc::ENOSYS);
+            return Ok(Verdict::error(libc::ENOSYS));
         }
     }
     if let Some(errno) = wrong
         && !matches!(described, Err(libc::EBADF))
     {
-        return Verdict::error(errno);
+        return Ok(Verdict::error(errno));
     }
     let is_paged = matches!(described, Ok(Mappable::Shared { object, .. }) if is_paged(object));
     if is_paged && flags as i32 & libc::MAP_LOCKED != 0 {
-        return worker.migrate_home(
-            thread,
-            HomeCall::described(
-                "mmap",
-                "mmap of locked memory that it shares with other nodes",
-            ),
-        );
+        let what = "mmap of locked memory that it shares with other nodes";
+        return Ok(worker.migrate_home(thread, HomeCall::described("mmap", what)));
     }
     let is_timed = matches!(described, Ok(Mappable::Shared { object, is_read_only: false })
         if worker.supervisor.objects.is_timed(object));
-    let found = match described {
+    let file = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).inspect(|_| {
             lock(&thread.state)
                 .mapped_data
@@ -100,18 +90,18 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             object,
             is_read_only,
         }) => object_file(worker, thread, object, is_read_only),
-        Ok(Mappable::AtHome(what)) => return worker.migrate_home(thread, what),
-        Err(errno) => return Verdict::error(errno),
-    };
-    let file = match found {
-        Ok(file) => file,
-        Err(verdict) => return verdict,
-    };
+        Ok(Mappable::AtHome(what)) => return Ok(worker.migrate_home(thread, what)),
+        Err(errno) => return Ok(Verdict::error(errno)),
+    }?;
     if is_paged {
         // MAP_POPULATE would put zeros where this host has no page.
         let mut args = *args;
         args[3] &= !libc::MAP_POPULATE as u64;
-        return segments::finish(worker, thread, Attachment::Map(file, args));
+        return Ok(segments::finish(
+            worker,
+            thread,
+            Attachment::Map(file, args),
+        ));
     }
     // A library is mapped in four parts, and each install wakes the guest once more.
     let last = lock(&thread.state).installed.take();
@@ -124,14 +114,14 @@ pub(crate) fn map(worker: &mut Worker, call: Syscall, responder: Responder) -> V
             "put a file at descriptor {fd} of process {}: {error}",
             thread.process.pid
         );
-        return Verdict::error(error.raw_os_error().unwrap_or(libc::ENODEV));
+        return Ok(Verdict::error(error.raw_os_error().unwrap_or(libc::ENODEV)));
     }
     lock(&thread.state).installed = Some(now);
     if is_timed && !thread.process.is_leaving() {
         thread.add_task(Task::WatchWrites);
         worker.supervisor.stop_behind_call(thread);
     }
-    Verdict::Native
+    Ok(Verdict::Native)
 }
 
 /// Announces a mapping that may be of a paged object. Home hears of earlier changes first: else it would take the

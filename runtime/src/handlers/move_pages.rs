@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use image::capture::maps;
+use image::schema::PAGE_BYTES;
 use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
@@ -14,8 +15,6 @@ use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::HostTid;
 use crate::migration::page_stage::Stage;
 use crate::tracer::memory_policy::node_of_home;
-
-const PAGE_BYTES: u64 = 4096;
 
 pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
     let [pid, count, pages_at, nodes_at, status_at, _] = *args;

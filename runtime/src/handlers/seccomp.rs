@@ -86,11 +86,8 @@ fn may_install(worker: &mut Worker, thread: &Thread) -> Option<bool> {
     const CAP_SYS_ADMIN: u32 = 21;
     let row = syscalls::row(libc::SYS_prctl as u32)?;
     let args = [libc::PR_GET_NO_NEW_PRIVS as u64, 0, 0, 0, 0, 0];
-    if worker
-        .internal_call(thread, row, &args, &Literal(&[]))
-        .result()?
-        == 1
-    {
+    let no_new_privs = worker.internal_call(thread, row, &args, &Literal(&[]));
+    if no_new_privs.result()? == 1 {
         return Some(true);
     }
     match worker.capabilities(thread) {

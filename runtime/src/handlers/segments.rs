@@ -24,41 +24,43 @@ const COUNT_AT: u64 = 88;
 const SHM_STAT: i32 = 13;
 const SHM_STAT_ANY: i32 = 15;
 
-/// shmat(2).
-pub(crate) fn attach(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+/// shmat(2). An error is the verdict of a step that has ended the call.
+pub(crate) fn attach(
+    worker: &mut Worker,
+    Syscall { thread, row, args }: Syscall,
+) -> Result<Verdict, Verdict> {
     let (id, at, flags) = (args[0] as i32, args[1], args[2] as i32);
     let has = |flag| flags & flag != 0;
     let at = match at % SHMLBA {
         0 => at,
         rest if has(libc::SHM_RND) => at - rest,
-        _ => return Verdict::Answer(EINVAL),
+        _ => return Ok(Verdict::Answer(EINVAL)),
     };
     if id < 0 || at == 0 && has(libc::SHM_REMAP) {
-        return Verdict::Answer(EINVAL);
+        return Ok(Verdict::Answer(EINVAL));
     }
     let is_read_only = has(libc::SHM_RDONLY);
     let _change = begin_change(thread);
-    let mut described = describe(worker, thread, id, is_read_only);
-    if let Ok(Ok(Mappable::AtHome(_))) = described
+    let is_apart = thread.process.apart().is_some();
+    let describe = || {
+        ask(worker, thread, |link| {
+            link.describe_segment(id, is_read_only, is_apart)
+        })
+    };
+    let mut described = describe()?;
+    if let Ok(Mappable::AtHome(_)) = described
         && worker.supervisor.tell_unused_objects()
     {
         // Home had something attached for guests that do not use it any more.
-        described = describe(worker, thread, id, is_read_only);
+        described = describe()?;
     }
-    let found = match described {
-        Ok(Ok(Mappable::Shared { object, .. })) => {
-            object_file(worker, thread, object, is_read_only)
+    let segment = match described {
+        Ok(Mappable::Shared { object, .. }) => object_file(worker, thread, object, is_read_only)?,
+        Ok(Mappable::AtHome(what)) => return Ok(worker.migrate_home(thread, what)),
+        Ok(Mappable::Copied(_)) => {
+            return Ok(worker.migrate_home(thread, HomeCall::named(row.name)));
         }
-        Ok(Ok(Mappable::AtHome(what))) => return worker.migrate_home(thread, what),
-        Ok(Ok(Mappable::Copied(_))) => {
-            return worker.migrate_home(thread, HomeCall::named(row.name));
-        }
-        Ok(Err(errno)) => return Verdict::error(errno),
-        Err(verdict) => return verdict,
-    };
-    let segment = match found {
-        Ok(segment) => segment,
-        Err(verdict) => return verdict,
+        Err(errno) => return Ok(Verdict::error(errno)),
     };
     let written = if is_read_only { 0 } else { libc::PROT_WRITE };
     let executed = if has(libc::SHM_EXEC) {
@@ -66,20 +68,17 @@ pub(crate) fn attach(worker: &mut Worker, Syscall { thread, row, args }: Syscall
     } else {
         0
     };
-    finish(
-        worker,
-        thread,
-        Attachment::Attach {
-            segment,
-            at,
-            prot: libc::PROT_READ | written | executed,
-            fixed: match at {
-                0 => 0,
-                _ if has(libc::SHM_REMAP) => libc::MAP_FIXED,
-                _ => libc::MAP_FIXED_NOREPLACE,
-            },
+    let attachment = Attachment::Attach {
+        segment,
+        at,
+        prot: libc::PROT_READ | written | executed,
+        fixed: match at {
+            0 => 0,
+            _ if has(libc::SHM_REMAP) => libc::MAP_FIXED,
+            _ => libc::MAP_FIXED_NOREPLACE,
         },
-    )
+    };
+    Ok(finish(worker, thread, attachment))
 }
 
 /// shmdt(2).
@@ -128,18 +127,6 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
     // The call has written there a moment ago.
     let _ = thread.memory().write(at, &(count as u64).to_ne_bytes());
     verdict
-}
-
-/// Asks home what an attachment becomes. The inner error is the errno of one that fails.
-fn describe(
-    worker: &Worker,
-    thread: &Thread,
-    id: i32,
-    is_read_only: bool,
-) -> Result<Result<Mappable, i32>, Verdict> {
-    ask(worker, thread, |link| {
-        link.describe_segment(id, is_read_only, thread.process.apart().is_some())
-    })
 }
 
 /// Returns where body `outer` has segments attached, all or segment `id`: the address of the attachment,

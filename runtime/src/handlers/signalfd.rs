@@ -13,7 +13,8 @@ use sys::ptrace::SignalFields;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
-use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL, QUEUE_SIGNAL};
+use super::exec::push_signal;
+use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Incoming, Thread};
 use crate::guest_memory::{Literal, OWN, Scratch};
@@ -75,19 +76,12 @@ fn wanted(thread: &Thread, row: &Row, args: &[u64; 6]) -> u64 {
 
 /// Sends a signal that was pending in the body to the deputy.
 fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
-    let Incoming { signal, info, .. } = incoming;
-    let memory = Literal(info);
-    let code = info.code();
-    let (pid, tid) = (thread.process.pid as u64, thread.tid as u64);
-    let signal = *signal as u64;
-    let verdict = match code {
-        libc::SI_TKILL => {
-            let args = [pid, tid, signal, OWN, 0, 0];
-            worker.internal_call(thread, &QUEUE_SIGNAL, &args, &memory)
-        }
+    let verdict = match incoming.info.code() {
+        libc::SI_TKILL => push_signal(worker, thread, incoming),
         _ => {
             // Only under its own id may a thread name another sender. The signal is for its process all the same.
-            let args = [tid, signal, OWN, 0, 0, 0];
+            let args = [thread.tid as u64, incoming.signal as u64, OWN, 0, 0, 0];
+            let memory = Literal(&incoming.info);
             worker.internal_call(thread, &QUEUE_PROCESS_SIGNAL, &args, &memory)
         }
     };

@@ -11,7 +11,7 @@ use image::schema::PageRun;
 use paging::{Halves, PagesError};
 use protocol::messages::control::ToHome;
 use protocol::messages::pages::{Opening, Which};
-use protocol::{Kind, LaneError};
+use protocol::{Kind, LaneError, Receiver};
 use reasons::Reason;
 use sys::pidfd;
 
@@ -73,23 +73,17 @@ fn bring(
     departure: u64,
     filler: &mut Option<Arc<Mutex<Filler>>>,
 ) -> Result<(), PagesError> {
-    let opening = |which| Opening {
-        pid: process.pid,
-        departure,
-        which,
-    };
+    let pid = process.pid;
     let which = match filler {
         Some(_) => Which::All,
         None => Which::None,
     };
-    let (mut sender, mut receiver) = open(supervisor, opening(which))?;
+    let (mut sender, mut receiver) = open(supervisor, pid, departure, which)?;
     if let Some(filler) = filler {
         recorder::event!("post-copy {}", process.pid);
         protocol::fault_injection::point("pages")?;
-        let wanted = {
-            let (supervisor, opening) = (Arc::clone(supervisor), opening(Which::Wanted));
-            move || open(&supervisor, opening)
-        };
+        let own = Arc::clone(supervisor);
+        let wanted = move || open(&own, pid, departure, Which::Wanted);
         if !paging::take(filler, &mut receiver, wanted)? {
             // The process has ended.
             return Ok(());
@@ -103,13 +97,28 @@ fn bring(
         .send(Order::PagesHere { body: process.body });
     sender.begin();
     sender.send(Kind::Complete, 0)?;
+    await_complete(&mut receiver)
+}
+
+fn await_complete(receiver: &mut Receiver) -> Result<(), PagesError> {
     match receiver.recv()?.kind {
         Kind::Complete => Ok(()),
         _ => Err(LaneError::Refused("no answer about pages").into()),
     }
 }
 
-pub(crate) fn open(supervisor: &Supervisor, opening: Opening) -> Result<Halves, LaneError> {
+/// Opens a lane for pages of process `pid`.
+pub(crate) fn open(
+    supervisor: &Supervisor,
+    pid: i32,
+    departure: u64,
+    which: Which,
+) -> Result<Halves, LaneError> {
+    let opening = Opening {
+        pid,
+        departure,
+        which,
+    };
     let (mut sender, receiver) = supervisor.home.lane()?.split()?;
     opening.encode(sender.begin());
     sender.send(Kind::Pages, 0)?;
@@ -150,13 +159,9 @@ fn send_home(
     number: u64,
     later: Arc<[PageRun]>,
 ) -> Result<(), PagesError> {
-    let opening = |which| Opening {
-        pid: process.pid,
-        departure: number,
-        which,
-    };
-    let (mut sender, mut receiver) = open(supervisor, opening(Which::Offered))?;
-    let (mut asks, mut asked) = open(supervisor, opening(Which::OfferedWanted))?;
+    let open = |which| open(supervisor, process.pid, number, which);
+    let (mut sender, mut receiver) = open(Which::Offered)?;
+    let (mut asks, mut asked) = open(Which::OfferedWanted)?;
     let pid = process.outer.raw();
     let wanted = Arc::clone(&later);
     // The thread ends when home closes the lane.
@@ -170,8 +175,5 @@ fn send_home(
     })?;
     let from = paging::From { pid, later: &later };
     paging::send_all(from, &mut sender, || Ok(()))?;
-    match receiver.recv()?.kind {
-        Kind::Complete => Ok(()),
-        _ => Err(LaneError::Refused("no answer about pages").into()),
-    }
+    await_complete(&mut receiver)
 }

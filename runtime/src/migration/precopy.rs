@@ -8,7 +8,7 @@ use paging::PagesError;
 use paging::precopy::{Outgoing, take_before};
 use protocol::LaneError;
 use protocol::messages::control::ToHome;
-use protocol::messages::pages::{Opening, Which};
+use protocol::messages::pages::Which;
 
 use crate::background::STACK_BYTES;
 use crate::guest::Process;
@@ -40,15 +40,10 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, pid: i32, departure: u64) {
 
 /// Serves the lane until home closes it: then the body runs, or is not needed.
 fn take(supervisor: &Arc<Supervisor>, pid: i32, departure: u64) -> Result<(), PagesError> {
-    let opening = Opening {
-        pid,
-        departure,
-        which: Which::Before,
-    };
     // Measure home's clocks first: the waiting body gets its clocks when it is made. The process still
     // runs, so this may take longer.
     supervisor.recycle(supervisor.compare_clocks(0, CLOCKS_MAX, &|_| Ok(()))?.0);
-    let (mut sender, mut receiver) = postcopy::open(supervisor, opening)?;
+    let (mut sender, mut receiver) = postcopy::open(supervisor, pid, departure, Which::Before)?;
     take_before(&mut sender, &mut receiver, |areas| {
         let (done, made) = mpsc::channel();
         supervisor.inbox.send(Order::Prepare {
@@ -100,12 +95,7 @@ fn send(
     let pid = process.pid;
     // Home must have dropped its copies of the pages first: they are in the way.
     process.pages.wait_for(Stage::Alone);
-    let opening = Opening {
-        pid,
-        departure: number,
-        which: Which::OfferedBefore,
-    };
-    let (mut sender, mut receiver) = postcopy::open(supervisor, opening)?;
+    let (mut sender, mut receiver) = postcopy::open(supervisor, pid, number, Which::OfferedBefore)?;
     outgoing.ask_for_room(&mut sender, &mut receiver)?;
     let (done, goes_on) = mpsc::channel();
     supervisor.inbox.send(Order::Precede {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use protocol::messages::control::ToHome;
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
 use protocol::{Kind, Lane, LaneError};
@@ -53,10 +52,7 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
             let reason = reasons::Reason::Failed(format!(
                 "data in its pipe are lost ({error}); run it with --no-write-behind"
             ));
-            supervisor.home.tell(&ToHome::Cannot {
-                body: owner.body,
-                reason,
-            });
+            supervisor.home.tell_cannot(owner.body, reason);
             owner.outer.kill_if_alive();
         }
     }

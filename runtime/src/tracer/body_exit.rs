@@ -73,11 +73,9 @@ impl Tracer {
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
-        let delegations = &self.supervisor.delegations;
-        let has_written = delegations
-            .with(|client| client.stream(process.table))
-            .is_some_and(|(_, is_used)| is_used)
-            && lock(&thread.state).request.is_none();
+        let stream = self.supervisor.stream(&thread);
+        let has_written =
+            stream.is_some_and(|(_, is_used)| is_used) && lock(&thread.state).request.is_none();
         if !has_written && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take())
         {
             self.supervisor.recycle(link);
@@ -88,7 +86,7 @@ impl Tracer {
         }
         if outer != process.outer {
             if !process.silent.load(Ordering::SeqCst) {
-                self.supervisor.home.tell(&ToHome::ThreadExited {
+                self.tell(&ToHome::ThreadExited {
                     body: process.body,
                     tid: thread.tid,
                 });
@@ -111,17 +109,14 @@ impl Tracer {
         }
         self.frozen.remove(&process.body);
         self.leave_without(process.pid);
-        latency::report(&self.supervisor.home, process.pid, process.calls.as_ref());
+        latency::report(&self.supervisor.home, &process);
         if let Some(arrival) = successor {
             self.admit(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
             let body = process.body;
             match has_written {
                 true => self.report_after_writes(thread, wait_status),
-                false => self
-                    .supervisor
-                    .home
-                    .tell(&ToHome::BodyExited { body, wait_status }),
+                false => self.tell(&ToHome::BodyExited { body, wait_status }),
             }
             protocol::fault_injection::crash_point("exited");
         }

@@ -10,7 +10,6 @@ use std::time::Instant;
 
 use image::capacity;
 use protocol::Kind;
-use protocol::messages::control::ToHome;
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Stop};
@@ -249,8 +248,7 @@ impl Tracer {
                     "there is no connection for thread {}: {error}",
                     birth.pid
                 ));
-                let body = process.body;
-                self.supervisor.home.tell(&ToHome::Cannot { body, reason });
+                self.supervisor.home.tell_cannot(process.body, reason);
                 // A process without a lane is not tracked here, so kill its body. A thread ends
                 // with its process.
                 if !birth.is_thread() {
@@ -261,7 +259,7 @@ impl Tracer {
                 return self.resume(parent, Resume::Run);
             }
         };
-        let newborn = Arc::new(Thread::new(birth.pid, child, process, Some(link)));
+        let newborn = Arc::new(Thread::new(birth.pid, child, process, link));
         self.supervisor.threads.add(&newborn);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);

@@ -10,6 +10,7 @@ use std::time::Instant;
 use image::inject::finish_call;
 use image::interrupted_calls::SCRATCH_BELOW;
 use image::process_state::memory_policy::{ANSWER_BYTES, MPOL_F_ADDR, NODES_MAX, Place, Policy};
+use image::schema::PAGE_BYTES;
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::Registers;
@@ -32,7 +33,6 @@ const MPOL_F_MEMS_ALLOWED: u64 = 4;
 const MPOL_BIND: u32 = 2;
 const MPOL_PREFERRED_MANY: u32 = 5;
 const MODE_FLAGS: u32 = 0xe000;
-const PAGE_BYTES: u64 = 4096;
 /// An address at which no process has memory, nor a deputy.
 const NOWHERE: u64 = 0x1000;
 /// Largest capacity of a set of nodes that is sent home: more than the kernel accepts.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use image::ImageError;
 use image::precopy::dirty_tracker;
-use protocol::messages::control::ToHome;
 use sys::thread::lock;
 use sys::userfault::Userfault;
 
@@ -43,8 +42,9 @@ impl Tracer {
                 if let Some(body) = self.bodies.get_mut(&process.pid) {
                     body.enter(Phase::Retired);
                 }
-                let (body, reason) = (process.body, error.reason());
-                self.supervisor.home.tell(&ToHome::Cannot { body, reason });
+                self.supervisor
+                    .home
+                    .tell_cannot(process.body, error.reason());
             }
         }
         false
@@ -82,12 +82,8 @@ fn watch(
     let areas = apart.list(outer).map_err(step())?;
     if !areas.is_empty() && !apart.is_watched() {
         let loan = injection::loan(outer, true)?;
-        let faults = Userfault::enable_shared(dirty_tracker::userfault(
-            process.outer.raw(),
-            outer.raw(),
-            loan,
-        )?);
-        faults
+        let faults = dirty_tracker::userfault(process.outer.raw(), outer.raw(), loan)?;
+        Userfault::enable_shared(faults)
             .and_then(|faults| apart.watch(faults))
             .map_err(step())?;
     }

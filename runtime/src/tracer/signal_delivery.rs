@@ -20,6 +20,7 @@ use syscalls::row::{Route, Row};
 
 use super::inbox::Order;
 use super::resume::Resume;
+use super::stopped_call::rewind;
 use super::{Result, Tracer};
 use crate::guest::phase::Phase;
 use crate::guest::{Disposition, HostTid, Process, Received, Sent, Thread};
@@ -43,7 +44,7 @@ impl Tracer {
         {
             signals::take_incoming(&thread.process, thread.tid, signal);
             let pid = thread.process.pid;
-            self.supervisor.home.tell(&ToHome::StopSelf { pid, signal });
+            self.tell(&ToHome::StopSelf { pid, signal });
             return self.resume(outer, Resume::Run);
         }
         self.shortenings.signalled(outer.raw())?;
@@ -118,7 +119,7 @@ impl Tracer {
         let disposition = lock(&process.dispositions).of[signal.clamp(0, 64) as usize];
         let stops = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if stops && disposition == Disposition::Default {
-            self.supervisor.home.tell(&ToHome::StopSelf {
+            self.tell(&ToHome::StopSelf {
                 pid: process.pid,
                 signal,
             });
@@ -189,9 +190,8 @@ impl Tracer {
         if row(regs.orig_rax as u32).is_none_or(waits) {
             return Ok(());
         }
-        regs.rip -= 2;
-        regs.rax = regs.orig_rax;
-        regs.orig_rax = u64::MAX;
+        let nr = regs.orig_rax;
+        rewind(&mut regs, nr);
         outer.set_registers(&regs)
     }
 
@@ -308,9 +308,7 @@ impl Tracer {
         for (_, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
             if let Sent::Signal(_) = sent {
                 let (pid, signal) = (process.pid, sent.signal());
-                self.supervisor
-                    .home
-                    .tell(&ToHome::Undelivered { pid, signal });
+                self.tell(&ToHome::Undelivered { pid, signal });
             }
         }
     }
@@ -346,12 +344,11 @@ enum Origin {
 
 fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
     let (process, info) = (&thread.process, thread.outer.signal_info()?);
-    let (code, sender) = (info.code(), info.sender());
-    if !(code == libc::SI_USER || code == libc::SI_TKILL) {
+    if !signals::is_plain(&info) {
         return Ok(Origin::Here);
     }
     // Signals of the runtime come from outside the namespace, which shows as pid 0.
-    let sent = (sender == 0).then(|| signals::take_incoming(process, thread.tid, signal));
+    let sent = (info.sender() == 0).then(|| signals::take_incoming(process, thread.tid, signal));
     Ok(match sent.flatten() {
         Some(info) => Origin::Sent(info),
         // The guest may also have sent it itself, before such signals stayed pending at home.
@@ -368,11 +365,7 @@ fn is_from_outside_at(thread: &Thread, at: u64) -> bool {
 
 /// Has a thread repeat the sigtimedwait that it has just returned from.
 fn wait_again(outer: HostTid) -> Result<()> {
-    let mut regs = outer.registers()?;
-    regs.rip -= 2;
-    regs.rax = libc::SYS_rt_sigtimedwait as u64;
-    regs.orig_rax = u64::MAX;
-    outer.set_registers(&regs)
+    outer.change_registers(|regs| rewind(regs, libc::SYS_rt_sigtimedwait as u64))
 }
 
 /// Takes a signal that is pending at home, for a thread that stays stopped meanwhile.

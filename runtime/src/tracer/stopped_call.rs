@@ -58,6 +58,12 @@ impl Tracer {
     }
 }
 
+/// Puts a thread back before its `syscall` instruction, to make call `nr` there.
+pub(crate) fn rewind(regs: &mut Registers, nr: u64) {
+    regs.rip -= 2;
+    (regs.rax, regs.orig_rax) = (nr, u64::MAX);
+}
+
 /// Arguments of the call that a thread makes.
 pub(crate) fn arguments(regs: &Registers) -> [u64; 6] {
     [regs.rdi, regs.rsi, regs.rdx, regs.r10, regs.r8, regs.r9]

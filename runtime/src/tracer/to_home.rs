@@ -138,16 +138,14 @@ impl Tracer {
             let request = lock(&thread.state).request;
             if let Some(request) = request {
                 let tid = thread.tid;
-                self.supervisor
-                    .home
-                    .tell(&ToHome::Interrupt { tid, request });
+                self.tell(&ToHome::Interrupt { tid, request });
             }
         }
     }
 
     pub(crate) fn refuse_recall(&self, body: BodyId, recall: u64, refusal: &Reason) {
         let refusal = refusal.clone();
-        self.supervisor.home.tell(&ToHome::Remains {
+        self.tell(&ToHome::Remains {
             body,
             recall,
             refusal,

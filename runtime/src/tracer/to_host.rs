@@ -168,10 +168,7 @@ impl Tracer {
     fn cannot_make(&self, bodies: &[BodyId], reason: &Reason) {
         for body in bodies {
             self.supervisor.objects.end_mapping(body.pid);
-            self.supervisor.home.tell(&ToHome::Cannot {
-                body: *body,
-                reason: reason.clone(),
-            });
+            self.supervisor.home.tell_cannot(*body, reason.clone());
         }
     }
 
@@ -315,7 +312,7 @@ impl Tracer {
         for (index, link) in links.into_iter().enumerate() {
             let (outer, tid) = body.threads[index];
             let outer = HostTid::from_kernel(outer);
-            let mut thread = Thread::new(tid, outer, Arc::clone(&process), Some(link));
+            let mut thread = Thread::new(tid, outer, Arc::clone(&process), link);
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;
             lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
@@ -331,7 +328,7 @@ impl Tracer {
             return;
         }
         self.deliver_waiting(&process);
-        self.supervisor.home.tell(&ToHome::Running { body: id });
+        self.tell(&ToHome::Running { body: id });
         protocol::fault_injection::crash_point("running");
         // Serve page faults first: shortening a call may access memory that has not arrived.
         if image.departure != 0 {

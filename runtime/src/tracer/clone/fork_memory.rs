@@ -2,11 +2,10 @@
 //! may allow them.
 
 use image::capture::maps;
+use image::schema::PAGE_BYTES;
 use nix::sys::sysinfo::sysinfo;
 
 use crate::guest::HostTid;
-
-const PAGE_BYTES: u64 = 4096;
 
 /// Whether the kernel here refuses a copy of the memory of process `outer`: one area that the
 /// process may write is larger than all memory and swap space of this node,

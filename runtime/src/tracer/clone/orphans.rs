@@ -17,7 +17,7 @@ impl Tracer {
     /// Reports that the child with this pid at home gets no body. 0: home has not given it one.
     pub(crate) fn report_unborn(&self, pid: i32) {
         if pid > 1 {
-            self.supervisor.home.tell(&ToHome::Unborn { pid });
+            self.tell(&ToHome::Unborn { pid });
         }
     }
 

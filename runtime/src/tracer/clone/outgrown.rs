@@ -5,7 +5,6 @@ use std::sync::Arc;
 use image::capacity;
 use protocol::messages::control::ToHome;
 use reasons::HomeCall;
-use sys::thread::lock;
 
 use crate::clone::{Birth, FORKS_AT_HOME};
 use crate::forwarding::remote_call::Worker;
@@ -29,13 +28,8 @@ impl Tracer {
         let Some(why) = self.obstacle(&thread.process) else {
             return self.park(&thread, what);
         };
-        let pid = thread.process.pid;
-        if lock(&thread.process.said).insert(what.to_string()) {
-            let text = format!(
-                "process {pid} calls {what}, and cannot migrate home since {why}: answered EAGAIN (run it with --home)"
-            );
-            self.supervisor.home.tell(&ToHome::Say { pid, text });
-        }
+        let outcome = format!("and cannot migrate home since {why}: answered EAGAIN");
+        self.supervisor.say_once(&thread.process, &what, &outcome);
         self.answer_call(outer, regs, -i64::from(libc::EAGAIN))
     }
 

@@ -12,6 +12,7 @@ use sys::thread::lock;
 
 use crate::guest::{Borrowed, Task, TemporaryMask, Thread};
 use crate::signals;
+use crate::tracer::stopped_call::rewind;
 use crate::tracer::{Result, Tracer};
 
 /// Time after which a thread that has not received its signal is checked.
@@ -69,9 +70,7 @@ impl Tracer {
             rdi: regs.rdi,
             rsi: regs.rsi,
         });
-        regs.rip -= 2;
-        regs.rax = libc::SYS_rt_sigsuspend as u64;
-        regs.orig_rax = u64::MAX;
+        rewind(&mut regs, libc::SYS_rt_sigsuspend as u64);
         regs.rdi = temporary.at;
         regs.rsi = 8;
         outer.set_registers(&regs)?;

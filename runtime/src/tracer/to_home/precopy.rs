@@ -78,9 +78,7 @@ impl Tracer {
             return self.leave_if_still(pid);
         };
         let body = body.process.body;
-        self.supervisor
-            .home
-            .tell(&ToHome::Precedes { body, number });
+        self.tell(&ToHome::Precedes { body, number });
         self.remain(pid, &Reason::Precopy);
         // Ignore the error: the runtime ends.
         let _ = goes_on.send(());

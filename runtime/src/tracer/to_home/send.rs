@@ -121,9 +121,9 @@ impl Tracer {
                 leaving.follows = Some((follow.number, image.later.clone()));
             }
         }
-        latency::report(&self.supervisor.home, pid, process.calls.as_ref());
+        latency::report(&self.supervisor.home, process);
         if let Some(peak_bytes) = peak_memory::of(process.outer.raw()) {
-            self.supervisor.home.tell(&ToHome::Used {
+            self.tell(&ToHome::Used {
                 pid,
                 user_ns: 0,
                 system_ns: 0,
@@ -144,12 +144,12 @@ impl Tracer {
                     // Nothing tells how much home has received, so home decides by ending the
                     // process.
                     tracing::debug!("send process {pid} home: {error}");
-                    supervisor.home.tell(&ToHome::Cannot {
+                    supervisor.home.tell_cannot(
                         body,
-                        reason: Reason::Failed(format!(
+                        Reason::Failed(format!(
                             "its connection failed during the migration: {error}"
                         )),
-                    });
+                    );
                     return;
                 }
             };
@@ -249,13 +249,8 @@ impl Tracer {
         let mut incoming = lock(&process.incoming).clone();
         image.pending.retain_mut(|waiting| {
             // Signals of the runtime come from outside the namespace, which shows as pid 0.
-            let (signal, code, sender) = (
-                waiting.info.signal(),
-                waiting.info.code(),
-                waiting.info.sender(),
-            );
-            let is_plain = code == libc::SI_USER || code == libc::SI_TKILL;
-            let is_ours = sender == 0 && is_plain;
+            let (signal, is_plain) = (waiting.info.signal(), signals::is_plain(&waiting.info));
+            let is_ours = waiting.info.sender() == 0 && is_plain;
             let sent = is_ours.then(|| signals::take_next(&mut incoming, waiting.tid, signal));
             match sent.flatten() {
                 Some(sent) => waiting.info = sent.info,

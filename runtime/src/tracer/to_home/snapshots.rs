@@ -119,11 +119,8 @@ impl Tracer {
 
     /// Whether `image` of process `pid` has more written pages than home wants.
     pub(crate) fn is_too_large(&self, pid: i32, image: &Image) -> bool {
-        let bytes = || match self
-            .bodies
-            .get(&pid)
-            .and_then(|body| body.baseline.as_ref())
-        {
+        let body = self.bodies.get(&pid);
+        let bytes = || match body.and_then(|body| body.baseline.as_ref()) {
             Some(baseline) => page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean)),
             None => image.page_bytes(),
         };
