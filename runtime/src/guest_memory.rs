@@ -12,17 +12,20 @@ use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
+use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::Spot;
 use sys::PAGE_BYTES;
 use sys::maps::{self, Area};
 use sys::thread::lock;
 use sys::vm;
 use syscalls::memory::GuestMemory;
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
+use crate::guest::HostTid;
 use sharing::Sharing;
 
 /// Files under `/proc` for a process's memory, opened when first needed.
@@ -84,10 +87,10 @@ impl Common {
     }
 }
 
-/// Memory of the process with this pid on this node.
+/// Memory of a body, accessed through one of its threads.
 #[derive(Clone, Copy)]
 pub(crate) struct BodyMemory<'a> {
-    pub(crate) pid: i32,
+    pub(crate) outer: HostTid,
     pub(crate) files: &'a MemoryFiles,
     pub(crate) common: &'a Common,
 }
@@ -95,7 +98,7 @@ pub(crate) struct BodyMemory<'a> {
 impl BodyMemory<'_> {
     /// Returns the mapping at `at`, or an error if the kernel cannot tell.
     fn area(&self, at: u64) -> std::io::Result<Option<Area>> {
-        let open = || File::open(format!("/proc/{}/maps", self.pid)).ok();
+        let open = || self.outer.open("maps").ok();
         match self.files.maps.get_or_init(open) {
             Some(file) => maps::at(file.as_fd(), at),
             None => Err(std::io::ErrorKind::Unsupported.into()),
@@ -104,7 +107,7 @@ impl BodyMemory<'_> {
 
     /// Reads as a debugger may: lets a stack grow, and ignores protections.
     fn read_by_force(&self, at: u64, into: &mut [u8]) -> usize {
-        let open = || File::open(format!("/proc/{}/mem", self.pid)).ok();
+        let open = || self.outer.open("mem").ok();
         let file = self.files.content.get_or_init(open).as_ref();
         file.and_then(|file| file.read_at(into, at).ok())
             .unwrap_or(0)
@@ -125,7 +128,9 @@ impl BodyMemory<'_> {
                 let bytes = (area.end - at).min(into.len() as u64) as usize;
                 self.read_by_force(at, &mut into[..bytes])
             }
-            Ok(None) if self.grown(at).is_some() => vm::read(self.pid, at, into).unwrap_or(0),
+            Ok(None) if self.grown(at).is_some() => {
+                vm::read(self.outer.raw(), at, into).unwrap_or(0)
+            }
             _ => 0,
         }
     }
@@ -154,7 +159,7 @@ impl BodyMemory<'_> {
         mut copy: impl FnMut(u64, Option<(&Apart, Spot)>, Range<usize>) -> bool,
     ) -> Option<usize> {
         let apart = self.common.apart.as_ref()?;
-        let areas = apart.areas(self.pid, at, bytes as u64);
+        let areas = apart.areas(self.outer, at, bytes as u64);
         areas.first()?;
         let mut done = 0;
         while done < bytes {
@@ -174,7 +179,12 @@ impl BodyMemory<'_> {
     fn read_plain(&self, at: u64, into: &mut [u8]) -> usize {
         let mut got = 0;
         while got < into.len() {
-            got += vm::read(self.pid, at.saturating_add(got as u64), &mut into[got..]).unwrap_or(0);
+            got += vm::read(
+                self.outer.raw(),
+                at.saturating_add(got as u64),
+                &mut into[got..],
+            )
+            .unwrap_or(0);
             if got == into.len() {
                 break;
             }
@@ -192,19 +202,19 @@ impl BodyMemory<'_> {
         }
         let writing = &self.common.writing;
         let _writes = writing.read().unwrap_or_else(PoisonError::into_inner);
-        let wrote = vm::write(self.pid, at, from).unwrap_or(0);
+        let wrote = vm::write(self.outer.raw(), at, from).unwrap_or(0);
         let hole = at.saturating_add(wrote as u64);
         if wrote == from.len() || self.grown(hole).is_none() {
             return wrote;
         }
-        wrote + vm::write(self.pid, hole, &from[wrote..]).unwrap_or(0)
+        wrote + vm::write(self.outer.raw(), hole, &from[wrote..]).unwrap_or(0)
     }
 }
 
 impl GuestMemory for BodyMemory<'_> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
         let read = self.copy_paged(at, into.len(), |at, paged, part| match paged {
-            Some((apart, spot)) => apart.read(self.pid, (at, spot), &mut into[part]),
+            Some((apart, spot)) => apart.read(self.outer, (at, spot), &mut into[part]),
             None => self.read_plain(at, &mut into[part]) > 0,
         });
         read.unwrap_or_else(|| self.read_plain(at, into))
@@ -212,7 +222,7 @@ impl GuestMemory for BodyMemory<'_> {
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
         let written = self.copy_paged(at, from.len(), |at, paged, part| match paged {
-            Some((apart, spot)) => apart.write(self.pid, (at, spot), &from[part]),
+            Some((apart, spot)) => apart.write(self.outer, (at, spot), &from[part]),
             None => self.write_plain(at, &from[part]) > 0,
         });
         written.unwrap_or_else(|| self.write_plain(at, from))
@@ -265,13 +275,7 @@ impl GuestMemory for ByPages<'_> {
                 .ok()
                 .map(|()| at - offset);
         }
-        kept.map_or(0, |at_page| {
-            Literal {
-                at: at_page,
-                bytes: page,
-            }
-            .read_some(at, into)
-        })
+        kept.map_or(0, |_| copy_front(&page[offset as usize..], into))
     }
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
@@ -284,21 +288,28 @@ impl GuestMemory for ByPages<'_> {
     }
 }
 
-/// Bytes of the runtime to which an internal call points, as if at address `at`.
-pub(crate) struct Literal<'a> {
-    pub(crate) at: u64,
-    pub(crate) bytes: &'a [u8],
+/// Address at which an internal call finds a [`Literal`] or a [`Scratch`]. No program has memory there.
+pub(crate) const OWN: u64 = 0x1000;
+
+/// Returns the offset of address `at` in so many `bytes` at [`OWN`]; their end if it is outside.
+fn own_offset(at: u64, bytes: usize) -> usize {
+    at.checked_sub(OWN)
+        .map_or(bytes, |offset| bytes.min(offset as usize))
 }
+
+/// Copies as many bytes as both have, and returns their number.
+fn copy_front(from: &[u8], into: &mut [u8]) -> usize {
+    let n = from.len().min(into.len());
+    into[..n].copy_from_slice(&from[..n]);
+    n
+}
+
+/// Bytes of the runtime to which an internal call points. Writes are discarded.
+pub(crate) struct Literal<'a>(pub(crate) &'a [u8]);
 
 impl GuestMemory for Literal<'_> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
-        let from = at
-            .checked_sub(self.at)
-            .and_then(|offset| self.bytes.get(offset as usize..))
-            .unwrap_or(&[]);
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        copy_front(&self.0[own_offset(at, self.0.len())..], into)
     }
 
     fn write_some(&self, _at: u64, from: &[u8]) -> usize {
@@ -310,49 +321,30 @@ impl GuestMemory for Literal<'_> {
     }
 }
 
-/// Writable memory of the runtime to which an internal call points, as if at address `at`.
-pub(crate) struct Scratch<const N: usize> {
-    at: u64,
-    bytes: Mutex<[u8; N]>,
-}
+/// A writable value of the runtime to which an internal call points.
+pub(crate) struct Scratch<T>(RefCell<T>);
 
-impl<const N: usize> Scratch<N> {
-    pub(crate) fn new(at: u64, bytes: [u8; N]) -> Scratch<N> {
-        Scratch {
-            at,
-            bytes: Mutex::new(bytes),
-        }
+impl<T> Scratch<T> {
+    pub(crate) fn new(value: T) -> Scratch<T> {
+        Scratch(value.into())
     }
 
-    /// The present content.
-    pub(crate) fn bytes(&self) -> [u8; N] {
-        *lock(&self.bytes)
-    }
-
-    fn offset(&self, at: u64) -> usize {
-        at.checked_sub(self.at)
-            .map_or(N, |offset| offset.min(N as u64) as usize)
+    pub(crate) fn into_inner(self) -> T {
+        self.0.into_inner()
     }
 }
 
-impl<const N: usize> GuestMemory for Scratch<N> {
+impl<T: FromBytes + IntoBytes + Immutable> GuestMemory for Scratch<T> {
     fn read_some(&self, at: u64, into: &mut [u8]) -> usize {
-        let bytes = lock(&self.bytes);
-        let from = &bytes[self.offset(at)..];
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        Literal(self.0.borrow().as_bytes()).read_some(at, into)
     }
 
     fn write_some(&self, at: u64, from: &[u8]) -> usize {
-        let mut bytes = lock(&self.bytes);
-        let into = &mut bytes[self.offset(at)..];
-        let n = from.len().min(into.len());
-        into[..n].copy_from_slice(&from[..n]);
-        n
+        let offset = own_offset(at, size_of::<T>());
+        copy_front(from, &mut self.0.borrow_mut().as_mut_bytes()[offset..])
     }
 
     fn writable(&self, at: u64, bytes: u64) -> u64 {
-        bytes.min((N - self.offset(at)) as u64)
+        bytes.min((size_of::<T>() - own_offset(at, size_of::<T>())) as u64)
     }
 }

@@ -23,7 +23,7 @@ use syscalls::marshal::Marshalled;
 use crate::forwarding::own_calls::TAKE_DETAILS;
 use crate::guest::Threads;
 use crate::guest::{Disposition, Incoming, Process, Sent, TemporaryMask, Thread};
-use crate::guest_memory::Scratch;
+use crate::guest_memory::{OWN, Scratch};
 use crate::home::Home;
 use crate::supervisor::Supervisor;
 
@@ -60,17 +60,17 @@ fn is_sent(process: &Process, signal: i32) -> bool {
     process.holds(signal) || incoming.iter().any(|sent| sent.signal == signal)
 }
 
-/// Whether a signal may be due that home does not know of, now that a call of this thread is under
+/// Returns whether a signal may be due that home does not know of, now that a call of this thread is under
 /// way. A signal that was due before the call has been delivered before it, since the thread's mask
 /// changes only between calls. So only signals that have arrived since the last check count, unless
 /// the call waits with a mask of its own.
-pub(crate) fn may_be_due(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
+pub(crate) fn poll_arrivals(thread: &Thread, temporary: Option<TemporaryMask>) -> bool {
     let arrivals = thread.process.arrivals.load(Ordering::SeqCst);
     let looked = std::mem::replace(&mut lock(&thread.state).looked, arrivals);
     looked != arrivals || temporary.is_some() && !lock(&thread.process.incoming).is_empty()
 }
 
-/// Has [`may_be_due`] say yes for the next piece of a call: the last one may have ended before its interruption.
+/// Has [`poll_arrivals`] say yes for the next piece of a call: the last one may have ended before its interruption.
 pub(crate) fn check_again(thread: &Thread) {
     lock(&thread.state).looked = 0;
 }
@@ -204,10 +204,10 @@ fn inject_first(
     let signalled = match receiver {
         Some(thread) => {
             receivers.sends(thread.outer, signal, tid == 0);
-            ptrace::tgkill(process.outer, thread.outer, signal)
+            ptrace::tgkill(process.outer.raw(), thread.outer.raw(), signal)
         }
         // All threads block the signal: it stays pending for the process.
-        None => ptrace::kill(process.outer, signal),
+        None => ptrace::kill(process.outer.raw(), signal),
     };
     drop(receivers);
     if signalled.is_err() {
@@ -260,8 +260,8 @@ const FIRST_QUEUED: i32 = 32;
 
 /// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
 pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
-    let limit = || limits::get(process.outer, limits::RLIMIT_SIGPENDING);
-    Sent::Signal(*info).signal() >= FIRST_QUEUED
+    let limit = || limits::get(process.outer.raw(), limits::RLIMIT_SIGPENDING);
+    info.signal() >= FIRST_QUEUED
         && info.code() != libc::SI_USER
         && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
 }
@@ -274,7 +274,7 @@ fn waits_already(process: &Process, receiver: Option<&Arc<Thread>>, signal: i32)
         None if !is_sent(process, signal) => return false,
         None => (process.outer, "ShdPnd:"),
     };
-    let status = sys::proc_text::status(outer);
+    let status = sys::proc_text::status(outer.raw());
     let pending = set_field(&status, set);
     pending.unwrap_or(0) & bit(signal) != 0
 }
@@ -286,6 +286,11 @@ pub(crate) fn ends(signal: i32) -> bool {
             signal,
             libc::SIGCONT | libc::SIGSTOP | libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU
         )
+}
+
+/// Whether a signal has come from kill(2) or tgkill(2), as those of the runtime do.
+pub(crate) fn is_plain(info: &SignalInfo) -> bool {
+    matches!(info.code(), libc::SI_USER | libc::SI_TKILL)
 }
 
 /// Takes the details of `signal` at its delivery to thread `tid`, if the runtime has sent it.
@@ -320,14 +325,14 @@ pub(crate) fn forget_taken(threads: &Threads, process: &Process, set: u64) {
 /// Takes a signal that is pending at home for `thread` or its process. `None`: another thread has
 /// taken it.
 pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
-    const SET: u64 = 0x1000;
-    const TIME: u64 = SET + 8;
+    // The set, a timeout of zero, and room for the details.
+    const TIME: u64 = OWN + 8;
     const INFO: u64 = TIME + 16;
-    let mut bytes = [0; 24 + 128];
-    bytes[..8].copy_from_slice(&bit(signal).to_le_bytes());
-    let memory = Scratch::new(SET, bytes);
+    let mut words = [0; 3 + 16];
+    words[0] = bit(signal);
+    let memory = Scratch::new(words);
     let mut call = Marshalled::new();
-    call.marshal(&TAKE_DETAILS, &[SET, INFO, TIME, 8, 0, 0], &memory)
+    call.marshal(&TAKE_DETAILS, &[OWN, INFO, TIME, 8, 0, 0], &memory)
         .ok()?;
     let mut link = lock(&thread.link);
     let link = link.as_mut()?;
@@ -338,9 +343,8 @@ pub(crate) fn take_at_home(thread: &Thread, signal: i32) -> Option<SignalInfo> {
     thread
         .process
         .apply_signal_number(answer.signals & !MORE_SIGNALS);
-    let mut details = [0; 128];
-    details.copy_from_slice(&memory.bytes()[24..]);
-    (result == i64::from(signal)).then_some(details)
+    let [_, _, _, details @ ..] = memory.into_inner();
+    (result == i64::from(signal)).then_some(zerocopy::transmute!(details))
 }
 
 /// Takes the signals of `set` that are pending in the body because `thread` blocks them, with their
@@ -375,17 +379,14 @@ const SI_KERNEL: i32 = 0x80;
 
 /// `siginfo_t` of kill(2) or tgkill(2) by process `pid` of user `uid`.
 pub(crate) fn info_of_kill(signal: i32, code: i32, pid: i32, uid: u32) -> SignalInfo {
-    let mut info = [0; 128];
-    info[0..4].copy_from_slice(&signal.to_ne_bytes());
-    info[8..12].copy_from_slice(&code.to_ne_bytes());
-    info[16..20].copy_from_slice(&pid.to_ne_bytes());
-    info[20..24].copy_from_slice(&uid.to_ne_bytes());
-    info
+    let mut fields = [0; 32];
+    fields[..6].copy_from_slice(&[signal, 0, code, 0, pid, uid.cast_signed()]);
+    zerocopy::transmute!(fields)
 }
 
 /// A thread calls exit(2): passes the signals of its process that it blocks on to other threads. Returns `false` if
 /// it has to receive one first.
-pub(crate) fn may_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
+pub(crate) fn prepare_exit(supervisor: &Supervisor, thread: &Thread) -> bool {
     let process = &thread.process;
     let mut receivers = lock(&process.receivers);
     let chosen = receivers.for_process(thread.outer);

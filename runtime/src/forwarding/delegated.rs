@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
-use protocol::Kind;
 use sys::thread::lock;
 use syscalls::{GuestMemory, Row};
 use vfs::Client;
 use vfs::call::{Call, Command};
 use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
+use zerocopy::IntoBytes;
 
 use super::own_calls::{NOTHING, RENEW};
 use super::remote_call::{Verdict, Worker};
@@ -77,6 +77,12 @@ impl Supervisor {
             && self
                 .delegations
                 .with(|client| client.name_thread(thread.process.table, thread.tid, name))
+    }
+
+    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
+    pub(crate) fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
+        let table = thread.process.table;
+        self.delegations.with(|client| client.stream(table))
     }
 
     /// Answers a call about a descriptor that is known not to be open.
@@ -209,12 +215,10 @@ impl Worker {
                 Ok(more) => (done, has_asked) = (done + more as u64, false),
                 Err(ask) if ask.file.is_some() && !has_asked => {
                     has_asked = true;
-                    self.at_home(
-                        thread,
-                        (&RENEW, &[fd as u64, 0, 0, 0, 0, 0]),
-                        (ask, None),
-                        |worker| worker.ask_only(thread),
-                    );
+                    let args = [fd as u64, 0, 0, 0, 0, 0];
+                    self.at_home(thread, (&RENEW, &args), (ask, None), |worker| {
+                        worker.call_with_ask(thread, &NOTHING, &[0; 6], &thread.memory())
+                    });
                 }
                 Err(_) => {
                     return Err(Miss {
@@ -223,14 +227,6 @@ impl Worker {
                     });
                 }
             }
-        }
-    }
-
-    fn ask_only(&mut self, thread: &Thread) -> Verdict {
-        let memory = thread.memory();
-        match self.marshal(thread, &NOTHING, &[0; 6], &memory) {
-            Ok(()) => self.round_trip(thread, Kind::Call, &memory, None, false),
-            Err(verdict) => verdict,
         }
     }
 
@@ -304,7 +300,7 @@ impl Worker {
         delegations.await_updates(applied + 1);
         if let Some(link) = lock(&thread.link).as_mut() {
             link.stopwatch
-                .has_read(fd, since.elapsed(), &mut link.sender);
+                .record_stall(fd, since.elapsed(), &mut link.sender);
         }
     }
 
@@ -344,19 +340,13 @@ impl Worker {
             .with(|client| client.begin(&caller, forwarded, &mut ask));
         self.ask = (ask != Ask::default()).then_some(ask);
         let verdict = execute(self);
-        let result = match verdict {
-            Verdict::Answer(result) => Some(result),
-            Verdict::Native | Verdict::Gone => None,
-        };
-        let mut ends = [[0; 4]; 2];
+        let result = verdict.result();
+        let mut ends = [0i32; 2];
         let has_pipe = matches!(
             (row.nr.into(), result),
             (libc::SYS_pipe | libc::SYS_pipe2, Some(0))
         ) && thread.process.is_alone()
-            && thread
-                .memory()
-                .read(args[0], ends.as_flattened_mut())
-                .is_ok();
+            && thread.memory().read(args[0], ends.as_mut_bytes()).is_ok();
         let caller = Caller {
             epoch: self.epoch.take(),
             ..self.supervisor.caller(thread)
@@ -364,7 +354,7 @@ impl Worker {
         let reply = self.reply.take();
         self.supervisor.delegations.with(|client| {
             if has_pipe {
-                client.made_pipe(caller.table, ticket, ends.map(i32::from_ne_bytes));
+                client.made_pipe(caller.table, ticket, ends);
             }
             client.end(&caller, ticket, result, reply);
         });
@@ -374,18 +364,11 @@ impl Worker {
 
     /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
     pub(crate) fn end_transient(&self, thread: &Thread) {
-        let table = thread.process.table;
-        match self
-            .supervisor
-            .delegations
-            .with(|client| client.stream(table))
-        {
+        let (delegations, table) = (&self.supervisor.delegations, thread.process.table);
+        match self.supervisor.stream(thread) {
             // The thread's next call reports a lost connection.
             Some((_, true)) => drop(lock(&thread.link).as_mut().map(|link| link.barrier())),
-            _ => self
-                .supervisor
-                .delegations
-                .with(|client| client.end_transient(table)),
+            _ => delegations.with(|client| client.end_transient(table)),
         }
     }
 }

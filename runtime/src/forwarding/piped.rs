@@ -9,10 +9,8 @@ use sys::thread::lock;
 use syscalls::Row;
 use syscalls::descriptor_use::may_use;
 
-use super::own_calls::STATUS;
 use super::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::Thread;
-use crate::guest_memory::Scratch;
 use crate::pipes::keeper;
 use crate::pipes::shortcut::Shortcut;
 use crate::pipes::transfer::Transfer;
@@ -46,7 +44,10 @@ impl Worker {
                 continue;
             };
             // Write-back is faster for a burst of small writes.
-            let is_burst = self.stream(thread).is_some_and(|(fd, _)| fd == end.fd);
+            let is_burst = self
+                .supervisor
+                .stream(thread)
+                .is_some_and(|(fd, _)| fd == end.fd);
             let call = Transfer::of(row.nr, args, &memory)
                 .filter(|call| call.writes == end.writes && !is_burst);
             let Some(call) = call else {
@@ -79,7 +80,7 @@ impl Worker {
             let process = &thread.process;
             (gathered.contains(&thread.tid)
                 || making.is_none_or(|(row, args)| !may_use(row, &args, end.fd)))
-                && self.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+                && self.supervisor.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
                 && !self.supervisor.delegations.with(|client| client.has_deferred_duplicates(process.table))
                 // It could tell another host of writes that are still in the log.
                 && process.apart().is_none()
@@ -99,25 +100,14 @@ impl Worker {
 
     /// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
     pub(crate) fn learn_pipe(&mut self, thread: &Thread, row: &Row, args: &[u64; 6], result: i64) {
-        /// Address of `struct stat` in the internal call.
-        const AT: u64 = 0x1000;
         let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
         if !reads || !self.supervisor.writes_behind || !lock(&thread.state).reads.add() {
             return;
         }
-        let status = Scratch::new(AT, [0; 144]);
-        self.internal_call(thread, &STATUS, &[args[0], AT, 0, 0, 0, 0], &status);
-        let [inode, mode] =
-            [1, 3].map(|word| u64::from_ne_bytes(status.bytes().as_chunks().0[word]));
-        if mode as u32 & libc::S_IFMT == libc::S_IFIFO {
-            keeper::start(&self.supervisor, inode);
+        if let Ok(status) = self.status(thread, args[0])
+            && status.mode & libc::S_IFMT == libc::S_IFIFO
+        {
+            keeper::start(&self.supervisor, status.inode);
         }
-    }
-
-    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
-    fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
-        self.supervisor
-            .delegations
-            .with(|client| client.stream(thread.process.table))
     }
 }

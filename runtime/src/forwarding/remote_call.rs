@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE, ToHome};
+use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
 use protocol::{Kind, LaneError};
 use reasons::{HomeCall, Reason};
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
@@ -43,6 +43,21 @@ pub(crate) enum Verdict {
     Native,
     /// Nothing: the caller is gone, or will be.
     Gone,
+}
+
+impl Verdict {
+    /// The call fails with this errno.
+    pub(crate) fn error(errno: i32) -> Verdict {
+        Verdict::Answer(-i64::from(errno))
+    }
+
+    /// The result, if the call is answered.
+    pub(crate) fn result(&self) -> Option<i64> {
+        match self {
+            Verdict::Answer(result) => Some(*result),
+            Verdict::Native | Verdict::Gone => None,
+        }
+    }
 }
 
 /// Makes calls at home for guests, one at a time. Its buffers are reused from call to call.
@@ -90,12 +105,23 @@ impl Worker {
         memory: &dyn GuestMemory,
     ) -> Verdict {
         let ask = self.ask.take();
-        let verdict = match self.marshal(thread, row, args, memory) {
-            Ok(()) => self.round_trip(thread, Kind::Call, memory, None, false),
-            Err(verdict) => verdict,
-        };
+        let verdict = self.call_with_ask(thread, row, args, memory);
         self.ask = ask;
         verdict
+    }
+
+    /// As [`internal_call`](Self::internal_call), and asks for the delegations of the guest's call.
+    pub(crate) fn call_with_ask(
+        &mut self,
+        thread: &Thread,
+        row: &Row,
+        args: &[u64; 6],
+        memory: &dyn GuestMemory,
+    ) -> Verdict {
+        match self.marshal(thread, row, args, memory) {
+            Ok(()) => self.round_trip(thread, Kind::Call, memory, None, false),
+            Err(verdict) => verdict,
+        }
     }
 
     /// Copies a call's arguments out of `memory`.
@@ -112,7 +138,7 @@ impl Worker {
         self.call
             .marshal(row, args, memory)
             .map_err(|error| match error {
-                MarshalError::Errno(Errno(errno)) => Verdict::Answer(-i64::from(errno)),
+                MarshalError::Errno(Errno(errno)) => Verdict::error(errno),
                 MarshalError::GoHome(reason) => self.migrate_home(thread, with_gap(row, reason)),
             })
     }
@@ -154,7 +180,7 @@ impl Worker {
             if let Err(error) = asked.and_then(|()| link.send_call(kind, &self.call)) {
                 return self.lost(thread, &error);
             }
-            if interruptible && signals::may_be_due(thread, temporary) {
+            if interruptible && signals::poll_arrivals(thread, temporary) {
                 signals::interrupt_if_due(&self.supervisor.home, thread);
             }
             let received = link.await_answer();
@@ -171,7 +197,7 @@ impl Worker {
             if answer.signals & OPENED_PIPE != 0 {
                 self.supervisor.shortcuts.end();
             }
-            self.supervisor.objects.has_arrived(told);
+            self.supervisor.objects.confirm_changes(told);
             if answer.result == GONE {
                 return Verdict::Gone;
             }
@@ -216,10 +242,10 @@ impl Worker {
     /// Ends the process, because the thread's lane is lost: home ends the deputy with a message,
     /// and then the body. If home itself is lost, that ends all.
     pub(crate) fn lost(&self, thread: &Thread, error: &LaneError) -> Verdict {
-        self.supervisor.home.tell(&ToHome::Cannot {
-            body: thread.process.body,
-            reason: Reason::Failed(format!("the connection of thread {}: {error}", thread.tid)),
-        });
+        self.supervisor.home.tell_cannot(
+            thread.process.body,
+            Reason::Failed(format!("the connection of thread {}: {error}", thread.tid)),
+        );
         Verdict::Gone
     }
 
@@ -229,7 +255,7 @@ impl Worker {
             Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),
             Decision::Remains(why) => {
                 self.supervisor.say_remains(&thread.process, &call, &why);
-                Verdict::Answer(-i64::from(libc::ENOSYS))
+                Verdict::error(libc::ENOSYS)
             }
         }
     }

@@ -29,13 +29,13 @@ pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         return verdict;
     }
     let process = &thread.process;
-    let Ok(here) = CpuTime::in_ticks(process.outer) else {
+    let Ok(here) = CpuTime::in_ticks(process.outer.raw()) else {
         return Verdict::Gone;
     };
     let mut own = [0; 16];
     here.plus(process.spent).add_to_ticks(&mut own);
     match thread.memory().write(args[0], &own) {
         Ok(()) => verdict,
-        Err(_) => Verdict::Answer(-i64::from(libc::EFAULT)),
+        Err(_) => Verdict::error(libc::EFAULT),
     }
 }

@@ -11,9 +11,9 @@ use image::schema::PageRun;
 use paging::{Halves, PagesError};
 use protocol::messages::control::ToHome;
 use protocol::messages::pages::{Opening, Which};
-use protocol::{Kind, LaneError};
+use protocol::{Kind, LaneError, Receiver};
 use reasons::Reason;
-use sys::{pidfd, ptrace};
+use sys::pidfd;
 
 use crate::background::STACK_BYTES;
 use crate::guest::Process;
@@ -39,7 +39,7 @@ pub(crate) fn start(
     });
     if let Err(error) = started {
         starved(supervisor, process, &format!("no thread: {error}"));
-        ptrace::kill_if_alive(process.outer);
+        process.outer.kill_if_alive();
         process.pages.set(Stage::Alone);
     }
     drop(last);
@@ -53,7 +53,7 @@ fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) 
     if let Some(error) = lost {
         starved(supervisor, process, &error);
         // ESRCH: it has ended.
-        if let Ok(body) = pidfd::open(process.outer) {
+        if let Ok(body) = pidfd::open(process.outer.raw()) {
             pidfd::await_end(&[body.as_fd()]);
         }
     }
@@ -73,23 +73,17 @@ fn bring(
     departure: u64,
     filler: &mut Option<Arc<Mutex<Filler>>>,
 ) -> Result<(), PagesError> {
-    let opening = |which| Opening {
-        pid: process.pid,
-        departure,
-        which,
-    };
+    let pid = process.pid;
     let which = match filler {
         Some(_) => Which::All,
         None => Which::None,
     };
-    let (mut sender, mut receiver) = open(supervisor, opening(which))?;
+    let (mut sender, mut receiver) = open(supervisor, pid, departure, which)?;
     if let Some(filler) = filler {
         recorder::event!("post-copy {}", process.pid);
         protocol::fault_injection::point("pages")?;
-        let wanted = {
-            let (supervisor, opening) = (Arc::clone(supervisor), opening(Which::Wanted));
-            move || open(&supervisor, opening)
-        };
+        let own = Arc::clone(supervisor);
+        let wanted = move || open(&own, pid, departure, Which::Wanted);
         if !paging::take(filler, &mut receiver, wanted)? {
             // The process has ended.
             return Ok(());
@@ -103,13 +97,28 @@ fn bring(
         .send(Order::PagesHere { body: process.body });
     sender.begin();
     sender.send(Kind::Complete, 0)?;
+    await_complete(&mut receiver)
+}
+
+fn await_complete(receiver: &mut Receiver) -> Result<(), PagesError> {
     match receiver.recv()?.kind {
         Kind::Complete => Ok(()),
         _ => Err(LaneError::Refused("no answer about pages").into()),
     }
 }
 
-pub(crate) fn open(supervisor: &Supervisor, opening: Opening) -> Result<Halves, LaneError> {
+/// Opens a lane for pages of process `pid`.
+pub(crate) fn open(
+    supervisor: &Supervisor,
+    pid: i32,
+    departure: u64,
+    which: Which,
+) -> Result<Halves, LaneError> {
+    let opening = Opening {
+        pid,
+        departure,
+        which,
+    };
     let (mut sender, receiver) = supervisor.home.lane()?.split()?;
     opening.encode(sender.begin());
     sender.send(Kind::Pages, 0)?;
@@ -132,7 +141,7 @@ pub(crate) fn follow(
                 of.pid
             );
         }
-        ptrace::kill_if_alive(of.outer);
+        of.outer.kill_if_alive();
     });
     if let Err(error) = started {
         // Home waits in vain for the pages, and ends the process.
@@ -140,7 +149,7 @@ pub(crate) fn follow(
             "the remaining pages of process {} cannot be sent home: {error}",
             process.pid
         );
-        ptrace::kill_if_alive(process.outer);
+        process.outer.kill_if_alive();
     }
 }
 
@@ -150,14 +159,10 @@ fn send_home(
     number: u64,
     later: Arc<[PageRun]>,
 ) -> Result<(), PagesError> {
-    let opening = |which| Opening {
-        pid: process.pid,
-        departure: number,
-        which,
-    };
-    let (mut sender, mut receiver) = open(supervisor, opening(Which::Offered))?;
-    let (mut asks, mut asked) = open(supervisor, opening(Which::OfferedWanted))?;
-    let pid = process.outer;
+    let open = |which| open(supervisor, process.pid, number, which);
+    let (mut sender, mut receiver) = open(Which::Offered)?;
+    let (mut asks, mut asked) = open(Which::OfferedWanted)?;
+    let pid = process.outer.raw();
     let wanted = Arc::clone(&later);
     // The thread ends when home closes the lane.
     sys::thread::spawn("wanted-pages", STACK_BYTES, move || {
@@ -170,8 +175,5 @@ fn send_home(
     })?;
     let from = paging::From { pid, later: &later };
     paging::send_all(from, &mut sender, || Ok(()))?;
-    match receiver.recv()?.kind {
-        Kind::Complete => Ok(()),
-        _ => Err(LaneError::Refused("no answer about pages").into()),
-    }
+    await_complete(&mut receiver)
 }

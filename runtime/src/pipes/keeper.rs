@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use protocol::messages::control::ToHome;
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
 use protocol::{Kind, Lane, LaneError};
@@ -53,11 +52,8 @@ fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
             let reason = reasons::Reason::Failed(format!(
                 "data in its pipe are lost ({error}); run it with --no-write-behind"
             ));
-            supervisor.home.tell(&ToHome::Cannot {
-                body: owner.body,
-                reason,
-            });
-            sys::ptrace::kill_if_alive(owner.outer);
+            supervisor.home.tell_cannot(owner.body, reason);
+            owner.outer.kill_if_alive();
         }
     }
     shortcut.set_over();
@@ -83,7 +79,7 @@ fn keep(supervisor: &Supervisor, shortcut: &Shortcut, lane: &mut Lane) -> Result
     supervisor.delegations.with(vfs::Client::forget_idle);
     shortcut.open(capacity.min(CAPACITY_MAX), content);
     while !happens(|| shortcut.is_disturbed())
-        && shortcut.was_read()
+        && shortcut.take_was_read()
         && ask(lane, Step::Check, &[])?.is_some()
     {}
     let content = shortcut.close();

@@ -12,16 +12,16 @@ use sys::thread::lock;
 use super::Tracer;
 use crate::forwarding::client::CallLane;
 use crate::forwarding::latency;
-use crate::guest::Thread;
+use crate::guest::{HostTid, Thread};
 
 /// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
 const KILLED_WAIT: Duration = Duration::from_secs(5);
 
 impl Tracer {
     /// A body has ended and has used this. Reports it to home.
-    pub(crate) fn has_used(&mut self, outer: i32, usage: Usage) {
+    pub(crate) fn report_usage(&mut self, outer: HostTid, usage: Usage) {
         let used = CpuTime::from_us(usage.cpu_us);
-        let thread = self.supervisor.threads.get(outer);
+        let thread = self.thread(outer);
         let Some(process) = thread
             .as_ref()
             .map(|thread| &thread.process)
@@ -30,14 +30,13 @@ impl Tracer {
             return;
         };
         let pid = process.pid;
-        let has_left = process.is_captured();
-        if has_left && self.arrivals.contains_key(&pid) {
+        let successor = self.arrivals.successor(outer);
+        if process.is_captured() && successor.is_some() {
             // The process has returned before its old body ended. Its image included this usage.
             return;
         }
-        if let Some(arrival) = self.arrivals.get_mut(&pid) {
+        if let Some(image) = successor {
             // Home did not know this usage when it captured the program.
-            let image = &mut arrival.image;
             image.spent = image.spent.plus(used);
             for thread in &mut image.threads {
                 // Count it for all threads: most programs had only one.
@@ -56,16 +55,17 @@ impl Tracer {
     }
 
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
-    pub(crate) fn ended(&mut self, outer: i32, wait_status: i32) {
+    pub(crate) fn ended(&mut self, outer: HostTid, wait_status: i32) {
         if let Some(birth) = self.births.remove(&outer) {
-            self.has_no_body(birth.pid);
+            self.report_unborn(birth.pid);
         }
         self.child_lanes.remove(&outer);
         self.newborn.remove(&outer);
         self.early.remove(&outer);
-        self.shortenings.forget(outer);
+        self.shortenings.forget(outer.raw());
+        let successor = self.arrivals.ended(outer);
         let Some(thread) = self.supervisor.threads.remove(outer) else {
-            return self.prepared_ended(outer);
+            return;
         };
         let process = Arc::clone(&thread.process);
         lock(&process.receivers).forget(outer);
@@ -73,22 +73,20 @@ impl Tracer {
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
-        let delegations = &self.supervisor.delegations;
-        let has_written = delegations
-            .with(|client| client.stream(process.table))
-            .is_some_and(|(_, is_used)| is_used)
-            && lock(&thread.state).request.is_none();
+        let stream = self.supervisor.stream(&thread);
+        let has_written =
+            stream.is_some_and(|(_, is_used)| is_used) && lock(&thread.state).request.is_none();
         if !has_written && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take())
         {
             self.supervisor.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
         if !process.is_captured() {
-            self.supervisor.objects.has_mapped(thread.tid);
+            self.supervisor.objects.end_mapping(thread.tid);
         }
         if outer != process.outer {
             if !process.silent.load(Ordering::SeqCst) {
-                self.supervisor.home.tell(&ToHome::ThreadExited {
+                self.tell(&ToHome::ThreadExited {
                     body: process.body,
                     tid: thread.tid,
                 });
@@ -111,17 +109,14 @@ impl Tracer {
         }
         self.frozen.remove(&process.body);
         self.leave_without(process.pid);
-        latency::report(&self.supervisor.home, process.pid, process.calls.as_ref());
-        if let Some(arrival) = self.arrivals.remove(&process.pid) {
-            self.settle(arrival);
+        latency::report(&self.supervisor.home, &process);
+        if let Some(arrival) = successor {
+            self.admit(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
             let body = process.body;
             match has_written {
                 true => self.report_after_writes(thread, wait_status),
-                false => self
-                    .supervisor
-                    .home
-                    .tell(&ToHome::BodyExited { body, wait_status }),
+                false => self.tell(&ToHome::BodyExited { body, wait_status }),
             }
             protocol::fault_injection::crash_point("exited");
         }

@@ -11,7 +11,6 @@ use std::sync::mpsc;
 
 use image::process_state::own_filters;
 use sys::errno::{ERESTARTNOINTR, RESTARTS};
-use sys::ptrace;
 use sys::seccomp::stopping;
 use syscalls::{descriptors, row};
 
@@ -20,8 +19,8 @@ use super::inbox::Checked;
 use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::forwarding::remote_call::Worker;
+use crate::guest::{HostTid, Thread};
 
 /// Whether the second filter stops threads before call `nr`.
 pub(crate) fn is_about_them(nr: u64) -> bool {
@@ -36,43 +35,36 @@ fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Op
         Ok(result) => return Some(Checked::Answer(result)),
         Err(miss) => miss.ask,
     };
-    match worker.at_home(thread, (row, args), (ask, None), |worker| {
-        worker.forward(thread, row, args)
-    }) {
+    let forward = |worker: &mut Worker| worker.forward(thread, row, args);
+    let verdict = worker.at_home(thread, (row, args), (ask, None), forward);
+    Some(Checked::Answer(match verdict.result()? {
         // The process is about to migrate.
-        Verdict::Answer(result) if RESTARTS.contains(&result) => {
-            Some(Checked::Answer(ERESTARTNOINTR))
-        }
-        Verdict::Answer(result) => Some(Checked::Answer(result)),
-        Verdict::Native | Verdict::Gone => None,
-    }
+        result if RESTARTS.contains(&result) => ERESTARTNOINTR,
+        result => result,
+    }))
 }
 
 impl Tracer {
     /// A thread is stopped before a call about a high descriptor.
-    pub(crate) fn asked_about_descriptor(
-        &mut self,
-        outer: i32,
-        thread: &Arc<Thread>,
-    ) -> Result<()> {
-        let regs = ptrace::registers(outer)?;
+    pub(crate) fn asked_about_descriptor(&mut self, thread: &Arc<Thread>) -> Result<()> {
+        let regs = thread.outer.registers()?;
         match self
             .supervisor
             .answer_closed(thread, arguments(&regs)[0] as i32)
         {
-            Some(errno) => self.home_has_checked(outer, Checked::Answer(errno), None),
-            None => self.ask_home(outer, thread, execute),
+            Some(errno) => self.finish_checked_call(thread.outer, Checked::Answer(errno), None),
+            None => self.ask_home(thread, execute),
         }
     }
 
-    /// Installs the second filter, if the process of stopped thread `outer` needs it and does not
+    /// Installs the second filter, if the process of a stopped thread needs it and does not
     /// have it yet.
-    pub(crate) fn guard(&mut self, outer: i32, thread: &Arc<Thread>) -> Result<()> {
+    pub(crate) fn guard(&mut self, thread: &Arc<Thread>) -> Result<()> {
         let process = &thread.process;
         if process.is_guarded.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
-        if let Err(error) = install(outer) {
+        if let Err(error) = install(thread.outer) {
             if error.raw_os_error() == Some(libc::ESRCH) {
                 // The thread has ended.
                 return Err(error);
@@ -81,13 +73,13 @@ impl Tracer {
             let reason = reasons::Reason::NoRoomForFilter(error.to_string());
             // The process migrates home, or continues here: nobody waits for the decision.
             let (decided, _) = mpsc::channel();
-            self.asked_to_return(process, reason, decided);
+            self.request_for_worker(process, reason, decided);
         }
         Ok(())
     }
 }
 
-fn install(outer: i32) -> io::Result<()> {
+fn install(outer: HostTid) -> io::Result<()> {
     let filter = stopping(&HIGH_DESCRIPTORS);
     match inject(outer, false, |thread| {
         own_filters::install_internal(thread, &filter)

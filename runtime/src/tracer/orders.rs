@@ -44,15 +44,15 @@ impl Tracer {
                 outer,
                 checked,
                 started,
-            } => self.home_has_checked(outer, checked, started)?,
+            } => self.finish_checked_call(outer, checked, started)?,
             Order::Taken {
                 outer,
                 received,
                 info,
             } => self.taken(outer, received, info)?,
             Order::Interrupt { outer, done } => {
-                // ESRCH: it has ended. The sender continues in any case.
-                ptrace::interrupt_if_alive(outer);
+                // The sender continues even if the thread has ended.
+                self.request_stop(outer);
                 let _ = done.send(());
             }
             Order::Deliver { body, done } => {
@@ -65,7 +65,7 @@ impl Tracer {
             Order::Discard { body } => {
                 if let Some(process) = self.process(body.pid) {
                     self.return_signals(&process);
-                    ptrace::kill_if_alive(process.outer);
+                    process.outer.kill_if_alive();
                 }
             }
             Order::GoHome {
@@ -74,7 +74,7 @@ impl Tracer {
                 decided,
             } => {
                 if let Some(process) = self.process(body.pid) {
-                    self.asked_to_return(&process, reason, decided);
+                    self.request_for_worker(&process, reason, decided);
                 }
             }
             Order::Returned { body, result } => self.returned(body.pid, result),
@@ -90,7 +90,7 @@ impl Tracer {
                 number,
                 goes_on,
             } => self.precede(body.pid, number, goes_on),
-            Order::Unprepare { pid, departure } => self.unprepare(pid, departure),
+            Order::Unprepare { pid, departure } => self.arrivals.cancel_precopy(pid, departure),
             Order::Home(message) => self.told_by_home(message),
             Order::Resume { outer } => self.resume(outer, Resume::Run)?,
             Order::Respond { outer, result } => self.respond(outer, result)?,
@@ -106,26 +106,20 @@ impl Tracer {
                 tid,
                 seq,
                 info,
-            } => {
-                self.sent_by_home(pid, tid, seq, Sent::Signal(info));
-                self.hear(seq);
-            }
+            } => self.signalled_by_home(pid, tid, seq, Sent::Signal(info)),
             ToHost::Waits {
                 pid,
                 tid,
                 seq,
                 signal,
-            } => {
-                self.sent_by_home(pid, tid, seq, Sent::Word(signal));
-                self.hear(seq);
-            }
+            } => self.signalled_by_home(pid, tid, seq, Sent::Word(signal)),
             ToHost::Kill { pid } => {
                 self.waiting.remove(&pid);
                 self.sent.remove(&pid);
                 self.frozen.retain(|body, _| body.pid != pid);
                 if let Some(process) = self.process(pid) {
                     process.silent.store(true, Ordering::SeqCst);
-                    ptrace::kill_if_alive(process.outer);
+                    process.outer.kill_if_alive();
                 }
             }
             ToHost::Freeze { body } => self.freeze(body),
@@ -145,7 +139,10 @@ impl Tracer {
                     apart,
                 },
             ),
-            ToHost::Withdraw { departure } => self.withdraw(departure),
+            ToHost::Withdraw { departure } => {
+                let admission = self.arrivals.withdraw(departure);
+                self.settle(admission);
+            }
             ToHost::Remain {
                 body,
                 recall,
@@ -157,6 +154,14 @@ impl Tracer {
             | ToHost::Object { .. }
             | ToHost::Heartbeat
             | ToHost::Shutdown => {}
+        }
+    }
+
+    /// Handles a signal of home, and then starts the processes that have waited for it.
+    fn signalled_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
+        self.sent_by_home(pid, tid, seq, sent);
+        for admission in self.arrivals.signal_sent(seq) {
+            self.settle(admission);
         }
     }
 
@@ -172,7 +177,11 @@ impl Tracer {
         for thread in self.supervisor.threads.of(pid) {
             thread.process.shortcuts.disturb();
             // A thread that waits at home stops when its call returns.
-            ptrace::interrupt_if_alive(thread.outer);
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "a frozen thread may stop before its body's fork, which it repeats after the thaw"
+            )]
+            ptrace::interrupt_if_alive(thread.outer.raw());
         }
     }
 }

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use protocol::messages::control::ToHome;
-use sys::ptrace;
 
+use crate::guest::HostTid;
 use crate::tracer::Tracer;
 
 /// Time after which the event of a birth is lost.
@@ -15,20 +15,24 @@ pub(crate) const ORPHANS_LOOK: Duration = Duration::from_millis(500);
 
 impl Tracer {
     /// Reports that the child with this pid at home gets no body. 0: home has not given it one.
-    pub(crate) fn has_no_body(&self, pid: i32) {
+    pub(crate) fn report_unborn(&self, pid: i32) {
         if pid > 1 {
-            self.supervisor.home.tell(&ToHome::Unborn { pid });
+            self.tell(&ToHome::Unborn { pid });
         }
     }
 
     /// Ends what the kernel has made of them.
     pub(crate) fn end_orphans(&mut self) {
-        let prepared = &self.prepared;
-        let is_orphan = |outer: &i32, since: &mut Instant| {
-            since.elapsed() >= EVENT_MAX && !prepared.values().any(|body| body.outer() == *outer)
+        let is_prepared = |outer: HostTid| {
+            self.arrivals
+                .precopy_targets()
+                .any(|(_, of)| of.body.pid == outer.raw())
+        };
+        let is_orphan = |outer: &HostTid, since: &mut Instant| {
+            since.elapsed() >= EVENT_MAX && !is_prepared(*outer)
         };
         for (outer, _) in self.early.extract_if(is_orphan) {
-            ptrace::kill_if_alive(outer);
+            outer.kill_if_alive();
         }
     }
 }

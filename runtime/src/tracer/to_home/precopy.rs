@@ -26,7 +26,7 @@ pub(crate) struct Preceding {
 impl Tracer {
     /// All threads of a process are stopped: asks home for room if pre-copy is allowed and
     /// worthwhile. Returns whether the process waits for the answer.
-    pub(crate) fn asks_for_room(&mut self, process: &Arc<Process>) -> bool {
+    pub(crate) fn ask_for_room(&mut self, process: &Arc<Process>) -> bool {
         let (pid, outer) = (process.pid, process.outer);
         let Some(body) = self.bodies.get_mut(&pid) else {
             return false;
@@ -40,13 +40,13 @@ impl Tracer {
         }
         // A process that is owed a signal must receive it, at home, before it does anything else.
         let is_to_come = body.departure.needs_home || process.is_owed_signal.load(Ordering::SeqCst);
-        if is_to_come || !watches_writes() || resident_bytes(outer) < bytes_min {
+        if is_to_come || !watches_writes() || resident_bytes(outer.raw()) < bytes_min {
             return false;
         }
         body.enter(Phase::Stopped);
         // Smaller mappings travel with the image.
-        let outgoing = match Tracker::begin(outer, bytes_min / 4) {
-            Ok(tracker) => Arc::new(Outgoing::new(outer, tracker)),
+        let outgoing = match Tracker::begin(outer.raw(), bytes_min / 4) {
+            Ok(tracker) => Arc::new(Outgoing::new(outer.raw(), tracker)),
             Err(why) => {
                 tracing::debug!("memory of process {pid} is not pre-copied home: {why}");
                 return false;
@@ -78,9 +78,7 @@ impl Tracer {
             return self.leave_if_still(pid);
         };
         let body = body.process.body;
-        self.supervisor
-            .home
-            .tell(&ToHome::Precedes { body, number });
+        self.tell(&ToHome::Precedes { body, number });
         self.remain(pid, &Reason::Precopy);
         // Ignore the error: the runtime ends.
         let _ = goes_on.send(());

@@ -22,7 +22,7 @@ use sys::thread::lock;
 
 use crate::forwarding::latency;
 use crate::guest::phase::Phase;
-use crate::guest::{Process, Thread};
+use crate::guest::{HostTid, Process, Thread};
 use crate::signals;
 use crate::supervisor::Supervisor;
 use crate::tracer::Tracer;
@@ -58,10 +58,11 @@ impl Tracer {
                 Err(error) => return self.give_up(group, &error.reason()),
             }
         }
-        let large = images
-            .iter()
-            .filter(|(process, _, image)| self.is_too_large(process, image));
-        let has_large = large.count() > 0;
+        let mut has_large = false;
+        for (process, _, image) in &images {
+            self.find_written(process);
+            has_large |= self.is_too_large(process.pid, image);
+        }
         let asks = |pid| {
             self.bodies
                 .get(pid)
@@ -81,15 +82,17 @@ impl Tracer {
         let others = self
             .processes()
             .filter(|other| other.outer != process.outer);
-        let others: Vec<i32> = others.map(|other| other.outer).collect();
+        let others = Vec::from_iter(others.map(|other| other.outer.raw()));
         let is_paged = |inode| {
             self.supervisor
                 .object_of(inode)
                 .is_some_and(image::schema::is_paged)
         };
-        let sharers = shared_memory::sharers(process.outer, &others, is_paged);
-        let at_home = |outer: &i32| Some(self.supervisor.threads.get(*outer)?.process.pid);
-        sharers.iter().filter_map(at_home).collect()
+        let sharers = shared_memory::sharers(process.outer.raw(), &others, is_paged);
+        let threads = sharers
+            .into_iter()
+            .filter_map(|id| self.thread(HostTid::from_kernel(id)));
+        threads.map(|thread| thread.process.pid).collect()
     }
 
     /// Sends a captured process; home decides about it.
@@ -118,9 +121,9 @@ impl Tracer {
                 leaving.follows = Some((follow.number, image.later.clone()));
             }
         }
-        latency::report(&self.supervisor.home, pid, process.calls.as_ref());
-        if let Some(peak_bytes) = peak_memory::of(process.outer) {
-            self.supervisor.home.tell(&ToHome::Used {
+        latency::report(&self.supervisor.home, process);
+        if let Some(peak_bytes) = peak_memory::of(process.outer.raw()) {
+            self.tell(&ToHome::Used {
                 pid,
                 user_ns: 0,
                 system_ns: 0,
@@ -130,7 +133,7 @@ impl Tracer {
         let supervisor = Arc::clone(&self.supervisor);
         let (outer, body) = (process.outer, process.body);
         // An error means that the body has ended.
-        let ahead = Clocks::ahead_in(outer).unwrap_or_default();
+        let ahead = Clocks::ahead_in(outer.raw()).unwrap_or_default();
         image.shift_waits(ahead.monotonic_ns);
         let seen = Clocks::now() + ahead;
         self.supervisor.helpers.run(Box::new(move || {
@@ -141,12 +144,12 @@ impl Tracer {
                     // Nothing tells how much home has received, so home decides by ending the
                     // process.
                     tracing::debug!("send process {pid} home: {error}");
-                    supervisor.home.tell(&ToHome::Cannot {
+                    supervisor.home.tell_cannot(
                         body,
-                        reason: Reason::Failed(format!(
+                        Reason::Failed(format!(
                             "its connection failed during the migration: {error}"
                         )),
-                    });
+                    );
                     return;
                 }
             };
@@ -165,19 +168,19 @@ impl Tracer {
         // Its memory would look as if the program itself watched it.
         self.supervisor.objects.end_watch(process.outer);
         for thread in threads {
-            self.supervisor.objects.has_mapped(thread.tid);
+            self.supervisor.objects.end_mapping(thread.tid);
         }
         let body = self.bodies.get(&process.pid);
         let held = body.map(|body| &body.departure.held);
         let stopped: Vec<StoppedThread> = threads
             .iter()
             .map(|thread| StoppedThread {
-                tid: thread.outer,
+                tid: thread.outer.raw(),
                 at_home: thread.tid,
                 unfinished: held.and_then(|held| *held.get(&thread.outer)?),
             })
             .collect();
-        let others: Vec<i32> = self
+        let others: Vec<HostTid> = self
             .processes()
             .filter(|other| group.binary_search(&other.pid).is_err())
             .map(|other| other.outer)
@@ -215,8 +218,8 @@ impl Tracer {
             watched: &watched,
             group: has_group.then_some(memory),
             sharer: &|line| {
-                let mapped = |outer: &&i32| maps::shares(**outer, line);
-                others.iter().find(mapped).copied()
+                let mut others = others.iter().map(|outer| outer.raw());
+                others.find(|id| maps::shares(*id, line))
             },
         };
         protocol::fault_injection::point("capture")
@@ -232,10 +235,10 @@ impl Tracer {
         image.filters.clone_from(&lock(&process.filters));
         let common = &process.memory_shared;
         if common.has_policies.load(Ordering::SeqCst) {
-            memory_policy::capture(process.outer, &mut image, Place::Host)?;
+            memory_policy::capture(process.outer.raw(), &mut image, Place::Host)?;
         }
         if common.has_keys.load(Ordering::SeqCst) {
-            image.keys = Keys::of(process.outer)?;
+            image.keys = Keys::of(process.outer.raw())?;
         }
         if let Some(locks) = &process.unheld_locks {
             locks.put(&mut image);
@@ -246,13 +249,8 @@ impl Tracer {
         let mut incoming = lock(&process.incoming).clone();
         image.pending.retain_mut(|waiting| {
             // Signals of the runtime come from outside the namespace, which shows as pid 0.
-            let (signal, code, sender) = (
-                waiting.info.signal(),
-                waiting.info.code(),
-                waiting.info.sender(),
-            );
-            let is_plain = code == libc::SI_USER || code == libc::SI_TKILL;
-            let is_ours = sender == 0 && is_plain;
+            let (signal, is_plain) = (waiting.info.signal(), signals::is_plain(&waiting.info));
+            let is_ours = waiting.info.sender() == 0 && is_plain;
             let sent = is_ours.then(|| signals::take_next(&mut incoming, waiting.tid, signal));
             match sent.flatten() {
                 Some(sent) => waiting.info = sent.info,

@@ -10,8 +10,8 @@ use image::schema::{PAGE_BYTES, PageRun};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
-use crate::guest::Process;
 use crate::guest::phase::Phase;
+use crate::guest::{HostTid, Process};
 use crate::tracer::Tracer;
 use crate::tracer::body::Body;
 
@@ -41,7 +41,7 @@ impl Tracer {
         else {
             return;
         };
-        match Tracker::begin(process.outer, WATCHED_BYTES_MIN) {
+        match Tracker::begin(process.outer.raw(), WATCHED_BYTES_MIN) {
             Ok(tracker) => {
                 body.baseline = Some(Baseline {
                     tracker,
@@ -101,26 +101,35 @@ impl Tracer {
         }
     }
 
-    /// Finds the pages that `process` has written since the last call. Returns whether its `image` has more of them than home wants.
-    pub(crate) fn is_too_large(&mut self, process: &Process, image: &Image) -> bool {
-        let Some((since, _, bytes_max)) = self.asked_snapshot(process.pid) else {
-            return false;
-        };
-        let mut bytes = image.page_bytes();
-        if let Some(baseline) = self.baseline(process.pid) {
+    /// Finds the pages that `process` has written since the last call, if home has asked for a snapshot.
+    pub(crate) fn find_written(&mut self, process: &Process) {
+        if let Some((since, ..)) = self.asked_snapshot(process.pid)
+            && let Some(baseline) = self.baseline(process.pid)
+        {
             if baseline.number != since {
                 (baseline.clean, baseline.digests) = Default::default();
             }
             // An error means that the body has ended.
-            let clean = baseline.tracker.renew(process.outer, WATCHED_BYTES_MIN);
+            let clean = baseline
+                .tracker
+                .renew(process.outer.raw(), WATCHED_BYTES_MIN);
             baseline.clean = page_runs::common(&baseline.clean, &clean.unwrap_or_default());
-            bytes = page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean));
         }
-        bytes > bytes_max
+    }
+
+    /// Whether `image` of process `pid` has more written pages than home wants.
+    pub(crate) fn is_too_large(&self, pid: i32, image: &Image) -> bool {
+        let body = self.bodies.get(&pid);
+        let bytes = || match body.and_then(|body| body.baseline.as_ref()) {
+            Some(baseline) => page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean)),
+            None => image.page_bytes(),
+        };
+        self.asked_snapshot(pid)
+            .is_some_and(|(.., bytes_max)| bytes() > bytes_max)
     }
 
     /// Takes the pages that home has out of the image of `process`, which is the next baseline. Call
-    /// [`is_too_large`](Self::is_too_large) first.
+    /// [`find_written`](Self::find_written) first.
     pub(crate) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
         let Some((_, number, _)) = self.asked_snapshot(process.pid) else {
             return;
@@ -140,13 +149,13 @@ impl Tracer {
 
 impl Baseline {
     /// Returns those of the pages `suspects` of process `outer` that were suspected last time too, and are the same.
-    fn compare(&mut self, outer: i32, suspects: &[PageRun]) -> Vec<PageRun> {
+    fn compare(&mut self, outer: HostTid, suspects: &[PageRun]) -> Vec<PageRun> {
         let former = std::mem::take(&mut self.digests);
         let (mut same, mut contents) = (Vec::<PageRun>::new(), Vec::new());
         if page_runs::bytes(suspects) > COMPARED_BYTES_MAX {
             return same;
         }
-        let mut source = Source::new(outer, suspects);
+        let mut source = Source::new(outer.raw(), suspects);
         // An error means that the body has ended.
         while source.contents(&mut contents).unwrap_or(false) {}
         let addresses = suspects

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use image::interrupted_calls::wait_start;
 use image::interrupted_calls::{self, Unfinished};
 use protocol::messages::control::ToHome;
-use sys::ptrace;
 use sys::thread::lock;
 
 use crate::guest::Thread;
@@ -20,10 +19,10 @@ impl Tracer {
     /// Returns whether it stays stopped because its process migrates.
     pub(crate) fn hold(
         &mut self,
-        outer: i32,
         thread: &Arc<Thread>,
         unfinished: Option<Unfinished>,
     ) -> Result<bool> {
+        let outer = thread.outer;
         let pid = thread.process.pid;
         let Some(body) = self
             .bodies
@@ -37,8 +36,8 @@ impl Tracer {
             return Ok(false);
         }
         // Restore the call first: where the thread resumes, a signal may come before it and end it.
-        Self::undo_early_interruption(outer, thread)?;
-        let waiting = interrupted_calls::with_mask(outer, unfinished)?;
+        Self::undo_early_interruption(thread)?;
+        let waiting = interrupted_calls::with_mask(outer.raw(), unfinished)?;
         // A wait with a mask of its own would have to begin again to receive a signal, and the next stop would come first.
         let is_masked = waiting.is_some_and(|wait| wait.mask.is_some());
         let is_due = |sets: Sets| sets.pending & !sets.blocked != 0;
@@ -50,7 +49,7 @@ impl Tracer {
         }
         let own = lock(&thread.state).suspended.take();
         if let Some(own) = own {
-            let mut regs = ptrace::registers(outer)?;
+            let mut regs = outer.registers()?;
             match (regs.orig_rax as i64) < 0 {
                 // The thread is stopped before the call that replaces its own.
                 true => regs.rax = own.nr,
@@ -58,7 +57,7 @@ impl Tracer {
             }
             regs.rdi = own.rdi;
             regs.rsi = own.rsi;
-            ptrace::set_registers(outer, &regs)?;
+            outer.set_registers(&regs)?;
         }
         let (interrupted, arrived) = {
             let mut state = lock(&thread.state);
@@ -69,18 +68,18 @@ impl Tracer {
         let remembered = interrupted.or(arrived);
         let known = unfinished
             .filter(|_| own.is_none())
-            .or(remembered.filter(|call| interrupted_calls::is_next(outer, call)));
+            .or(remembered.filter(|call| interrupted_calls::is_next(outer.raw(), call)));
         let seen = leaving.waits.remove(&outer);
-        let known = self.shortenings.interrupted(outer)?.or(known);
-        let unfinished = known.or_else(|| wait_start::of_stopped(outer, seen));
-        let unfinished = interrupted_calls::with_mask(outer, unfinished)?;
+        let known = self.shortenings.interrupted(outer.raw())?.or(known);
+        let unfinished = known.or_else(|| wait_start::of_stopped(outer.raw(), seen));
+        let unfinished = interrupted_calls::with_mask(outer.raw(), unfinished)?;
         leaving.held.insert(outer, unfinished);
         self.leave_if_still(pid);
         Ok(true)
     }
 
     /// Whether a recalled process is stopped completely and not yet sent.
-    fn stands_still(&self, pid: i32) -> bool {
+    fn is_stopped(&self, pid: i32) -> bool {
         let threads = self.supervisor.threads.of(pid);
         let is_still = |body: &Body| {
             let holds = |thread: &Arc<Thread>| body.departure.held.contains_key(&thread.outer);
@@ -92,7 +91,7 @@ impl Tracer {
     /// Captures and sends the process if all its threads are stopped. Processes that share its
     /// memory migrate with it, so waits until they are stopped, too.
     pub(crate) fn leave_if_still(&mut self, pid: i32) {
-        if !self.stands_still(pid) {
+        if !self.is_stopped(pid) {
             return;
         }
         let Some(process) = self.process(pid) else {
@@ -107,10 +106,10 @@ impl Tracer {
         let moving: Vec<i32> = group
             .iter()
             .copied()
-            .filter(|of| !self.stands_still(*of))
+            .filter(|of| !self.is_stopped(*of))
             .collect();
         if moving.is_empty() {
-            if group.len() > 1 || !self.asks_for_room(&process) {
+            if group.len() > 1 || !self.ask_for_room(&process) {
                 self.send_group(&group);
                 // Others wait for those that shared their memory when they were stopped.
                 group.into_iter().for_each(|left| self.leave_without(left));
@@ -144,7 +143,7 @@ impl Tracer {
             self.bodies
                 .get(other)
                 .is_some_and(|body| body.phase() != Phase::Sent)
-                && !self.stands_still(*other)
+                && !self.is_stopped(*other)
         };
         Some(Vec::from_iter(called.iter().copied().filter(is_late))).filter(|late| !late.is_empty())
     }
