@@ -259,8 +259,7 @@ impl Inbox {
     /// Waits for orders and for changes of traced processes, but no longer than `until`.
     pub(crate) fn wait(&self, until: Option<Instant>) {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        self.bell
-            .wait(left.map_or(-1, |left| left.as_millis() as i32 + 1));
+        self.bell.wait(left);
     }
 
     /// Ends the inbox with the tracer.

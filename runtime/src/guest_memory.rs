@@ -14,7 +14,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use image::schema::PAGE_BYTES;
 use protocol::messages::coherence::Spot;
 use sys::PAGE_BYTES;
 use sys::maps::{self, Area};

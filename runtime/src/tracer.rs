@@ -141,8 +141,7 @@ impl Tracer {
                 }
                 self.obey(order);
             }
-            let timeout_ms = self.timeout_ms();
-            self.supervisor.inbox.wait(timeout_ms);
+            self.supervisor.inbox.wait(self.timeout());
             self.give_up_leaving();
             self.end_orphans();
             self.wake_suspended();

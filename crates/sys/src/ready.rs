@@ -1,9 +1,10 @@
-//! Waiting for several things at once: `signalfd(2)`, `eventfd(2)`, `poll(2)`.
+//! Waiting for several things at once: `signalfd(2)`, `eventfd(2)`, `ppoll(2)`.
 
 use std::io;
 use std::os::fd::AsFd;
+use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -34,16 +35,12 @@ impl Bell {
         let _ = self.event.write(1);
     }
 
-    /// Sleeps until a child changes state, another thread rings, or `timeout_ms` has passed (-1: no
-    /// limit); then clears the bell.
-    pub fn wait(&self, timeout_ms: i32) {
+    /// Sleeps until a child changes state, another thread rings, or the `timeout` has passed; then clears the bell.
+    pub fn wait(&self, timeout: Option<Duration>) {
         let mut fds = [self.children.as_fd(), self.event.as_fd()]
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         // EINTR: the caller checks again why it has waited.
-        let _ = poll(
-            &mut fds,
-            PollTimeout::try_from(timeout_ms).unwrap_or(PollTimeout::NONE),
-        );
+        let _ = ppoll(&mut fds, timeout.map(Into::into), None);
         for fd in fds.iter().filter(|fd| fd.any() != Some(false)) {
             let _ = nix::unistd::read(fd, &mut [0; 1024]);
         }

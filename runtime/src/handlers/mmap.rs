@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::process_state::shared_memory;
-use image::schema::{PAGE_BYTES, is_paged};
+use image::schema::is_paged;
 use protocol::LaneError;
 use protocol::messages::coherence::Question;
 use reasons::HomeCall;

@@ -247,8 +247,8 @@ impl Inbox {
         std::mem::take(&mut lock(&self.orders))
     }
 
-    /// Waits for an order or a traced thread; at most `timeout_ms` (-1: without limit).
-    pub(crate) fn wait(&self, timeout_ms: i32) {
-        self.bell.wait(timeout_ms);
+    /// Waits for an order or a traced thread; at most for the `timeout`.
+    pub(crate) fn wait(&self, timeout: Option<std::time::Duration>) {
+        self.bell.wait(timeout);
     }
 }

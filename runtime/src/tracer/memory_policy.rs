@@ -10,7 +10,6 @@ use std::time::Instant;
 use image::inject::finish_call;
 use image::interrupted_calls::SCRATCH_BELOW;
 use image::process_state::memory_policy::{ANSWER_BYTES, MPOL_F_ADDR, NODES_MAX, Place, Policy};
-use image::schema::PAGE_BYTES;
 use reasons::HomeCall;
 use sys::PAGE_BYTES;
 use sys::errno::ERESTARTNOINTR;

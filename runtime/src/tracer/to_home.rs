@@ -175,16 +175,15 @@ impl Tracer {
             .filter(|body| body.phase() == Phase::Stopping)
     }
 
-    /// Milliseconds until the next check for threads that do not stop; -1: there is nothing to
-    /// check.
-    pub(crate) fn timeout_ms(&self) -> i32 {
+    /// Time until the next check for threads that do not stop; `None`: there is nothing to check.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
         let next = self.stopping().map(|body| match lacks_leader(body) {
             true => LEADER_LOOK,
             false => STILL_TIMEOUT / 4,
         });
         let next = next.chain((!self.early.is_empty()).then_some(ORPHANS_LOOK));
         let next = next.chain((!self.suspended.is_empty()).then_some(SUSPENDED_LOOK));
-        next.min().map_or(-1, |next| next.as_millis() as i32)
+        next.min()
     }
 
     /// Gives up migrating processes with a thread that does not stop.
