@@ -35,7 +35,8 @@ Examples:
 const STATUS_AND_ENVIRONMENT: &str = "\
 Exit status:
   That of COMMAND; 125 if Homenode itself failed, 126 if COMMAND cannot be
-  executed, 127 if it is not found.
+  executed, 127 if it is not found. 74 instead of 0 if a buffered write has
+  failed unreported; 137 also if the node on which it ran is lost.
 
 Environment:
   HOMENODE_SSH names a command to use instead of ssh, with its options.
@@ -89,7 +90,7 @@ pub(crate) struct Args {
     #[arg(long, requires = "confine", help_heading = SAFETY, hide_short_help = true)]
     pub(crate) allow_net: bool,
     /// Let the balancer move none of its processes; migrate still can
-    #[arg(long, help_heading = SAFETY, hide_short_help = true)]
+    #[arg(long, help_heading = WHERE, hide_short_help = true)]
     lock: bool,
     /// Let the balancer use only these nodes and home; --on and migrate are not restricted
     #[arg(
@@ -98,12 +99,12 @@ pub(crate) struct Args {
         value_delimiter = ',',
         conflicts_with = "embedded"
     )]
-    #[arg(help_heading = SAFETY, hide_short_help = true)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     allowed: Option<Vec<String>>,
     /// CPU features that programs may use: all, common (those of all nodes), a level such as x86-64-v3, or names
     /// from /proc/cpuinfo
     #[arg(long, value_name = "WHAT,...", value_parser = Baseline::parse, conflicts_with = "restart")]
-    #[arg(help_heading = SAFETY, hide_short_help = true)]
+    #[arg(help_heading = WHERE, hide_short_help = true)]
     processor: Option<Baseline>,
     /// Make every write wait until it has reached home
     #[arg(long, help_heading = SAFETY, hide_short_help = true)]
@@ -159,7 +160,7 @@ pub(crate) struct Args {
     #[arg(long, help_heading = TUNING, hide_short_help = true)]
     pub(crate) no_read_ahead: bool,
     /// Where path lookups are cached: host, or off (compilers and all mean host)
-    #[arg(long, value_name = "WHO", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
+    #[arg(long, value_name = "WHERE", default_value = "host", value_parser = is_host, action = clap::ArgAction::Set)]
     #[arg(help_heading = TUNING, hide_short_help = true)]
     pub(crate) path_cache: bool,
     /// Memory limit of each private node, such as 512M or 2G (at least 16M); processes leave a node that runs out
