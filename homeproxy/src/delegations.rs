@@ -62,6 +62,8 @@ pub(crate) struct Delegations {
     notifier: Arc<Notifier>,
     neighbours: Arc<OnceLock<Neighbours>>,
     pub(crate) reservations: Reservations,
+    /// Files that the command had open from its start.
+    inherited: Inherited,
 }
 
 struct State {
@@ -93,6 +95,7 @@ impl Delegations {
     pub(crate) fn new(
         digests: &Arc<Digests>,
         reservations: Option<&std::path::Path>,
+        inherited: Inherited,
     ) -> Delegations {
         let (notifier, neighbours) = (Arc::new(Notifier::default()), Arc::default());
         let files = Files::new(&notifier, digests, &neighbours);
@@ -108,6 +111,7 @@ impl Delegations {
             notifier,
             neighbours,
             reservations: Reservations::new(reservations),
+            inherited,
         }
     }
 

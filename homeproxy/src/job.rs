@@ -25,8 +25,8 @@ use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
-use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::{Host, Hosts};
+use crate::process::parts::Parts;
 use crate::user_message;
 
 use crate::debuggers;
@@ -62,8 +62,8 @@ pub(crate) struct Job {
     pub(crate) accounts: Arc<Accounts>,
     /// System calls that were forwarded.
     pub(crate) calls: AtomicU64,
-    /// The moves of `--move-at`.
-    pub(crate) counted_moves: CountedMoves,
+    /// What only one module keeps for the job.
+    pub(crate) parts: Parts,
     /// Signals that stay pending at home.
     pub(crate) signal_watch: Arc<SignalWatch>,
     /// Files of procfs that describe bodies.
@@ -91,8 +91,7 @@ pub(crate) struct Job {
     placements: AtomicU64,
     /// From how many bytes on pages may follow a process that migrates.
     pub(crate) later_bytes_min: u64,
-    /// Files that the command had open from its start.
-    pub(crate) inherited: Inherited,
+
     /// Maps and unmaps memory in deputies.
     pub(crate) memory: Arc<DeputyMemory>,
     /// Post-copy of processes that have come home.
@@ -120,7 +119,11 @@ impl Job {
             None => node::cache::of_user(),
         };
         let digests = Arc::new(Digests::kept_in(cache.as_deref()));
-        let delegations = Arc::new(Delegations::new(&digests, cache.as_deref()));
+        let delegations = Arc::new(Delegations::new(
+            &digests,
+            cache.as_deref(),
+            Inherited::of(setup.target),
+        ));
         if confined.is_some() {
             // The job may not read the first, and has its own of the second.
             delegations.exclude(
@@ -146,7 +149,7 @@ impl Job {
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),
             calls: 0.into(),
-            counted_moves: CountedMoves::default(),
+            parts: Parts::default(),
             procfs: Procfs {
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
@@ -160,7 +163,7 @@ impl Job {
             files_ahead: FilesAhead::default(),
             placements: 0.into(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
-            inherited: Inherited::of(setup.target),
+
             memory: Arc::new(DeputyMemory {
                 deputies: Arc::clone(&deputies),
                 inbox: Arc::clone(&inbox),

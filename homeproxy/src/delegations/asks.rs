@@ -172,8 +172,8 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         true => attrs.size().saturating_sub(offset) >= SEARCHED_BYTES_MIN,
         false => asked.is_hot && attrs.links() == 0,
     };
-    let is_private =
-        asked.is_private || is_worth_a_search && job.inherited.is_private(deputy.pid, fd);
+    let is_private = asked.is_private
+        || is_worth_a_search && job.delegations.inherited.is_private(deputy.pid, fd);
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
     // What others append too could not be taken back.
     let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());

@@ -18,6 +18,7 @@ struct Open {
 }
 
 /// Files that the job has inherited. Whoever has started it may hide that it has them, too.
+#[derive(Default)]
 pub(crate) struct Inherited(BTreeSet<(u64, u64)>);
 
 impl Inherited {

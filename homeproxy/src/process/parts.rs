@@ -1,4 +1,4 @@
-//! What features keep for a deputy. Each feature names its part by a type of its own, so neither the deputy nor another
+//! What features keep for a deputy, or for the job. Each names its part by a type of its own, so neither the owner nor another
 //! feature has to know that type.
 
 use std::any::Any;

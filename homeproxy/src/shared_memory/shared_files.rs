@@ -445,7 +445,7 @@ mod tests {
     fn shared_files() -> Arc<SharedFiles> {
         let inbox = Arc::new(Inbox::new(Bell::new().unwrap()));
         let deputies = Arc::new(Deputies::new());
-        let delegations = Delegations::new(&Arc::default(), None);
+        let delegations = Delegations::new(&Arc::default(), None, Default::default());
         Arc::new(SharedFiles::new(
             &deputies,
             &inbox,
