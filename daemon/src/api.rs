@@ -490,7 +490,6 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

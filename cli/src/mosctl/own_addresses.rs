@@ -71,7 +71,6 @@ fn rank(mut found: Vec<Candidate>, default: Option<&str>) -> Vec<IpAddr> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

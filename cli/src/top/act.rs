@@ -169,7 +169,6 @@ fn describe(pid: i32) -> Details {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::Command;

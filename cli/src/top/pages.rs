@@ -142,7 +142,6 @@ fn calls(pid: i32) -> anyhow::Result<Vec<String>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::process::Command;
 

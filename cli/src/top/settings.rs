@@ -122,7 +122,6 @@ pub(super) fn save(path: &Path, settings: &Settings) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -180,7 +180,6 @@ impl Index {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 

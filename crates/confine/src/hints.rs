@@ -276,7 +276,6 @@ pub(crate) fn quoted(path: &Path) -> String {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs;
 

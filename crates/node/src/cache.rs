@@ -260,7 +260,6 @@ fn evict(mut all: Vec<(PathBuf, fs::Metadata)>, bytes_max: u64) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 

@@ -86,7 +86,6 @@ fn of_both(address: SocketAddr, kind: SockType) -> Option<OwnedFd> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::net::TcpStream;
 

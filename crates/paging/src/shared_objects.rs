@@ -323,7 +323,6 @@ impl ObjectCopy {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::os::fd::AsRawFd;
 

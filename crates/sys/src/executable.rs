@@ -13,7 +13,6 @@ pub fn try_map(file: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs::File;
     use std::os::fd::AsFd;

@@ -121,7 +121,6 @@ pub fn give_back(file: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs::{self, File};
     use std::os::fd::AsFd;

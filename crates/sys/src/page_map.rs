@@ -192,7 +192,6 @@ fn scan_for(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs::File;
 

@@ -77,7 +77,6 @@ pub fn await_end(pidfds: &[BorrowedFd<'_>]) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::os::fd::AsFd;
 

@@ -30,7 +30,6 @@ pub fn set(tid: i32, nice: i32) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::proc_text::stat::{self, Field};

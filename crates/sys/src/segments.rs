@@ -192,7 +192,6 @@ fn describe(id: i32) -> io::Result<Description> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

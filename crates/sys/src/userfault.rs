@@ -319,7 +319,6 @@ fn installed(result: io::Result<()>, count: u64) -> io::Result<usize> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::page_map::{self, Writes};

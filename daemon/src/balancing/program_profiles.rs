@@ -172,7 +172,6 @@ impl Keeper {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs;
     use std::path::Path;

@@ -44,7 +44,6 @@ impl Config {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -164,7 +164,6 @@ impl fmt::Debug for NodeKey {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -418,7 +418,6 @@ fn write(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use prometheus_client::encoding::prometheus_text;
     use prometheus_client::registry::Registry;

@@ -236,7 +236,6 @@ fn json(value: &impl Serialize) -> Result<Response<String>, Refusal> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -165,7 +165,6 @@ fn combine(parts: &[Part<'_>]) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use proptest::prelude::*;
 

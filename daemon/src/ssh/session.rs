@@ -256,7 +256,6 @@ pub fn fuzz(mut bytes: &[u8]) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use proptest::prelude::*;
 

@@ -367,7 +367,6 @@ impl From<Histogram> for Quantiles {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::accounting::life::replay::{at, born, ended, placed, replay};

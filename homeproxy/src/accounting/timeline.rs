@@ -248,7 +248,6 @@ fn keep_longest<T>(spans: &mut Vec<Span<T>>) -> usize {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::accounting::life::replay::{at, born, ended, placed, replay};

@@ -138,7 +138,6 @@ impl Identity {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::process::{Command, Stdio};
 

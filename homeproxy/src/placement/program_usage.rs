@@ -282,7 +282,6 @@ fn gather(first: daemon::Run, waiting: &Receiver<daemon::Run>) -> Vec<daemon::Ru
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -431,7 +431,6 @@ fn open_again(file: &File, is_written: bool) -> Result<File, Reason> {
         .map_err(|error| Reason::Unshareable(format!("it cannot be opened again: {error}")))
 }
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs;
 

@@ -196,7 +196,6 @@ impl Peers {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::Write;
     use std::net::TcpListener;

@@ -79,7 +79,6 @@ fn rules(kind: Kind) -> Rules {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use sys::seccomp::{NOWHERE, passing_call, passing_from_nowhere, stopping};

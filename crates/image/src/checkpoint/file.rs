@@ -278,7 +278,6 @@ fn parse(prefix: &[u8; PREFIX_BYTES]) -> Result<(u32, u64, u64), CheckpointError
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::Cursor;
 

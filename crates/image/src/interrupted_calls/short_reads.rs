@@ -39,7 +39,6 @@ fn makes_what_is_read(tid: i32, fd: u64) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::fs::File;
     use std::os::fd::AsRawFd;

@@ -157,7 +157,6 @@ impl<'a> Source<'a> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::postcopy::page_batch::open;

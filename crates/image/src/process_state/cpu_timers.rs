@@ -110,7 +110,6 @@ fn without_tick(timer: [u64; ITIMER_WORDS], tick_us: u64) -> [u64; ITIMER_WORDS]
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

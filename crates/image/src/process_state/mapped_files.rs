@@ -409,7 +409,6 @@ pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use std::io::Write;

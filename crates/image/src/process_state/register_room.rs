@@ -101,7 +101,6 @@ fn saving(code: &[u8], at: u64) -> Option<Saving> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::capture::maps;

@@ -40,7 +40,6 @@ fn is_told_to_continue(pid: i32) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::process::{Child, Command};
     use std::time::{Duration, Instant};

@@ -410,7 +410,6 @@ pub fn leave_before_signal(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::schema::tests::image;

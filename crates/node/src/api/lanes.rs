@@ -78,7 +78,6 @@ pub fn hand_over(id: &str, connection: &TcpStream) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;

@@ -247,7 +247,6 @@ fn tunables(without: &[&Feature], found: Option<String>) -> String {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

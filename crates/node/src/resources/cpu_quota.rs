@@ -78,7 +78,6 @@ fn cores(directory: &Path, version: Version) -> Option<f64> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

@@ -250,7 +250,6 @@ pub fn limit(text: &str) -> anyhow::Result<u64> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
 

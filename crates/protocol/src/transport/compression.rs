@@ -160,7 +160,6 @@ pub fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use proptest::prelude::*;
 

@@ -81,7 +81,6 @@ impl DatagramKey {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use proptest::prelude::*;
 

@@ -289,7 +289,6 @@ impl Link {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::net::TcpListener;
     use std::thread;

@@ -242,7 +242,6 @@ impl Closer {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::net::TcpListener;
     use std::thread;

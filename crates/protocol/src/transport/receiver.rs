@@ -354,7 +354,6 @@ enum Wait<'a> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;

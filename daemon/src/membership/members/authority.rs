@@ -48,7 +48,6 @@ pub(super) fn check(members: &Members, sender: &Entry, mut entry: Entry) -> Opti
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use super::*;
     use crate::membership::identity::NodeKey;

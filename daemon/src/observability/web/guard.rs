@@ -124,7 +124,6 @@ pub(super) fn check_caller(headers: &HeaderMap, token: Option<&Token>) -> Result
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use hyper::header::HeaderValue;
 

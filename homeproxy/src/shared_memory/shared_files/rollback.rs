@@ -155,7 +155,6 @@ impl SharedFiles {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::sync::Arc;
 

@@ -54,7 +54,6 @@ pub(super) fn way_out(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::Read;
     use std::process::{Command, Stdio};

@@ -397,7 +397,6 @@ impl Read for Patient<'_> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
 
