@@ -18,15 +18,11 @@ const XATTR_SIZE_MAX: u64 = 64 << 10;
 
 /// Changes an `attribute` of `file`, which the arguments `at` of the `caller` name.
 pub(crate) fn change(caller: &Caller, at: At, attribute: Attribute, file: &File) -> io::Result<()> {
-    let (values, link) = (
-        &caller.args[at.path.or(at.start).unwrap_or(0) + 1..],
-        link_to(file),
-    );
+    let values = &caller.args[at.path.or(at.start).unwrap_or(0) + 1..];
+    let link = link_to(file);
     let xattr = |value: Option<&[u8]>, flags: u64| {
-        let (path, name) = (
-            CString::new(link.clone().into_os_string().into_vec())?,
-            CString::new(caller.string(values[0])?)?,
-        );
+        let path = CString::new(link.clone().into_os_string().into_vec())?;
+        let name = CString::new(caller.string(values[0])?)?;
         sys::files::change_xattr(&path, &name, value, flags as i32)
     };
     match attribute {
@@ -34,13 +30,8 @@ pub(crate) fn change(caller: &Caller, at: At, attribute: Attribute, file: &File)
         Attribute::Owner => chown(&link, Some(values[0] as u32), Some(values[1] as u32)),
         Attribute::Times(unit_ns) => {
             let [accessed, modified] = times(caller, values[0], unit_ns)?;
-            Ok(utimensat(
-                AT_FDCWD,
-                &link,
-                &accessed,
-                &modified,
-                UtimensatFlags::FollowSymlink,
-            )?)
+            let follows = UtimensatFlags::FollowSymlink;
+            Ok(utimensat(AT_FDCWD, &link, &accessed, &modified, follows)?)
         }
         Attribute::SetXattr if values[2] > XATTR_SIZE_MAX => Err(Errno::E2BIG.into()),
         Attribute::SetXattr => xattr(

@@ -64,15 +64,18 @@ impl Caller {
         Err(Errno::ENAMETOOLONG.into())
     }
 
+    fn start(&self, at: At) -> i32 {
+        at.start
+            .map_or(libc::AT_FDCWD, |index| self.args[index] as i32)
+    }
+
     fn flags(&self, at: At) -> i32 {
         at.flags.map_or(0, |index| self.args[index] as i32)
     }
 
     /// Returns the path that `at` names; an empty one stands for its descriptor.
     pub(crate) fn path(&self, at: At) -> io::Result<PathBuf> {
-        let has_descriptor = at
-            .start
-            .is_some_and(|index| self.args[index] as i32 != libc::AT_FDCWD);
+        let has_descriptor = self.start(at) != libc::AT_FDCWD;
         let path = match at.path.map(|index| self.args[index]) {
             // utimensat(2) takes no path for its descriptor.
             Some(0) | None if has_descriptor => return Ok(PathBuf::new()),
@@ -87,16 +90,11 @@ impl Caller {
 
     /// Looks `path` up as the caller would, and opens it with `O_PATH`.
     pub(crate) fn open(&self, at: At, path: &Path) -> io::Result<File> {
-        let (own, plain) = (
-            || PathBuf::from(format!("/proc/{}", self.tid)),
-            OFlag::O_PATH | OFlag::O_CLOEXEC,
-        );
+        let own = || PathBuf::from(format!("/proc/{}", self.tid));
+        let plain = OFlag::O_PATH | OFlag::O_CLOEXEC;
         let follows = at.follows && self.flags(at) & libc::AT_SYMLINK_NOFOLLOW == 0;
-        let flags = if follows {
-            plain
-        } else {
-            plain | OFlag::O_NOFOLLOW
-        };
+        let mut flags = plain;
+        flags.set(OFlag::O_NOFOLLOW, !follows);
         if path.is_absolute() {
             let aliases = [
                 ("/proc/self", ""),
@@ -106,28 +104,17 @@ impl Caller {
             let of_caller = aliases.iter().find_map(|(alias, below)| {
                 Some(own().join(below).join(path.strip_prefix(alias).ok()?))
             });
-            return Ok(openat(
-                AT_FDCWD,
-                of_caller.as_deref().unwrap_or(path),
-                flags,
-                Mode::empty(),
-            )?
-            .into());
+            let path = of_caller.as_deref().unwrap_or(path);
+            return Ok(openat(AT_FDCWD, path, flags, Mode::empty())?.into());
         }
-        let start = match at
-            .start
-            .map_or(libc::AT_FDCWD, |index| self.args[index] as i32)
-        {
+        let start = match self.start(at) {
             libc::AT_FDCWD => own().join("cwd"),
             fd => own().join(format!("fd/{fd}")),
         };
-        let start = openat(AT_FDCWD, &start, plain, Mode::empty()).map_err(|error| {
-            if error == Errno::ENOENT {
-                Errno::EBADF
-            } else {
-                error
-            }
-        })?;
+        let start = match openat(AT_FDCWD, &start, plain, Mode::empty()) {
+            Err(Errno::ENOENT) => return Err(Errno::EBADF.into()),
+            opened => opened?,
+        };
         match path.as_os_str().is_empty() {
             true => Ok(start.into()),
             false => Ok(openat(start, path, flags, Mode::empty())?.into()),

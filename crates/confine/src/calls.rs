@@ -126,11 +126,7 @@ pub(crate) struct Row {
 }
 
 const fn row(nr: i64, action: Action) -> Row {
-    Row {
-        nr,
-        when: Always,
-        action,
-    }
+    only(nr, Always, action)
 }
 
 const fn only(nr: i64, when: When, action: Action) -> Row {
@@ -138,14 +134,8 @@ const fn only(nr: i64, when: When, action: Action) -> Row {
 }
 
 const fn ioctl(command: u32) -> Row {
-    only(
-        SYS_ioctl,
-        Is(1, command),
-        Refuse(
-            EPERM,
-            "an ioctl that changes a file's flags or the terminal",
-        ),
-    )
+    let what = "an ioctl that changes a file's flags or the terminal";
+    only(SYS_ioctl, Is(1, command), Refuse(EPERM, what))
 }
 
 pub(crate) const OTHER_PROCESSES: &str = "changing other processes";

@@ -92,10 +92,8 @@ pub fn enter_outer(job: &Confinement, more: &[Grant]) -> anyhow::Result<()> {
 /// # Errors
 /// The kernel's.
 pub fn enter_inner(job: &Confinement) -> anyhow::Result<OwnedFd> {
-    let (mut ruleset, mut handled) = (
-        strict().scope(Scope::from_all(NEEDED))?,
-        AccessFs::from_all(NEEDED),
-    );
+    let mut ruleset = strict().scope(Scope::from_all(NEEDED))?;
+    let mut handled = AccessFs::from_all(NEEDED);
     if !job.net {
         ruleset = ruleset.handle_access(AccessNet::from_all(NEEDED))?;
     }

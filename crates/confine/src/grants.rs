@@ -60,11 +60,8 @@ pub fn usual() -> Vec<Grant> {
         .chain(&["/etc/resolv.conf"])
         .map(|path| (path, Right::Read));
     let devices = DEVICES.iter().map(|path| (path, Right::All));
-    let mut grants = Vec::from_iter(
-        system
-            .chain(devices)
-            .filter_map(|(path, right)| of(path.as_ref(), right).ok()),
-    );
+    let existing = |(path, right): (&&str, Right)| of(path.as_ref(), right).ok();
+    let mut grants = Vec::from_iter(system.chain(devices).filter_map(existing));
     // Root owns the machine's secrets there, and would read them even without capabilities.
     match nix::unistd::geteuid().is_root() {
         true => grants.extend(public_parts(SETTINGS.into())),
@@ -106,11 +103,9 @@ fn public_parts(path: PathBuf) -> Vec<Grant> {
         };
         let (public, secret): (Vec<_>, Vec<_>) = entries.partition(is_public);
         if !secret.is_empty() {
-            parts.extend(
-                public
-                    .iter()
-                    .map(|entry| (entry.path().into(), Right::Read)),
-            );
+            for entry in public {
+                parts.push((entry.path().into(), Right::Read));
+            }
         }
         secret.is_empty()
     }

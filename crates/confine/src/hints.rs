@@ -110,18 +110,13 @@ impl Denials {
             }
             wanted.extend(grant);
         }
-        let parts = layout.parts_of_tools(&wanted);
-        wanted.extend(
-            parts
-                .into_iter()
-                .filter(|(path, right)| !granted.allows(path, *right)),
-        );
+        let mut parts = layout.parts_of_tools(&wanted);
+        parts.retain(|(path, right)| !granted.allows(path, *right));
+        wanted.extend(parts);
         let mut options = options(wanted);
-        options.extend(
-            self.0
-                .contains(&Denial::Network)
-                .then(|| "--allow-net".to_owned()),
-        );
+        if self.0.contains(&Denial::Network) {
+            options.push("--allow-net".to_owned());
+        }
         let line = |what: &[String], advice: &str| {
             (!what.is_empty()).then(|| format!("--confine has denied {}{advice}", listed(what)))
         };
@@ -163,11 +158,9 @@ impl Layout {
     pub(crate) fn of(work: PathBuf) -> Layout {
         let path_in = |variable| std::fs::canonicalize(std::env::var_os(variable)?).ok();
         let mut layout = Layout::new(path_in("HOME").unwrap_or_else(|| "/".into()), work);
-        layout.keys.extend(
-            ["SSH_AUTH_SOCK", "XDG_RUNTIME_DIR", "XAUTHORITY"]
-                .into_iter()
-                .filter_map(path_in),
-        );
+        for variable in ["SSH_AUTH_SOCK", "XDG_RUNTIME_DIR", "XAUTHORITY"] {
+            layout.keys.extend(path_in(variable));
+        }
         // A link to a directory of dotfiles, for instance.
         let linked = KEY_NAMES
             .iter()
@@ -266,10 +259,8 @@ fn listed(all: &[String]) -> String {
 /// Returns a path as a shell takes it: the job chooses the name, and the user may paste the line.
 pub(crate) fn quoted(path: &Path) -> String {
     let text = shown(&path.to_string_lossy());
-    match text
-        .chars()
-        .all(|c| c.is_alphanumeric() || "/._-+".contains(c))
-    {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
+    match text.chars().all(is_plain) {
         true => text,
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }

@@ -153,11 +153,8 @@ impl Supervisor {
 
     /// Answers call `id` with a file.
     fn open(&self, id: u64, opening: &Opening, more: OFlag) -> io::Result<()> {
-        let file = open(
-            &opening.path,
-            opening.flags | more | OFlag::O_CLOEXEC,
-            opening.mode,
-        )?;
+        let flags = opening.flags | more | OFlag::O_CLOEXEC;
+        let file = open(&opening.path, flags, opening.mode)?;
         fcntl(&file, FcntlArg::F_SETFL(opening.flags))?;
         self.listener
             .answer_with(id, file.as_fd(), opening.flags.bits())
@@ -258,18 +255,14 @@ impl Call<'_> {
     /// Returns the answer to an open; `None`: it is the kernel's.
     fn open(&self, at: At, flags: OpenFlags) -> Option<io::Result<Answer>> {
         let (caller, path) = (&self.caller, self.caller.path(at).ok()?);
+        let mode_in = |index: usize| Some(Mode::from_bits_truncate(caller.args[index] as u32));
         let (flags, mode) = match flags {
-            OpenFlags::In(index) => (
-                caller.args[index] as i32,
-                Some(Mode::from_bits_truncate(caller.args[index + 1] as u32)),
-            ),
-            OpenFlags::How(index) => (
-                i32::from_ne_bytes(*caller.bytes(caller.args[index], 4).ok()?.first_chunk()?),
-                None,
-            ),
-            OpenFlags::Fixed(flags) => {
-                (flags, Some(Mode::from_bits_truncate(caller.args[1] as u32)))
+            OpenFlags::In(index) => (caller.args[index] as i32, mode_in(index + 1)),
+            OpenFlags::How(index) => {
+                let how = caller.bytes(caller.args[index], 4).ok()?;
+                (i32::from_ne_bytes(*how.first_chunk()?), None)
             }
+            OpenFlags::Fixed(flags) => (flags, mode_in(1)),
         };
         (flags & libc::O_PATH == 0).then_some(())?;
         let instead = |path, more: OFlag, mode| {
@@ -297,13 +290,8 @@ impl Call<'_> {
             _ => &[Right::Write, Right::Read],
         };
         let is_new_only = flags & libc::O_CREAT != 0 && flags & libc::O_EXCL != 0;
-        match caller.open(
-            At {
-                follows: flags & libc::O_NOFOLLOW == 0,
-                ..at
-            },
-            &path,
-        ) {
+        let follows = flags & libc::O_NOFOLLOW == 0;
+        match caller.open(At { follows, ..at }, &path) {
             Ok(file) if !is_new_only => drop(self.check(&file, rights)),
             Err(_) if flags & libc::O_CREAT != 0 => self.check_name(at, &path, Name::Make),
             _ => {}
@@ -335,11 +323,8 @@ impl Call<'_> {
             let _ = self.check(&caller.open(at, &path).ok()?, &[Right::Write]);
             return None;
         };
-        let file = open(
-            &own,
-            OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC,
-            Mode::empty(),
-        );
+        let flags = OFlag::O_WRONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+        let file = open(&own, flags, Mode::empty());
         let cut = file.and_then(|file| nix::unistd::ftruncate(file, caller.args[1].cast_signed()));
         Some(cut.map(|()| Answer::Done).map_err(Into::into))
     }
@@ -350,17 +335,8 @@ impl Call<'_> {
 
     /// Names the directory of `path`, if the job may not change this name in it.
     fn check_name(&self, at: At, path: &Path, name: Name) {
-        let exists = || {
-            self.caller
-                .open(
-                    At {
-                        follows: false,
-                        ..at
-                    },
-                    path,
-                )
-                .is_ok()
-        };
+        let follows = false;
+        let exists = || self.caller.open(At { follows, ..at }, path).is_ok();
         let directory = self
             .caller
             .open(at, path.parent().unwrap_or(path))

@@ -93,23 +93,13 @@ impl Outgoing {
         receiver: &mut Receiver,
         settle: impl Fn(),
     ) -> Result<(), PagesError> {
-        let sent = self.send_rounds(sender, receiver, settle)?;
-        lock(&self.progress).sent = sent;
-        Ok(())
-    }
-
-    fn send_rounds(
-        &self,
-        sender: &mut Sender,
-        receiver: &mut Receiver,
-        settle: impl Fn(),
-    ) -> Result<Vec<PageRun>, PagesError> {
         let (mut rounds, mut sent) = (Rounds::default(), Vec::new());
         loop {
             self.goes_on()?;
             // The rest, which travels with the image, has to be reported as written once more.
             if !rounds.go_on(page_runs::bytes(&self.pages(Writes::Since)?)) {
-                return Ok(sent);
+                lock(&self.progress).sent = sent;
+                return Ok(());
             }
             let written = self.pages(Writes::ToldOnce)?;
             settle();

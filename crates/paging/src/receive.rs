@@ -57,7 +57,7 @@ pub fn take(
     Ok(true)
 }
 
-fn next_parcel(receiver: &mut Receiver) -> Result<&[u8], LaneError> {
+pub(crate) fn next_parcel(receiver: &mut Receiver) -> Result<&[u8], LaneError> {
     let frame = receiver.recv()?;
     match frame.kind {
         Kind::Parcel => Ok(frame.payload),

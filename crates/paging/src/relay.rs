@@ -2,8 +2,9 @@
 
 use image::postcopy::page_batch;
 use protocol::messages::pages::Wanted;
-use protocol::{Kind, LaneError, Receiver, Sender};
+use protocol::{Kind, Receiver, Sender};
 
+use crate::receive::next_parcel;
 use crate::{Halves, PagesError};
 
 /// Passes on what [`send_all`](crate::send_all) sends at the other end of `from`, up to the empty parcel.
@@ -30,12 +31,9 @@ pub fn relay_wanted(asked: &mut Halves, source: &mut Halves) -> Result<(), Pages
 
 /// Returns whether it was the empty one.
 fn relay_parcel(from: &mut Receiver, to: &mut Sender) -> Result<bool, PagesError> {
-    let frame = from.recv()?;
-    if frame.kind != Kind::Parcel {
-        return Err(LaneError::Refused("another frame than pages").into());
-    }
-    let is_last = page_batch::open(frame.payload)?.is_empty();
-    to.begin().extend_from_slice(frame.payload);
+    let parcel = next_parcel(from)?;
+    let is_last = page_batch::open(parcel)?.is_empty();
+    to.begin().extend_from_slice(parcel);
     to.send_packed(Kind::Parcel, 0)?;
     Ok(is_last)
 }

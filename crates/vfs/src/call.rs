@@ -36,10 +36,10 @@ pub enum Call {
     OpenAtHome { flags: i32 },
     /// getcwd(2).
     Cwd { room: u64 },
-    /// getuid(2) or geteuid(2) with 0; the same for the group with 1.
-    Id(usize),
-    /// setresuid(2) with 0, setresgid(2) with 1; and the new ids.
-    SetIds(usize, [u32; 3]),
+    /// getuid(2), geteuid(2), getgid(2), getegid(2).
+    Id(IdKind),
+    /// setresuid(2) or setresgid(2), with the new ids.
+    SetIds(IdKind, [u32; 3]),
     /// A call that a sample answers, with the room for its output.
     Probe(Probe, u64),
     /// poll(2) or epoll_wait(2) for input, without waiting. `output` is what it writes if nothing is ready.
@@ -64,6 +64,14 @@ pub enum Call {
     },
     /// Any other call about one descriptor.
     Descriptor(i32, Command),
+}
+
+/// Index into [`View::ids`](crate::messages::View::ids).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "they need no words")]
+pub enum IdKind {
+    User,
+    Group,
 }
 
 /// What a lookup wants to know.
@@ -126,6 +134,7 @@ impl Call {
     ) -> Option<(Call, u64)> {
         let nr = i64::from(row.nr);
         let [fd, at, bytes, offset, ..] = *args;
+        let ids = [args[0], args[1], args[2]].map(|id| id as u32);
         let transfer = || {
             let has_offset = matches!(nr, libc::SYS_pread64 | libc::SYS_pwrite64);
             let is_usual = (1..=TRANSFER_MAX).contains(&bytes)
@@ -148,27 +157,22 @@ impl Call {
                     Some((Call::Probe(Probe::Limit(resource as u32), u64::MAX), at))
                 }
                 (libc::SYS_sched_getaffinity, [of, room @ ..=0xffff, at, ..]) if room % 8 == 0 => {
-                    let probe = if room == 8 {
-                        Probe::AffinityWord
-                    } else {
-                        Probe::Affinity
+                    let tid = if of == 0 { tid } else { of as i32 };
+                    let probe = match room {
+                        8 => Probe::AffinityWord(tid),
+                        _ => Probe::Affinity(tid),
                     };
-                    Some((
-                        Call::Probe(probe(if of == 0 { tid } else { of as i32 }), room),
-                        at,
-                    ))
+                    Some((Call::Probe(probe, room), at))
                 }
                 _ => None,
             },
             Needs::Idle => poll(nr, args, memory),
             Needs::View => Some(match nr {
                 libc::SYS_getcwd => (Call::Cwd { room: args[1] }, args[0]),
-                libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(0), 0),
-                libc::SYS_getgid | libc::SYS_getegid => (Call::Id(1), 0),
-                _ => {
-                    let new = [args[0], args[1], args[2]].map(|id| id as u32);
-                    (Call::SetIds((nr == libc::SYS_setresgid).into(), new), 0)
-                }
+                libc::SYS_getuid | libc::SYS_geteuid => (Call::Id(IdKind::User), 0),
+                libc::SYS_getgid | libc::SYS_getegid => (Call::Id(IdKind::Group), 0),
+                libc::SYS_setresgid => (Call::SetIds(IdKind::Group, ids), 0),
+                _ => (Call::SetIds(IdKind::User, ids), 0),
             }),
         }
     }
@@ -218,13 +222,8 @@ fn poll(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64
     match (nr, *args) {
         (libc::SYS_epoll_ctl, [epoll, _, fd, event, ..]) => {
             memory.read(event, &mut [0; EVENT_BYTES]).ok()?;
-            Some((
-                Call::Watch {
-                    epoll: epoll as i32,
-                    fd: fd as i32,
-                },
-                0,
-            ))
+            let (epoll, fd) = (epoll as i32, fd as i32);
+            Some((Call::Watch { epoll, fd }, 0))
         }
         (libc::SYS_epoll_wait, [epoll, at, count @ 1..=0xffff, 0, ..])
         | (libc::SYS_epoll_pwait, [epoll, at, count @ 1..=0xffff, 0, 0, _]) => {
@@ -244,14 +243,12 @@ fn poll(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u64
                 (i16::from_ne_bytes([low, high]) & !INPUT == 0)
                     .then_some(i32::from_ne_bytes([a, b, c, d]))
             });
-            Some((
-                Call::Poll {
-                    fds: fds.collect::<Option<_>>()?,
-                    by_epoll: false,
-                    output: entries.concat(),
-                },
-                at,
-            ))
+            let call = Call::Poll {
+                fds: fds.collect::<Option<_>>()?,
+                by_epoll: false,
+                output: entries.concat(),
+            };
+            Some((call, at))
         }
         _ => None,
     }
@@ -273,12 +270,10 @@ fn lookup(nr: i64, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<(Call, u
         libc::SYS_stat => (stat, first, 0, 0),
         libc::SYS_lstat => (stat, first, AT_SYMLINK_NOFOLLOW, of_stat),
         libc::SYS_newfstatat => (stat, first, second as i32, of_stat),
-        libc::SYS_statx if second as u32 & !attrs::MASK == 0 => (
-            Query::Attrs(Format::Statx(second as u32)),
-            third,
-            first as i32,
-            of_stat,
-        ),
+        libc::SYS_statx if second as u32 & !attrs::MASK == 0 => {
+            let query = Query::Attrs(Format::Statx(second as u32));
+            (query, third, first as i32, of_stat)
+        }
         libc::SYS_access | libc::SYS_faccessat => (Query::Access(first as i32), 0, 0, 0),
         libc::SYS_faccessat2 => (Query::Access(first as i32), 0, second as i32, AT_EACCESS),
         libc::SYS_readlink | libc::SYS_readlinkat if second as i32 > 0 => {

@@ -23,7 +23,9 @@ use std::time::Duration;
 use foldhash::{HashMap, HashSet};
 
 use crate::call::Call;
-use crate::messages::{Ask, DATA_MAX, DelegationId, DeputyCall, Digest, Granted, Op, Update};
+use crate::messages::{
+    Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Update,
+};
 pub use blocks::Piece;
 use dentries::Dentries;
 use fd_table::FdTable;
@@ -130,6 +132,7 @@ pub enum Backlog {
 }
 
 /// The state of one job on one host.
+#[derive(Default)]
 pub struct Client {
     tables: HashMap<TableId, FdTable>,
     last_table: TableId,
@@ -160,11 +163,7 @@ impl Shared {
 
     /// Drops a delegation if it was for one open file, which is over.
     fn release(&mut self, id: DelegationId) {
-        if self
-            .dentries
-            .get(id)
-            .is_some_and(|held| held.path.is_none())
-        {
+        if let Some(Delegation { path: None, .. }) = self.dentries.get(id) {
             self.forget(id);
         }
     }
@@ -173,14 +172,9 @@ impl Shared {
 impl Client {
     /// A client without delegations.
     pub fn new(options: Options) -> Client {
-        Client {
-            tables: HashMap::default(),
-            last_table: 0,
-            shared: Shared {
-                options,
-                ..Shared::default()
-            },
-        }
+        let mut client = Client::default();
+        client.shared.options = options;
+        client
     }
 
     /// Makes the table of process `pid`, which has arrived or has executed a program. Its use of paths is reported for
@@ -257,8 +251,8 @@ impl Client {
             } => table.look_up(shared, caller, (base, path, follows), query),
             Call::OpenAtHome { flags } => Err(table.ask_for_opened(caller, flags)),
             Call::Cwd { room } => table.cwd(shared, room),
-            Call::Id(index) => Ok(Answer::Value(table.ids()?[index].into())),
-            Call::SetIds(index, new) => table.set_ids(index, new),
+            Call::Id(kind) => Ok(Answer::Value(table.ids()?[kind as usize].into())),
+            Call::SetIds(kind, new) => table.set_ids(kind, new),
             Call::Read { fd, offset, bytes } => table.read(shared, caller, fd, offset, bytes),
             Call::Write { fd, offset, bytes } => table.offer_write(caller, fd, offset, bytes),
             Call::Probe(probe, room) => table.probe(caller, probe, room),
@@ -326,11 +320,8 @@ impl Client {
     /// Defers telling home that a process now ignores `signal`, or no longer does. Two such changes cancel out. Returns
     /// whether it was deferred.
     pub fn toggle_ignored(&mut self, table: TableId, signal: i32, is_ignored: bool) -> bool {
-        let Some(table) = self
-            .tables
-            .get_mut(&table)
-            .filter(|_| self.shared.options.is_on)
-        else {
+        let table = self.tables.get_mut(&table);
+        let Some(table) = table.filter(|_| self.shared.options.is_on) else {
             return false;
         };
         let opposite = DeputyCall::Ignore {
@@ -350,11 +341,8 @@ impl Client {
 
     /// Defers telling home the new `name` of thread `tid`. Returns whether it was deferred.
     pub fn name_thread(&mut self, table: TableId, tid: i32, name: [u8; 16]) -> bool {
-        let Some(table) = self
-            .tables
-            .get_mut(&table)
-            .filter(|table| self.shared.options.is_on && table.may_defer())
-        else {
+        let table = self.tables.get_mut(&table);
+        let Some(table) = table.filter(|of| self.shared.options.is_on && of.may_defer()) else {
             return false;
         };
         table

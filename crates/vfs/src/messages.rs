@@ -77,6 +77,16 @@ pub struct Inode {
     pub attrs: Option<Attrs>,
 }
 
+impl Inode {
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.kind, Kind::Directory(_))
+    }
+
+    pub(crate) fn is_searchable(&self) -> bool {
+        self.is_executable && self.is_directory()
+    }
+}
+
 /// The type of an [`Inode`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {

@@ -121,6 +121,11 @@ impl Delegation {
     }
 }
 
+/// Takes the attributes and the listing from a directory whose entries have changed.
+fn drop_entries(directory: &mut Inode) {
+    (directory.attrs, directory.kind) = (None, Kind::Directory(None));
+}
+
 impl<F: FileSystem> Server<F> {
     /// A server that has granted nothing.
     pub fn new(files: F) -> Server<F> {
@@ -143,10 +148,7 @@ impl<F: FileSystem> Server<F> {
         // A host that holds a directory holds those above it, too.
         let is_held = |directory: &[u8]| {
             self.by_path.get(directory).is_some_and(|id| {
-                self.is_held_by(host, *id)
-                    && self
-                        .inode(*id)
-                        .is_some_and(|inode| matches!(inode.kind, Kind::Directory(_)))
+                self.is_held_by(host, *id) && self.inode(*id).is_some_and(Inode::is_directory)
             })
         };
         let has_terms = !self.revalidation.is_empty();
@@ -194,16 +196,14 @@ impl<F: FileSystem> Server<F> {
         self.last_id += 1;
         let id = self.last_id;
         let inode = Some(examine(&mut self.files, id)?);
-        self.insert(
-            Need::Open,
-            Delegation {
-                id,
-                path: None,
-                inode,
-                is_recent: false,
-                term: None,
-            },
-        );
+        let delegation = Delegation {
+            id,
+            path: None,
+            inode,
+            is_recent: false,
+            term: None,
+        };
+        self.insert(Need::Open, delegation);
         self.send(host, id);
         Some(id)
     }
@@ -223,10 +223,8 @@ impl<F: FileSystem> Server<F> {
             self.revalidation.add(self.last_id);
         }
         if let (None, Some((directory, name))) = (&delegation.inode, path::split(at))
-            && let Some(parent) = self
-                .by_path
-                .get(directory)
-                .and_then(|id| self.granted.get_mut(id))
+            && let Some(id) = self.by_path.get(directory)
+            && let Some(parent) = self.granted.get_mut(id)
         {
             parent.absent.push(name.to_vec());
         }
@@ -241,16 +239,14 @@ impl<F: FileSystem> Server<F> {
             && delegation.term.is_none()
             && delegation.inode.as_ref().is_some_and(is_closed);
         let id = delegation.id;
-        self.granted.insert(
-            id,
-            Granted {
-                delegation,
-                holders: Vec::new(),
-                absent: Vec::new(),
-                too_large: 0,
-                is_attrs_only,
-            },
-        );
+        let granted = Granted {
+            delegation,
+            holders: Vec::new(),
+            absent: Vec::new(),
+            too_large: 0,
+            is_attrs_only,
+        };
+        self.granted.insert(id, granted);
     }
 
     /// Returns a delegated file.
@@ -292,11 +288,8 @@ impl<F: FileSystem> Server<F> {
 
     /// Adds the rights that `need` takes. Attributes come last: reading changes the time of access.
     fn complete(&mut self, id: DelegationId, need: Need) {
-        match self
-            .inode(id)
-            .map(|inode| &inode.kind)
-            .filter(|_| need == Need::Open)
-        {
+        match self.inode(id).map(|inode| &inode.kind) {
+            _ if need != Need::Open => {}
             Some(&Kind::File {
                 size,
                 content: Content::Unexamined,
@@ -306,8 +299,7 @@ impl<F: FileSystem> Server<F> {
                     (inode.kind, inode.is_open) = (Kind::File { size, content }, is_open)
                 });
             }
-            _ if need == Need::Open => self.list(id, LISTING_MAX),
-            _ => {}
+            _ => self.list(id, LISTING_MAX),
         }
         if self.inode(id).is_some_and(|inode| inode.attrs.is_none())
             && let attrs @ Some(_) = self.files.attrs(id)
@@ -350,11 +342,8 @@ impl<F: FileSystem> Server<F> {
 
     /// Whether `host` may still name a delegation.
     pub fn is_known_to(&self, host: HostId, id: DelegationId) -> bool {
-        self.is_held_by(host, id)
-            || self
-                .recalled
-                .get(&id)
-                .is_some_and(|hosts| hosts.contains(&host))
+        let hosts = self.recalled.get(&id);
+        self.is_held_by(host, id) || hosts.is_some_and(|hosts| hosts.contains(&host))
     }
 
     /// Whether files are still open that have been recalled.
@@ -394,9 +383,7 @@ impl<F: FileSystem> Server<F> {
         let has_state =
             |inode: &Inode| inode.attrs.is_some() || inode.kind != Kind::Directory(None);
         if granted.delegation.inode.as_ref().is_some_and(has_state) {
-            self.replace(directory, |inode| {
-                (inode.attrs, inode.kind) = (None, Kind::Directory(None))
-            });
+            self.replace(directory, drop_entries);
         }
         for name in names {
             if let Some(&id) = self.by_path.get(&path::join(&path, &name)) {
@@ -408,12 +395,8 @@ impl<F: FileSystem> Server<F> {
     /// Changes a delegation in a way that all holders have to know of.
     fn replace(&mut self, id: DelegationId, change: impl FnOnce(&mut Inode)) {
         self.upgrade(id, change);
-        for (host, _) in self
-            .granted
-            .get(&id)
-            .map(|granted| granted.holders.clone())
-            .unwrap_or_default()
-        {
+        let holders = self.granted.get(&id).map(|granted| granted.holders.clone());
+        for (host, _) in holders.unwrap_or_default() {
             self.send(host, id);
             self.batches.entry(host).or_default().has_recalls = true;
         }
@@ -422,10 +405,8 @@ impl<F: FileSystem> Server<F> {
     /// Recalls a delegation, and all below it.
     pub fn recall(&mut self, id: DelegationId) {
         let mut all = vec![id];
-        if let Some(path) = self
-            .granted
-            .get(&id)
-            .and_then(|granted| granted.delegation.path.as_ref())
+        if let Some(granted) = self.granted.get(&id)
+            && let Some(path) = &granted.delegation.path
         {
             let [first, end] = [b"/", b"0"].map(|next| [path.as_slice(), next].concat());
             all.extend(self.by_path.range(first..end).map(|(_, id)| *id));
@@ -441,21 +422,16 @@ impl<F: FileSystem> Server<F> {
     }
 
     fn recall_one(&mut self, id: DelegationId) {
-        let Some(Granted {
-            delegation,
-            holders,
-            ..
-        }) = self.granted.remove(&id)
-        else {
+        let Some(granted) = self.granted.remove(&id) else {
             return;
         };
+        let delegation = granted.delegation;
         self.files.unwatch(id);
         self.revalidation.remove(id);
-        delegation
-            .path
-            .as_ref()
-            .map(|path| self.by_path.remove(path));
-        let hosts = Vec::from_iter(holders.into_iter().map(|(host, _)| host));
+        if let Some(path) = &delegation.path {
+            self.by_path.remove(path);
+        }
+        let hosts = Vec::from_iter(granted.holders.into_iter().map(|(host, _)| host));
         hosts
             .iter()
             .for_each(|host| self.push(*host, Update::Recall(id)));

@@ -198,10 +198,7 @@ impl Directory {
         if claim.is_contended {
             let waited = now.duration_since(claim.since);
             if !waited.is_zero() {
-                self.shortest_wait = Some(
-                    self.shortest_wait
-                        .map_or(waited, |shortest| shortest.min(waited)),
-                );
+                self.shortest_wait = Some(self.shortest_wait.unwrap_or(waited).min(waited));
             }
             self.contention +=
                 waited.min(self.shortest_wait.unwrap_or_default() * WAIT_FACTOR_MAX) + TRIP;

@@ -74,15 +74,13 @@ impl Dentries {
         let since = first.unwrap_or(if delegation.is_recent { batch } else { 0 });
         self.by_path
             .extend(delegation.path.clone().map(|path| (path, id)));
-        self.held.insert(
-            id,
-            Held {
-                delegation,
-                since,
-                validated,
-                names,
-            },
-        );
+        let held = Held {
+            delegation,
+            since,
+            validated,
+            names,
+        };
+        self.held.insert(id, held);
     }
 
     pub(super) fn remove(&mut self, id: DelegationId) -> Option<Delegation> {
@@ -132,11 +130,8 @@ impl Dentries {
         let (directory, name) = path::split(path)?;
         let directory = held(directory)?;
         let is_listed = directory.names.as_ref()?.contains(&folded(name)?);
-        (!is_listed && !may_be_hidden(name)).then_some((
-            Component::Absent,
-            0,
-            directory.delegation.id,
-        ))
+        let is_absent = !is_listed && !may_be_hidden(name);
+        is_absent.then_some((Component::Absent, 0, directory.delegation.id))
     }
 
     pub(super) fn source(&self, id: DelegationId) -> Option<Source> {
@@ -165,21 +160,16 @@ impl Dentries {
     }
 
     pub(super) fn set_digest(&mut self, id: DelegationId, digest: Digest) {
-        let inode = self
-            .held
-            .get_mut(&id)
-            .and_then(|held| held.delegation.inode.as_mut());
-        if let Some(Inode {
-            kind: Kind::File { content, .. },
-            ..
-        }) = inode
+        if let Some(held) = self.held.get_mut(&id)
+            && let Some(inode) = &mut held.delegation.inode
+            && let Kind::File { content, .. } = &mut inode.kind
         {
             *content = Content::Hashed(digest);
         }
     }
 
-    /// Whether home may be asked about `path` now. If so, that is recorded.
-    pub(super) fn may_ask(&mut self, path: Vec<u8>, need: Need, now: Duration) -> bool {
+    /// Records that home is asked about `path` now. Returns `false` if it is too soon for that.
+    pub(super) fn try_ask(&mut self, path: Vec<u8>, need: Need, now: Duration) -> bool {
         let is_recent = |asked: &Duration| now.saturating_sub(*asked) < RETRY_AFTER;
         let key = (path, need);
         if self.asked.get(&key).is_some_and(is_recent) {

@@ -123,10 +123,7 @@ impl FdTable {
             }
             Command::Seek { offset, whence } => {
                 let (kind, current) = (inode.map(|inode| &inode.kind), file.offset?);
-                let size = match (
-                    kind,
-                    file.exclusive.as_ref().and(description.written.as_ref()),
-                ) {
+                let size = match (kind, file.content(description)) {
                     (_, Some(written)) => Some(written.len() as u64),
                     (Some(Kind::File { size, .. }), _) if file.credit.is_none() => Some(*size),
                     (Some(Kind::Directory(_)), _) if (offset, whence) != (0, libc::SEEK_SET) => {
@@ -181,11 +178,8 @@ impl Client {
         let is_local = self.shared.dentries.validity(id).is_none();
         let is_library =
             |path: &[u8]| path.ends_with(b".so") || path.windows(4).any(|part| part == b".so.");
-        Some((
-            id,
-            source
-                .filter(|source| !source.path.is_empty() && (is_local || is_library(&source.path))),
-        ))
+        let is_trusted = |of: &Source| !of.path.is_empty() && (is_local || is_library(&of.path));
+        Some((id, source.filter(is_trusted)))
     }
 
     /// Records the digest that home has named for a mapping of a delegated file.
@@ -211,15 +205,11 @@ impl Client {
     /// Logs that a process has unmapped the file with these numbers in `/proc/PID/maps`.
     pub fn unmap(&mut self, table: TableId, device: (u32, u32), inode: u64) {
         if let Some(table) = self.tables.get_mut(&table) {
-            table
-                .files
-                .values_mut()
-                .for_each(|file| file.is_mapped = false);
-            self.shared.log.push(Op::Unmap {
-                pid: table.pid,
-                device,
-                inode,
-            });
+            for file in table.files.values_mut() {
+                file.is_mapped = false;
+            }
+            let pid = table.pid;
+            self.shared.log.push(Op::Unmap { pid, device, inode });
         }
     }
 }

@@ -70,6 +70,13 @@ pub(super) struct OpenFile {
     pub(super) readahead: Readahead,
 }
 
+impl OpenFile {
+    /// Returns all its content, if it is [`Exclusive`].
+    pub(super) fn content<'a>(&self, description: &'a Description) -> Option<&'a Vec<u8>> {
+        self.exclusive.as_ref().and(description.written.as_ref())
+    }
+}
+
 pub(super) struct Descriptor {
     pub(super) key: Key,
     /// `None`: only home knows.
@@ -245,13 +252,9 @@ impl FdTable {
     pub(super) fn ask_for(&mut self, fd: i32) -> AskFile {
         let of = self.meet(fd);
         let is_hot = of.misses >= HOT_MISSES && of.misses.is_power_of_two();
+        let oldest = of.fds.first().copied().filter(|_| of.is_private);
         AskFile {
-            fd: of
-                .fds
-                .first()
-                .copied()
-                .filter(|_| of.is_private)
-                .or(Some(fd)),
+            fd: oldest.or(Some(fd)),
             is_private: of.is_private,
             is_hot,
             credit: of.credit.max(if is_hot { DATA_MAX } else { 0 }),
@@ -278,11 +281,8 @@ impl FdTable {
 
     /// Adds the calls with which the deputy opens the files that were opened here.
     pub(super) fn open_at_home(&mut self) {
-        for (key, file) in self
-            .files
-            .iter_mut()
-            .filter(|(_, file)| file.offset_at_home.is_none())
-        {
+        let files = self.files.iter_mut();
+        for (key, file) in files.filter(|(_, file)| file.offset_at_home.is_none()) {
             file.offset_at_home = Some(0);
             let fds = self.descriptions.get(key).map_or(&[][..], |of| &of.fds);
             for &fd in fds {
@@ -315,11 +315,13 @@ impl FdTable {
             }
         }
         self.is_behind |= !self.pending.is_empty();
+        self.log_pending(log);
+    }
+
+    fn log_pending(&mut self, log: &mut Log) {
+        let pid = self.pid;
         for call in self.pending.drain(..) {
-            log.push(Op::Deputy {
-                pid: self.pid,
-                call,
-            });
+            log.push(Op::Deputy { pid, call });
         }
     }
 
@@ -360,12 +362,7 @@ impl FdTable {
         shared.dirty.remove(&self.id);
         self.pending
             .retain(|call| matches!(call, DeputyCall::Write { .. }));
-        for call in self.pending.drain(..) {
-            shared.log.push(Op::Deputy {
-                pid: self.pid,
-                call,
-            });
-        }
+        self.log_pending(&mut shared.log);
         self.detach_all(shared);
     }
 }

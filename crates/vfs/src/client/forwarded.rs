@@ -217,10 +217,8 @@ impl FdTable {
             .filter(|id| shared.dentries.get(*id).is_some());
         let credit = (granted.credit > 0).then(|| Credit::new(fd, granted.credit, granted.offset));
         self.file(fd).is_none().then_some(())?;
-        let (held, description) = (
-            inode.and_then(|id| shared.dentries.inode(id)),
-            self.meet(fd),
-        );
+        let held = inode.and_then(|id| shared.dentries.inode(id));
+        let description = self.meet(fd);
         if granted.kind == Opened::Idle {
             std::mem::replace(&mut description.idle, inode)
                 .into_iter()
@@ -326,12 +324,9 @@ impl Client {
 
     /// Records the descriptors that such a call has written, which was pipe(2).
     pub fn made_pipe(&mut self, table: TableId, ticket: Ticket, ends: [i32; 2]) {
-        let mut all = self
-            .tables
-            .get_mut(&table)
-            .into_iter()
-            .flat_map(|table| &mut table.in_flight);
-        if let Some(call) = all.find(|call| call.ticket == ticket.0) {
+        if let Some(table) = self.tables.get_mut(&table)
+            && let Some(call) = table.in_flight.iter_mut().find(|of| of.ticket == ticket.0)
+        {
             call.pipe = Some(ends);
         }
     }
@@ -349,10 +344,7 @@ impl Client {
             .as_ref()
             .and_then(|(_, granted, _)| granted.file.as_ref()?.inode);
         if let Some(table) = self.tables.get_mut(&caller.table)
-            && let Some(at) = table
-                .in_flight
-                .iter()
-                .position(|call| call.ticket == ticket.0)
+            && let Some(at) = table.in_flight.iter().position(|of| of.ticket == ticket.0)
         {
             let call = table.in_flight.swap_remove(at);
             table.follow(shared, &call, result);

@@ -2,7 +2,7 @@
 
 use super::fd_table::{FdTable, OpenFile};
 use super::{Answer, Caller, Shared};
-use crate::call::{O_LARGEFILE, Query};
+use crate::call::{IdKind, O_LARGEFILE, Query};
 use crate::messages::{Ask, AskFile, Content, Kind, Locks, Need, Op, Want};
 use crate::path::{self, Unresolved};
 
@@ -48,17 +48,25 @@ impl FdTable {
     }
 
     /// Answers setresuid(2) or setresgid(2) if it changes nothing, as in each child of make.
-    pub(super) fn set_ids(&self, index: usize, new: [u32; 3]) -> Result<Answer, Ask> {
+    pub(super) fn set_ids(&self, kind: IdKind, new: [u32; 3]) -> Result<Answer, Ask> {
         /// How an id reads that the user namespace does not map. It cannot be set, user_namespaces(7).
         const OVERFLOW: u32 = 65534;
-        let own = self.ids()?[index];
+        let own = self.ids()?[kind as usize];
         let is_kept = |id: &u32| *id == u32::MAX || *id == own && own != OVERFLOW;
         let is_same = new.iter().all(is_kept);
         is_same.then_some(Answer::Value(0)).ok_or_else(Ask::default)
     }
 
-    /// Returns the canonical path of the directory `base`.
-    pub(super) fn start(&mut self, shared: &Shared, base: i32) -> Result<Vec<u8>, Ask> {
+    /// Returns the canonical path of the directory where the path `text` begins: the root, or else `base`.
+    pub(super) fn start(
+        &mut self,
+        shared: &Shared,
+        base: i32,
+        text: &[u8],
+    ) -> Result<Vec<u8>, Ask> {
+        if text.starts_with(b"/") {
+            return Ok(Vec::new());
+        }
         let path = |id| {
             let held = shared.dentries.get(id)?;
             matches!(held.inode.as_ref()?.kind, Kind::Directory(_)).then(|| held.path.clone())?
@@ -67,12 +75,8 @@ impl FdTable {
             let id = self.file(base).and_then(|file| file.inode);
             return id.and_then(path).ok_or_else(|| self.miss(base, 0));
         }
-        let cwd = self
-            .view
-            .as_ref()
-            .and_then(|view| view.cwd)
-            .ok_or_else(Ask::default)?;
-        path(cwd).ok_or(Ask {
+        let cwd = self.view.as_ref().and_then(|view| view.cwd);
+        path(cwd.ok_or_else(Ask::default)?).ok_or(Ask {
             view: true,
             ..Ask::default()
         })
@@ -80,7 +84,7 @@ impl FdTable {
 
     pub(super) fn cwd(&mut self, shared: &Shared, room: u64) -> Result<Answer, Ask> {
         self.ids()?;
-        let mut text = self.start(shared, libc::AT_FDCWD)?;
+        let mut text = self.start(shared, libc::AT_FDCWD, b".")?;
         text.extend_from_slice(if text.is_empty() { b"/\0" } else { b"\0" });
         match text.len() as u64 <= room {
             true => Ok(Answer::Output(text.len() as i64, text)),
@@ -116,11 +120,7 @@ impl FdTable {
         query: Query,
     ) -> Result<Answer, Ask> {
         self.ids()?;
-        let start = if text.starts_with(b"/") {
-            Vec::new()
-        } else {
-            self.start(shared, base)?
-        };
+        let start = self.start(shared, base, text)?;
         let need = if matches!(query, Query::Open(_)) {
             Need::Open
         } else {
@@ -153,7 +153,7 @@ impl FdTable {
         };
         let may_ask = match is_stale {
             true => caller.signals.is_some(),
-            false => shared.dentries.may_ask(missing, need, caller.now),
+            false => shared.dentries.try_ask(missing, need, caller.now),
         };
         if !may_ask {
             return Err(Ask::default());

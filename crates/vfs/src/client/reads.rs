@@ -70,12 +70,10 @@ impl FdTable {
         let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
         let (id, start) = (file.inode?, offset.or(file.offset)?);
         let part = |size: u64| start..(start + bytes).min(size).max(start);
-        let (pieces, range) = match (
-            file.flags & libc::O_ACCMODE,
-            &shared.dentries.inode(id)?.kind,
-        ) {
+        let mode = file.flags & libc::O_ACCMODE;
+        let (pieces, range) = match (mode, &shared.dentries.inode(id)?.kind) {
             (libc::O_RDWR, _) => {
-                let written = file.exclusive.as_ref().and(description.written.as_ref())?;
+                let written = file.content(description)?;
                 let range = part(written.len() as u64);
                 let data = written.get(range.start as usize..range.end as usize);
                 (vec![data.unwrap_or_default().to_vec().into()], range)

@@ -52,10 +52,8 @@ impl FdTable {
 
     /// Logs a new stamp, unless what home validates under the last one will serve this process for a while.
     pub(super) fn stamp(&self, shared: &mut Shared, caller: &Caller) {
-        if let Some(term) = shared
-            .dentries
-            .shortest_term
-            .filter(|_| caller.signals.is_some())
+        if let Some(term) = shared.dentries.shortest_term
+            && caller.signals.is_some()
             && !self.accepts(shared, caller, shared.dentries.stamp, term / 2)
         {
             shared.dentries.stamp = shared.dentries.stamp.max(Some(caller.now));
@@ -74,11 +72,7 @@ impl FdTable {
         else {
             return None;
         };
-        let start = if path.starts_with(b"/") {
-            Vec::new()
-        } else {
-            self.start(shared, *base).ok()?
-        };
+        let start = self.start(shared, *base, path).ok()?;
         let resolved = path::resolve(&start, path, *follows, |at| {
             let (component, _, id) = shared.dentries.component(at)?;
             self.may_use(shared, caller, id).then_some(component)

@@ -83,10 +83,9 @@ impl FdTable {
     }
 
     pub(super) fn end_stream_credit(&mut self, fd: i32) {
-        self.stream
-            .iter_mut()
-            .filter(|stream| stream.fd == fd)
-            .for_each(|stream| stream.left = 0);
+        if let Some(stream) = self.stream.as_mut().filter(|stream| stream.fd == fd) {
+            stream.left = 0;
+        }
     }
 
     /// Prepares for the close of an end of a pipe. That cannot fail, and others learn of it as of a write.
@@ -137,11 +136,11 @@ impl FdTable {
                 .is_some_and(|(_, of)| of.written.is_some())
         {
             true => Ok(Answer::Writable),
-            false => self.may_write(caller, fd, offset, bytes),
+            false => self.check_credit(caller, fd, offset, bytes),
         }
     }
 
-    fn may_write(
+    fn check_credit(
         &mut self,
         caller: &Caller,
         fd: i32,
@@ -172,11 +171,8 @@ impl FdTable {
             if offset.is_some_and(|offset| offset > OFFSET_MAX) {
                 return Err(Ask::default());
             }
-            let is_covered = credit.cost(
-                at,
-                bytes.min(DATA_MAX),
-                file.exclusive.as_ref().and(description.written.as_ref()),
-            ) <= credit.left;
+            let cost = credit.cost(at, bytes.min(DATA_MAX), file.content(description));
+            let is_covered = cost <= credit.left;
             if is_covered && streamed.is_none() {
                 return Ok(Answer::Writable);
             }
@@ -217,7 +213,7 @@ impl Client {
             .tables
             .get_mut(&caller.table)
             .ok_or_else(Ask::default)?;
-        if let Err(ask) = table.may_write(caller, fd, offset, bytes) {
+        if let Err(ask) = table.check_credit(caller, fd, offset, bytes) {
             if let Some(file) = table.file(fd) {
                 let at = offset.or(file.offset);
                 file.exclusive = None;
@@ -226,10 +222,9 @@ impl Client {
             return Err(ask);
         }
         table.touch(shared);
-        if let Some(stream) = table
-            .stream
-            .as_mut()
-            .filter(|stream| stream.fd == fd && stream.left >= bytes)
+        if let Some(stream) = &mut table.stream
+            && stream.fd == fd
+            && stream.left >= bytes
         {
             (stream.left, stream.is_used) = (stream.left - bytes, true);
             shared.log.hurry();
@@ -247,15 +242,10 @@ impl Client {
             return Ok(());
         }
         let (pid, (file, description)) = (table.pid, table.use_file(fd).ok_or_else(Ask::default)?);
-        let (at, credit) = (
-            offset.or(file.offset),
-            file.credit.as_mut().ok_or_else(Ask::default)?,
-        );
-        credit.left -= credit.cost(
-            at,
-            bytes,
-            file.exclusive.as_ref().and(description.written.as_ref()),
-        );
+        let at = offset.or(file.offset);
+        let content = file.content(description);
+        let credit = file.credit.as_mut().ok_or_else(Ask::default)?;
+        credit.left -= credit.cost(at, bytes, content);
         credit.end = at.map(|at| at + bytes);
         if offset.is_none() {
             file.offset = credit.end;

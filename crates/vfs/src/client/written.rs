@@ -110,10 +110,8 @@ impl FdTable {
     ) -> Option<()> {
         (caller.may_write && shared.options.may_expose).then_some(())?;
         let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
-        let (fd, exclusive) = (
-            file.credit.as_ref()?.fd,
-            file.exclusive.as_mut().filter(|file| file.is_unlinked)?,
-        );
+        let fd = file.credit.as_ref()?.fd;
+        let exclusive = file.exclusive.as_mut().filter(|file| file.is_unlinked)?;
         description
             .written
             .as_mut()
@@ -126,39 +124,33 @@ impl FdTable {
 
     /// Adds to `ask` the unlinked files whose attributes will probably be read again.
     pub(super) fn begin_refresh(&self, ask: &mut Ask) -> Vec<Refresh> {
-        let outdated = self.files.iter().filter_map(|(&key, file)| {
-            let of = file
-                .exclusive
-                .as_ref()
-                .filter(|of| of.is_unlinked && of.is_examined && of.attrs.is_none())?;
-            Some((
-                file.credit.as_ref()?.fd,
-                Refresh {
+        let mut slots = ask.attrs.iter_mut();
+        let mut refreshed = Vec::new();
+        for (&key, file) in &self.files {
+            if let (Some(of), Some(credit)) = (&file.exclusive, &file.credit)
+                && of.is_unlinked
+                && of.is_examined
+                && of.attrs.is_none()
+                && let Some(asked) = slots.next()
+            {
+                *asked = Some(credit.fd);
+                refreshed.push(Refresh {
                     key,
                     inode: file.inode,
                     version: of.version,
-                },
-            ))
-        });
-        outdated
-            .zip(&mut ask.attrs)
-            .map(|((fd, refresh), asked)| {
-                *asked = Some(fd);
-                refresh
-            })
-            .collect()
+                });
+            }
+        }
+        refreshed
     }
 
     /// Accepts the answers, for files that have not changed meanwhile.
     pub(super) fn end_refresh(&mut self, asked: &[Refresh], answers: &[Attrs]) {
         for (asked, attrs) in asked.iter().zip(answers) {
-            let file = self
-                .files
-                .get_mut(&asked.key)
-                .filter(|file| file.inode == asked.inode);
-            if let Some(of) = file
-                .and_then(|file| file.exclusive.as_mut())
-                .filter(|of| of.version == asked.version)
+            if let Some(file) = self.files.get_mut(&asked.key)
+                && file.inode == asked.inode
+                && let Some(of) = &mut file.exclusive
+                && of.version == asked.version
             {
                 (of.attrs, of.is_examined) = (Some(*attrs), false);
             }

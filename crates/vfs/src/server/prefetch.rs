@@ -97,22 +97,17 @@ impl<F: FileSystem> Server<F> {
             self.expect_open(host, &want.path);
         }
         let id = self.grant(host, &want.path, want.need);
-        if let Some(last) = self
-            .revalidation
-            .last
-            .filter(|_| self.last_id == granted_before)
+        if let Some(last) = self.revalidation.last
+            && self.last_id == granted_before
         {
             return self.revalidate_after(host, last, rtt);
         }
         let found = id.and_then(|id| self.granted.get(&id)?.delegation.path.clone());
         let kind = id.and_then(|id| self.inode(id)).map(|inode| &inode.kind);
-        let (is_opened, is_directory) = (
-            want.need == Need::Open && kind.is_some(),
-            matches!(kind, Some(Kind::Directory(_))),
-        );
-        if found
-            .as_ref()
-            .is_some_and(|at| self.follow_walk(host, at, is_opened && !is_directory))
+        let is_opened = want.need == Need::Open && kind.is_some();
+        let is_directory = matches!(kind, Some(Kind::Directory(_)));
+        if let Some(at) = &found
+            && self.follow_walk(host, at, is_opened && !is_directory)
         {
             return;
         }
@@ -161,25 +156,13 @@ impl<F: FileSystem> Server<F> {
     /// examines each header before it opens it, which would be a second miss.
     fn expect_open(&mut self, host: HostId, at: &[u8]) {
         let parent = path::split(at).and_then(|(parent, _)| self.by_path.get(parent).copied());
-        let is_searched = |id| {
-            self.is_held_by(host, id)
-                && self.inode(id).is_some_and(|inode| {
-                    inode.is_executable && matches!(inode.kind, Kind::Directory(_))
-                })
-        };
-        let is_likely = ending(at).len() > 1
-            && self
-                .prefetcher
-                .endings
-                .get(ending(at))
-                .is_some_and(|allowance| allowance.left > 0);
+        let is_searched =
+            |id| self.is_held_by(host, id) && self.inode(id).is_some_and(Inode::is_searchable);
+        let allowance = self.prefetcher.endings.get(ending(at));
+        let is_likely = ending(at).len() > 1 && allowance.is_some_and(|of| of.left > 0);
         if is_likely && parent.is_some_and(is_searched) && self.revalidation.is_empty() {
-            self.offer(
-                host,
-                at,
-                &mut (FILES_PER_MISS as u64 * BYTES_PER_FILE),
-                &mut VecDeque::new(),
-            );
+            let mut bytes = FILES_PER_MISS as u64 * BYTES_PER_FILE;
+            self.offer(host, at, &mut bytes, &mut VecDeque::new());
         }
     }
 
@@ -210,10 +193,8 @@ impl<F: FileSystem> Server<F> {
         files: usize,
         has_opened: bool,
     ) {
-        let (mut visits, mut bytes) = (
-            files * VISITS_PER_FILE,
-            (files as u64 * BYTES_PER_FILE).min(BYTES_MAX),
-        );
+        let mut visits = files * VISITS_PER_FILE;
+        let mut bytes = (files as u64 * BYTES_PER_FILE).min(BYTES_MAX);
         while visits > 0
             && let Some(directory) = queue.pop_front()
         {
@@ -266,10 +247,8 @@ impl<F: FileSystem> Server<F> {
         bytes: &mut u64,
         queue: &mut VecDeque<Vec<u8>>,
     ) -> bool {
-        let Some(id) = self
-            .find(at, Need::Open, true)
-            .filter(|_| at.len() < path::PATH_MAX)
-        else {
+        let found = self.find(at, Need::Open, true);
+        let Some(id) = found.filter(|_| at.len() < path::PATH_MAX) else {
             return true;
         };
         let mut need = Need::Attrs;
@@ -299,16 +278,9 @@ impl<F: FileSystem> Server<F> {
 
     /// Grants what a program has used the last time. Returns `false` if nothing more can be granted.
     pub fn replay(&mut self, host: HostId, want: &Want) -> bool {
-        let is_file = |server: &Self, id: &DelegationId| {
-            want.need == Need::Open
-                && matches!(
-                    server.inode(*id).map(|inode| &inode.kind),
-                    Some(Kind::File { .. })
-                )
-        };
-        if let Some(id) = self
-            .grant(host, &want.path, want.need)
-            .filter(|id| is_file(self, id))
+        if let Some(id) = self.grant(host, &want.path, want.need)
+            && want.need == Need::Open
+            && let Some(Kind::File { .. }) = self.inode(id).map(|inode| &inode.kind)
         {
             self.push(host, Update::Prefetch(id));
         }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use super::{FileSystem, HostId, LISTING_MAX, Server};
+use super::{FileSystem, HostId, LISTING_MAX, Server, drop_entries};
 use crate::messages::{DATA_MAX, DelegationId, Kind};
 
 /// Time in which home revalidates one file.
@@ -57,12 +57,8 @@ impl<F: FileSystem> Server<F> {
 
     /// Examines a delegation again if it has a term, once in a round, and recalls what has changed.
     pub(super) fn revalidate(&mut self, id: DelegationId) {
-        let all = &mut self.revalidation;
-        if all
-            .examined
-            .get(&id)
-            .is_none_or(|(round, _)| *round == all.round)
-        {
+        let examined = self.revalidation.examined.get(&id);
+        if examined.is_none_or(|(round, _)| *round == self.revalidation.round) {
             return;
         }
         if !self.files.is_unchanged(id) {
@@ -72,9 +68,7 @@ impl<F: FileSystem> Server<F> {
             let attrs = inode.attrs.and_then(|_| self.files.attrs(id));
             let is_listed_wrongly = matches!(&inode.kind, Kind::Directory(Some(listing)) if self.files.list(id, LISTING_MAX).as_ref() != Some(listing));
             if is_listed_wrongly {
-                self.replace(id, |inode| {
-                    (inode.attrs, inode.kind) = (None, Kind::Directory(None))
-                });
+                self.replace(id, drop_entries);
             } else if attrs != inode.attrs {
                 self.replace(id, |inode| inode.attrs = attrs);
             }

@@ -38,12 +38,8 @@ impl Trail {
 
     /// Returns the path of step `at`, if it is to be offered to `host`.
     fn take_offer(&mut self, at: usize, host: HostId) -> Option<Want> {
-        let want = self
-            .steps
-            .get(at)
-            .filter(|(_, hosts)| !hosts.contains(&host))?
-            .0
-            .clone();
+        let (want, hosts) = self.steps.get(at)?;
+        let want = (!hosts.contains(&host)).then(|| want.clone())?;
         self.take_allowance(&want.path)
             .then(|| self.steps[at].1.push(host))?;
         Some(want)

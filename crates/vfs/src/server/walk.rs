@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::prefetch::FULL_FOR_GUESSES;
 use super::{FileSystem, HostId, Server};
 use crate::listing::Listing;
-use crate::messages::{Kind, Need};
+use crate::messages::{Inode, Kind, Need};
 use crate::path;
 
 /// Misses in a row that make a walk.
@@ -40,11 +40,9 @@ impl<F: FileSystem> Server<F> {
         {
             top.truncate(above.len());
         }
+        let mut left = ENTRIES_MAX.min((*misses - MISSES_MIN) * ENTRIES_PER_MISS);
         // Never all of the root.
-        let (mut left, shortest) = (
-            ENTRIES_MAX.min((*misses - MISSES_MIN) * ENTRIES_PER_MISS),
-            top.len().max(1),
-        );
+        let shortest = top.len().max(1);
         let upwards = std::iter::successors(Some(at), |at| Some(path::split(at)?.0));
         for directory in upwards.take_while(|directory| directory.len() >= shortest) {
             self.grant_tree(host, directory, &mut left);
@@ -71,12 +69,8 @@ impl<F: FileSystem> Server<F> {
                     self.inode(id)
                         .is_none_or(|inode| inode.kind != Kind::Directory(None))
                 };
-                if at.len() >= path::PATH_MAX
-                    || self
-                        .by_path
-                        .get(&at)
-                        .is_some_and(|id| self.is_held_by(host, *id) && is_whole(*id))
-                {
+                let is_held = |id: &_| self.is_held_by(host, *id) && is_whole(*id);
+                if at.len() >= path::PATH_MAX || self.by_path.get(&at).is_some_and(is_held) {
                     continue;
                 }
                 *left -= 1;
@@ -87,11 +81,7 @@ impl<F: FileSystem> Server<F> {
                 self.complete(id, Need::Attrs);
                 self.send(host, id);
                 // Most walks leave out `.git` and its like.
-                if !name.starts_with(b".")
-                    && self
-                        .inode(id)
-                        .is_some_and(|inode| matches!(inode.kind, Kind::Directory(_)))
-                {
+                if !name.starts_with(b".") && self.inode(id).is_some_and(Inode::is_directory) {
                     directories.push(at);
                 }
             }
@@ -100,8 +90,7 @@ impl<F: FileSystem> Server<F> {
 
     fn grant_listing(&mut self, host: HostId, directory: &[u8]) -> Option<Arc<Listing>> {
         let id = *self.by_path.get(directory)?;
-        self.inode(id)
-            .filter(|inode| inode.is_executable && matches!(inode.kind, Kind::Directory(_)))?;
+        self.inode(id).filter(|inode| inode.is_searchable())?;
         self.complete(id, Need::Open);
         self.send(host, id);
         match &self.inode(id)?.kind {
