@@ -133,7 +133,7 @@ impl Delegations {
         let mut state = lock(&self.state);
         let result = work(&mut state);
         state.send_batches();
-        self.notifier.are_handled();
+        self.notifier.mark_handled();
         self.released.notify_all();
         result
     }
@@ -146,11 +146,8 @@ impl Delegations {
                 .entry(host.number)
                 .or_insert_with(|| Arc::clone(&host.outbox));
             state.last_use = Instant::now();
-            if !self.notifier.is_on()
-                && state
-                    .last_attempt
-                    .is_none_or(|last| last.elapsed() > RETRY_AFTER)
-            {
+            let is_due = |last: Instant| last.elapsed() > RETRY_AFTER;
+            if !self.notifier.is_on() && state.last_attempt.is_none_or(is_due) {
                 state.last_attempt = Some(state.last_use);
                 self.begin_watching(&mut state.server.files);
             }
@@ -202,7 +199,7 @@ impl Delegations {
 
     /// Recalls what has changed. Afterwards [`Outbox::recalled`] says what a reply or a signal has to follow.
     pub(crate) fn recall_changed(&self) {
-        if self.notifier.has_events() {
+        if self.notifier.poll() {
             self.with(|_| {});
         }
     }
@@ -234,13 +231,8 @@ impl Delegations {
 
     /// Does so if a file with credit has come to be shared: a write in a log would not show in a mapping.
     pub(crate) fn mind_shared(&self, shared: &SharedFiles) {
-        if shared.is_used()
-            && self
-                .reservations
-                .files()
-                .iter()
-                .any(|file| shared.has(file))
-        {
+        let is_shared = |file: &_| shared.has(file);
+        if shared.is_used() && self.reservations.files().iter().any(is_shared) {
             self.revoke_credit();
         }
     }

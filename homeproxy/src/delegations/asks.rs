@@ -25,8 +25,7 @@ use super::reservations::{Credit, credit_max};
 use super::{sample, view};
 use crate::files::file_systems::is_local_at;
 use crate::job::Job;
-use crate::process::deputy::Delegable;
-use crate::process::deputy::{Deputy, DeputyThread};
+use crate::process::deputy::{Delegable, Deputy, DeputyThread};
 
 /// A file of up to so many bytes comes whole with its delegation, a longer one with its first bytes.
 const WHOLE_BYTES_MAX: u64 = 128 << 10;
@@ -84,11 +83,9 @@ pub(crate) fn grant(
 }
 
 fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {
+    let host = &deputy.host;
     // Output that is held for a snapshot makes no pipe ready.
-    let (host, readiness) = (
-        &deputy.host,
-        (!job.setup.survive).then(|| Readiness::of(deputy, fd))??,
-    );
+    let readiness = (!job.setup.survive).then(|| Readiness::of(deputy, fd))??;
     let id = job.delegations.grant(host, |server| {
         server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
     })?;
@@ -131,12 +128,8 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
             .ok()
             .filter(|meta| meta.permissions().readonly())?;
         let mount = attrs_at(&CString::new(link.as_str()).ok()?)?.mount();
-        sys::thread::lock(&job.delegations.state)
-            .server
-            .files
-            .mounts
-            .get(mount)?
-            .term
+        let files = &mut sys::thread::lock(&job.delegations.state).server.files;
+        files.mounts.get(mount)?.term
     };
     (is_local || asked.streams && is_stream() || reads_network().is_some()).then_some(())?;
     let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
@@ -144,10 +137,8 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         .ok()
         .filter(|flags| flags & AT_HOME == 0)?;
     let attrs = attrs_of(&theirs)?;
-    let (reads, writes) = (
-        flags & libc::O_ACCMODE == libc::O_RDONLY,
-        matches!(flags & libc::O_ACCMODE, libc::O_WRONLY | libc::O_RDWR),
-    );
+    let reads = flags & libc::O_ACCMODE == libc::O_RDONLY;
+    let writes = matches!(flags & libc::O_ACCMODE, libc::O_WRONLY | libc::O_RDWR);
     let mut file = OpenFile {
         flags,
         inode: None,
@@ -234,12 +225,8 @@ fn for_reading(
                 ..
             }
         );
-        Some((
-            id,
-            server.files.readable(id)?,
-            is_hashed,
-            server.files.outputs.host_of(attrs),
-        ))
+        let ours = server.files.readable(id)?;
+        Some((id, ours, is_hashed, server.files.outputs.host_of(attrs)))
     })?;
     // A file with a digest is fetched whole or not at all, so that the host can store it.
     let bytes = match attrs.size().saturating_sub(offset) {
@@ -251,11 +238,9 @@ fn for_reading(
     };
     let mut data = vec![0; bytes as usize];
     if attrs.kind() == libc::S_IFREG && bytes > 0 && ours.read_exact_at(&mut data, offset).is_ok() {
-        data.truncate(if data.starts_with(b"\x7fELF") && is_hashed {
-            ELF_BYTES
-        } else {
-            usize::MAX
-        });
+        if is_hashed && data.starts_with(b"\x7fELF") {
+            data.truncate(ELF_BYTES);
+        }
         job.delegations.grant(host, |server| {
             server.push(host.number, Update::Data { id, offset, data })
         });
@@ -278,11 +263,9 @@ fn for_writing(
     (!job.mapped.shared.has(&meta) && is_unlimited(deputy.pid) && is_unlimited(0)).then_some(())?;
     // A memfd, which could be sealed, has no mount that is known.
     let is_lasting = job.delegations.grant(&deputy.host, |server| {
-        server
-            .files
-            .mounts
-            .get(attrs.mount())
-            .map(|_| server.files.mounts.is_busy(attrs.mount()))
+        let mounts = &mut server.files.mounts;
+        mounts.get(attrs.mount())?;
+        Some(mounts.is_busy(attrs.mount()))
     })?;
     let (path, length) = (path_of(theirs)?, Arc::<Length>::default());
     let credit = Credit {

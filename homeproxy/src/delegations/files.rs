@@ -85,11 +85,12 @@ enum OnOpen {
 struct Watched {
     path: CString,
     watch: WatchDescriptor,
-    /// As hosts know them, or would.
+    /// The attributes that were last read, whether they are delegated or not. [`Files::judge`] compares the file with them.
     attrs: Attrs,
     on_open: OnOpen,
 }
 
+#[derive(Default)]
 pub(crate) struct Files {
     notifier: Arc<Notifier>,
     digests: Arc<Digests>,
@@ -115,14 +116,7 @@ pub(crate) struct Files {
 
 /// Returns the attributes of what `path` leads to, without waiting for a server.
 pub(super) fn attrs_at(path: &CStr) -> Option<Attrs> {
-    sys::files::statx(
-        None,
-        path,
-        libc::AT_NO_AUTOMOUNT | libc::AT_STATX_DONT_SYNC,
-        MASK,
-    )
-    .ok()
-    .map(Attrs)
+    statx(path, libc::AT_STATX_DONT_SYNC).ok()
 }
 
 pub(super) fn attrs_of(file: &File) -> Option<Attrs> {
@@ -132,8 +126,11 @@ pub(super) fn attrs_of(file: &File) -> Option<Attrs> {
 }
 
 fn link_attrs(path: &CStr) -> std::io::Result<Attrs> {
-    let flags = libc::AT_SYMLINK_NOFOLLOW | libc::AT_NO_AUTOMOUNT | libc::AT_STATX_DONT_SYNC;
-    sys::files::statx(None, path, flags, MASK).map(Attrs)
+    statx(path, libc::AT_SYMLINK_NOFOLLOW | libc::AT_STATX_DONT_SYNC)
+}
+
+fn statx(path: &CStr, flags: i32) -> std::io::Result<Attrs> {
+    sys::files::statx(None, path, flags | libc::AT_NO_AUTOMOUNT, MASK).map(Attrs)
 }
 
 fn age(attrs: &Attrs) -> Duration {
@@ -150,12 +147,10 @@ fn is_own(attrs: &Attrs) -> bool {
 }
 
 fn c_path(canonical: &[u8]) -> Option<CString> {
-    CString::new(if canonical.is_empty() {
-        b"/"
-    } else {
-        canonical
-    })
-    .ok()
+    match canonical {
+        [] => Some(c"/".into()),
+        path => CString::new(path).ok(),
+    }
 }
 
 fn link_to(file: &File) -> Option<CString> {
@@ -191,18 +186,7 @@ impl Files {
             notifier: Arc::clone(notifier),
             digests: Arc::clone(digests),
             neighbours: Arc::clone(neighbours),
-            mounts: Mounts::default(),
-            excluded: Vec::new(),
-            watched: HashMap::new(),
-            by_watch: HashMap::new(),
-            open: HashMap::new(),
-            idle: HashMap::new(),
-            outputs: Outputs::default(),
-            network: HashMap::new(),
-            copied_bytes: 0,
-            count: 0,
-            most: 0,
-            files_max: 0,
+            ..Files::default()
         }
     }
 
@@ -211,7 +195,7 @@ impl Files {
         let files_max =
             limits::get(0, limits::RLIMIT_NOFILE).map_or(0, |limit| limit.soft / FILES_PART);
         (self.most, self.files_max) = (watches_max, watches_max.min(files_max as usize));
-        self.mounts.have_changed();
+        self.mounts.invalidate();
     }
 
     /// Returns an open file, also after its recall.
@@ -251,10 +235,7 @@ impl Files {
 
     /// Whether guests share the file through mappings. Opening it would break home's own lease.
     fn is_shared(&self, path: &CStr) -> bool {
-        let shared = self
-            .neighbours
-            .get()
-            .and_then(|neighbours| neighbours.shared.upgrade());
+        let shared = self.neighbours.get().and_then(|of| of.shared.upgrade());
         shared.is_some_and(|shared| {
             shared.is_used() && fs::metadata(os(path)).is_ok_and(|meta| shared.has(&meta))
         })
@@ -280,15 +261,13 @@ impl Files {
             attrs.mode() & 0o111 != 0 && access(path.as_c_str(), AccessFlags::X_OK).is_ok();
         let is_open = file.is_some();
         self.open.extend(file.map(|file| (id, file.into())));
-        self.watched.insert(
-            id,
-            Watched {
-                path,
-                watch,
-                attrs,
-                on_open,
-            },
-        );
+        let watched = Watched {
+            path,
+            watch,
+            attrs,
+            on_open,
+        };
+        self.watched.insert(id, watched);
         Some(Inode {
             kind,
             is_executable,
@@ -478,11 +457,8 @@ impl FileSystem for Files {
         (self.notifier.is_on() && self.count < PATHS_PER_WATCH * self.most).then_some(())?;
         (!canonical.split(|byte| *byte == b'/').any(may_be_hidden)).then_some(())?;
         let path = c_path(canonical)?;
-        (!self
-            .excluded
-            .iter()
-            .any(|directory| Path::new(os(&path)).starts_with(directory)))
-        .then_some(())?;
+        let is_below = |directory: &PathBuf| Path::new(os(&path)).starts_with(directory);
+        (!self.excluded.iter().any(is_below)).then_some(())?;
         self.mounts.can_reach(&path).then_some(())?;
         let parent = || attrs_at(&c_path(vfs::path::split(canonical)?.0)?);
         let (mut before, is_absent) = match link_attrs(&path) {
@@ -500,11 +476,8 @@ impl FileSystem for Files {
             }
             // A rename may leave a time only in the directory.
             is_recent = age(&before).min(age(&parent)) < network::SETTLED;
-            on_network = Some(NetworkPath::new(
-                path.clone(),
-                (!is_absent).then_some(before),
-                mount.is_fuse,
-            ));
+            let attrs = (!is_absent).then_some(before);
+            on_network = Some(NetworkPath::new(path.clone(), attrs, mount.is_fuse));
         }
         let own = Events::IN_DONT_FOLLOW;
         let inode = match before.kind() {
@@ -611,10 +584,7 @@ impl FileSystem for Files {
                 .inspect(|_| self.copied_bytes += known.copied_bytes()),
             None => self.original(id),
         };
-        let has_copy = self
-            .network
-            .get(&id)
-            .is_some_and(|known| known.copy.is_some());
+        let has_copy = self.network.get(&id).is_some_and(|of| of.copy.is_some());
         let mut hash = || {
             let (attrs, file) = (self.watched.get(&id)?.attrs, file.as_ref()?);
             let mount = self.mounts.get(attrs.mount())?;
@@ -630,18 +600,13 @@ impl FileSystem for Files {
                 is_dense: lseek(file, 0, Whence::SeekHole) == Ok(attrs.size() as i64),
             })
         };
-        (
-            hash().map_or(Content::Unhashed, Content::Hashed),
-            has_copy || self.open.contains_key(&id),
-        )
+        let content = hash().map_or(Content::Unhashed, Content::Hashed);
+        (content, has_copy || self.open.contains_key(&id))
     }
 
     fn is_public(&self, id: DelegationId) -> bool {
-        (self.open.contains_key(&id) || self.network.contains_key(&id))
-            && self
-                .watched
-                .get(&id)
-                .is_some_and(|watched| watched.attrs.mode() & 0o004 != 0)
+        let mode = self.watched.get(&id).map_or(0, |of| of.attrs.mode());
+        (self.open.contains_key(&id) || self.network.contains_key(&id)) && mode & 0o004 != 0
     }
 
     fn unwatch(&mut self, id: DelegationId) {
@@ -656,10 +621,7 @@ impl FileSystem for Files {
 
     fn close(&mut self, id: DelegationId) {
         self.open.remove(&id);
-        self.copied_bytes -= self
-            .network
-            .remove(&id)
-            .map_or(0, |known| known.copied_bytes());
+        self.copied_bytes -= self.network.remove(&id).map_or(0, |of| of.copied_bytes());
     }
 
     fn load(&self) -> f64 {
@@ -673,20 +635,14 @@ impl FileSystem for Files {
 
     fn changes(&mut self) -> Vec<Change> {
         let reports = self.notifier.take();
-        if reports.have_mounts_changed
-            || reports
-                .events
-                .iter()
-                .any(|event| event.mask.contains(Events::IN_Q_OVERFLOW))
-        {
-            self.mounts.have_changed();
+        let mut masks = reports.events.iter().map(|event| event.mask);
+        if reports.have_mounts_changed || masks.any(|mask| mask.contains(Events::IN_Q_OVERFLOW)) {
+            self.mounts.invalidate();
             return vec![Change::All];
         }
+        let mut changes = Vec::from_iter(reports.ready.into_iter().map(Change::Inode));
         // Joined, so that a file is checked once.
-        let (mut changes, mut own) = (
-            Vec::from_iter(reports.ready.into_iter().map(Change::Inode)),
-            HashMap::new(),
-        );
+        let mut own = HashMap::new();
         for event in reports.events {
             for &id in self.by_watch.get(&event.wd).into_iter().flatten() {
                 match &event.name {
@@ -699,10 +655,9 @@ impl FileSystem for Files {
                 }
             }
         }
-        changes.extend(
-            own.into_iter()
-                .filter_map(|(id, events)| self.judge(id, events)),
-        );
+        for (id, events) in own {
+            changes.extend(self.judge(id, events));
+        }
         changes
     }
 }

@@ -55,20 +55,13 @@ struct Program {
 /// Returns key and working directory of the program of process `pid`.
 fn identify(pid: i32) -> Option<([u8; 32], Vec<u8>)> {
     let link = |name| {
-        Some(
-            fs::read_link(format!("/proc/{pid}/{name}"))
-                .ok()?
-                .into_os_string()
-                .into_vec(),
-        )
+        let target = fs::read_link(format!("/proc/{pid}/{name}")).ok()?;
+        Some(target.into_os_string().into_vec())
     };
     let mut key = blake3::Hasher::new();
     key.update(&link("exe")?);
-    for argument in sys::proc_text::bytes(format!("/proc/{pid}/cmdline"))
-        .ok()?
-        .split_inclusive(|byte| *byte == 0)
-        .take(3)
-    {
+    let arguments = sys::proc_text::bytes(format!("/proc/{pid}/cmdline")).ok()?;
+    for argument in arguments.split_inclusive(|byte| *byte == 0).take(3) {
         key.update(argument);
     }
     Some((key.finalize().into(), link("cwd")?))
@@ -89,13 +82,8 @@ fn encode(program: &Program) -> Vec<u8> {
             ..*want
         }
     };
-    let all = Vec::from_iter(
-        program
-            .used
-            .iter()
-            .filter(|want| seen.insert(*want))
-            .map(relative),
-    );
+    let distinct = program.used.iter().filter(|want| seen.insert(*want));
+    let all = Vec::from_iter(distinct.map(relative));
     for part in all.chunks(AT_ONCE) {
         // Paths can be encoded.
         let _ = batch::encode(&part, &mut bytes);
@@ -116,12 +104,8 @@ impl History {
 
     fn load(&self, key: &[u8; 32]) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
-        self.store
-            .as_ref()?
-            .get(key)?
-            .take(2 * BYTES_MAX as u64)
-            .read_to_end(&mut bytes)
-            .ok()?;
+        let mut file = self.store.as_ref()?.get(key)?.take(2 * BYTES_MAX as u64);
+        file.read_to_end(&mut bytes).ok()?;
         Some(bytes)
     }
 
@@ -165,9 +149,8 @@ impl History {
         *bytes = paths.iter().fold(*bytes, |bytes, want| {
             bytes.saturating_add(want.path.len() + 32)
         });
-        if let Some(program) = programs
-            .get_mut(program as usize)
-            .filter(|_| *bytes <= BYTES_MAX)
+        if *bytes <= BYTES_MAX
+            && let Some(program) = programs.get_mut(program as usize)
         {
             program.used.extend(paths);
         }

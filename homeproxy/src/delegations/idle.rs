@@ -24,11 +24,8 @@ impl Readiness {
     pub(super) fn of(deputy: &Deputy, fd: i32) -> Option<Readiness> {
         let pid = deputy.pid;
         let name = |fd: i32| {
-            fs::read_link(format!("/proc/{pid}/fd/{fd}"))
-                .ok()?
-                .into_os_string()
-                .into_string()
-                .ok()
+            let link = fs::read_link(format!("/proc/{pid}/fd/{fd}")).ok()?;
+            link.into_os_string().into_string().ok()
         };
         let is_passive = |fd| {
             name(fd).is_some_and(|name| name.starts_with("pipe:") || name == "anon_inode:[eventfd]")

@@ -14,15 +14,9 @@ pub(super) struct Seat {
 pub(super) fn take(purpose: &str, count: usize) -> io::Result<(Seat, usize)> {
     let bind = |seat| {
         let name = format!("homenode-{purpose}-{}-{seat}", nix::unistd::geteuid());
-        UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()
+        let _name = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()?;
+        Some((Seat { _name }, seat))
     };
-    let seat = (0..count).find_map(|place| {
-        Some((
-            Seat {
-                _name: bind(place)?,
-            },
-            place,
-        ))
-    });
+    let seat = (0..count).find_map(bind);
     seat.ok_or_else(|| io::Error::other("too many other jobs watch files"))
 }

@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
@@ -21,8 +20,7 @@ use vfs::path::PATH_MAX;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::Deputy;
-use crate::process::deputy::DeputyThread;
+use crate::process::deputy::{Deputy, DeputyThread};
 use crate::user_message;
 
 /// Longest wait at a barrier, and the interval of its checks.
@@ -60,10 +58,9 @@ pub(crate) fn serve(
                         .unwrap_or_default()
                         .max(tunnel)
                 };
-                host.outbox
-                    .await_room()
-                    .then_some(())
-                    .ok_or(LaneError::Closed)?;
+                if !host.outbox.await_room() {
+                    return Err(LaneError::Closed);
+                }
                 apply(job, host, op, rtt).map_err(LaneError::Refused)?;
             }
             host.outbox.applied.add(count);
@@ -156,10 +153,9 @@ fn apply(
         }
         Op::Map { .. } => {}
         Op::Deputy { pid, call } => {
-            let opened = if let DeputyCall::Open { id, .. } = call {
-                file(id)
-            } else {
-                None
+            let opened = match call {
+                DeputyCall::Open { id, .. } => file(id),
+                _ => None,
             };
             if let Some(deputy) = deputy(pid) {
                 let queue = |call| deputy.replay().push(call, opened);
@@ -173,7 +169,7 @@ fn apply(
             let since = Instant::now();
             // One that is stopped cannot catch up.
             let is_behind = |thread: &DeputyThread| {
-                !thread.is_stopped.load(Ordering::SeqCst) && !thread.deputy.replay().is_empty()
+                !thread.is_stopped.load(SeqCst) && !thread.deputy.replay().is_empty()
             };
             while job.deputies.has_thread_at(host, is_behind) && since.elapsed() < BARRIER_TIMEOUT {
                 std::thread::sleep(BARRIER_INTERVAL);
@@ -229,14 +225,8 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
             Ok(bytes @ 1..) => done += bytes,
             Err(error) if lacks_room(error.raw_os_error()) && job.delegations.make_room() => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            failed => {
-                return fail(
-                    job,
-                    deputy,
-                    fd,
-                    &failed.err().unwrap_or(io::ErrorKind::WriteZero.into()),
-                );
-            }
+            Err(error) => return fail(job, deputy, fd, &error),
+            Ok(0) => return fail(job, deputy, fd, &io::ErrorKind::WriteZero.into()),
         }
     }
     length.least.fetch_max(end, SeqCst);
@@ -244,11 +234,8 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
 
 /// Cuts a file with write credit to so many `bytes`.
 fn truncate(job: &Job, deputy: &Deputy, fd: i32, bytes: u64) {
-    if let Some(length) = job
-        .delegations
-        .reservations
-        .length((deputy.pid, fd))
-        .filter(|length| bytes <= length.most.load(SeqCst))
+    if let Some(length) = job.delegations.reservations.length((deputy.pid, fd))
+        && bytes <= length.most.load(SeqCst)
         && let Ok(file) = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from)
     {
         length.is_cut.store(true, SeqCst);
@@ -267,10 +254,8 @@ pub(crate) fn lacks_room(errno: Option<i32>) -> bool {
 
 fn fail(job: &Job, deputy: &Deputy, fd: i32, error: &io::Error) {
     job.delegations.revoke_credit();
-    if deputy
-        .write_errors()
-        .add(fd, error.raw_os_error().unwrap_or(libc::EIO))
-    {
+    let errno = error.raw_os_error().unwrap_or(libc::EIO);
+    if deputy.write_errors().add(fd, errno) {
         let pid = deputy.pid;
         let name = std::fs::read_link(format!("/proc/{pid}/fd/{fd}")).unwrap_or_default();
         let text = format!(

@@ -43,11 +43,8 @@ pub(super) struct Mounts {
 
 fn delegable(mount: &mountinfo::Mount) -> Option<Mount> {
     let (kind, options) = (mount.kind.as_str(), &mount.options);
-    let is_automounter = kind == "autofs"
-        && mount
-            .super_options
-            .split(',')
-            .any(|option| option == "indirect");
+    let mut super_options = mount.super_options.split(',');
+    let is_automounter = kind == "autofs" && super_options.any(|option| option == "indirect");
     let lacks = |option| options.split(',').all(|given| given != option);
     Some(Mount {
         may_execute: lacks("noexec"),
@@ -92,7 +89,7 @@ impl Mounts {
             .answer_for(OsStr::from_bytes(path.to_bytes()).as_ref())
     }
 
-    pub(super) fn have_changed(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.known.clear();
         self.servers.take();
     }

@@ -117,10 +117,8 @@ impl Notifier {
             _seat: seat,
         };
         *lock(&self.0) = Some(state);
-        Ok((
-            alarm,
-            WATCHES_MIN.max(allowed / 2 / ((place + 1) * (place + 2))),
-        ))
+        let share = allowed / 2 / ((place + 1) * (place + 2));
+        Ok((alarm, WATCHES_MIN.max(share)))
     }
 
     pub(super) fn end(&self) {
@@ -154,14 +152,14 @@ impl Notifier {
         lock(&self.0).as_ref().map(|state| state.idle.delete(set));
     }
 
-    /// Whether there are changes that hosts may not have been sent.
-    pub(super) fn has_events(&self) -> bool {
+    /// Reads what the kernel has. Returns whether there are changes that hosts may not have been sent.
+    pub(super) fn poll(&self) -> bool {
         lock(&self.0)
             .as_mut()
             .is_some_and(|state| state.read() || state.is_handling)
     }
 
-    /// Takes the reports, until they [are handled](Self::are_handled).
+    /// Takes the reports, until they [are handled](Self::mark_handled).
     pub(super) fn take(&self) -> Reports {
         lock(&self.0)
             .as_mut()
@@ -171,7 +169,7 @@ impl Notifier {
             })
     }
 
-    pub(super) fn are_handled(&self) {
+    pub(super) fn mark_handled(&self) {
         if let Some(state) = lock(&self.0).as_mut() {
             state.is_handling = false;
         }

@@ -33,17 +33,11 @@ pub(crate) struct Outbox {
 }
 
 fn bytes(updates: &[Update]) -> u64 {
-    let content = |update: &Update| {
-        if let Update::Data { data, .. } = update {
-            data.len() as u64
-        } else {
-            0
-        }
+    let bytes = |update: &Update| match update {
+        Update::Data { data, .. } => UPDATE_BYTES + data.len() as u64,
+        _ => UPDATE_BYTES,
     };
-    updates
-        .iter()
-        .map(|update| UPDATE_BYTES + content(update))
-        .sum()
+    updates.iter().map(bytes).sum()
 }
 
 impl Default for Outbox {
@@ -63,19 +57,13 @@ impl Default for Outbox {
 
 impl Outbox {
     /// Queues a batch. The caller holds the server's lock.
-    pub(super) fn send(
-        &self,
-        Batch {
-            updates,
-            has_recalls,
-        }: Batch,
-    ) {
+    pub(super) fn send(&self, batch: Batch) {
         let number = self.last.fetch_add(1, SeqCst) + 1;
         self.recalled
-            .fetch_max(if has_recalls { number } else { 0 }, SeqCst);
-        self.waiting_bytes.fetch_add(bytes(&updates), SeqCst);
+            .fetch_max(if batch.has_recalls { number } else { 0 }, SeqCst);
+        self.waiting_bytes.fetch_add(bytes(&batch.updates), SeqCst);
         // Fails if the host is lost.
-        let _ = self.queue.send(Some((number, updates)));
+        let _ = self.queue.send(Some((number, batch.updates)));
     }
 
     /// Number of the last batch.

@@ -28,21 +28,13 @@ impl Outputs {
     }
 
     pub(super) fn path_of(&self, writer: (i32, i32)) -> Option<PathBuf> {
-        Some(
-            self.0
-                .iter()
-                .find(|output| output.writer == writer)?
-                .path
-                .clone(),
-        )
+        let found = self.0.iter().find(|output| output.writer == writer)?;
+        Some(found.path.clone())
     }
 
     /// Returns the host that has the content of the file with these attributes.
     pub(super) fn host_of(&self, attrs: &Attrs) -> Option<HostId> {
-        let found = self
-            .0
-            .iter()
-            .find(|output| output.attrs.is_same_file(attrs))?;
+        let found = self.0.iter().find(|of| of.attrs.is_same_file(attrs))?;
         (attrs.size() <= WRITTEN_MAX).then_some(found.host)
     }
 }

@@ -24,13 +24,8 @@ pub(crate) struct Inherited(BTreeSet<(u64, u64)>);
 impl Inherited {
     /// Records the files of the job's first process, before it executes the command.
     pub(crate) fn of(pid: i32) -> Inherited {
-        Inherited(
-            regular_files(pid)
-                .into_iter()
-                .flatten()
-                .map(|open| open.inode)
-                .collect(),
-        )
+        let files = regular_files(pid).unwrap_or_default();
+        Inherited(files.iter().map(|open| open.inode).collect())
     }
 
     /// Whether descriptor `fd` of process `pid` is the only one of its file. It searches all processes.
@@ -91,10 +86,8 @@ mod tests {
                 .stdout(output)
                 .spawn()
         };
-        let (fresh, inherited) = (
-            Inherited(BTreeSet::new()),
-            Inherited::of(std::process::id().cast_signed()),
-        );
+        let fresh = Inherited(BTreeSet::new());
+        let inherited = Inherited::of(std::process::id().cast_signed());
         let mut found = Vec::new();
         for outputs in [
             vec![Stdio::null()],

@@ -59,18 +59,13 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             allocate(job, thread, fd, || dup(thread, from, fd, cloexec))
         }
         DeputyCall::Replace { from, fd, cloexec } => allocate(job, thread, fd, || {
-            plain(
-                thread,
-                libc::SYS_dup3,
-                [from, fd, if cloexec { libc::O_CLOEXEC } else { 0 }],
-            )
+            let flags = if cloexec { libc::O_CLOEXEC } else { 0 };
+            plain(thread, libc::SYS_dup3, [from, fd, flags])
         }),
         DeputyCall::Name { tid, name } => {
             // That thread is in no call: its next one follows this.
-            if let Some(named) = job
-                .deputies
-                .thread(tid)
-                .filter(|named| Arc::ptr_eq(&named.deputy, &thread.deputy))
+            if let Some(named) = job.deputies.thread(tid)
+                && Arc::ptr_eq(&named.deputy, &thread.deputy)
             {
                 call(&named, libc::SYS_prctl, &name, |at| {
                     [libc::PR_SET_NAME as u64, at]
@@ -80,7 +75,7 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
         }
         DeputyCall::Close(fd) => {
             let result = plain(thread, libc::SYS_close, [fd]);
-            job.mapped.shared.may_be_out_of_reach();
+            job.mapped.shared.recheck_reach();
             result
         }
         DeputyCall::Seek { fd, offset } => {
@@ -92,12 +87,8 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
         DeputyCall::Ignore { signal, is_ignored } => {
             // SIG_DFL is 0, and SIG_IGN is 1.
             let action = [is_ignored.into(), 0, 0, 0].map(u64::to_ne_bytes);
-            call(
-                thread,
-                libc::SYS_rt_sigaction,
-                action.as_flattened(),
-                |at| [signal as u64, at, 0, 8],
-            )
+            let args = |at| [signal as u64, at, 0, 8];
+            call(thread, libc::SYS_rt_sigaction, action.as_flattened(), args)
         }
         DeputyCall::Write { fd, data } => write(thread, fd, &data),
     }
@@ -126,31 +117,24 @@ fn plain<const N: usize>(thread: &DeputyThread, nr: i64, args: [i32; N]) -> i64 
     call(thread, nr, &[], |_| args.map(|arg| arg as u64))
 }
 
+fn is_error(result: i64, errnos: &[i32]) -> bool {
+    errnos.iter().any(|errno| result == -i64::from(*errno))
+}
+
 /// Duplicates `from` as the first free descriptor from `fd` on.
 fn dup(thread: &DeputyThread, from: i32, fd: i32, cloexec: bool) -> i64 {
-    plain(
-        thread,
-        libc::SYS_fcntl,
-        [
-            from,
-            if cloexec {
-                libc::F_DUPFD_CLOEXEC
-            } else {
-                libc::F_DUPFD
-            },
-            fd,
-        ],
-    )
+    let command = match cloexec {
+        true => libc::F_DUPFD_CLOEXEC,
+        false => libc::F_DUPFD,
+    };
+    plain(thread, libc::SYS_fcntl, [from, command, fd])
 }
 
 /// Has `attempt` make descriptor `fd`, which the guest has already.
 fn allocate(job: &Job, thread: &DeputyThread, fd: i32, attempt: impl Fn() -> i64) -> i64 {
     let pid = thread.deputy.pid;
     let mut result = attempt();
-    if [libc::EMFILE, libc::EINVAL, libc::EBADF]
-        .map(|errno| -i64::from(errno))
-        .contains(&result)
-    {
+    if is_error(result, &[libc::EMFILE, libc::EINVAL, libc::EBADF]) {
         // Another process has lowered the limit since, which does not concern a file that is open. The host would go on
         // opening files.
         job.inbox.order(Order::FileChanges {
@@ -179,13 +163,8 @@ fn open(job: &Job, thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i
     let link = |file: &File| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
     // The open itself would have failed on another process's lease with O_NONBLOCK.
     let reopen = |file: &File, flags: i32| {
-        let open = || {
-            open_path(
-                thread,
-                link(file).into_bytes(),
-                flags & !(libc::O_NOFOLLOW | libc::O_NONBLOCK),
-            )
-        };
+        let flags = flags & !(libc::O_NOFOLLOW | libc::O_NONBLOCK);
+        let open = || open_path(thread, link(file).into_bytes(), flags);
         match &job.confined {
             Some(confined) => confined.supervisor.lend(thread.tid, file, open),
             None => open(),
@@ -194,12 +173,8 @@ fn open(job: &Job, thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i
     // Only its name takes O_NOFOLLOW, which F_GETFL shows.
     let by_name = || {
         let name = fs::read_link(link(file)).ok()?.into_os_string().into_vec();
-        let opened = Some(open_path(
-            thread,
-            name,
-            flags | libc::O_NONBLOCK | libc::O_NOCTTY,
-        ))
-        .filter(|fd| *fd >= 0)?;
+        let opened = open_path(thread, name, flags | libc::O_NONBLOCK | libc::O_NOCTTY);
+        (opened >= 0).then_some(())?;
         let inode = |path: String| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
         let is_same = inode(format!("/proc/{}/fd/{opened}", thread.tid)) == inode(link(file));
         (!is_same).then(|| plain(thread, libc::SYS_close, [opened as i32]));
@@ -220,11 +195,8 @@ fn open(job: &Job, thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i
         return opened;
     };
     if flags & (libc::O_NONBLOCK | libc::O_NOFOLLOW) != 0 {
-        plain(
-            thread,
-            libc::SYS_fcntl,
-            [first, libc::F_SETFL, flags & libc::O_NONBLOCK],
-        );
+        let status = flags & libc::O_NONBLOCK;
+        plain(thread, libc::SYS_fcntl, [first, libc::F_SETFL, status]);
     }
     if first != fd {
         opened = dup(thread, first, fd, flags & libc::O_CLOEXEC != 0);
@@ -236,17 +208,12 @@ fn open(job: &Job, thread: &DeputyThread, file: Option<&File>, flags: i32, fd: i
 fn open_path(thread: &DeputyThread, mut path: Vec<u8>, flags: i32) -> i64 {
     path.push(0);
     loop {
-        match call(thread, libc::SYS_openat, &path, |at| {
-            [libc::AT_FDCWD as u64, at, flags as u64]
-        }) {
-            lack if [libc::ENFILE, libc::ENOMEM]
-                .map(|errno| -i64::from(errno))
-                .contains(&lack) =>
-            {
-                std::thread::sleep(FULL_PAUSE)
-            }
-            result => return result,
+        let args = |at| [libc::AT_FDCWD as u64, at, flags as u64];
+        let result = call(thread, libc::SYS_openat, &path, args);
+        if !is_error(result, &[libc::ENFILE, libc::ENOMEM]) {
+            return result;
         }
+        std::thread::sleep(FULL_PAUSE);
     }
 }
 

@@ -68,8 +68,7 @@ impl State {
 
 /// Returns the most credit for `file`, which is so many `bytes` long. Reserved room is memory on tmpfs, which overlayfs may hide.
 pub(super) fn credit_max(file: &File, bytes: u64) -> u64 {
-    let kind = sys::file_systems::kind(file);
-    match kind {
+    match sys::file_systems::kind(file) {
         Ok(OVERLAYFS) if sys::files::has_extents(file.as_fd()) => CREDIT_MAX,
         Ok(TMPFS | OVERLAYFS) => (bytes / 8).clamp(MEMORY_CREDIT_MIN, CREDIT_MAX),
         _ => CREDIT_MAX,
@@ -123,10 +122,8 @@ impl Reservations {
             // A quota. What was allocated in part is freed.
             room.set_len(bytes).ok()?;
         }
-        state.reserved.insert(
-            device,
-            (room, if is_enough { needed.max(bytes) } else { bytes }),
-        );
+        let bytes = if is_enough { needed.max(bytes) } else { bytes };
+        state.reserved.insert(device, (room, bytes));
         is_enough.then(|| drop(state.credits.insert(key, credit)))
     }
 

@@ -17,38 +17,26 @@ pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> 
         Probe::AffinityWord(thread.tid),
     ]);
     // Only the standard streams: to any other device `TCGETS` may mean something else.
-    take(
-        thread,
-        slot,
-        &Vec::from_iter(all.chain((0..3).map(Probe::Terminal))),
-    )
+    let all = Vec::from_iter(all.chain((0..3).map(Probe::Terminal)));
+    take(thread, slot, &all)
 }
 
 /// Samples thread `tid`, which `thread` has just made.
 pub(super) fn of_thread(thread: &DeputyThread, slot: &mut Slot, tid: i32) -> Vec<Probed> {
-    take(
-        thread,
-        slot,
-        &[Probe::Affinity(tid), Probe::AffinityWord(tid)],
-    )
+    let all = [Probe::Affinity(tid), Probe::AffinityWord(tid)];
+    take(thread, slot, &all)
 }
 
 fn take(thread: &DeputyThread, slot: &mut Slot, all: &[Probe]) -> Vec<Probed> {
     let base = thread.place.address + slot.data_offset() + AT as u64;
+    let affinity = |tid: i32, bytes: usize, at| {
+        Call::new(libc::SYS_sched_getaffinity, &[tid as u64, bytes as u64, at])
+    };
     let call = |(probe, at): (&Probe, u64)| match *probe {
         Probe::Limit(resource) => (Call::new(libc::SYS_getrlimit, &[resource.into(), at]), 16),
         Probe::System => (Call::new(libc::SYS_sysinfo, &[at]), 112),
-        Probe::Affinity(tid) => (
-            Call::new(
-                libc::SYS_sched_getaffinity,
-                &[tid as u64, ROOM_BYTES as u64, at],
-            ),
-            0,
-        ),
-        Probe::AffinityWord(tid) => (
-            Call::new(libc::SYS_sched_getaffinity, &[tid as u64, 8, at]),
-            0,
-        ),
+        Probe::Affinity(tid) => (affinity(tid, ROOM_BYTES, at), 0),
+        Probe::AffinityWord(tid) => (affinity(tid, 8, at), 0),
         Probe::Terminal(fd) => (
             Call::new(libc::SYS_ioctl, &[fd as u64, libc::TCGETS as _, at]),
             36,

@@ -18,8 +18,7 @@ use vfs::messages::{DelegationId, Descriptors, Locks, Need, View};
 use super::files::attrs_at;
 use crate::hosts::Host;
 use crate::job::Job;
-use crate::process::deputy::Delegable;
-use crate::process::deputy::DeputyThread;
+use crate::process::deputy::{Delegable, DeputyThread};
 
 /// Most descriptors that are listed, and that are checked for locks.
 const LISTED_MAX: usize = 1024;
@@ -113,9 +112,7 @@ pub(super) fn descriptors(thread: &DeputyThread) -> Option<Descriptors> {
         _ => Locks::Any,
     };
     // Home has to see high descriptors coming.
-    let limit = limits::get(tid, RLIMIT_NOFILE)
-        .ok()?
-        .soft
-        .min(NEARLY_HIGH.into()) as i32;
+    let limit = limits::get(tid, RLIMIT_NOFILE).ok()?;
+    let limit = limit.soft.min(NEARLY_HIGH.into()) as i32;
     (open.len() <= LISTED_MAX).then_some(Descriptors { open, limit, locks })
 }

@@ -24,17 +24,14 @@ impl WriteErrors {
 
     /// Takes the error that `call` reports, as its result.
     pub(crate) fn take(&self, call: &WireCall<'_>) -> Option<i64> {
-        use libc::{
-            SYS_close, SYS_fdatasync, SYS_fsync, SYS_pwrite64, SYS_pwritev, SYS_write, SYS_writev,
-        };
         const REPORTING: [i64; 7] = [
-            SYS_write,
-            SYS_pwrite64,
-            SYS_writev,
-            SYS_pwritev,
-            SYS_fsync,
-            SYS_fdatasync,
-            SYS_close,
+            libc::SYS_write,
+            libc::SYS_pwrite64,
+            libc::SYS_writev,
+            libc::SYS_pwritev,
+            libc::SYS_fsync,
+            libc::SYS_fdatasync,
+            libc::SYS_close,
         ];
         REPORTING.contains(&call.nr.into()).then_some(())?;
         lock(&self.0)

@@ -160,18 +160,11 @@ impl Mapped {
         file: &File,
         wish: Wish,
     ) -> Result<Mappable, i32> {
-        let Wish {
-            shared,
-            written,
-            anyway,
-            executed,
-        } = wish;
+        let shared = wish.shared;
         let errno = |error: io::Error| error.raw_os_error().unwrap_or(libc::ENODEV);
         let home = |what: &str| {
-            Ok(Mappable::AtHome(HomeCall::described(
-                "mmap",
-                format!("mmap of {what}"),
-            )))
+            let call = HomeCall::described("mmap", format!("mmap of {what}"));
+            Ok(Mappable::AtHome(call))
         };
         let flags = fcntl(file, FcntlArg::F_GETFL).map_err(|errno| errno as i32)?;
         if flags & libc::O_PATH != 0 {
@@ -181,13 +174,13 @@ impl Mapped {
         // for neither.
         let mode = flags & libc::O_ACCMODE;
         if !matches!(mode, libc::O_RDONLY | libc::O_RDWR)
-            || shared && written && mode != libc::O_RDWR
+            || shared && wish.written && mode != libc::O_RDWR
         {
             return Err(libc::EACCES);
         }
         let meta = file.metadata().map_err(errno)?;
         let kind = meta.mode() & libc::S_IFMT;
-        if executed && ![libc::S_IFCHR, libc::S_IFBLK, libc::S_IFSOCK].contains(&kind) {
+        if wish.executed && ![libc::S_IFCHR, libc::S_IFBLK, libc::S_IFSOCK].contains(&kind) {
             // EPERM: a file system from which nothing is executed.
             sys::executable::try_map(file.as_fd()).map_err(errno)?;
         }
@@ -208,7 +201,7 @@ impl Mapped {
         let Ok(own) = mapped_files::open(&link) else {
             return home("a file that cannot be opened again");
         };
-        match self.hold(by.pid, Arc::new(own), anyway, by.watcher) {
+        match self.hold(by.pid, Arc::new(own), wish.anyway, by.watcher) {
             Ok(identity) => Ok(Mappable::Copied(identity)),
             Err(WRITTEN) if shared => Ok(self.share(by, Wanted::File(file), is_read_only)),
             Err(why) => home(&format!("a file: {why}")),

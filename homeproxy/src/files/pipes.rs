@@ -142,10 +142,8 @@ impl Pipe {
                 rest = &rest[bytes..];
                 continue;
             }
-            match fcntl(
-                &self.file,
-                FcntlArg::F_SETPIPE_SZ(capacity.saturating_mul(2)),
-            ) {
+            let doubled = capacity.saturating_mul(2);
+            match fcntl(&self.file, FcntlArg::F_SETPIPE_SZ(doubled)) {
                 Ok(grown) => capacity = grown,
                 Err(_) => return self.write_later(rest.to_vec()),
             }
@@ -198,11 +196,9 @@ mod tests {
     #[test]
     fn what_does_not_fit_follows_before_the_end_of_file() -> io::Result<()> {
         let (mut reader, writer) = io::pipe()?;
-        let (file, rest, mut all) = (
-            File::from(OwnedFd::from(writer)),
-            vec![7; 4 << 20],
-            Vec::new(),
-        );
+        let file = File::from(OwnedFd::from(writer));
+        let rest = vec![7; 4 << 20];
+        let mut all = Vec::new();
         Pipe { file, capacity: 0 }.write_later(rest.clone());
         reader.read_to_end(&mut all)?;
         assert!(all == rest);

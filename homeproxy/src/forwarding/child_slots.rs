@@ -58,23 +58,12 @@ fn more_window(thread: &DeputyThread, slot: &mut Slot, address: u64) -> Result<P
     let name = thread.place.address + slot.data_offset();
     let bytes = GEOMETRY.bytes() as u64;
     slot.data()[..16].copy_from_slice(b"homenode-window\0");
-    let check = |result: i64| {
-        if result < 0 {
-            Err(-result as i32)
-        } else {
-            Ok(result as u64)
-        }
-    };
-    let fd = check(slot.call(Call::new(
-        libc::SYS_memfd_create,
-        &[name, u64::from(sys::memfd::flags())],
-    )))?;
-    let made = check(slot.call(Call::new(libc::SYS_ftruncate, &[fd, bytes]))).and_then(|_| {
+    let check = |result: i64| u64::try_from(result).map_err(|_| -result as i32);
+    let mut call = |nr, args: &[u64]| check(slot.call(Call::new(nr, args)));
+    let fd = call(libc::SYS_memfd_create, &[name, sys::memfd::flags().into()])?;
+    let made = call(libc::SYS_ftruncate, &[fd, bytes]).and_then(|_| {
         let flags = (libc::MAP_SHARED | libc::MAP_FIXED_NOREPLACE) as u64;
-        check(slot.call(Call::new(
-            libc::SYS_mmap,
-            &[address, bytes, 7, flags, fd, 0],
-        )))?;
+        call(libc::SYS_mmap, &[address, bytes, 7, flags, fd, 0])?;
         let file = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd as i32);
         let window = file.and_then(|file| Window::create(&File::from(file), GEOMETRY));
         window.map_err(|error| error.raw_os_error().unwrap_or(libc::ENOMEM))

@@ -49,12 +49,8 @@ pub(super) fn interrupt(
     }
     let count = progress(job).calls.fetch_add(1, SeqCst) + 1;
     let is_new = progress(job).reached.fetch_max(count, SeqCst) < count;
-    let Some(step) = job
-        .setup
-        .move_at
-        .iter()
-        .position(|at| is_new && *at == count)
-    else {
+    let mut numbers = job.setup.move_at.iter();
+    let Some(step) = numbers.position(|at| is_new && *at == count) else {
         return false;
     };
     let stops = stops(step, thread.deputy.host.node, job.setup.nodes);

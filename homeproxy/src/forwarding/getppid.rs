@@ -31,11 +31,8 @@ pub(crate) fn answer(deputy: &Deputy, call: &WireCall<'_>) -> Option<i64> {
 /// Remembers the deputy's own result, for [`answer`].
 pub(crate) fn learn(deputy: &Deputy, call: &WireCall<'_>, result: i64) {
     if i64::from(call.nr) == libc::SYS_getppid && result > 0 {
-        deputy
-            .parts
-            .get::<LastParent>()
-            .0
-            .store(result as i32, Ordering::SeqCst);
+        let LastParent(last) = deputy.parts.get();
+        last.store(result as i32, Ordering::SeqCst);
     }
 }
 

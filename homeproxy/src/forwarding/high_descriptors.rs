@@ -1,7 +1,6 @@
 //! Which deputies have high descriptors, or may soon have some: their hosts must know before the
 //! guests do. What for: [`syscalls::descriptors`].
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use protocol::messages::control::HIGH_DESCRIPTORS;
@@ -32,31 +31,18 @@ pub(super) fn probe(deputy: &Deputy, made: &Call) -> Option<Call> {
 /// Learns from the result of that call.
 pub(super) fn learn(deputy: &Deputy, probed: i64) {
     if probed >= 0 {
-        deputy
-            .parts
-            .get::<HasHigh>()
-            .0
-            .store(true, Ordering::SeqCst);
+        let HasHigh(has_high) = deputy.parts.get();
+        has_high.store(true, Ordering::SeqCst);
     }
 }
 
 /// Checks the descriptors of a deputy whose calls were not watched until now.
 pub(crate) fn find(deputy: &Deputy) {
-    let is_high = |entry: fs::DirEntry| {
-        entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse().ok())
-            .is_some_and(|fd: u32| fd >= NEARLY_HIGH)
-    };
+    let is_high = |fd| fd >= NEARLY_HIGH as i32;
     // An error: the process hides them.
-    let has_any = fs::read_dir(format!("/proc/{}/fd", deputy.pid))
-        .map_or(true, |all| all.flatten().any(is_high));
-    deputy
-        .parts
-        .get::<HasHigh>()
-        .0
-        .fetch_or(has_any, Ordering::SeqCst);
+    let has_any = sys::proc_text::descriptors(deputy.pid).map_or(true, |mut all| all.any(is_high));
+    let HasHigh(has_high) = deputy.parts.get();
+    has_high.fetch_or(has_any, Ordering::SeqCst);
 }
 
 /// The flag for the signal number of an answer or an image.

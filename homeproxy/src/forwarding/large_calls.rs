@@ -20,10 +20,8 @@ pub(crate) fn execute(
     let access = (libc::PROT_READ | libc::PROT_WRITE) as u64;
     let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
     let no_file = u64::MAX;
-    let mapped = slot.call(Call::new(
-        libc::SYS_mmap,
-        &[0, bytes, access, flags, no_file, 0],
-    ));
+    let args = [0, bytes, access, flags, no_file, 0];
+    let mapped = slot.call(Call::new(libc::SYS_mmap, &args));
     let Ok(address) = u64::try_from(mapped) else {
         return mapped;
     };
@@ -54,11 +52,8 @@ fn fill(thread: &DeputyThread, slot: &mut Slot, address: u64, bytes: &[u8]) -> R
         data[..32].copy_from_slice(head.as_flattened());
         data[32..32 + part.len()].copy_from_slice(part);
         let pid = thread.deputy.pid as u64;
-        let result = slot.call(Call::new(
-            libc::SYS_process_vm_writev,
-            &[pid, base, 1, base + 16, 1, 0],
-        ));
-        match result {
+        let args = [pid, base, 1, base + 16, 1, 0];
+        match slot.call(Call::new(libc::SYS_process_vm_writev, &args)) {
             n if n == length as i64 => to += length,
             n if n < 0 => return Err(n),
             _ => return Err(-i64::from(libc::EFAULT)),

@@ -46,8 +46,7 @@ use crate::placement::traffic::LaneCounter;
 use crate::process::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
 use crate::procfs;
 use crate::recovery::Request;
-use crate::signals::pending::last_signal;
-use crate::signals::pending::{self, set};
+use crate::signals::pending::{self, last_signal, set};
 
 /// Calls that a deputy makes in one go.
 type Batch = SmallVec<[Call; 4]>;

@@ -103,15 +103,12 @@ impl State {
         for (host, step) in object.directory.advance(Instant::now()) {
             match step {
                 Step::Revoke { pages, keeps } => {
-                    self.peers.send(
-                        host,
-                        &FromHome::Revoke {
-                            object: number,
-                            pages,
-                            keeps,
-                        },
-                        &[],
-                    );
+                    let revoke = FromHome::Revoke {
+                        object: number,
+                        pages,
+                        keeps,
+                    };
+                    self.peers.send(host, &revoke, &[]);
                 }
                 // Its users are about to end, and must not see old contents before.
                 Step::Grant { .. } if object.loss.is_some() => {}
@@ -124,25 +121,17 @@ impl State {
                     match object.original.lend(&pages, is_watched) {
                         Ok(mut data) => {
                             // The host's copy may lack what a process at home has written, and would undo that.
-                            if is_upgrade {
-                                data.resize(
-                                    if is_watched {
-                                        pages.clone().count() * PAGE_BYTES as usize
-                                    } else {
-                                        0
-                                    },
-                                    0,
-                                );
+                            if is_upgrade && is_watched {
+                                data.resize(pages.clone().count() * PAGE_BYTES as usize, 0);
+                            } else if is_upgrade {
+                                data.clear();
                             }
-                            self.peers.send(
-                                host,
-                                &FromHome::Grant {
-                                    object: number,
-                                    pages,
-                                    access,
-                                },
-                                &data,
-                            );
+                            let grant = FromHome::Grant {
+                                object: number,
+                                pages,
+                                access,
+                            };
+                            self.peers.send(host, &grant, &data);
                         }
                         Err(error) => object.loss = Some(format!("it cannot be read: {error}")),
                     }
@@ -155,23 +144,21 @@ impl State {
             self.objects.remove(&number);
         } else if is_at_home && object.loss.is_none() && !object.description.is_closed {
             object.description.is_closed = true;
-            self.peers.inform(
-                object,
-                &FromHome::Describe(number, object.description.clone()),
-            );
+            let message = FromHome::Describe(number, object.description.clone());
+            self.peers.inform(object, &message);
         }
     }
 }
 
 impl Object {
+    fn claim_all(&mut self, ticket: u64, access: Access) {
+        self.directory
+            .claim(Claimant::Home(ticket), ALL_PAGES, access, Instant::now());
+    }
+
     fn close(&mut self) {
         if !std::mem::replace(&mut self.is_closing, true) {
-            self.directory.claim(
-                Claimant::Home(CLOSING),
-                ALL_PAGES,
-                Access::Write,
-                Instant::now(),
-            );
+            self.claim_all(CLOSING, Access::Write);
         }
     }
 
@@ -280,14 +267,10 @@ impl Coherence {
         let mut state = lock(&self.state);
         state.ticket += 1;
         let ticket = state.ticket;
-        if let Some(object) = state
-            .objects
-            .get_mut(&number)
-            .filter(|object| !object.is_closing)
+        if let Some(object) = state.objects.get_mut(&number)
+            && !object.is_closing
         {
-            object
-                .directory
-                .claim(Claimant::Home(ticket), ALL_PAGES, access, Instant::now());
+            object.claim_all(ticket, access);
         }
         state.advance(number);
         let awaited = |object: &Object| match object.directory.has(ticket) {

@@ -35,7 +35,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use image::process_state::shared_memory;
@@ -173,6 +173,11 @@ impl SharedFiles {
         Some(object.filter(|of| of.is_at(host))?.copy.contents().clone())
     }
 
+    /// Waits as long as `waits` holds, but for [`WAIT_MAX`] at most.
+    fn wait_while(&self, state: MutexGuard<'_, State>, waits: impl FnMut(&mut State) -> bool) {
+        drop(self.released.wait_timeout_while(state, WAIT_MAX, waits));
+    }
+
     /// Whether any file has ever been shared.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)
@@ -205,7 +210,7 @@ impl SharedFiles {
     }
 
     /// Records that a descriptor was closed or a name removed: files may be out of reach now.
-    pub(crate) fn may_be_out_of_reach(&self) {
+    pub(crate) fn recheck_reach(&self) {
         if self.is_used() {
             for object in lock(&self.state).objects.values_mut() {
                 object.is_to_settle = true;
@@ -232,11 +237,8 @@ impl SharedFiles {
                 if let Err(error) = noted.and_then(|()| object.copy.take_over(changes, |_| false))
                     && !std::mem::replace(&mut object.is_reported, true)
                 {
-                    report = Some((
-                        object.by.first().copied(),
-                        object.origin.path.clone(),
-                        error,
-                    ));
+                    let user = object.by.first().copied();
+                    report = Some((user, object.origin.path.clone(), error));
                 }
             }
             (FromHost::Touched, Some(object)) => {
@@ -415,6 +417,10 @@ fn wake_sleepers(contents: &Contents) {
     if let Err(error) = woken {
         tell(error);
     }
+}
+
+fn unshareable<T>(why: impl Into<String>) -> Result<T, Reason> {
+    Err(Reason::Unshareable(why.into()))
 }
 
 fn link_to(file: &File) -> String {

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vfs::attrs::{Attrs, MASK};
+use vfs::attrs::Attrs;
 use vfs::messages::DATA_MAX;
 
-use super::{attrs_of, open_with, os};
+use super::{attrs_of, open_with, os, statx};
 
 /// What has changed within this time is not delegated. The server's clock may lag, and count in seconds.
 pub(super) const SETTLED: Duration = Duration::from_secs(3);
@@ -34,8 +34,7 @@ pub(super) struct NetworkPath {
 
 /// Returns attributes from the server, not from the kernel's cache.
 pub(super) fn fresh_attrs(path: &CStr) -> io::Result<Attrs> {
-    let flags = libc::AT_SYMLINK_NOFOLLOW | libc::AT_NO_AUTOMOUNT | libc::AT_STATX_FORCE_SYNC;
-    sys::files::statx(None, path, flags, MASK).map(Attrs)
+    statx(path, libc::AT_SYMLINK_NOFOLLOW | libc::AT_STATX_FORCE_SYNC)
 }
 
 fn content_of(file: &File, bytes: u64) -> Option<Vec<u8>> {
@@ -64,22 +63,16 @@ impl NetworkPath {
 
     fn is_like(&self, now: &Attrs) -> bool {
         let state = |of: &Attrs| {
-            (
-                of.identity(),
-                of.mode(),
-                of.uid(),
-                (of.kind() != libc::S_IFDIR).then(|| (of.size(), of.changed())),
-            )
+            let content = (of.kind() != libc::S_IFDIR).then(|| (of.size(), of.changed()));
+            (of.identity(), of.mode(), of.uid(), content)
         };
         self.attrs.is_some_and(|old| state(&old) == state(now))
     }
 
     /// Opens the file, if the path still names it.
     pub(super) fn open(&self) -> Option<File> {
-        let file = open_with(
-            &self.path,
-            libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_NOCTTY,
-        )?;
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK | libc::O_NOCTTY;
+        let file = open_with(&self.path, flags)?;
         self.is_like(&attrs_of(&file)?).then_some(file)
     }
 

@@ -34,9 +34,8 @@ impl Server<'_> {
             if thread.is_over.load(SeqCst) {
                 return (slot, Err(GONE));
             }
-            let writer = match deputy.recovery().admit(deputy.subject(), request, &|file| {
-                self.job.mapped.find(file)
-            }) {
+            let find = |file: &_| self.job.mapped.find(file);
+            let writer = match deputy.recovery().admit(deputy.subject(), request, &find) {
                 Admission::Now(pending) => return (slot, Ok(pending)),
                 Admission::Never => return (slot, Err(GONE)),
                 Admission::Held(result) => return (slot, Err(result)),
@@ -79,12 +78,8 @@ impl Server<'_> {
             self.job
                 .inbox
                 .request(inbox::Request::Snapshot { tid, request });
-            if !thread
-                .deputy
-                .recovery()
-                .wait(ORDER_INTERVAL, is_interrupted)
-                || self.job.deputies.is_gone(thread)
-            {
+            let recovery = thread.deputy.recovery();
+            if !recovery.wait(ORDER_INTERVAL, is_interrupted) || self.job.deputies.is_gone(thread) {
                 return false;
             }
         }

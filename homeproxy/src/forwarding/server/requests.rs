@@ -61,7 +61,7 @@ impl Server<'_> {
             Kind::Waited => return self.waited(frame),
             Kind::After => return self.after_log(frame),
             Kind::Ask => {
-                self.ask = Some(protocol::messages::control::decode(frame.payload)?);
+                self.ask = Some(control::decode(frame.payload)?);
                 return Ok(());
             }
             _ => {}
@@ -95,10 +95,8 @@ impl Server<'_> {
     fn bind(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let tid = bound_thread(frame);
         self.thread = bind(self.job, self.host, tid);
-        if let Some(thread) = self
-            .thread
-            .as_ref()
-            .filter(|t| t.deputy.waiting().set() != 0)
+        if let Some(thread) = &self.thread
+            && thread.deputy.waiting().set() != 0
         {
             // A child, which has its parent's signalfds.
             self.job.signal_watch.watch(thread, &mut thread.own_slot());
@@ -117,7 +115,7 @@ impl Server<'_> {
 
     /// Records how long the lane's thread has waited.
     fn waited(&mut self, frame: &Frame<'_>) -> Result<(), End> {
-        let waited = protocol::messages::control::decode(frame.payload)?;
+        let waited = control::decode(frame.payload)?;
         let tid = self.thread.as_ref().map(|thread| thread.tid);
         self.meter.waited(waited, tid);
         Ok(())
@@ -136,11 +134,7 @@ impl Server<'_> {
     fn after_changes(&self, frame: &Frame<'_>) -> Result<(), End> {
         let count = frame.payload.first_chunk::<8>();
         let count = u64::from_le_bytes(*count.ok_or(End::Malformed("no count of changes"))?);
-        while !self.host.objects.heard.wait(count) {
-            if self.host.is_lost() {
-                break;
-            }
-        }
+        while !self.host.objects.heard.wait(count) && !self.host.is_lost() {}
         Ok(())
     }
 
@@ -162,7 +156,7 @@ impl Server<'_> {
     fn drop_memory_if_due(&self, thread: &Arc<DeputyThread>) {
         if thread.deputy.kept().is_due() {
             self.job.memory.drop_by(thread);
-            self.job.mapped.shared.may_be_out_of_reach();
+            self.job.mapped.shared.recheck_reach();
         }
     }
 
@@ -180,10 +174,10 @@ impl Server<'_> {
         Ok(self.sender.send(Kind::Result, frame.request)?)
     }
 
-    /// Whether a guest is to make its vfork at home. The child of a debugger asks to be traced, and
+    /// Decides that a guest makes its vfork at home. The child of a debugger asks to be traced, and
     /// cannot migrate home alone, since it shares the debugger's memory. Returns `true` once for
     /// each process: it may not be able to migrate.
-    fn is_to_vfork_at_home(&self, thread: &DeputyThread) -> bool {
+    fn claim_vfork_at_home(&self, thread: &DeputyThread) -> bool {
         let deputy = &thread.deputy;
         let known = &self.job.debuggers;
         let VforksAtHome(was_told) = deputy.parts.get();
@@ -196,7 +190,7 @@ impl Server<'_> {
         recorder::call(thread.tid, call.nr, recorder::Call::Begins);
         let is_thread = call.args[0] & libc::CLONE_THREAD as u64 != 0;
         // clone has no sixth argument: the host uses it to mark a vfork.
-        if call.args[5] != 0 && self.is_to_vfork_at_home(thread) {
+        if call.args[5] != 0 && self.claim_vfork_at_home(thread) {
             return self.answer(frame, VFORKS_AT_HOME, Some(thread));
         }
         thread.begins();
@@ -297,14 +291,10 @@ impl Server<'_> {
             mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
         if matches!(described, Ok(Mappable::Shared { .. })) {
             // If it is too late, no host receives the answer.
+            let recovery = thread.deputy.recovery();
             match self.job.takes_snapshots_on(self.host) {
-                true => thread.deputy.recovery().share_memory(),
-                false => {
-                    _ = thread
-                        .deputy
-                        .recovery()
-                        .expose("it has mapped a shared file")
-                }
+                true => recovery.share_memory(),
+                false => _ = recovery.expose("it has mapped a shared file"),
             }
         }
         self.put_after_changes()?;
@@ -312,7 +302,7 @@ impl Server<'_> {
         match described {
             Ok(mappable) => {
                 out.extend_from_slice(&0i32.to_le_bytes());
-                protocol::messages::control::encode(&mappable, out)?;
+                control::encode(&mappable, out)?;
             }
             Err(errno) => out.extend_from_slice(&errno.to_le_bytes()),
         }
@@ -322,11 +312,7 @@ impl Server<'_> {
     /// Sends a part of a file that was described before.
     fn file(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let find = |digest: &_| self.job.mapped.by_digest(thread.deputy.pid, digest);
-        Ok(parts::send(
-            frame,
-            (&self.job.distribution, self.host),
-            find,
-            &mut self.sender,
-        )?)
+        let asker = (&self.job.distribution, self.host);
+        Ok(parts::send(frame, asker, find, &mut self.sender)?)
     }
 }

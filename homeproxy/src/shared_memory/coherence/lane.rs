@@ -93,10 +93,8 @@ impl State {
             }
             FromHost::Ask { id, question } => {
                 if let Err(error) = self.ask(host, id, &question, data) {
-                    self.answer(
-                        (host, id),
-                        -i64::from(error.raw_os_error().unwrap_or(libc::EIO)),
-                    );
+                    let errno = error.raw_os_error().unwrap_or(libc::EIO);
+                    self.answer((host, id), -i64::from(errno));
                 }
             }
             FromHost::Cancel { id } => {
@@ -142,10 +140,8 @@ impl State {
                 }
             }
             Question::Read(at, bytes) => {
-                read = self
-                    .object(host, at.object)?
-                    .original
-                    .read(at.offset, bytes.into())?
+                let original = &self.object(host, at.object)?.original;
+                read = original.read(at.offset, bytes.into())?;
             }
             Question::Write(at) => self
                 .object(host, at.object)?

@@ -38,12 +38,8 @@ impl Original {
 
     /// Writes `data`. What lies behind the end is lost, as in a mapping.
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        match self
-            .contents
-            .bytes()?
-            .saturating_sub(offset)
-            .min(data.len() as u64)
-        {
+        let room = self.contents.bytes()?.saturating_sub(offset);
+        match room.min(data.len() as u64) {
             0 => Ok(()),
             fits => self.contents.write_all_at(&data[..fits as usize], offset),
         }
@@ -54,12 +50,9 @@ impl Original {
     pub(super) fn lend(&mut self, pages: &Pages, is_watched: bool) -> io::Result<Vec<u8>> {
         let mut data = self.read(pages.start * PAGE_BYTES, pages.clone().count() * PAGE)?;
         if is_watched {
-            let twin = |page: &[u8]| {
-                if page == ZEROS {
-                    Box::default()
-                } else {
-                    Box::from(page)
-                }
+            let twin = |page: &[u8]| match page == ZEROS {
+                true => Box::default(),
+                false => Box::from(page),
             };
             self.twins
                 .extend(pages.clone().zip(data.chunks(PAGE).map(twin)));
@@ -76,11 +69,8 @@ impl Original {
             return self.write(pages.start * PAGE_BYTES, data);
         }
         let present = self.read(pages.start * PAGE_BYTES, data.len())?;
-        for ((page, new), present) in pages
-            .clone()
-            .zip(data.chunks(PAGE))
-            .zip(present.chunks(PAGE))
-        {
+        let versions = data.chunks(PAGE).zip(present.chunks(PAGE));
+        for (page, (new, present)) in pages.clone().zip(versions) {
             let (twin, at) = (self.twins.remove(&page), page * PAGE_BYTES);
             let old = match twin.as_deref() {
                 Some([]) => &ZEROS,

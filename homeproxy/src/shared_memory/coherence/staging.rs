@@ -115,14 +115,12 @@ impl State {
 impl Coherence {
     /// Begins to stage for `host`, whose `users` of paged objects are stopped and have snapshots of this `round`.
     pub(crate) fn begin_stage(&self, host: u64, round: u64, users: Vec<i32>) {
-        lock(&self.state).stages.insert(
-            host,
-            Stage {
-                round,
-                users,
-                ..Stage::default()
-            },
-        );
+        let stage = Stage {
+            round,
+            users,
+            ..Stage::default()
+        };
+        lock(&self.state).stages.insert(host, stage);
     }
 
     /// Releases what is staged for `host`.

@@ -2,8 +2,8 @@
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use image::schema::is_paged;
 use paging::shared_objects::Contents;
@@ -12,7 +12,7 @@ use reasons::Reason;
 use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, State};
-use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, WAIT_MAX, Wanted, link_to, open_again};
+use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
 use crate::files::file_systems::is_local;
 use crate::files::watchers;
 use crate::files::writers::Identity;
@@ -76,12 +76,8 @@ impl SharedFiles {
         if by.is_apart {
             return self.add_paged(wanted, (contents, origin), is_written, by);
         }
-        let object = Object::new(
-            contents,
-            is_written,
-            origin,
-            Keeper::Host(Arc::clone(by.host)),
-        );
+        let keeper = Keeper::Host(Arc::clone(by.host));
+        let object = Object::new(contents, is_written, origin, keeper);
         let number = lock(&self.state).add(wanted, 0, |_| object);
         self.admit(number, by);
         Ok(number)
@@ -98,10 +94,7 @@ impl SharedFiles {
                 .map(|number| &state.objects[&number]);
             object.is_some_and(|object| !object.by.is_empty())
         };
-        let waited = self
-            .released
-            .wait_timeout_while(lock(&self.state), WAIT_MAX, is_mapped);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        self.wait_while(lock(&self.state), is_mapped);
     }
 
     /// Prepares a file that is not shared yet.
@@ -114,20 +107,16 @@ impl SharedFiles {
     ) -> Result<(Contents, Origin), Reason> {
         let meta = file.metadata().map_err(Reason::failed)?;
         if !is_local(file) {
-            return Err(Reason::Unshareable(
-                "other machines may write it, or its file system is not known".to_owned(),
-            ));
+            return unshareable("other machines may write it, or its file system is not known");
         }
         if may_be_written_by_others(&meta) {
-            return Err(Reason::Unshareable("other users may write it".to_owned()));
+            return unshareable("other users may write it");
         }
         self.check_room(meta.len(), by)?;
         let path = std::fs::read_link(link_to(file)).unwrap_or_default();
         let is_watchable = is_written && is_watchable(&path.to_string_lossy());
         if let Some(other) = is_watchable.then(|| watchers::of_close(&path)).flatten() {
-            return Err(Reason::Unshareable(format!(
-                "process {other} watches for it to be closed"
-            )));
+            return unshareable(format!("process {other} watches for it to be closed"));
         }
         let own = open_again(file, is_written)?;
         let identity = Identity::of(&own).map_err(Reason::failed)?;
@@ -139,9 +128,7 @@ impl SharedFiles {
         let is_guest =
             |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.only_host(), pid);
         if let Some(other) = identity.writer(is_guest) {
-            return Err(Reason::Unshareable(format!(
-                "process {other} has it open, too"
-            )));
+            return unshareable(format!("process {other} has it open, too"));
         }
         let path = path.to_string_lossy().into_owned();
         // A lease does not tell who has such a file open: lease::take_whole.
@@ -161,16 +148,14 @@ impl SharedFiles {
     pub(crate) fn check_room(&self, bytes: u64, by: &Mapper<'_>) -> Result<(), Reason> {
         let state = lock(&self.state);
         if state.objects.len() >= FILES_MAX {
-            return Err(Reason::Unshareable(
-                "too many other files are shared".to_owned(),
-            ));
+            return unshareable("too many other files are shared");
         }
         match by.is_apart || state.bytes().saturating_add(bytes) <= BYTES_MAX {
             true => Ok(()),
-            false => Err(Reason::Unshareable(format!(
+            false => unshareable(format!(
                 "with others it is larger than {} MiB",
                 BYTES_MAX >> 20
-            ))),
+            )),
         }
     }
 

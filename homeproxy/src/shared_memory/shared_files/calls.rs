@@ -34,7 +34,7 @@ impl SharedFiles {
             | libc::SYS_unlinkat
             | libc::SYS_rename
             | libc::SYS_renameat
-            | libc::SYS_renameat2 => self.may_be_out_of_reach(),
+            | libc::SYS_renameat2 => self.recheck_reach(),
             _ if passes_descriptors(call) => self.end_passing_on(pid),
             _ => {}
         }

@@ -231,7 +231,8 @@ impl State {
                 object.settle();
             }
             let former_bytes = object.copy.bytes();
-            if !object.may_be_written_here() {
+            let is_new = std::mem::take(&mut object.is_new);
+            if !(object.may_be_written_here() || is_new) {
                 continue;
             }
             let mut changes = object.copy.changes().unwrap_or_else(|error| {
@@ -340,12 +341,11 @@ impl Object {
     }
 
     /// Whether anybody at home may have written it since it was last compared.
-    fn may_be_written_here(&mut self) -> bool {
-        let is_new = std::mem::take(&mut self.is_new);
+    fn may_be_written_here(&self) -> bool {
         match self.copy.contents() {
             Contents::File(_) => true,
             // An error means that it is not known.
-            Contents::Segment(segment) => segment.has_company().unwrap_or(true) || is_new,
+            Contents::Segment(segment) => segment.has_company().unwrap_or(true),
         }
     }
 

@@ -3,8 +3,8 @@
 //! home.
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use image::schema::{READ_ONLY, segment_of};
@@ -14,8 +14,8 @@ use reasons::Reason;
 use sys::lease;
 use sys::thread::{RankedGuard, SMALL_STACK_BYTES, lock};
 
+use super::SharedFiles;
 use super::object::{Object, Reach, Seen, State};
-use super::{SharedFiles, WAIT_MAX};
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 
@@ -38,12 +38,15 @@ pub(crate) struct Watch {
     pub(crate) number: WatchDescriptor,
 }
 
+pub(super) fn unwatchable(error: impl std::fmt::Display) -> Reason {
+    Reason::Unshareable(format!("it cannot be watched: {error}"))
+}
+
 impl Watch {
     /// Has `inotify` report who opens the file behind `link`.
     pub(crate) fn new(inotify: Arc<Inotify>, link: &str) -> Result<Watch, Reason> {
         let number = inotify.add_watch(link, AddWatchFlags::IN_OPEN);
-        let number = number
-            .map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
+        let number = number.map_err(unwatchable)?;
         Ok(Watch { inotify, number })
     }
 }
@@ -62,15 +65,12 @@ impl SharedFiles {
         let inotify = match &*openers {
             Some(inotify) => Arc::clone(inotify),
             None => {
-                let made = Inotify::init(InitFlags::IN_CLOEXEC);
-                let made = Arc::new(made.map_err(|error| {
-                    Reason::Unshareable(format!("it cannot be watched: {error}"))
-                })?);
+                let made = Arc::new(Inotify::init(InitFlags::IN_CLOEXEC).map_err(unwatchable)?);
                 let (own, read) = (Arc::clone(self), Arc::clone(&made));
                 sys::thread::spawn("openers", SMALL_STACK_BYTES, move || {
                     own.heed_openers(&read)
                 })
-                .map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
+                .map_err(unwatchable)?;
                 Arc::clone(openers.insert(made))
             }
         };
@@ -162,8 +162,7 @@ impl SharedFiles {
         let mapped = lock(&self.state).mapped();
         for (number, object) in mapped {
             if object.identity.is_written_by(pid) {
-                let path = &object.path;
-                self.recall_for_other_user(number, &Reason::PassedOn(pid, path.clone()));
+                self.recall_for_other_user(number, &Reason::PassedOn(pid, object.path));
             }
         }
     }
@@ -186,10 +185,7 @@ impl SharedFiles {
                 let object = state.objects.get(&number);
                 object.is_some_and(|object| object.reach == Reach::Asked)
             };
-            let waited = self
-                .released
-                .wait_timeout_while(lock(&self.state), WAIT_MAX, is_behind);
-            drop(waited.unwrap_or_else(PoisonError::into_inner));
+            self.wait_while(lock(&self.state), is_behind);
         }
     }
 
@@ -269,10 +265,7 @@ impl SharedFiles {
         if !is_awaited(&mut state) {
             return false;
         }
-        let waited = self
-            .released
-            .wait_timeout_while(state, WAIT_MAX, is_awaited);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        self.wait_while(state, is_awaited);
         true
     }
 
@@ -329,10 +322,8 @@ impl SharedFiles {
         });
         drop(state);
         for pid in by.into_iter().flatten() {
-            self.inbox.order(Order::FileChanges {
-                pid,
-                why: why.clone(),
-            });
+            let why = why.clone();
+            self.inbox.order(Order::FileChanges { pid, why });
         }
     }
 }

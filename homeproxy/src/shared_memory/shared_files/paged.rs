@@ -17,7 +17,7 @@ use sys::maps::MappedInode;
 use sys::thread::lock;
 
 use super::object::{Keeper, Object, Origin, Reach, State};
-use super::other_users::Watch;
+use super::other_users::{Watch, unwatchable};
 use super::{Mapper, SharedFiles, Wanted, link_to};
 use crate::files::writers::Identity;
 use crate::hosts::Host;
@@ -113,8 +113,7 @@ impl SharedFiles {
             return Ok(Arc::clone(visits));
         }
         let made = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
-        let made =
-            made.map_err(|error| Reason::Unshareable(format!("it cannot be watched: {error}")))?;
+        let made = made.map_err(unwatchable)?;
         Ok(Arc::clone(self.visits.get_or_init(|| made.into())))
     }
 
@@ -203,11 +202,10 @@ impl SharedFiles {
                 .recovery()
                 .expose("its memory that other nodes share has changed");
         }
-        for number in objects
-            .iter()
-            .filter(|number| self.coherence.is_usable(**number, host.number))
-        {
-            if let Some(object) = lock(&self.state).objects.get_mut(number) {
+        for number in objects {
+            if self.coherence.is_usable(*number, host.number)
+                && let Some(object) = lock(&self.state).objects.get_mut(number)
+            {
                 object.by.insert(pid);
             }
         }

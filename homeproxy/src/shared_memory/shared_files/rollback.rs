@@ -114,10 +114,7 @@ impl SharedFiles {
                 others.extend(object.by.iter().filter(|pid| !group.contains(pid)));
             }
         }
-        for other in others
-            .into_iter()
-            .filter_map(|pid| self.deputies.deputy(pid))
-        {
+        for other in others.iter().filter_map(|pid| self.deputies.deputy(*pid)) {
             other
                 .recovery()
                 .expose("a process that shared its memory has a newer snapshot");

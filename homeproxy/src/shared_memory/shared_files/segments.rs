@@ -15,7 +15,7 @@ use sys::segments::Attached;
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use super::object::Origin;
-use super::{Mapper, SharedFiles};
+use super::{Mapper, SharedFiles, unshareable};
 use crate::files::writers::Identity;
 
 /// Interval between two checks who has a segment attached.
@@ -40,13 +40,11 @@ impl SharedFiles {
     ) -> Result<(Contents, Origin), Reason> {
         let ipc = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/ipc")).ok();
         if ipc("self") != ipc(&by.pid.to_string()) {
-            return Err(Reason::Unshareable(
-                "it belongs to another IPC namespace".to_owned(),
-            ));
+            return unshareable("it belongs to another IPC namespace");
         }
         let contents = attach(id, is_written)?;
         let Contents::Segment(segment) = &contents else {
-            return Err(Reason::Unshareable("it is no segment".to_owned()));
+            return unshareable("it is no segment");
         };
         self.check_room(segment.bytes(), by)?;
         let lines = maps::read(std::process::id() as i32).map_err(Reason::failed)?;
@@ -58,9 +56,7 @@ impl SharedFiles {
         if segment.count().is_ok_and(|count| count > 1)
             && let Some(other) = identity.writer(is_guest)
         {
-            return Err(Reason::Unshareable(format!(
-                "process {other} has it attached, too"
-            )));
+            return unshareable(format!("process {other} has it attached, too"));
         }
         self.watch_segments()?;
         let origin = Origin {
@@ -109,10 +105,7 @@ impl SharedFiles {
         });
         let segments: Vec<_> = segments.collect();
         if segments.is_empty() {
-            let is_any = state
-                .objects
-                .keys()
-                .any(|number| segment_of(*number).is_some());
+            let is_any = state.objects.keys().any(|of| segment_of(*of).is_some());
             // Whoever adds the next one waits for our lock, and starts another thread.
             self.are_segments_watched.store(is_any, Ordering::SeqCst);
             return is_any;
