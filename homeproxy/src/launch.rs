@@ -138,7 +138,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
     if host.taker.is_some() {
         let (accepting, of) = (Arc::clone(job), Arc::clone(host));
         sys::thread::spawn("lanes-by-daemon", SMALL_STACK_BYTES, move || {
-            accept_by_daemon(&accepting, &of, LANES_MAX)
+            accept_by_daemon(&accepting, &of)
         })
         .context("accept its connections through the daemon")?;
     }

@@ -203,11 +203,8 @@ impl Parallelism {
                 .iter()
                 .filter(|(_, process)| process.role == Some(Role::Client));
             // A client runs its first child without a token.
-            self.tokens.recount(
-                clients
-                    .map(|(pid, _)| children(pid.cast_unsigned()).len().saturating_sub(1))
-                    .sum(),
-            );
+            let held = |pid: &i32| children(pid.cast_unsigned()).len().saturating_sub(1);
+            self.tokens.recount(clients.map(|(pid, _)| held(pid)).sum());
         }
         self.distribute();
     }
@@ -258,33 +255,22 @@ impl Parallelism {
                 command: forked_by.map(|_| pid).or(scope.command),
                 ..scope.clone()
             };
-            self.processes.insert(
-                pid,
-                Process {
-                    scope,
-                    forked_by,
-                    ..Process::default()
-                },
-            );
+            let process = Process {
+                scope,
+                forked_by,
+                ..Process::default()
+            };
+            self.processes.insert(pid, process);
         }
     }
 
     /// Process `pid` is stopped at its execve. Returns whether it has to wait until [`take_ready`](Self::take_ready) names it.
     pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
-        let Process {
-            mut scope,
-            forked_by,
-            ..
-        } = self.processes.remove(&pid).unwrap_or_default();
-        let plan = self.plan(pid, &mut scope);
-        self.processes.insert(
-            pid,
-            Process {
-                scope,
-                plan,
-                ..Process::default()
-            },
-        );
+        let mut process = self.processes.remove(&pid).unwrap_or_default();
+        let forked_by = process.forked_by.take();
+        process.role = None;
+        process.plan = self.plan(pid, &mut process.scope);
+        self.processes.insert(pid, process);
         match forked_by {
             Some((tool, Role::Limited)) => {
                 self.budget.enqueue(pid, Group::CommandsOf(tool));
@@ -328,12 +314,8 @@ impl Parallelism {
         if checks {
             self.checked = Instant::now();
         }
-        let ready = Vec::from_iter(
-            self.waiting
-                .keys()
-                .copied()
-                .filter(|pid| self.is_due(*pid) || checks && cannot_wait(*pid)),
-        );
+        let mut ready = Vec::from_iter(self.waiting.keys().copied());
+        ready.retain(|pid| self.is_due(*pid) || checks && cannot_wait(*pid));
         ready.iter().for_each(|pid| self.stop_waiting(*pid));
         ready
     }

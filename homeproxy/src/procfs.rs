@@ -16,6 +16,7 @@ use std::io::{Seek, SeekFrom};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -111,13 +112,9 @@ pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot
     match family(call) {
         Family::Opens => {
             let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
-            let link =
-                is_proc.then(|| fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid)).ok());
-            files.note(
-                fd,
-                link.flatten()
-                    .is_some_and(|link| Named::parse(&link.to_string_lossy()).is_some()),
-            );
+            let link = || fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid));
+            let is_named = |link: PathBuf| Named::parse(&link.to_string_lossy()).is_some();
+            files.note(fd, is_proc && link().is_ok_and(is_named));
         }
         Family::Duplicates => files.note(fd, files.is_noted(call.args[0] as i32)),
         _ => {}
@@ -232,7 +229,7 @@ struct Open<'a> {
     file: File,
     link: String,
     named: Named,
-    subject: std::sync::Arc<DeputyThread>,
+    subject: Arc<DeputyThread>,
 }
 
 impl<'a> Open<'a> {
@@ -321,21 +318,15 @@ impl<'a> Open<'a> {
         let question = self.question(Doing::Text, 0, 0);
         let host = self.host();
         let asked = host.and_then(|host| host.inspector.ask(&question, &[]));
+        let answer = asked.as_ref().map(|of| of.0).unwrap_or_default();
+        let body = asked.filter(|_| answer.errno == 0).map(|(_, text)| text);
         let merge = match self.named.file {
             BodyFile::Stat => status::stat,
             BodyFile::Status => status::status,
             // Without a body the deputy's own text is the best there is.
-            _ => {
-                return asked
-                    .filter(|(answer, _)| answer.errno == 0)
-                    .map(|(_, text)| text);
-            }
+            _ => return body,
         };
         let (deputy, is_stopped) = self.deputys_text()?;
-        let answer = asked
-            .as_ref()
-            .map(|(answer, _)| *answer)
-            .unwrap_or_default();
         let at_home = &self.subject.place;
         let is_executed = at_home.window.is_busy(self.subject.slot_index);
         let circumstances = Circumstances {
@@ -354,8 +345,7 @@ impl<'a> Open<'a> {
                     .in_ticks(self.subject.deputy.pid, thread)
             },
         };
-        let body = asked.filter(|(answer, _)| answer.errno == 0);
-        let body = body.map(|(_, text)| String::from_utf8_lossy(&text).into_owned());
+        let body = body.as_deref().map(String::from_utf8_lossy);
         Some(merge(&deputy, body.as_deref(), circumstances).into_bytes())
     }
 
@@ -414,11 +404,10 @@ impl Place {
         };
         let buffers = match i64::from(call.nr) {
             libc::SYS_read | libc::SYS_write | libc::SYS_pread64 | libc::SYS_pwrite64 => {
-                vec![if args[2] == 0 {
-                    0..0
-                } else {
-                    range(args[1], args[2])?
-                }]
+                match args[2] {
+                    0 => Vec::new(),
+                    bytes => vec![range(args[1], bytes)?],
+                }
             }
             _ => {
                 let vectors = range(args[1], args[2].checked_mul(16)?)?;

@@ -148,10 +148,7 @@ impl Accounts {
         let account = of.entry(image.pid).or_default();
         account.own.home = image.spent;
         let mut only = account.threads.remove(&image.pid).unwrap_or_default();
-        only.home = image
-            .threads
-            .first()
-            .map_or(CpuTime::default(), |t| t.spent);
+        only.home = image.threads.first().map(|t| t.spent).unwrap_or_default();
         account.threads = HashMap::from([(image.pid, only)]);
         account.tell(image);
     }
@@ -177,12 +174,9 @@ impl Accounts {
         let Some(account) = of.get(&image.pid) else {
             return CpuTime::default();
         };
-        let missing = |share: Share| {
-            if is_guest {
-                share.all()
-            } else {
-                share.elsewhere
-            }
+        let missing = |share: Share| match is_guest {
+            true => share.all(),
+            false => share.elsewhere,
         };
         image.spent = image.spent.plus(missing(account.own));
         for thread in &mut image.threads {

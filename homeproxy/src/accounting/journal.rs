@@ -206,13 +206,8 @@ impl Journal {
             .statistics
             .as_ref()
             .map(|all| all.totals(command));
-        profile.finish(
-            totals.unwrap_or_default(),
-            &self.traffic,
-            node_name,
-            now_us,
-            idle_cause,
-        )
+        let totals = totals.unwrap_or_default();
+        profile.finish(totals, &self.traffic, node_name, now_us, idle_cause)
     }
 
     /// Records the end of the command and writes the statistics; processes that have not ended are

@@ -120,10 +120,8 @@ impl<'a> LaneMeter<'a> {
             };
             // The request was in transit for about half of that.
             let early_us = wait.distance_us / 2;
-            record(
-                &wait,
-                request.arrived.elapsed().as_micros() as u64 + early_us,
-            );
+            let since_us = request.arrived.elapsed().as_micros() as u64;
+            record(&wait, since_us + early_us);
         }
         if let Some(tid) = tid.filter(|_| waited.content_us > 0) {
             let wait = Wait {

@@ -37,13 +37,10 @@ pub(crate) struct Profile {
 impl Profile {
     /// Begins the profile of a job, if one was asked for. mosexec has not become the command yet.
     pub(super) fn of(setup: &Setup) -> Option<Profile> {
+        let cluster = setup.cluster.as_ref();
+        let has_hosts = cluster.is_some_and(|of| !of.others.is_empty());
         let options = Options {
-            ignores_hosts: !setup.best
-                && setup.node == HOME_NODE
-                && setup
-                    .cluster
-                    .as_ref()
-                    .is_some_and(|of| !of.others.is_empty()),
+            ignores_hosts: !setup.best && setup.node == HOME_NODE && has_hosts,
             is_sent_away: !setup.best && setup.node != HOME_NODE,
             no_path_cache: !setup.path_cache,
             no_read_ahead: !setup.read_ahead,

@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 pub(crate) const PROCESSES_MAX: usize = 65_536;
 
 /// Statistics of the whole job, as written.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Statistics {
     version: u32,
     command: Vec<String>,
@@ -140,10 +140,7 @@ impl Statistics {
             command,
             node,
             seed,
-            processes: Vec::new(),
-            left_out: 0,
-            memory: Vec::new(),
-            index: HashMap::new(),
+            ..Statistics::default()
         }
     }
 
@@ -242,19 +239,15 @@ impl Process {
                 self.migrate(HOME_NODE, Some(&reason.to_string()), now_us);
             }
             Fact::Shipped { bytes } => self.bytes += bytes,
-            Fact::Running => match entry
-                .closed
-                .as_ref()
-                .map(|span| (span.what.phase, span.from_us))
-            {
-                Some((Phase::Starts, from_us)) => {
-                    self.start_us += now_us.saturating_sub(from_us);
-                    self.downtime_us += now_us.saturating_sub(from_us);
+            Fact::Running if let Some(span) = &entry.closed => match span.what.phase {
+                Phase::Starts => {
+                    self.start_us += now_us.saturating_sub(span.from_us);
+                    self.downtime_us += now_us.saturating_sub(span.from_us);
                 }
-                Some((Phase::Moves { stopped_us, .. }, _)) => {
+                Phase::Moves { stopped_us, .. } => {
                     self.downtime_us += now_us.saturating_sub(stopped_us);
                 }
-                _ => {}
+                Phase::Runs => {}
             },
             Fact::Complete => {
                 let from_us = self.transfer_from_us.take();

@@ -158,11 +158,8 @@ impl Activity {
             Phase::Runs => ("program", self.name().to_owned()),
         };
         let command = self.program.as_ref().map(|of| cut(&of.command.join(" ")));
-        (
-            category,
-            name,
-            json!({"command": command.unwrap_or_default()}),
-        )
+        let args = json!({"command": command.unwrap_or_default()});
+        (category, name, args)
     }
 }
 

@@ -44,14 +44,11 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
         .iter()
         .filter_map(|process| describe(job, process, &away, uptime))
         .collect();
+    let cluster = job.setup.cluster.as_ref();
     Ok(Listing {
         home: job.hosts.nodes.name(HOME_NODE),
-        cluster: job.setup.cluster.as_ref().map(|own| own.key.clone()),
-        daemon: job
-            .setup
-            .cluster
-            .as_ref()
-            .and_then(|own| own.daemon.clone()),
+        cluster: cluster.map(|own| own.key.clone()),
+        daemon: cluster.and_then(|own| own.daemon.clone()),
         confined: job.confined.is_some(),
         places: job.setup.best,
 
@@ -130,23 +127,17 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     let home = Usage::of(&stat)?;
     let uid = fs::metadata(format!("/proc/{pid}")).ok()?.uid();
     let stay = job.journal.stay(pid);
-    let node = seen.deputy.as_ref().map_or(HOME_NODE, |d| d.host.node);
+    let deputy = seen.deputy.as_ref();
+    let node = deputy.map_or(HOME_NODE, |d| d.host.node);
     let there = match &seen.deputy {
         Some(_) => away.get(&pid).copied(),
         None => Some(home),
     };
-    let why = why(
-        job,
-        seen,
-        stay.as_ref().and_then(|stay| stay.refused.as_ref()),
-    );
-    let guest = seen
-        .deputy
-        .as_ref()
-        .filter(|of| job.takes_snapshots_on(&of.host));
+    let refused = stay.as_ref().and_then(|stay| stay.refused.as_ref());
+    let why = why(job, seen, refused);
+    let guest = deputy.filter(|of| job.takes_snapshots_on(&of.host));
     let exposed = guest.and_then(|deputy| deputy.recovery().exposure());
-    let calls = seen.deputy.as_ref();
-    let calls = calls.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
+    let calls = deputy.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
     let left = job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
     let abroad = there.filter(|_| seen.deputy.is_some());
     Some(Process {
@@ -175,10 +166,7 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
         cpu_there: there.map(|usage| usage.cpu),
         memory: there.map(|usage| usage.memory),
         calls,
-        traffic: seen
-            .deputy
-            .as_ref()
-            .map(|deputy| deputy.traffic().totals().traffic),
+        traffic: deputy.map(|deputy| deputy.traffic().totals().traffic),
         nice: home.nice,
         state: Some(home.state(abroad, seen.is_stopped)),
         threads: there.map_or(0, |usage| usage.threads),
@@ -228,20 +216,12 @@ fn command(pid: i32) -> String {
         return format!("[{}]", String::from_utf8_lossy(name.trim_ascii_end()));
     }
     let shown = &words[..words.len().min(TEXT_BYTES_MAX)];
-    let shown: Vec<u8> = shown
-        .iter()
-        .map(|byte| if *byte == 0 { b' ' } else { *byte })
-        .collect();
-    cut(&String::from_utf8_lossy(&shown))
+    cut(&String::from_utf8_lossy(shown).replace('\0', " "))
 }
 
 /// Cuts `text` to what a listing may have.
 fn cut(text: &str) -> String {
-    let mut end = text.len().min(TEXT_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
 /// Returns the CPU time of this thread.

@@ -116,12 +116,7 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
             Err(why) => Err(format!("no checkpoint of process {pid}: {why}")),
         },
         Ok(Request::Revoke { home, nodes }) => {
-            if job
-                .setup
-                .cluster
-                .as_ref()
-                .is_some_and(|cluster| cluster.key == home)
-            {
+            if job.setup.cluster.as_ref().is_some_and(|of| of.key == home) {
                 let hosts = job.hosts.others_started();
                 let revoked = hosts.iter().filter(|host| nodes.contains(&host.name));
                 revoked.for_each(|host| host.revoke());

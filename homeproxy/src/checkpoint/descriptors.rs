@@ -220,11 +220,8 @@ pub(super) fn numbers(pid: i32) -> io::Result<Vec<i32>> {
 pub(crate) fn check_kinds(pid: i32, origin: &Origin) -> anyhow::Result<()> {
     // Any descriptor may be closed meanwhile.
     let read = |number| Found::read(pid, number).ok();
-    for found in numbers(pid)
-        .unwrap_or_default()
-        .into_iter()
-        .filter_map(read)
-    {
+    let numbers = numbers(pid).unwrap_or_default();
+    for found in numbers.into_iter().filter_map(read) {
         if let Err(why) = found.kind(origin)
             && read(found.number).is_some_and(|again| again.path == found.path)
         {

@@ -73,23 +73,17 @@ impl Outer {
     /// terminal it must stay in the group of mosexec.
     pub(super) fn of(origin: &Origin, first: i32, stat: &Stat) -> Outer {
         let has_own_group = stat.group == first && stat.foreground != first;
+        let group = match has_own_group {
+            true => origin.group,
+            false => stat.group,
+        };
+        let session = match stat.session == first {
+            true => origin.session,
+            false => stat.session,
+        };
         Outer {
-            groups: [
-                origin.group,
-                if has_own_group {
-                    origin.group
-                } else {
-                    stat.group
-                },
-            ],
-            sessions: [
-                origin.session,
-                if stat.session == first {
-                    origin.session
-                } else {
-                    stat.session
-                },
-            ],
+            groups: [origin.group, group],
+            sessions: [origin.session, session],
         }
     }
 
@@ -110,11 +104,7 @@ pub(super) fn children(pid: i32) -> io::Result<Vec<i32>> {
     let mut all = Vec::new();
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
         let listed = sys::proc_text::read(task?.path().join("children"))?;
-        all.extend(
-            listed
-                .split_whitespace()
-                .filter_map(|pid| pid.parse::<i32>().ok()),
-        );
+        all.extend(listed.split_whitespace().flat_map(str::parse::<i32>));
     }
     Ok(all)
 }
@@ -210,10 +200,8 @@ pub(super) fn of(image: Image, timers: Timers, kin: Kin, stat: &Stat) -> anyhow:
 /// The path behind a `link` in `/proc/PID`, which must still lead to that file.
 fn named(pid: i32, link: &str, what: &str) -> anyhow::Result<Vec<u8>> {
     let link = format!("/proc/{pid}/{link}");
-    let (path, meta) = (
-        fs::read_link(&link)?.into_os_string().into_vec(),
-        fs::metadata(&link)?,
-    );
+    let path = fs::read_link(&link)?.into_os_string().into_vec();
+    let meta = fs::metadata(&link)?;
     ensure!(
         leads_to(&path, &meta),
         "its {what} is gone: {}",

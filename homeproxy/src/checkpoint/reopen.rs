@@ -233,12 +233,8 @@ fn open_mapped(checkpoint: &Checkpoint, digests: &Digests) -> anyhow::Result<Vec
         if let Some(file) = opened.get(wanted) {
             return Ok(Arc::clone(file));
         }
-        let changed = || {
-            format!(
-                "{}, which it has mapped, has changed",
-                shown(wanted.path.as_bytes())
-            )
-        };
+        let name = || shown(wanted.path.as_bytes());
+        let changed = || format!("{}, which it has mapped, has changed", name());
         ensure!(
             fs::metadata(&wanted.path).is_ok_and(|meta| meta.is_file()),
             changed()
@@ -324,16 +320,14 @@ impl Objects {
             let blocking = OFlag::from_bits_retain(flags & libc::O_NONBLOCK);
             fcntl(&descriptor, FcntlArg::F_SETFL(blocking)).map(|_| File::from(descriptor))
         };
+        let copy_of = |end: &File| anyhow::Ok(with_flags(end.try_clone()?.into())?);
         Ok(Some(match &open.target {
             Target::Terminal => return Ok(None),
             Target::Inherited { number, file } if has_inherited(mosexec, *number) => {
                 if let Some(saved) = file.map(|index| &checkpoint.files[index as usize]) {
-                    regular_files::continue_stream(
-                        saved,
-                        duplicate(mosexec, *number)?.into(),
-                        open.position,
-                    )
-                    .with_context(|| format!("cut back {}", shown(&saved.path)))?;
+                    let stream = duplicate(mosexec, *number)?.into();
+                    regular_files::continue_stream(saved, stream, open.position)
+                        .with_context(|| format!("cut back {}", shown(&saved.path)))?;
                 }
                 return Ok(None);
             }
@@ -349,22 +343,18 @@ impl Objects {
                 by_name(&link_to(file), &checkpoint.files[*index as usize].path)?
             }
             Target::Pipe(index) => by_name(&link_to(&self.pipes[*index as usize]), b"a pipe")?,
-            Target::Socket { pair, is_second } => with_flags(
-                self.sockets[*pair as usize][usize::from(*is_second)]
-                    .try_clone()?
-                    .into(),
-            )?,
-            Target::Connection { index, is_second } => with_flags(
-                self.connections[*index as usize][usize::from(*is_second)]
-                    .try_clone()?
-                    .into(),
-            )?,
+            Target::Socket { pair, is_second } => {
+                copy_of(&self.sockets[*pair as usize][usize::from(*is_second)])?
+            }
+            Target::Connection { index, is_second } => {
+                copy_of(&self.connections[*index as usize][usize::from(*is_second)])?
+            }
             Target::PseudoTerminal { index, is_master } => match &self.terminals[*index as usize] {
-                [_, master] if *is_master => with_flags(master.try_clone()?.into())?,
+                [_, master] if *is_master => copy_of(master)?,
                 [slave, _] => by_name(&link_to(slave), b"a pseudo-terminal")?,
             },
             Target::Fifo(path) => with_flags(pipes::open_fifo(path, false)?.into())?,
-            Target::Endpoint(_) => with_flags(self.endpoints[&index].try_clone()?.into())?,
+            Target::Endpoint(_) => copy_of(&self.endpoints[&index])?,
             Target::Counter {
                 count,
                 is_semaphore,

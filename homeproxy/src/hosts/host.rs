@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -286,8 +286,7 @@ impl Host {
     pub(crate) fn await_start(&self, longest: Duration) {
         let state = lock(&self.state);
         let starting = |state: &mut State| matches!(state, State::Starting);
-        let waited = self.changed.wait_timeout_while(state, longest, starting);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        drop(self.changed.wait_timeout_while(state, longest, starting));
     }
 
     /// Marks it as lost for the reason `why`, unless it is lost already: it takes no guests any
@@ -314,10 +313,8 @@ impl Host {
     /// Closes the lanes when the host has not acknowledged for too long what was sent: then it is lost.
     /// Returns when it is.
     pub(crate) fn watch_silence(&self) {
-        if self
-            .sent
-            .await_silence(|| self.unanswered_for(), || self.is_lost())
-        {
+        let unanswered_for = || self.unanswered_for();
+        if self.sent.await_silence(unanswered_for, || self.is_lost()) {
             self.lanes.close();
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use node::api::daemon::Client;
 use node::api::job::HOME_NODE;
-use node::api::job_setup::{Cluster, Setup};
+use node::api::job_setup::Setup;
 use sys::thread::lock;
 
 /// The nodes of a job.
@@ -27,15 +27,10 @@ impl Nodes {
     pub(crate) fn of(setup: &Setup) -> Nodes {
         match &setup.cluster {
             None => Nodes::Private(setup.nodes),
-            Some(Cluster {
-                home,
-                lanes,
-                others,
-                ..
-            }) => Nodes::Named {
-                home: home.clone(),
-                lanes: *lanes,
-                others: Mutex::new(others.clone()),
+            Some(cluster) => Nodes::Named {
+                home: cluster.home.clone(),
+                lanes: cluster.lanes,
+                others: Mutex::new(cluster.others.clone()),
             },
         }
     }

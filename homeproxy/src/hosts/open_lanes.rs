@@ -72,12 +72,8 @@ impl Lanes {
         let now: Vec<_> = latest
             .filter_map(|(number, lane)| Some((*number, carried(lane)?)))
             .collect();
-        let before = std::mem::replace(
-            &mut state.sent,
-            now.iter()
-                .map(|(number, now)| (*number, now.sent))
-                .collect(),
-        );
+        let sent = now.iter().map(|(number, now)| (*number, now.sent));
+        let before = std::mem::replace(&mut state.sent, sent.collect());
         let rates = now.iter().filter_map(|(number, now)| {
             let more = now
                 .sent

@@ -44,9 +44,9 @@ pub(crate) fn accept(job: &Arc<Job>, host: &Arc<Host>, lanes_max: usize) {
 }
 
 /// As [`accept`], for lanes that the node daemon hands over.
-pub(crate) fn accept_by_daemon(job: &Arc<Job>, host: &Arc<Host>, lanes_max: usize) {
+pub(crate) fn accept_by_daemon(job: &Arc<Job>, host: &Arc<Host>) {
     if let Some(taker) = &host.taker {
-        serve_all(job, host, lanes_max, taker.incoming());
+        serve_all(job, host, LANES_MAX, taker.incoming());
     }
 }
 
@@ -76,12 +76,9 @@ fn admit(
 ) -> Option<((Sender, Receiver), Open)> {
     // On the way from another machine a connection can be lost though the host is not.
     let accepted = Lane::accept(stream, &host.secret);
-    let accepted = accepted.and_then(|lane| {
-        if lane.is_loopback() {
-            Ok(lane)
-        } else {
-            lane.last()
-        }
+    let accepted = accepted.and_then(|lane| match lane.is_loopback() {
+        true => Ok(lane),
+        false => lane.last(),
     });
     let accepted = accepted.and_then(|lane| Ok((lane.shutdown_handle()?, lane.split()?)));
     let (closer, lane) = match accepted {
@@ -108,6 +105,8 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     if let Some(traffic) = job.journal.traffic_of(host.node) {
         sender.count_in(traffic);
     }
+    let asker = (&job.distribution, host);
+    let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
     let first = match receiver.recv() {
         Ok(frame) if frame.kind == Kind::Control => decode::<ToHome>(frame.payload),
         Ok(frame) if frame.kind == Kind::Bind => {
@@ -131,21 +130,15 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
                 return tracing::warn!("connection closed: files without their number");
             };
             let (number, request) = (u64::from_le_bytes(*number), frame.request);
-            let served = job.files_ahead.serve(
-                (&job.distribution, host),
-                number,
-                request,
-                (sender, receiver),
-            );
-            if let Err(error) = served {
+            let lane = (sender, receiver);
+            if let Err(error) = job.files_ahead.serve(asker, number, request, lane) {
                 tracing::warn!("connection closed: {error}");
             }
             return;
         }
         Ok(frame) if frame.kind == Kind::FetchFile => {
-            let end = parts::serve((sender, receiver), (&job.distribution, host), |digest| {
+            let end = parts::serve((sender, receiver), asker, |digest| {
                 let (file, mappers) = job.mapped.large(digest)?;
-                let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
                 mappers.into_iter().any(is_guest).then_some(file)
             });
             return tracing::debug!("a lane for large files has ended: {end}");
@@ -163,11 +156,8 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             return tracing::debug!("the log of node {} has ended: {end:?}", host.name);
         }
         Ok(frame) if frame.kind == Kind::Pipe => {
-            let inode = frame
-                .payload
-                .first_chunk()
-                .map_or(0, |inode| u64::from_le_bytes(*inode));
-            let is_guest = |pid| job.deputies.deputy_at(host, pid).is_some();
+            let inode = frame.payload.first_chunk().copied();
+            let inode = inode.map_or(0, u64::from_le_bytes);
             host.note_buffered(inode);
             let end = pipes::serve(inode, (sender, receiver), is_guest);
             return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");
@@ -212,6 +202,10 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
     if let Err(error) = receiver.limit_silence() {
         tracing::warn!("node {}: {error}", host.name);
     }
+    let pass_on = |message| {
+        let host = Arc::clone(host);
+        job.inbox.order(Order::Said { host, message });
+    };
     let reason = loop {
         let message = match receiver.recv() {
             Ok(frame) => decode::<ToHome>(frame.payload).and_then(|message| {
@@ -246,17 +240,10 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                     job.journal.record(pid, Fact::Running);
                 }
                 if is_here || job.deputies.thread(pid).is_none() {
-                    let host = Arc::clone(host);
-                    job.inbox.order(Order::Said {
-                        host,
-                        message: ToHome::Running { body },
-                    });
+                    pass_on(ToHome::Running { body });
                 }
             }
-            Ok(message) => {
-                let host = Arc::clone(host);
-                job.inbox.order(Order::Said { host, message });
-            }
+            Ok(message) => pass_on(message),
             Err(error) => break error.to_string(),
         }
     };

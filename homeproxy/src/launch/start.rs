@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::Child;
 
 use node::api::daemon::{Client, Reply, Request};
-use node::release;
-use node::supervisor_process::{self};
+use node::{release, supervisor_process};
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::thread::lock;
 
@@ -39,10 +38,7 @@ pub(crate) fn by_daemon(job: &Job, host: &Host, told: RuntimeSetup) -> anyhow::R
     if let Reply::Tunnel(round_trip) = reply {
         host.tunnel.get_or_init(|| round_trip);
     }
-    Ok(Runtime {
-        child: None,
-        log: Log::of(Box::new(log))?,
-    })
+    Runtime::new(None, log)
 }
 
 /// Starts the supervisor of a node of a private cluster: another process on this machine.
@@ -54,25 +50,22 @@ pub(crate) fn on_this_machine(
     if let Some(confined) = &job.confined {
         let (pid, log) = confine::broker::start_runtime(&lock(&confined.broker), told)?;
         host.runtime.get_or_init(|| pid);
-        return Ok(Runtime {
-            child: None,
-            log: Log::of(Box::new(log))?,
-        });
+        return Runtime::new(None, log);
     }
     let (child, errors) = supervisor_process::start(Path::new(&job.setup.programs), told)?;
     host.runtime.get_or_init(|| child.id());
-    let errors: Box<dyn Read + Send> = match errors {
-        Some(errors) => Box::new(errors),
-        None => Box::new(std::io::empty()),
-    };
-    let log = Log::of(errors)?;
-    Ok(Runtime {
-        child: Some(child),
-        log,
-    })
+    match errors {
+        Some(errors) => Runtime::new(Some(child), errors),
+        None => Runtime::new(Some(child), std::io::empty()),
+    }
 }
 
 impl Runtime {
+    fn new(child: Option<Child>, log: impl Read + Send + 'static) -> anyhow::Result<Runtime> {
+        let log = Log::of(Box::new(log))?;
+        Ok(Runtime { child, log })
+    }
+
     /// Whether the process has ended.
     pub(crate) fn has_ended(&mut self) -> bool {
         match &mut self.child {

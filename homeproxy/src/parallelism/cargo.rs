@@ -34,11 +34,8 @@ pub(super) fn wish(tool: &Tool, call: &Invocation, directory: &Path) -> Option<W
             .position(|above| file.starts_with(above.join(".cargo")))
             .unwrap_or(usize::MAX)
     });
-    let tables = Vec::<Table>::from_iter(
-        given
-            .chain(files.iter().map(|file| read(file)))
-            .filter_map(|text| text.parse().ok()),
-    );
+    let texts = given.chain(files.iter().map(|file| read(file)));
+    let tables = Vec::<Table>::from_iter(texts.filter_map(|text| text.parse().ok()));
     let setting = |table: &str, key: &str| tables.iter().find_map(|all| all.get(table)?.get(key));
     let alias = |name: &str| {
         let in_words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));

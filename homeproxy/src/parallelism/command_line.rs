@@ -26,11 +26,7 @@ impl CommandLine {
     pub(super) fn of(tool: &Tool, words: &[String], first: usize) -> Option<CommandLine> {
         let line = CommandLine::split(tool, words, first);
         let behind = |command: &String| match command.starts_with('-') {
-            true => line
-                .options
-                .iter()
-                .any(|(name, _)| name == command)
-                .then_some(first),
+            true => line.values(&[command]).next().map(|_| first),
             false => {
                 let named = line.operands.get(..command.split(' ').count())?;
                 named
@@ -46,14 +42,10 @@ impl CommandLine {
             tool.commands.iter().find_map(behind)?
         };
         if tool.runs_command
-            && let Some(command) = line
-                .operands
-                .iter()
-                .find(|word| word.index >= room)
-                .map(|word| word.index)
-            && command + 1 < words.len()
+            && let Some(command) = line.operands.iter().find(|word| word.index >= room)
+            && command.index + 1 < words.len()
         {
-            return CommandLine::of(tool, &words[..=command], first);
+            return CommandLine::of(tool, &words[..=command.index], first);
         }
         // Some options have to be the first, such as -C of go.
         if let Some((name, value)) = line.options.iter().find(|(_, value)| value.index >= room)
@@ -127,10 +119,8 @@ fn is_number(tool: &Tool, text: &str) -> bool {
 
 /// Returns the name of the last option in `word`, and the value that is attached to it.
 fn option(tool: &Tool, word: &str) -> (String, String) {
-    let word = format!(
-        "-{}",
-        word[1..].trim_start_matches(|letter| tool.flags.contains(letter))
-    );
+    let last = word[1..].trim_start_matches(|letter| tool.flags.contains(letter));
+    let word = format!("-{last}");
     let is_among = |names: &[String], name: &str| names.iter().any(|own| own == name);
     let (name, value) = match word.split_at_checked(2) {
         Some((name, value))

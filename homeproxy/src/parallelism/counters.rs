@@ -74,13 +74,8 @@ impl Counters {
         cores: u32,
     ) -> Option<()> {
         call.set_default("PYTHON_CPU_COUNT", cores.to_string());
-        call.set_default(
-            "PYTEST_XDIST_AUTO_NUM_WORKERS",
-            call.text("PYTHON_CPU_COUNT")
-                .parse()
-                .unwrap_or(cores)
-                .to_string(),
-        );
+        let workers = call.text("PYTHON_CPU_COUNT").parse().unwrap_or(cores);
+        call.set_default("PYTEST_XDIST_AUTO_NUM_WORKERS", workers.to_string());
         // With these the module would not run, and so not take itself off the path.
         (!line.has_option(&["-E", "-I", "-S"])).then_some(())?;
         let module = self.file(pid, "sitecustomize.py", include_str!("sitecustomize.py"))?;
@@ -90,10 +85,8 @@ impl Counters {
         let others = call
             .get("PYTHONPATH")
             .map(|others| if others.is_empty() { own } else { others });
-        call.set(
-            "PYTHONPATH",
-            Vec::from_iter([own].into_iter().chain(others)).join(&b':'),
-        );
+        let entries = Vec::from_iter([own].into_iter().chain(others));
+        call.set("PYTHONPATH", entries.join(&b':'));
         Some(())
     }
 
@@ -103,15 +96,10 @@ impl Counters {
             include_str!("count_cores.cjs")
         );
         let module = self.file(pid, &format!("cores-{cores}.cjs"), &source)?;
-        let own = format!(
-            "--require=\"{}\"",
-            module.to_str().filter(|path| !path.contains(['"', '\\']))?
-        );
-        call.set(
-            "NODE_OPTIONS",
-            Vec::from_iter([own.as_bytes()].into_iter().chain(call.get("NODE_OPTIONS")))
-                .join(&b' '),
-        );
+        let path = module.to_str().filter(|path| !path.contains(['"', '\\']))?;
+        let own = format!("--require=\"{path}\"");
+        let options = Vec::from_iter([own.as_bytes()].into_iter().chain(call.get("NODE_OPTIONS")));
+        call.set("NODE_OPTIONS", options.join(&b' '));
         Some(())
     }
 }
@@ -123,10 +111,8 @@ pub(super) fn taskset(
     shown: u32,
     real: &[usize],
 ) -> Option<()> {
-    let (set, is_list) = (
-        line.operands.first()?,
-        line.has_option(&["-c", "--cpu-list"]),
-    );
+    let set = line.operands.first()?;
+    let is_list = line.has_option(&["-c", "--cpu-list"]);
     // Otherwise that word is a pid.
     call.arguments.get(set.index + 1)?;
     let first: usize = match is_list {

@@ -139,11 +139,9 @@ impl Pool {
                 .shrunk
                 .wait_while(lock(&self.tokens), |tokens| tokens.issued <= tokens.wanted);
             drop(waited.unwrap_or_else(PoisonError::into_inner));
+            let readable = PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN);
             // EINTR is like a timeout.
-            let _ = poll(
-                &mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)],
-                WAIT_MS,
-            );
+            let _ = poll(&mut [readable], WAIT_MS);
             self.adjust();
             notify();
         }

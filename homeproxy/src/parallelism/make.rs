@@ -15,18 +15,11 @@ const AUTH: &str = "--jobserver-auth=";
 
 /// Returns what the goals or the makefile ask for.
 pub(super) fn wish(line: &CommandLine, directory: &Path) -> Option<Wish> {
-    let goals = Vec::from_iter(
-        line.operands
-            .iter()
-            .map(|word| &word.text)
-            .filter(|word| !word.contains('=')),
-    );
+    let operands = line.operands.iter().map(|word| &word.text);
+    let goals = Vec::from_iter(operands.filter(|word| !word.contains('=')));
     // A parallel make begins all its goals at once, also `clean all`. Object files need no order, nor do kbuild's directories of them.
-    if goals.len() > 1
-        && !goals
-            .iter()
-            .all(|goal| goal.ends_with(".o") || goal.ends_with('/'))
-    {
+    let is_object = |goal: &&String| goal.ends_with(".o") || goal.ends_with('/');
+    if goals.len() > 1 && !goals.iter().all(is_object) {
         return Some(Wish::InOrder);
     }
     let directory = line
@@ -55,12 +48,8 @@ fn split(value: &[u8]) -> (&[u8], &[u8]) {
 /// Returns the jobserver that `variable` names.
 pub(super) fn jobserver(call: &Invocation, variable: &str) -> Option<String> {
     let mut words = split(call.get(variable)?).0.rsplit(|byte| *byte == b' ');
-    String::from_utf8(
-        words
-            .find_map(|word| word.strip_prefix(AUTH.as_bytes()))?
-            .to_vec(),
-    )
-    .ok()
+    let name = words.find_map(|word| word.strip_prefix(AUTH.as_bytes()))?;
+    String::from_utf8(name.to_vec()).ok()
 }
 
 /// Takes each jobserver that `is_ours` out of the environment, with its `-j`. Returns whether [`FLAGS`] had one.
@@ -72,10 +61,9 @@ pub(super) fn remove_jobserver(call: &mut Invocation, is_ours: impl Fn(&str) -> 
             let mut words = Vec::from_iter(options.split(|byte| *byte == b' '));
             words.retain(|word| !word.starts_with(b"--jobserver-"));
             // A further one is the user's.
-            words
-                .iter()
-                .position(|word| word.starts_with(b"-j"))
-                .map(|at| words.remove(at));
+            if let Some(at) = words.iter().position(|word| word.starts_with(b"-j")) {
+                words.remove(at);
+            }
             match [&words.join(&b' '), definitions].concat() {
                 rest if rest.is_empty() && variable == CARGO_FLAGS => call.remove(variable),
                 rest => call.set(variable, rest),
@@ -103,8 +91,6 @@ pub(super) fn add_jobs(
     } else {
         ""
     };
-    call.set(
-        variable,
-        [options, new.as_bytes(), gap.as_bytes(), definitions].concat(),
-    );
+    let value = [options, new.as_bytes(), gap.as_bytes(), definitions].concat();
+    call.set(variable, value);
 }

@@ -63,11 +63,8 @@ impl Parallelism {
             let implied = self.leave_jobserver(&found, &mut call, scope);
             let wish = match Wish::of(&found, &call, &directory) {
                 None | Some(Wish::Other | Wish::InOrder) if implied.is_some() => implied,
-                None if found
-                    .tool
-                    .needs
-                    .as_ref()
-                    .is_some_and(|text| !self.features.search(pid, text)) =>
+                None if let Some(text) = &found.tool.needs
+                    && !self.features.search(pid, text) =>
                 {
                     Some(Wish::Other)
                 }

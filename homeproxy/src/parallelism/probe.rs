@@ -21,38 +21,26 @@ impl Features {
     /// Searches the program of process `pid` for `text`, and the library of the same name, as which distributions ship Node.
     pub(super) fn search(&mut self, pid: i32, text: &str) -> bool {
         let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-        *self
-            .0
-            .entry((program, text.to_owned()))
-            .or_insert_with_key(|(program, _)| {
-                let contains = |path: &Path| {
-                    let file = mapped_files::open(path).ok()?;
-                    AhoCorasick::new([text])
-                        .ok()?
-                        .stream_find_iter(file)
-                        .next()?
-                        .ok()
-                };
-                let library = format!(
-                    "lib{}.so",
-                    program.file_name().unwrap_or_default().display()
-                );
-                let near = LIBRARIES
-                    .iter()
-                    .flat_map(|directory| fs::read_dir(program.with_file_name(directory)))
-                    .flatten()
-                    .flatten();
-                let libraries = near.filter(|entry| {
-                    entry
-                        .file_name()
-                        .as_encoded_bytes()
-                        .starts_with(library.as_bytes())
-                });
-                [program.clone()]
-                    .into_iter()
-                    .chain(libraries.map(|entry| entry.path()))
-                    .any(|path| contains(&path).is_some())
-            })
+        let known = self.0.entry((program, text.to_owned()));
+        *known.or_insert_with_key(|(program, _)| {
+            let contains = |path: &Path| {
+                let file = mapped_files::open(path).ok()?;
+                let search = AhoCorasick::new([text]).ok()?;
+                search.stream_find_iter(file).next()?.ok()
+            };
+            let name = program.file_name().unwrap_or_default();
+            let library = format!("lib{}.so", name.display());
+            let near = LIBRARIES
+                .iter()
+                .flat_map(|directory| fs::read_dir(program.with_file_name(directory)))
+                .flatten()
+                .flatten();
+            let mut libraries = near.filter(|entry| {
+                let name = entry.file_name();
+                name.as_encoded_bytes().starts_with(library.as_bytes())
+            });
+            contains(program).is_some() || libraries.any(|entry| contains(&entry.path()).is_some())
+        })
     }
 }
 

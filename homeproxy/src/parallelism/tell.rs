@@ -51,10 +51,8 @@ impl Parallelism {
                         && (shares > 1 || value.text.parse::<u32>().is_err()) =>
                 {
                     let word = &mut call.arguments[value.index];
-                    word.splice(
-                        word.len() - value.text.len()..,
-                        plan.numbers.cores.div_ceil(shares).to_string().bytes(),
-                    );
+                    let share = plan.numbers.cores.div_ceil(shares).to_string();
+                    word.splice(word.len() - value.text.len().., share.bytes());
                     continue;
                 }
                 _ => continue,
@@ -85,27 +83,19 @@ impl Parallelism {
                         && self.features.search(pid, KNOWS_JOBSERVER) => {}
                 (Some(Special::Cargo), jobserver) => {
                     // Build scripts get it as NUM_JOBS.
-                    call.set(
-                        "CARGO_BUILD_JOBS",
-                        number.min(plan.numbers.cores).to_string(),
-                    );
+                    let jobs = number.min(plan.numbers.cores);
+                    call.set("CARGO_BUILD_JOBS", jobs.to_string());
                     if jobserver.is_some() {
                         make::add_jobs(&mut call, make::CARGO_FLAGS, number, jobserver);
                     }
                 }
                 // It starts a thread for each token that it gets.
                 (Some(Special::Rustc), _) => {
-                    if let Some(name) =
-                        self.tokens
-                            .connect(pid, Purpose::ThreadsOn(node), Style::NamedPipe)
-                    {
-                        let threads = self
-                            .cores
-                            .get(&node)
-                            .map_or(plan.numbers.home, |cores| *cores)
-                            .clamp(1, number);
-                        self.tokens
-                            .resize(Purpose::ThreadsOn(node), threads as usize - 1);
+                    let purpose = Purpose::ThreadsOn(node);
+                    if let Some(name) = self.tokens.connect(pid, purpose, Style::NamedPipe) {
+                        let cores = self.cores.get(&node).copied();
+                        let threads = cores.unwrap_or(plan.numbers.home).clamp(1, number);
+                        self.tokens.resize(purpose, threads as usize - 1);
                         make::add_jobs(&mut call, make::CARGO_FLAGS, threads, Some(&name));
                         process.role = Some(Role::Compiler);
                     }

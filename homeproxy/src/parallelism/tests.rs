@@ -26,11 +26,8 @@ fn invocation(command: &str) -> Invocation {
 
 fn wish(command: &str, directory: &Path) -> Option<Wish> {
     let call = invocation(command);
-    Wish::of(
-        Table::with(&[]).find(&call.words()).first().expect(command),
-        &call,
-        directory,
-    )
+    let found = Table::with(&[]).find(&call.words());
+    Wish::of(found.first().expect(command), &call, directory)
 }
 
 #[test]
@@ -151,13 +148,7 @@ fn options_are_added_where_the_tool_takes_them() {
         ("cargo-nextest nextest __double-spawn -- run", None),
     ] {
         let found = Table::with(&[]).find(&invocation(command).words());
-        assert_eq!(
-            found
-                .iter()
-                .find(|found| found.tool.drives())
-                .map(|found| found.line.room),
-            expected,
-            "{command}"
-        );
+        let driver = found.iter().find(|found| found.tool.drives());
+        assert_eq!(driver.map(|found| found.line.room), expected, "{command}");
     }
 }

@@ -49,12 +49,10 @@ impl Tokens {
             ),
         };
         let name = match style {
-            Style::NamedPipe => format!(
-                "fifo:{}",
-                server
-                    .path_for(pid)
-                    .filter(|path| !path.contains([' ', '$', '\\']))?
-            ),
+            Style::NamedPipe => {
+                let path = server.path_for(pid)?;
+                (!path.contains([' ', '$', '\\'])).then(|| format!("fifo:{path}"))?
+            }
             Style::Descriptors => server
                 .open_in(pid)
                 .map(|[read, write]| format!("{read},{write}"))?,
@@ -77,10 +75,9 @@ impl Tokens {
     /// Replaces the tokens of killed tools. The living ones hold so many for `processes`.
     pub(super) fn recount(&self, processes: usize) {
         for (purpose, server) in &self.servers {
-            server.recount(if *purpose == Purpose::Processes {
-                processes
-            } else {
-                0
+            server.recount(match purpose {
+                Purpose::Processes => processes,
+                Purpose::ThreadsOn(_) => 0,
             });
         }
     }

@@ -39,24 +39,18 @@ impl Wish {
         let in_options = |name: &String| {
             let mut words = Vec::from_iter(call.text(name).split_whitespace().map(str::to_owned));
             // In MAKEFLAGS the first word needs no hyphen.
-            words
-                .first_mut()
-                .filter(|word| !word.starts_with('-'))
-                .into_iter()
-                .for_each(|word| word.insert(0, '-'));
+            if let Some(word) = words.first_mut().filter(|word| !word.starts_with('-')) {
+                word.insert(0, '-');
+            }
             Wish::in_line(tool, &CommandLine::split(tool, &words, 0))
         };
         let mut files = tool
             .files
             .iter()
             .flat_map(|file| paths(file, call, directory));
+        let mut variables = tool.variables.iter().chain(tool.environment.keys());
         typed
-            .or_else(|| {
-                tool.variables
-                    .iter()
-                    .chain(tool.environment.keys())
-                    .find_map(in_variable)
-            })
+            .or_else(|| variables.find_map(in_variable))
             .or_else(|| tool.option_variables.iter().find_map(in_options))
             .or_else(|| files.find_map(|file| Wish::in_text(&read(&file), &tool.settings)))
             .or_else(|| {
@@ -74,16 +68,11 @@ impl Wish {
 
     pub(super) fn in_line(tool: &Tool, line: &CommandLine) -> Option<Wish> {
         // nextest takes some of its options behind `--`.
-        let is_exempt = line.has_option(&tool.unless)
-            || line
-                .operands
-                .iter()
-                .any(|word| tool.unless.contains(&word.text));
-        is_exempt.then_some(Wish::Other).or_else(|| {
-            line.values(&tool.options)
-                .last()
-                .map(|value| Wish::parse(&value.text))
-        })
+        let mut operands = line.operands.iter();
+        if line.has_option(&tool.unless) || operands.any(|word| tool.unless.contains(&word.text)) {
+            return Some(Wish::Other);
+        }
+        Some(Wish::parse(&line.values(&tool.options).last()?.text))
     }
 
     /// Finds one of these `settings` outside of comments.
@@ -97,12 +86,8 @@ impl Wish {
             let value = values.find(|value| {
                 !value.starts_with(|c: char| c.is_ascii_lowercase()) || !line.contains("--j")
             })?;
-            Some(Wish::parse(
-                value
-                    .trim_start_matches('=')
-                    .split(['-', ',', '}'])
-                    .next()?,
-            ))
+            let mut words = value.trim_start_matches('=').split(['-', ',', '}']);
+            words.next().map(Wish::parse)
         })
     }
 }

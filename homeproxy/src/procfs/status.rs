@@ -153,11 +153,8 @@ impl Usage {
             waits_at_home: body.is_some_and(|body| body.state == 'D'),
             ..Circumstances::default()
         };
-        state(
-            self.state,
-            body.map(|body| (body.state, body.threads)),
-            known,
-        )
+        let body = body.map(|body| (body.state, body.threads));
+        state(self.state, body, known)
     }
 }
 
@@ -190,10 +187,8 @@ pub(crate) fn stat(deputy: &str, body: Option<&str>, known: Circumstances) -> St
             out.push_str(&all.to_string());
             continue;
         }
-        match (index + 1, theirs) {
-            (field, Some(theirs)) if BODYS_FIELDS.contains(&field) => out.push_str(theirs),
-            _ => out.push_str(own),
-        }
+        let theirs = theirs.filter(|_| BODYS_FIELDS.contains(&(index + 1)));
+        out.push_str(theirs.unwrap_or(own));
     }
     out.push('\n');
     out

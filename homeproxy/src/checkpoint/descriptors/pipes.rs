@@ -121,12 +121,8 @@ fn peek(end: &File, capacity: i32) -> io::Result<Vec<u8>> {
     let source = open(&link_to(end), false)?;
     let (mut copy, into) = io::pipe()?;
     fcntl(&into, FcntlArg::F_SETPIPE_SZ(capacity))?;
-    match tee(
-        &source,
-        &into,
-        capacity as usize,
-        SpliceFFlags::SPLICE_F_NONBLOCK,
-    ) {
+    let flags = SpliceFFlags::SPLICE_F_NONBLOCK;
+    match tee(&source, &into, capacity as usize, flags) {
         Ok(_) | Err(Errno::EAGAIN) => drop(into),
         Err(errno) => return Err(errno.into()),
     }

@@ -65,13 +65,11 @@ impl RegularFiles {
     pub(crate) fn add(&mut self, link: &Path, used: Use) -> io::Result<u32> {
         let file = open_path(link)?;
         let meta = file.metadata()?;
-        let index = *self
-            .by_inode
-            .entry((meta.dev(), meta.ino()))
-            .or_insert_with(|| {
-                self.all.push((file, Vec::new()));
-                self.all.len() as u32 - 1
-            });
+        let known = self.by_inode.entry((meta.dev(), meta.ino()));
+        let index = *known.or_insert_with(|| {
+            self.all.push((file, Vec::new()));
+            self.all.len() as u32 - 1
+        });
         self.all[index as usize].1.push(used);
         Ok(index)
     }

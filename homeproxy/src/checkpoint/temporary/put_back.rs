@@ -76,18 +76,14 @@ impl Made {
     /// Keeps them, and gives them the permissions that they have in `all`.
     pub(in crate::checkpoint) fn keep(mut self, all: &[Temporary]) -> io::Result<()> {
         let made = std::collections::BTreeSet::from_iter(std::mem::take(&mut self.0));
-        let own = all
-            .iter()
-            .rev()
-            .filter(|entry| made.contains(as_path(&entry.path)));
-        for entry in
-            own.filter(|entry| matches!(entry.kind, TemporaryKind::Directory | TemporaryKind::Fifo))
-        {
-            fs::set_permissions(
-                as_path(&entry.path),
-                Permissions::from_mode(entry.mode & 0o7777),
-            )?;
-            set_time(entry)?;
+        for entry in all.iter().rev() {
+            let path = as_path(&entry.path);
+            if made.contains(path)
+                && matches!(entry.kind, TemporaryKind::Directory | TemporaryKind::Fifo)
+            {
+                fs::set_permissions(path, Permissions::from_mode(entry.mode & 0o7777))?;
+                set_time(entry)?;
+            }
         }
         Ok(())
     }
@@ -158,15 +154,8 @@ fn fill(entry: &Temporary, file: &File, checkpoint: &[u8]) -> io::Result<()> {
 }
 
 fn set_time(entry: &Temporary) -> io::Result<()> {
-    let (time, own) = (
-        TimeSpec::new(entry.modified.0, entry.modified.1),
-        UtimensatFlags::NoFollowSymlink,
-    );
-    Ok(utimensat(
-        AT_FDCWD,
-        as_path(&entry.path),
-        &time,
-        &time,
-        own,
-    )?)
+    let time = TimeSpec::new(entry.modified.0, entry.modified.1);
+    let own = UtimensatFlags::NoFollowSymlink;
+    let path = as_path(&entry.path);
+    Ok(utimensat(AT_FDCWD, path, &time, &time, own)?)
 }

@@ -58,10 +58,8 @@ pub(in crate::checkpoint) fn save(
     // Last in, first out: a `TMPDIR` within another entry is reached by that.
     due.reverse();
     while let Some((path, is_named)) = due.pop() {
-        let entry = match seen
-            .insert(path.clone())
-            .then(|| saver.entry(&path, is_named))
-        {
+        let is_new = seen.insert(path.clone());
+        let entry = match is_new.then(|| saver.entry(&path, is_named)) {
             Some(Ok(Some(entry))) => entry,
             // Another program's may vanish, or be closed to us.
             Some(Err(error)) if is_named && error.kind() != io::ErrorKind::NotFound => {
@@ -124,11 +122,8 @@ fn are_named(
     checkpoint: &Checkpoint,
     file: &File,
 ) -> anyhow::Result<Vec<bool>> {
-    let names = Vec::from_iter(
-        paths
-            .iter()
-            .map(|path| path.file_name().unwrap_or_default().as_bytes()),
-    );
+    let names = paths.iter().map(|of| of.file_name().unwrap_or_default());
+    let names = Vec::from_iter(names.map(OsStr::as_bytes));
     let pids = BTreeSet::from_iter(checkpoint.ids().map(|pid| pid.to_string().into_bytes()));
     let has_pid = |name: &&[u8]| {
         name.split(|byte| !byte.is_ascii_digit())

@@ -50,7 +50,7 @@ impl Offer {
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        lock(&self.offers.by_number).remove(&self.number);
+        lock(&self.offers).remove(&self.number);
     }
 }
 
@@ -59,11 +59,8 @@ fn opened(lane: &Receiver<Halves>) -> Result<Halves, LaneError> {
     lane.map_err(|_| LaneError::Refused("the host has not started the page transfer"))
 }
 
-/// Offers whose lanes may still be opened.
-#[derive(Default)]
-struct Offers {
-    by_number: Mutex<HashMap<u64, Awaited>>,
-}
+/// Offers whose lanes may still be opened, by number.
+type Offers = Mutex<HashMap<u64, Awaited>>;
 
 /// Receivers of an offer's lanes.
 #[derive(Clone)]
@@ -136,7 +133,7 @@ impl Arrivals {
             wanted,
             open: Arc::clone(&open),
         };
-        lock(&self.offers.by_number).insert(number, awaited);
+        lock(&self.offers).insert(number, awaited);
         Offer {
             number,
             offers: Arc::clone(&self.offers),
@@ -148,9 +145,7 @@ impl Arrivals {
 
     /// A host has opened a lane with pages.
     pub(crate) fn offered(&self, host: &Arc<Host>, opening: Opening, lane: Halves, open: Open) {
-        let awaited = lock(&self.offers.by_number)
-            .get(&opening.departure)
-            .cloned();
+        let awaited = lock(&self.offers).get(&opening.departure).cloned();
         let Some(awaited) = awaited.filter(|awaited| Arc::ptr_eq(&awaited.host, host)) else {
             let pid = opening.pid;
             return tracing::debug!("pages of process {pid}, for which nobody waits");

@@ -48,16 +48,12 @@ pub(crate) fn send_image(
     high_descriptors::find(deputy);
     let is_apart = deputy.sharing_parent().is_some() || deputy.host.is_near();
     let signals = signals | high_descriptors::flag(deputy) | if is_apart { RUNS_APART } else { 0 };
-    sender.begin().extend_from_slice(
-        [signals, program.map_or(u64::MAX, u64::from)]
-            .map(u64::to_le_bytes)
-            .as_flattened(),
-    );
+    let head = [signals, program.map_or(u64::MAX, u64::from)].map(u64::to_le_bytes);
+    sender.begin().extend_from_slice(head.as_flattened());
     sender.queue(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
     if let Contents::Bytes(pages) = &captured.contents {
-        send_parts(pages, frame, sender)?;
-        return Ok(());
+        return send_parts(pages, frame, sender);
     }
     sender.begin().extend_from_slice(&page_bytes.to_le_bytes());
     sender.send_packed(Kind::ImagePart, frame.request)?;

@@ -117,10 +117,7 @@ impl Precopy {
         done(sent.map_err(|error| error.to_string()));
         if is_sent {
             let progress = lock(&self.progress);
-            drop(
-                self.changed
-                    .wait_while(progress, |progress| !progress.is_over),
-            );
+            drop(self.changed.wait_while(progress, |of| !of.is_over));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The rest of a process's memory in its deputy: pages that its body may ask for, and pages that
 //! pre-copy has brought home. [`crate::migration::deputy_memory`] maps and unmaps them.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -70,12 +70,12 @@ impl Kept {
 
     /// Whether the deputy has any of it.
     pub(crate) fn is_here(&self) -> bool {
-        self.state.load(Ordering::SeqCst) != NOT_HERE
+        self.state.load(SeqCst) != NOT_HERE
     }
 
     /// Whether the body still needs some of it.
     pub(crate) fn is_needed(&self) -> bool {
-        matches!(self.state.load(Ordering::SeqCst), HERE | DROPPING) || lock(&self.offer).is_some()
+        matches!(self.state.load(SeqCst), HERE | DROPPING) || lock(&self.offer).is_some()
     }
 
     /// Returns where pages are that follow the image, if not here.
@@ -85,7 +85,7 @@ impl Kept {
 
     /// Whether an idle thread of the deputy is to unmap it.
     pub(crate) fn is_due(&self) -> bool {
-        self.state.load(Ordering::SeqCst) == DUE
+        self.state.load(SeqCst) == DUE
     }
 
     /// Notes the pages that follow the image.
@@ -101,9 +101,7 @@ impl Kept {
     /// Marks the memory as no longer needed: the next idle thread of the deputy unmaps it.
     pub(crate) fn make_due(&self) {
         // Fails if there is none, or if it is due already.
-        let _ = self
-            .state
-            .compare_exchange(HERE, DUE, Ordering::SeqCst, Ordering::SeqCst);
+        let _ = self.state.compare_exchange(HERE, DUE, SeqCst, SeqCst);
     }
 
     /// Drops the offer of the previous host: the body has all pages.
@@ -114,15 +112,13 @@ impl Kept {
     /// Takes over the unmapping of memory that is due. Returns its ranges, or `None` if another
     /// thread does that, or there is nothing to unmap. [`Kept::end_drop`] ends it.
     pub(crate) fn begin_drop(&self) -> Option<Vec<(u64, u64)>> {
-        let mine = self
-            .state
-            .compare_exchange(DUE, DROPPING, Ordering::SeqCst, Ordering::SeqCst);
+        let mine = self.state.compare_exchange(DUE, DROPPING, SeqCst, SeqCst);
         mine.ok().map(|_| lock(&self.ranges).clone())
     }
 
     /// The memory has been unmapped.
     pub(crate) fn end_drop(&self) {
-        self.state.store(NOT_HERE, Ordering::SeqCst);
+        self.state.store(NOT_HERE, SeqCst);
         drop(lock(&self.lock));
         self.changed.notify_all();
     }
@@ -138,7 +134,7 @@ impl Kept {
     /// Memory is about to be mapped for pages that come ahead of the body.
     pub(crate) fn begin_map(&self) {
         lock(&self.ranges).clear();
-        self.state.store(HERE, Ordering::SeqCst);
+        self.state.store(HERE, SeqCst);
     }
 
     /// Records that these ranges have been mapped.

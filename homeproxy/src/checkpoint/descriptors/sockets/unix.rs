@@ -58,12 +58,8 @@ fn describe(inode: u64) -> Option<Described> {
         !0,
         !0,
     ];
-    socket::send(
-        kernel.as_raw_fd(),
-        request.map(u32::to_ne_bytes).as_flattened(),
-        MsgFlags::empty(),
-    )
-    .ok()?;
+    let words = request.map(u32::to_ne_bytes);
+    socket::send(kernel.as_raw_fd(), words.as_flattened(), MsgFlags::empty()).ok()?;
     let mut answer = [0; 512];
     let bytes = socket::recv(kernel.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT).ok()?;
     // struct nlmsghdr and struct unix_diag_msg; attributes follow.
@@ -211,10 +207,9 @@ pub(in crate::checkpoint) fn make(saved: &SocketPair, checkpoint: &[u8]) -> io::
         let set_room = |bytes: usize| socket::setsockopt(end, sockopt::SndBuf, &(bytes / 2));
         set_room(usual + 2 * peer.unread.bytes as usize)?;
         refill(end, own, peer, checkpoint)?;
-        set_room(if own.send_bytes == 0 {
-            usual
-        } else {
-            own.send_bytes as usize
+        set_room(match own.send_bytes {
+            0 => usual,
+            bytes => bytes as usize,
         })?;
     }
     Ok(ends.map(File::from))
