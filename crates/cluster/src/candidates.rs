@@ -9,7 +9,7 @@ use rand::Rng;
 
 use crate::cost::Scale;
 use crate::distance::{self, Route};
-use crate::explanation::{Figures, Why};
+use crate::explanation::{Action, Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{JOBS_VERSION, Known, Load, NodeId, shares};
 use crate::program::{Basis, Need};
@@ -85,14 +85,18 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// Returns the figures of a decision for this node.
-    pub(crate) fn added_to(&self, figures: Figures) -> Figures {
-        Figures {
-            there: self.seconds,
-            moving: self.moving,
-            round_trip: figures.round_trip.max(self.round_trip),
-            cost_there: self.cost,
-            ..figures
+    /// Returns the decision to go to this node, whose figures are added to `figures`.
+    pub(crate) fn decision(&self, why: Why, figures: Figures) -> Decision {
+        Decision {
+            action: Action::Go(self.node),
+            why,
+            figures: Figures {
+                there: self.seconds,
+                moving: self.moving,
+                round_trip: figures.round_trip.max(self.round_trip),
+                cost_there: self.cost,
+                ..figures
+            },
         }
     }
 }

@@ -112,6 +112,14 @@ pub struct Decision {
 const OVERLOADED: f64 = 1.05;
 
 impl Decision {
+    pub(crate) fn stay(why: Why, figures: Figures) -> Decision {
+        Decision {
+            action: Action::Stay,
+            why,
+            figures,
+        }
+    }
+
     /// Returns the reason as one clause for the user. `here` is the name of the node that the process is on.
     pub fn reason(&self, here: &str) -> String {
         let fixed = match self.why {

@@ -7,9 +7,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use rand::{Rng, RngExt};
+use rand::Rng;
 
 use crate::load::{Known, Load, NodeId};
+use crate::random::below;
 
 /// Most vectors in a window, hence in a message: they fit one datagram of 64 KiB with room.
 pub const WINDOW_MAX: usize = 256;
@@ -73,13 +74,8 @@ impl Board {
 
     /// Everything known of other nodes, in no order: the window only, unless all are kept.
     pub fn all(&self) -> impl Iterator<Item = &Known> {
-        let (all, window) = match &self.all {
-            Some(all) => (Some(all.values()), None),
-            None => (None, Some(self.window.iter())),
-        };
-        all.into_iter()
-            .flatten()
-            .chain(window.into_iter().flatten())
+        let window = self.window.iter().filter(|_| self.all.is_none());
+        self.all.iter().flat_map(HashMap::values).chain(window)
     }
 
     /// Writes the next gossip message into `message`: `own` at the front, then the freshest
@@ -169,15 +165,13 @@ impl Board {
 pub fn partner(members: &[NodeId], me: NodeId, random: &mut impl Rng) -> Option<NodeId> {
     // If a few random tries find only `me`, count the other members.
     for _ in 0..8 {
-        let one = *members.get(random.random_range(0..members.len().max(1)))?;
+        let one = *members.get(below(random, members.len()))?;
         if one != me {
             return Some(one);
         }
     }
     let others: Vec<NodeId> = members.iter().copied().filter(|m| *m != me).collect();
-    others
-        .get(random.random_range(0..others.len().max(1)))
-        .copied()
+    others.get(below(random, others.len())).copied()
 }
 
 /// Steps until every window holds `w` vectors when all start with none, for `n` nodes: the

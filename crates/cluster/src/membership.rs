@@ -5,12 +5,12 @@
 //! the whole list from one member ([`Membership::standings`], [`Membership::merge`]), over a
 //! connection.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
+pub use foca::State as Liveness;
 use foca::{Foca, Identity, Notification, OwnedNotification, PeriodicParams, Timer};
 use serde::{Deserialize, Serialize};
 
@@ -165,17 +165,6 @@ pub struct Standing {
     pub state: Liveness,
 }
 
-/// State of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Liveness {
-    /// The member answers.
-    Alive,
-    /// The member did not answer, and can still refute its death.
-    Suspect,
-    /// The member is dead or has left.
-    Down,
-}
-
 /// A message that cannot be used, or one that cannot be encoded.
 #[derive(Debug, thiserror::Error)]
 #[error("membership: {0}")]
@@ -188,39 +177,14 @@ pub struct Membership {
 }
 
 /// Requests of the library, gathered while it works.
+#[derive(Default)]
 struct Clockwork {
     now: Duration,
-    timers: BinaryHeap<Reverse<Alarm>>,
+    /// By time and number: earliest first; alarms of the same moment in the order in which they were set.
+    timers: BTreeMap<(Duration, u64), Timer<Peer>>,
     alarms: u64,
     active: Vec<Peer>,
     effects: Effects,
-}
-
-/// Order: earliest first; alarms of the same moment in the order in which they were set.
-struct Alarm {
-    due: Duration,
-    number: u64,
-    timer: Timer<Peer>,
-}
-
-impl PartialEq for Alarm {
-    fn eq(&self, other: &Alarm) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Eq for Alarm {}
-
-impl PartialOrd for Alarm {
-    fn partial_cmp(&self, other: &Alarm) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Alarm {
-    fn cmp(&self, other: &Alarm) -> std::cmp::Ordering {
-        (self.due, self.number).cmp(&(other.due, other.number))
-    }
 }
 
 impl foca::Runtime<Peer> for &mut Clockwork {
@@ -256,11 +220,7 @@ impl foca::Runtime<Peer> for &mut Clockwork {
 
     fn submit_after(&mut self, timer: Timer<Peer>, after: Duration) {
         self.alarms += 1;
-        self.timers.push(Reverse(Alarm {
-            due: self.now + after,
-            number: self.alarms,
-            timer,
-        }));
+        self.timers.insert((self.now + after, self.alarms), timer);
     }
 }
 
@@ -269,13 +229,7 @@ impl Membership {
     pub fn new(me: Peer, timing: Timing, seed: u64) -> Membership {
         Membership {
             foca: Foca::new(me, timing.config(), Random::new(seed), MemberCodec),
-            clockwork: Clockwork {
-                now: Duration::ZERO,
-                timers: BinaryHeap::new(),
-                alarms: 0,
-                active: Vec::new(),
-                effects: Effects::default(),
-            },
+            clockwork: Clockwork::default(),
         }
     }
 
@@ -291,7 +245,7 @@ impl Membership {
 
     /// When [`tick`](Membership::tick) has something to do.
     pub fn due(&self) -> Option<Duration> {
-        self.clockwork.timers.peek().map(|Reverse(a)| a.due)
+        self.clockwork.timers.keys().next().map(|(due, _)| *due)
     }
 
     /// Asks the node at this address to let this one in. Ask again until there are members: the
@@ -312,19 +266,14 @@ impl Membership {
 
     /// Handles alarms that are due. After an error the next call handles the rest.
     pub fn tick(&mut self, now: Duration) -> Result<Effects, MemberError> {
-        self.clockwork.now = self.clockwork.now.max(now);
-        while let Some(Reverse(alarm)) = self.clockwork.timers.peek() {
-            if alarm.due > now {
-                break;
+        self.work(now, |foca, clockwork| {
+            while let Some(alarm) = clockwork.timers.first_entry()
+                && alarm.key().0 <= now
+            {
+                foca.handle_timer(alarm.remove(), &mut *clockwork)?;
             }
-            let Some(Reverse(alarm)) = self.clockwork.timers.pop() else {
-                break;
-            };
-            self.foca
-                .handle_timer(alarm.timer, &mut self.clockwork)
-                .map_err(MemberError)?;
-        }
-        Ok(std::mem::take(&mut self.clockwork.effects))
+            Ok(())
+        })
     }
 
     /// Notifies others that this node leaves. It takes no part afterwards.
@@ -343,11 +292,7 @@ impl Membership {
         let others = self.foca.iter_membership_state().map(|member| Standing {
             peer: *member.id(),
             incarnation: member.incarnation(),
-            state: match member.state() {
-                foca::State::Alive => Liveness::Alive,
-                foca::State::Suspect => Liveness::Suspect,
-                foca::State::Down => Liveness::Down,
-            },
+            state: member.state(),
         });
         me.chain(others).collect()
     }
@@ -360,14 +305,8 @@ impl Membership {
         tell: bool,
         now: Duration,
     ) -> Result<Effects, MemberError> {
-        let updates = standings.iter().take(STANDINGS_MAX).map(|s| {
-            let state = match s.state {
-                Liveness::Alive => foca::State::Alive,
-                Liveness::Suspect => foca::State::Suspect,
-                Liveness::Down => foca::State::Down,
-            };
-            foca::Member::new(s.peer, s.incarnation, state)
-        });
+        let standings = standings.iter().take(STANDINGS_MAX);
+        let updates = standings.map(|s| foca::Member::new(s.peer, s.incarnation, s.state));
         self.work(now, |foca, clockwork| {
             foca.apply_many(updates, tell, clockwork)
         })
@@ -425,12 +364,15 @@ mod tests {
         heard
     }
 
+    /// Has the second node join the first; returns as [`settle`].
+    fn join(nodes: &mut [Membership], now: Duration) -> Vec<(usize, News)> {
+        let effects = nodes[1].join(peer(1, 0).address, now).expect("announced");
+        settle(nodes, 1, effects, now)
+    }
+
     fn pair() -> [Membership; 2] {
         let mut nodes = [alone(1, 1), alone(2, 1)];
-        let effects = nodes[1]
-            .join(peer(1, 0).address, SECOND)
-            .expect("announced");
-        settle(&mut nodes, 1, effects, SECOND);
+        join(&mut nodes, SECOND);
         nodes
     }
 
@@ -455,10 +397,7 @@ mod tests {
     fn a_node_that_starts_again_is_another_life_of_the_same() {
         let mut nodes = pair();
         nodes[1] = alone(2, 7);
-        let effects = nodes[1]
-            .join(peer(1, 0).address, 3 * SECOND)
-            .expect("announced");
-        let heard = settle(&mut nodes, 1, effects, 3 * SECOND);
+        let heard = join(&mut nodes, 3 * SECOND);
         let again = News::Again {
             before: peer(2, 1),
             now: peer(2, 7),
@@ -487,10 +426,7 @@ mod tests {
         const NOW: u64 = 1_800_000_000;
         for ahead in [1, 8 * 3600, 2 * 24 * 3600, 50 * 365 * 24 * 3600] {
             let mut nodes = [alone(1, 1), alone(2, Peer::life_at(NOW + ahead))];
-            let effects = nodes[1]
-                .join(peer(1, 0).address, SECOND)
-                .expect("announced");
-            settle(&mut nodes, 1, effects, SECOND);
+            join(&mut nodes, SECOND);
             nodes[1] = alone(2, Peer::life_at(NOW));
             let mut messages = 0;
             let effects = nodes[1]

@@ -114,7 +114,7 @@ pub fn leave(step: &Step<'_>, settings: &Settings, random: &mut impl Rng) -> Vec
     if step.here.closed {
         for process in &movable {
             if process.home != step.here.node {
-                orders.extend(drain(step, process, &mut taken, settings, random));
+                orders.push(drain(step, process, &mut taken, settings, random));
             }
         }
         return orders;
@@ -260,26 +260,21 @@ fn consider(
     random: &mut impl Rng,
 ) -> Decision {
     let mut figures = step.figures(process, settings);
-    let stay = |why, figures| Decision {
-        action: Action::Stay,
-        why,
-        figures,
-    };
     let own = process.home == step.here.node;
     if process.rules.locked {
-        return stay(Why::Locked, figures);
+        return Decision::stay(Why::Locked, figures);
     }
     if own && process.rules.home {
-        return stay(Why::KeptHome, figures);
+        return Decision::stay(Why::KeptHome, figures);
     }
     if process.just_came(step.now, settings) {
-        return stay(Why::JustCame, figures);
+        return Decision::stay(Why::JustCame, figures);
     }
     if process.is_placed && process.better.is_none() {
-        return stay(Why::HasSlot, figures);
+        return Decision::stay(Why::HasSlot, figures);
     }
     if own && figures.load < settings.leave_above {
-        return stay(Why::HomeIdle, figures);
+        return Decision::stay(Why::HomeIdle, figures);
     }
     let staying = Staying {
         seconds: figures.here,
@@ -294,13 +289,9 @@ fn consider(
         .filter(|known| process.may_gain_on(known.load.node));
     let found = query.best(places, Some(staying), &mut figures, random);
     match found {
-        Err(why) => stay(why, figures),
-        Ok(best) if process.is_short(step.here, best.moving) => stay(Why::Short, figures),
-        Ok(best) => Decision {
-            action: Action::Go(best.node),
-            why: Why::Sooner,
-            figures: best.added_to(figures),
-        },
+        Err(why) => Decision::stay(why, figures),
+        Ok(best) if process.is_short(step.here, best.moving) => Decision::stay(Why::Short, figures),
+        Ok(best) => best.decision(Why::Sooner, figures),
     }
 }
 
@@ -395,14 +386,9 @@ pub(crate) fn to_best<'k>(
     let mut figures = step.figures(process, settings);
     let query = step.query(process, in_flight, settings);
     let best = query.best(places, None, &mut figures, random).ok()?;
-    let figures = best.added_to(figures);
     let order = Order {
         process: process.process,
-        decision: Decision {
-            action: Action::Go(best.node),
-            why,
-            figures,
-        },
+        decision: best.decision(why, figures),
         charge: 0.0,
     };
     Some((best.node, order))
@@ -415,13 +401,13 @@ fn drain(
     taken: &mut Vec<NodeId>,
     settings: &Settings,
     random: &mut impl Rng,
-) -> Option<Order> {
+) -> Order {
     let (why, places) = (Why::Draining, step.places(guest));
     let Some((node, order)) = to_best(step, guest, why, places, taken, settings, random) else {
-        return Some(home(step, guest, why, settings));
+        return home(step, guest, why, settings);
     };
     taken.push(node);
-    Some(order)
+    order
 }
 
 /// Sends a guest home that spends too much of its time on forwarding, unless it is done sooner here
@@ -537,6 +523,23 @@ pub(crate) mod tests {
         }
     }
 
+    pub(crate) fn step<'a>(
+        here: &'a Load,
+        processes: &'a [Running<'a>],
+        known: &'a [Known],
+    ) -> Step<'a> {
+        Step {
+            here,
+            processes,
+            known,
+            links: &Link::LOOPBACK,
+            nodes: 3,
+            in_flight: &[],
+            leaving: 0,
+            now: NOW,
+        }
+    }
+
     fn decide(
         here: &Load,
         processes: &[Running<'_>],
@@ -544,14 +547,8 @@ pub(crate) mod tests {
         in_flight: &[NodeId],
     ) -> Vec<(u64, Action, Why)> {
         let step = Step {
-            here,
-            processes,
-            known,
-            links: &Link::LOOPBACK,
-            nodes: 3,
             in_flight,
-            leaving: 0,
-            now: NOW,
+            ..step(here, processes, known)
         };
         leave(&step, &Settings::default(), &mut Random::new(1))
             .iter()
@@ -642,15 +639,10 @@ pub(crate) mod tests {
         nearly_done.used = 0.03;
         let three = [running(10, 1, &locked), just_came, nearly_done];
         assert!(decide(&here(3.0, 3.0), &three, &[known(idle(2))], &[]).is_empty());
+        let (here, known) = (here(3.0, 3.0), [known(idle(2))]);
         let step = Step {
-            here: &here(3.0, 3.0),
-            processes: &three,
-            known: &[known(idle(2))],
-            links: &Link::LOOPBACK,
             nodes: 2,
-            in_flight: &[],
-            leaving: 0,
-            now: NOW,
+            ..step(&here, &three, &known)
         };
         let why = |p| explain(&step, p, &Settings::default(), &mut Random::new(1)).why;
         assert_eq!(
@@ -723,15 +715,11 @@ pub(crate) mod tests {
 
     /// Whether a process leaves a node with two runnable ones; the other node, or its home, is idle behind `link`.
     fn leaves_over(link: Link, process: Running<'_>) -> bool {
+        let (here, processes, known) = (here(2.0, 2.0), [process], [known(idle(9))]);
         let step = Step {
-            here: &here(2.0, 2.0),
-            processes: &[process],
-            known: &[known(idle(9))],
             links: &link,
             nodes: 2,
-            in_flight: &[],
-            leaving: 0,
-            now: NOW,
+            ..step(&here, &processes, &known)
         };
         !leave(&step, &Settings::default(), &mut Random::new(1)).is_empty()
     }

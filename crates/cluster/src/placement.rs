@@ -6,7 +6,7 @@ use rand::Rng;
 
 use crate::candidates::{As, Origin, Query, Rules, Staying, THRASHING, seconds, share};
 use crate::cost::Scale;
-use crate::explanation::{Action, Decision, Figures, Why};
+use crate::explanation::{Decision, Figures, Why};
 use crate::link::Links;
 use crate::load::{Known, Load};
 use crate::program::{Basis, Need};
@@ -43,57 +43,42 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
     let Start {
         need, rules, home, ..
     } = *start;
-    let scale = Scale::of(
-        start.nodes,
-        start
-            .known
-            .iter()
-            .map(|k| &k.load)
-            .chain(std::iter::once(home)),
-    );
+    let others = start.known.iter().map(|known| &known.load);
+    let scale = Scale::of(start.nodes, others.chain([home]));
     let crowded = home.memory_free < need.memory;
     let mut here = seconds(need.cpu, share(home, As::Own, 1.0, settings), 0.0);
     if crowded {
         here *= THRASHING;
     }
+    let runnable = start.lately.max(f64::from(home.runnable));
     let mut figures = Figures {
-        load: start.lately.max(f64::from(home.runnable)) / f64::from(home.cores),
+        load: runnable / f64::from(home.cores),
         cpu: need.cpu,
         memory: need.memory,
         memory_free: home.memory_free,
         round_trips: need.traffic.round_trips,
         here,
-        cost_here: scale.marginal(
-            home,
-            start.lately.max(f64::from(home.runnable)),
-            home.memory_used(),
-            need.memory,
-        ),
+        cost_here: scale.marginal(home, runnable, home.memory_used(), need.memory),
         ..Figures::default()
     };
-    let stay = |why, figures| Decision {
-        action: Action::Stay,
-        why,
-        figures,
-    };
     if home.closed {
-        return stay(Why::HomeDrains, figures);
+        return Decision::stay(Why::HomeDrains, figures);
     }
     if rules.locked {
-        return stay(Why::Locked, figures);
+        return Decision::stay(Why::Locked, figures);
     }
     if rules.home {
-        return stay(Why::KeptHome, figures);
+        return Decision::stay(Why::KeptHome, figures);
     }
     if !crowded && figures.load < settings.leave_above {
-        return stay(Why::HomeIdle, figures);
+        return Decision::stay(Why::HomeIdle, figures);
     }
     // Most unknown programs are short and make many calls. A long one loses little by being sampled at home first.
     let is_open = |known: &&Known| {
         crowded || need.basis != Basis::Guess || known.load.speed >= MUCH_FASTER * home.speed
     };
     if !start.known.is_empty() && !start.known.iter().any(|known| is_open(&known)) {
-        return stay(Why::Unknown, figures);
+        return Decision::stay(Why::Unknown, figures);
     }
     let query = Query {
         need,
@@ -125,29 +110,21 @@ pub fn place(start: &Start<'_>, settings: &Settings, random: &mut impl Rng) -> D
         random,
     );
     match found {
-        Err(why) => stay(why, figures),
-        Ok(best) => Decision {
-            action: Action::Go(best.node),
-            why: if crowded {
-                Why::MemoryShort
-            } else {
-                Why::Sooner
-            },
-            figures: best.added_to(figures),
-        },
+        Err(why) => Decision::stay(why, figures),
+        Ok(best) if crowded => best.decision(Why::MemoryShort, figures),
+        Ok(best) => best.decision(Why::Sooner, figures),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::explanation::Action;
     use crate::link::{Link, Traffic};
     use crate::load::tests::idle;
     use crate::load::{Features, NodeId};
+    use crate::migration::tests::{MIB, NOW, known};
     use crate::random::Random;
-
-    const MIB: u64 = 1 << 20;
-    const NOW: Duration = Duration::from_secs(100);
 
     fn cc1() -> Need {
         Need {
@@ -157,10 +134,6 @@ mod tests {
             features: Features(1),
             ..Need::default()
         }
-    }
-
-    fn known(load: Load) -> Known {
-        Known { load, taken: NOW }
     }
 
     fn busy(node: u64, processes: f32) -> Load {

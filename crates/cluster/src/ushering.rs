@@ -12,6 +12,8 @@
 //!
 //! While processes wait for memory (pressure) free memory counts as none, whatever the reason.
 
+use std::collections::BTreeMap;
+
 use rand::Rng;
 
 use crate::candidates::pressed;
@@ -31,7 +33,7 @@ struct Plan {
     memory: u64,
     growth: f64,
     /// Memory and growth promised to each target, with the number of processes.
-    promised: Vec<(NodeId, Promise)>,
+    promised: BTreeMap<NodeId, Promise>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -201,8 +203,7 @@ fn to_room(
 
 impl Plan {
     fn promise(&self, node: NodeId) -> Promise {
-        let found = self.promised.iter().find(|(of, _)| *of == node);
-        found.map_or(Promise::default(), |(_, promise)| *promise)
+        self.promised.get(&node).copied().unwrap_or_default()
     }
 
     /// The node as it is when everything promised has arrived.
@@ -215,17 +216,12 @@ impl Plan {
     }
 
     fn add(&mut self, process: &Running<'_>, to: NodeId, order: Order) {
-        let mut promise = self.promise(to);
-        self.promised.retain(|(node, _)| *node != to);
-        for (memory, growth) in [
-            (&mut self.memory, &mut self.growth),
-            (&mut promise.memory, &mut promise.growth),
-        ] {
-            *memory = memory.saturating_add(process.need.memory);
-            *growth += process.growth;
-        }
+        self.memory = self.memory.saturating_add(process.need.memory);
+        self.growth += process.growth;
+        let promise = self.promised.entry(to).or_default();
+        promise.memory = promise.memory.saturating_add(process.need.memory);
+        promise.growth += process.growth;
         promise.processes += 1;
-        self.promised.push((to, promise));
         self.orders.push(order);
     }
 }
@@ -240,7 +236,7 @@ mod tests {
     use crate::load::Load;
     use crate::load::tests::idle;
     use crate::migration::leave;
-    use crate::migration::tests::{MIB, NOW, known, running};
+    use crate::migration::tests::{MIB, known, running, step};
     use crate::random::Random;
 
     fn orders(step: &Step<'_>) -> Vec<(u64, NodeId)> {
@@ -251,19 +247,6 @@ mod tests {
             Action::Stay => None,
         });
         gone.collect()
-    }
-
-    fn step<'a>(here: &'a Load, processes: &'a [Running<'a>], known: &'a [Known]) -> Step<'a> {
-        Step {
-            here,
-            processes,
-            known,
-            links: &crate::link::Link::LOOPBACK,
-            nodes: 3,
-            in_flight: &[],
-            leaving: 0,
-            now: NOW,
-        }
     }
 
     /// A node with `all` and `free` memory in MiB.

@@ -66,7 +66,7 @@ fn compiler() -> Program {
 }
 
 /// An event of a build.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BuildEvent {
     Sample,
     Executed(u32),

@@ -35,8 +35,8 @@ pub struct Members {
     /// When each node learnt the latest news about the watched node.
     learnt: Vec<Option<Duration>>,
     watched: Option<(Peer, bool)>,
-    /// Number of reports that some node is down: for false alarms.
-    said_down: u64,
+    /// Reports of a death that did not happen.
+    pub false_alarms: u64,
     /// Messages and bytes sent so far.
     pub messages: u64,
     /// See `messages`.
@@ -79,7 +79,7 @@ impl Members {
             queued: 0,
             learnt: Vec::new(),
             watched: None,
-            said_down: 0,
+            false_alarms: 0,
             messages: 0,
             bytes: 0,
             errors: 0,
@@ -146,7 +146,7 @@ impl Members {
                 (News::Up(p), Some((watched, true))) if p == watched => {
                     self.learnt[node].get_or_insert(self.now);
                 }
-                (News::Down(_), _) => self.said_down += 1,
+                (News::Down(_), _) => self.false_alarms += 1,
                 _ => {}
             }
         }
@@ -240,11 +240,6 @@ impl Members {
         self.watch(peer(node), true, within)
     }
 
-    /// Reports of a death that did not happen.
-    pub fn false_alarms(&self) -> u64 {
-        self.said_down
-    }
-
     /// Number of living nodes, and the smallest number of others that any of them knows.
     pub fn views(&self) -> (usize, usize) {
         let alive = self.nodes.iter().flatten().count();
@@ -298,7 +293,7 @@ mod tests {
             assert_eq!(join.missing, 0, "SEED={seed}: {join:?}");
             assert!(join.last <= bound, "SEED={seed}: {join:?} {bound:?}");
             assert_eq!(members.views(), (60, 59), "SEED={seed}");
-            assert_eq!(members.false_alarms(), 0, "SEED={seed}");
+            assert_eq!(members.false_alarms, 0, "SEED={seed}");
             assert_eq!(members.errors, 0, "SEED={seed}");
         }
     }

@@ -111,10 +111,8 @@ impl Node {
     pub(super) fn measure(&mut self, now: Nanos) {
         let every = MEASURE_EVERY.as_nanos() as Nanos;
         // After so many steps the value does not change any more.
-        let mut steps = ((now - self.measured) / every).min(100);
-        while steps > 0 {
+        for _ in 0..((now - self.measured) / every).min(100) {
             self.damped.measure(self.count() as f64);
-            steps -= 1;
         }
         self.measured = now - now % every;
     }

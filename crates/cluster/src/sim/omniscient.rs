@@ -140,15 +140,7 @@ impl World {
         self.start_on(process, best.1);
     }
 
-    /// A process has left this node: looks for one of the worst-off processes that had better come
-    /// here.
-    pub(crate) fn left(&mut self, node: u32) {
-        if self.omniscient.is_some() {
-            self.improve(node);
-        }
-    }
-
-    /// Brings the process here that gains most from it, if one does.
+    /// Brings that one of the worst-off processes here that gains most from it, if one does. Other policies do nothing.
     pub(crate) fn improve(&mut self, node: u32) {
         let n = &self.nodes[node as usize];
         if n.count() >= usize::from(n.machine.cores) {

@@ -233,8 +233,8 @@ impl World {
                 && fits(&k.load, memory, settings)
                 && (crowded || k.load.normalised() + 1.3 * one < here.normalised())
         };
-        let best = self
-            .known(node)
+        let best = self.boards[node as usize]
+            .window()
             .iter()
             .filter(good)
             .min_by(|a, b| a.load.normalised().total_cmp(&b.load.normalised()))

@@ -25,8 +25,6 @@ pub struct Outcome {
     pub unfinished: u64,
     /// Programs started elsewhere and processes moved.
     pub moved: u64,
-    /// Moves of one process that had run before, mean.
-    pub moves_each: f64,
     /// Most moves of one process.
     pub moves_most: u32,
     /// What each move for speed has charged to its home's budget, in seconds.
@@ -47,9 +45,7 @@ pub struct Outcome {
 
 impl Outcome {
     pub(crate) fn finish(&mut self, processes: &[Process], now: Nanos) {
-        let mut moves = 0u64;
         for p in processes {
-            moves += u64::from(p.moves);
             self.moves_most = self.moves_most.max(p.moves);
             let ended = match p.fate {
                 Fate::Coming => continue,
@@ -73,7 +69,6 @@ impl Outcome {
         self.slowdowns.sort_by(f64::total_cmp);
         let count = self.slowdowns.len().max(1) as f64;
         self.mean = self.slowdowns.iter().sum::<f64>() / count;
-        self.moves_each = moves as f64 / count;
         self.lost -= self.never_started.min(self.lost);
         self.seconds = now as f64 / SECOND as f64;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::candidates::Rules;
 use crate::distance::{self, THROUGHPUT_MAX};
-use crate::load::{Damped, JOBS_VERSION, Known, Load, NodeId};
+use crate::load::{Damped, JOBS_VERSION, Load, NodeId};
 use crate::load_gossip::{Aged, Board, partner};
 use crate::random::Random;
 use crate::settings::Settings;
@@ -32,7 +32,7 @@ const REPAIR: Nanos = 30 * SECOND;
 const NOTHING: f64 = 1e-7;
 
 /// An event of the simulation.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
     /// The next program is started.
     Arrive,
@@ -69,34 +69,11 @@ pub(crate) struct World {
     open: usize,
     /// Number of the plan's jobs, which are the first processes.
     planned: usize,
-    queue: BinaryHeap<Reverse<(Nanos, u64, Keyed)>>,
+    /// Ordered by time and number alone: no two events have the same number.
+    queue: BinaryHeap<Reverse<(Nanos, u64, Event)>>,
     queued: u64,
     next: usize,
     said: Vec<Aged>,
-}
-
-/// An event in the queue, which is ordered by time and number alone.
-#[derive(Debug, Clone, Copy)]
-struct Keyed(Event);
-
-impl PartialEq for Keyed {
-    fn eq(&self, _: &Keyed) -> bool {
-        true
-    }
-}
-
-impl Eq for Keyed {}
-
-impl PartialOrd for Keyed {
-    fn partial_cmp(&self, other: &Keyed) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Keyed {
-    fn cmp(&self, _: &Keyed) -> std::cmp::Ordering {
-        std::cmp::Ordering::Equal
-    }
 }
 
 /// Simulates a plan under a policy.
@@ -180,7 +157,7 @@ impl World {
 
     fn run(&mut self) {
         let end = self.scenario.until.as_nanos() as Nanos;
-        while let Some(Reverse((at, _, Keyed(event)))) = self.queue.pop() {
+        while let Some(Reverse((at, _, event))) = self.queue.pop() {
             if at > end || self.open == 0 {
                 break;
             }
@@ -191,7 +168,7 @@ impl World {
 
     pub(crate) fn push(&mut self, at: Nanos, event: Event) {
         self.queued += 1;
-        self.queue.push(Reverse((at, self.queued, Keyed(event))));
+        self.queue.push(Reverse((at, self.queued, event)));
     }
 
     fn await_next(&mut self) {
@@ -324,7 +301,7 @@ impl World {
             if p.job.need.cpu - p.got <= NOTHING {
                 self.nodes[node as usize].running.swap_remove(index);
                 self.end(process, Fate::Done);
-                self.left(node);
+                self.improve(node);
             } else {
                 index += 1;
             }
@@ -379,8 +356,7 @@ impl World {
         self.advance(node);
         let now = self.now;
         let n = &mut self.nodes[node as usize];
-        n.damped
-            .measure((n.running.len() + n.expected.len()) as f64);
+        n.damped.measure(n.count() as f64);
         for process in &n.running {
             self.processes[*process as usize].see(now);
         }
@@ -473,14 +449,7 @@ impl World {
 
     /// Load vector of the node at this moment, undamped.
     pub(crate) fn load_now(&mut self, node: u32) -> Load {
-        let n = &self.nodes[node as usize];
-        let runnable = (n.running.len() + n.expected.len()) as f64;
-        self.load(node, runnable)
-    }
-
-    /// Load vectors of other nodes that this node knows.
-    pub(crate) fn known(&self, node: u32) -> &[Known] {
-        self.boards[node as usize].window()
+        self.load(node, self.nodes[node as usize].count() as f64)
     }
 
     fn watch_memory(&mut self, node: u32) {

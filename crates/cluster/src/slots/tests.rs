@@ -62,15 +62,7 @@ impl Job {
     }
 
     fn compute(&mut self, pid: Pid, cpu: f64) -> &mut Job {
-        self.0.sampled(
-            pid,
-            Usage {
-                cpu,
-                ..Usage::default()
-            },
-            || true,
-            NOW,
-        );
+        self.0.sampled(pid, computed(cpu), || true, NOW);
         self
     }
 
@@ -90,11 +82,15 @@ impl Job {
     }
 }
 
-fn compiler() -> Usage {
+fn computed(cpu: f64) -> Usage {
     Usage {
-        cpu: 0.3,
+        cpu,
         ..Usage::default()
     }
+}
+
+fn compiler() -> Usage {
+    computed(0.3)
 }
 
 #[test]
@@ -186,15 +182,8 @@ fn workers_that_sleep_keep_their_slots_from_each_other() {
     for pid in 2..6 {
         job.spawn([pid], "python").steps();
         job.compute(pid, 0.1).steps();
-        job.0.sampled(
-            pid,
-            Usage {
-                cpu: 0.1,
-                ..Usage::default()
-            },
-            || false,
-            NOW + IDLE_AFTER,
-        );
+        job.0
+            .sampled(pid, computed(0.1), || false, NOW + IDLE_AFTER);
     }
     assert_eq!(job.spread(), [1; 4]);
 }
