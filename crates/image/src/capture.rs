@@ -27,15 +27,12 @@ use crate::capture::threads::capture_threads;
 use crate::inject::Loan;
 use crate::page_sums;
 use crate::postcopy::source::Source;
-use crate::proc_files::proc_file;
+use crate::proc_files::{proc_file, proc_string};
 use crate::process_state::mapped_files::{self, Digests};
 use crate::process_state::memory_locks::Right;
 use crate::process_state::registers::{from_words, to_words};
 use crate::process_state::{extended_registers, register_room, rlimits, vdso};
-use crate::schema::{
-    CpuTime, CpuTimers, FileIdentity, Image, Keys, Lock, MemorySettings, MmFields, SignalAction,
-    Thread, ThreadSettings, VERSION,
-};
+use crate::schema::{FileIdentity, Image, MmFields, SignalAction, Thread, VERSION};
 
 /// Captures process `pid`, which the tracer has stopped right after an execve: it has one thread,
 /// no handlers, and nothing registered with the kernel yet.
@@ -47,8 +44,7 @@ use crate::schema::{
 /// [`ImageError::Stays`] with the reason why this program cannot run elsewhere.
 pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool) -> Result<Image, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
-    let status = proc_file(pid, "status").map_err(step("read the status"))?;
-    let status = String::from_utf8_lossy(&status);
+    let status = proc_string(pid, "status").map_err(step("read the status"))?;
     refuse_foreign(pid, &status, is_counted)?;
     let regs = ptrace::registers(pid).map_err(step("read the registers"))?;
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
@@ -60,12 +56,7 @@ pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool) -> Result<Image
         xstate: extended_registers::of(pid).map_err(step("read the extended registers"))?,
         mask: ptrace::signal_mask(pid).map_err(step("read the signal mask"))?,
         altstack: [0, libc::SS_DISABLE as u64, 0],
-        rseq: (0, 0, 0),
-        robust_list: (0, 0),
-        clear_tid: 0,
-        spent: CpuTime::default(),
-        settings: ThreadSettings::default(),
-        unfinished: None,
+        ..Thread::default()
     });
     let mut surroundings = Surroundings {
         // A file that is deleted, replaced or unreadable is part of the program, which nobody may
@@ -127,8 +118,7 @@ pub fn running(
             return Err(ImageError::Stays { pid, reason });
         }
     }
-    let status = proc_file(pid, "status").map_err(step("read the status"))?;
-    let status = String::from_utf8_lossy(&status);
+    let status = proc_string(pid, "status").map_err(step("read the status"))?;
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     for thread in threads {
         if vdso::leave(pid, thread.tid, &lines)?.is_inside {
@@ -164,30 +154,9 @@ fn empty(pid: i32, at_home: i32) -> Result<Image, ImageError> {
         pid: at_home,
         comm: comm(pid).map_err(step("read the name"))?,
         mm: mm_fields(pid).map_err(step("read the memory layout"))?,
-        mappings: Vec::new(),
-        files: Vec::new(),
-        group: Vec::new(),
-        shared: Vec::new(),
-        filters: Vec::new(),
-        actions: Vec::new(),
         limits: rlimits::of(pid).map_err(step("read the limits"))?,
-        departure: 0,
-        placement: 0,
-        spent: CpuTime::default(),
-        settings: MemorySettings::default(),
-        new_memory: Lock::None,
-        keys: Keys::default(),
         lock_right: Right::of_process(pid).map_err(step("read the status"))?,
-        cpu_timers: CpuTimers::default(),
-        asks_cpu_time: false,
-        threads: Vec::new(),
-        held: 0,
-        pending: Vec::new(),
-        pages: Vec::new(),
-        guards: Vec::new(),
-        later: Vec::new(),
-        before: Vec::new(),
-        sums: Vec::new(),
+        ..Image::default()
     })
 }
 
@@ -200,8 +169,7 @@ fn comm(pid: i32) -> std::io::Result<Vec<u8>> {
 /// Reads the layout of the memory. Right after an execve the heap is empty,
 /// so its end is its start.
 fn mm_fields(pid: i32) -> std::io::Result<MmFields> {
-    let stat = proc_file(pid, "stat")?;
-    let stat = String::from_utf8_lossy(&stat);
+    let stat = proc_string(pid, "stat")?;
     let stat = Stat::of(&stat);
     let field = |field| stat.get(field).unwrap_or(0);
     Ok(MmFields {

@@ -18,7 +18,6 @@ use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::capture::maps::Line;
-use crate::proc_files::proc_file;
 use crate::process_state::resend_signals::resend;
 
 /// All but SIGTRAP, which ends a step. SIGKILL and SIGSTOP cannot be blocked.
@@ -71,8 +70,7 @@ impl Loan {
 
 /// Whether process `pid` has more filters than the one of Homenode, and those that everybody has here.
 fn has_own_filters(pid: i32) -> bool {
-    let status = proc_file(pid, "status").unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
+    let status = sys::proc_text::status(pid);
     confinement::filters_in(&status).is_some_and(|count| count > 1 + confinement::filters())
 }
 

@@ -39,7 +39,7 @@ impl Unfinished {
     /// interruption will overwrite.
     pub(crate) fn with_what_is_overwritten(mut self, tid: i32, args: &[u64; 6]) -> Unfinished {
         let mut bytes = [0; 16];
-        let at = tells_what_is_left(self.nr, args);
+        let at = remaining_time_address(self.nr, args);
         let is_read = at.is_some_and(|at| memory_of(tid)(at, &mut bytes));
         self.before = is_read.then_some(bytes);
         self
@@ -48,7 +48,7 @@ impl Unfinished {
     /// Restores the memory that interruptions have overwritten: the call with these arguments has
     /// ended by itself.
     pub(crate) fn put_back(&self, tid: i32, args: &[u64; 6]) {
-        if let Some(at) = tells_what_is_left(self.nr, args)
+        if let Some(at) = remaining_time_address(self.nr, args)
             && let Some(bytes) = self.before
         {
             // EFAULT: the kernel could not write there either.
@@ -143,7 +143,7 @@ fn duration(nr: u32, args: &[u64; 6]) -> Option<Wait> {
 
 /// Where a call with these arguments writes the time that is left when a signal interrupts it, and
 /// only then.
-fn tells_what_is_left(nr: u32, args: &[u64; 6]) -> Option<u64> {
+fn remaining_time_address(nr: u32, args: &[u64; 6]) -> Option<u64> {
     let at = match i64::from(nr) {
         libc::SYS_nanosleep => args[1],
         libc::SYS_clock_nanosleep if args[1] & libc::TIMER_ABSTIME as u64 == 0 => args[3],

@@ -5,6 +5,11 @@ pub(crate) fn proc_file(pid: i32, name: &str) -> std::io::Result<Vec<u8>> {
     sys::proc_text::bytes(format!("/proc/{pid}/{name}"))
 }
 
+/// The text of that file; what is not UTF-8 becomes U+FFFD.
+pub(crate) fn proc_string(pid: i32, name: &str) -> std::io::Result<String> {
+    sys::proc_text::read(format!("/proc/{pid}/{name}"))
+}
+
 /// Returns the names and values that the kernel has told the program of process `pid`, getauxval(3).
 ///
 /// # Errors

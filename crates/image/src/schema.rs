@@ -38,7 +38,7 @@ pub const GROUP_MAX: usize = 4096;
 const MAPPINGS_MAX: usize = 65_530;
 
 /// A process, without its pages.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Image {
     /// Layout, [`VERSION`].
     pub version: u32,
@@ -317,53 +317,24 @@ pub(crate) mod tests {
         };
         let thread = Thread {
             tid: 7,
-            registers: [0; 27],
             xstate: vec![0; 512],
-            mask: 0,
-            altstack: [0; 3],
-            rseq: (0, 0, 0),
-            robust_list: (0, 0),
-            clear_tid: 0,
-            spent: CpuTime::default(),
-            settings: ThreadSettings::default(),
-            unfinished: None,
+            ..Thread::default()
         };
         Image {
             version: VERSION,
             pid: 7,
             comm: b"test".to_vec(),
-            mm: MmFields::default(),
             mappings: vec![
                 mapping(0x10_0000, 0x10_8000, Backing::Anonymous),
                 mapping(0x10_8000, 0x11_0000, Backing::Anonymous),
                 mapping(0x20_0000, 0x20_2000, Backing::Vdso),
             ],
-            files: Vec::new(),
-            group: Vec::new(),
-            shared: Vec::new(),
-            filters: Vec::new(),
-            actions: Vec::new(),
-            limits: Vec::new(),
-            departure: 0,
-            placement: 0,
-            spent: CpuTime::default(),
-            settings: MemorySettings::default(),
-            new_memory: Lock::None,
-            keys: Keys::default(),
-            lock_right: Right::No,
-            cpu_timers: CpuTimers::default(),
-            asks_cpu_time: false,
             threads: vec![thread],
-            held: 0,
-            pending: Vec::new(),
             pages: pages
                 .iter()
                 .map(|&(start, count)| PageRun { start, count })
                 .collect(),
-            guards: Vec::new(),
-            later: Vec::new(),
-            before: Vec::new(),
-            sums: Vec::new(),
+            ..Image::default()
         }
     }
 

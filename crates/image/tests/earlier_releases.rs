@@ -5,7 +5,7 @@ use std::path::Path;
 use image::checkpoint::schema::{Checkpoint, Target};
 
 /// Each fixture is of a static program that sleeps in steps of 50 ms.
-fn is_read(name: &str) {
+fn assert_readable(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/fixtures")
         .join(name);
@@ -29,25 +29,25 @@ fn is_read(name: &str) {
 
 #[test]
 fn file_1_with_image_10_is_read() {
-    is_read("release-1.checkpoint");
+    assert_readable("release-1.checkpoint");
 }
 
 #[test]
 fn file_1_with_image_16_is_read() {
-    is_read("file-1-image-16.checkpoint");
+    assert_readable("file-1-image-16.checkpoint");
 }
 
 #[test]
 fn file_2_with_image_16_is_read() {
-    is_read("file-2-image-16.checkpoint");
+    assert_readable("file-2-image-16.checkpoint");
 }
 
 #[test]
 fn file_3_with_image_16_is_read() {
-    is_read("file-3-image-16.checkpoint");
+    assert_readable("file-3-image-16.checkpoint");
 }
 
 #[test]
 fn file_4_is_read() {
-    is_read("file-4.checkpoint");
+    assert_readable("file-4.checkpoint");
 }

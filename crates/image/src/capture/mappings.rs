@@ -119,7 +119,7 @@ fn add_mapping(
         _ if line.inode == 0 || line.name == "/dev/zero" => Backing::Anonymous,
         _ => match identify(line, mapped) {
             Ok(identity) => Backing::File {
-                file: file_index(image, identity),
+                file: intern(&mut image.files, identity),
                 offset: line.offset,
             },
             Err(Unidentified::Shipped) => Backing::Anonymous,
@@ -145,7 +145,7 @@ fn add_mapping(
             }
             (Backing::Shared { .. }, Some(loan)) => {
                 let group = mapped.surroundings.group.as_mut();
-                match group.is_some_and(|group| group.is_told(line)) {
+                match group.is_some_and(|group| !group.insert(line)) {
                     true => Vec::new(),
                     false => shared_memory::pages(pid, loan, line, map)?,
                 }
@@ -216,7 +216,7 @@ fn shared_backing(
         && let Ok(identity) = identify(line, mapped)
     {
         return Ok(Backing::File {
-            file: file_index(image, identity),
+            file: intern(&mut image.files, identity),
             offset: line.offset,
         });
     }
@@ -233,7 +233,7 @@ fn shared_backing(
         },
     };
     Ok(Backing::Shared {
-        object: shared_index(image, number),
+        object: intern(&mut image.shared, number),
         offset: line.offset,
     })
 }
@@ -250,18 +250,11 @@ fn identify(line: &Line, mapped: &mut Mapped<'_, '_>) -> Result<FileIdentity, Un
     Ok(identity)
 }
 
-fn file_index(image: &mut Image, identity: FileIdentity) -> u32 {
-    let known = image.files.iter().position(|f| *f == identity);
+/// Returns the index of `item` in `list`, to which it is added if it is new.
+fn intern<T: PartialEq>(list: &mut Vec<T>, item: T) -> u32 {
+    let known = list.iter().position(|known| *known == item);
     known.unwrap_or_else(|| {
-        image.files.push(identity);
-        image.files.len() - 1
-    }) as u32
-}
-
-fn shared_index(image: &mut Image, number: u64) -> u32 {
-    let known = image.shared.iter().position(|known| *known == number);
-    known.unwrap_or_else(|| {
-        image.shared.push(number);
-        image.shared.len() - 1
+        list.push(item);
+        list.len() - 1
     }) as u32
 }

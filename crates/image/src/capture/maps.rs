@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 
 use sys::maps::{MappedInode, SharedArea};
 
-use crate::proc_files::proc_file;
+use crate::proc_files::proc_string;
 use crate::schema::FileIdentity;
 
 /// One line of `/proc/PID/maps`.
@@ -117,7 +117,7 @@ fn write_flags(out: &mut Vec<u8>, line: &[u8]) {
 /// Writes a line in the kernel's format: the name starts at column 73.
 fn write_line(out: &mut Vec<u8>, line: &Line, file: &FileIdentity) {
     let bit = |bit, letter| if line.prot & bit != 0 { letter } else { '-' };
-    let mut shown = format!(
+    let shown = format!(
         "{:08x}-{:08x} {}{}{}{} {:08x} {:02x}:{:02x} {} ",
         line.start,
         line.end,
@@ -130,21 +130,13 @@ fn write_line(out: &mut Vec<u8>, line: &Line, file: &FileIdentity) {
         file.device.1,
         file.inode,
     );
-    while shown.len() < 73 {
-        shown.push(' ');
-    }
-    out.extend_from_slice(shown.as_bytes());
-    out.extend_from_slice(file.path.as_bytes());
-    out.push(b'\n');
+    out.extend_from_slice(format!("{shown:73}{}\n", file.path).as_bytes());
 }
 
 /// All mappings of `pid`, by address.
 pub fn read(pid: i32) -> io::Result<Vec<Line>> {
-    let text = proc_file(pid, "maps")?;
-    Ok(String::from_utf8_lossy(&text)
-        .lines()
-        .filter_map(parse_line)
-        .collect())
+    let text = proc_string(pid, "maps")?;
+    Ok(text.lines().filter_map(parse_line).collect())
 }
 
 /// Whether process `pid` has the shared memory of `line` mapped too.
@@ -157,9 +149,9 @@ pub fn shares(pid: i32, line: &Line) -> bool {
 
 /// All mappings of `pid`, by address, with their flags.
 pub fn read_with_flags(pid: i32) -> io::Result<Vec<Line>> {
-    let text = proc_file(pid, "smaps")?;
+    let text = proc_string(pid, "smaps")?;
     let mut lines: Vec<Line> = Vec::new();
-    for text in String::from_utf8_lossy(&text).lines() {
+    for text in text.lines() {
         match (text.split_once(':'), lines.last_mut()) {
             (Some(("Swap", swapped)), Some(line)) => line.is_swapped = swapped.trim() != "0 kB",
             (Some(("ProtectionKey", key)), Some(line)) => {

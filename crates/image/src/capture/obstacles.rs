@@ -7,7 +7,7 @@ use sys::confinement;
 use sys::proc_text::status_field;
 
 use crate::ImageError;
-use crate::proc_files::{auxiliary_vector, proc_file};
+use crate::proc_files::{auxiliary_vector, proc_string};
 
 /// Checks whether process `pid` may leave home. `is_counted`: it has the filter of
 /// [`Returning::count`](crate::restore::at_home::Returning::count).
@@ -15,8 +15,8 @@ use crate::proc_files::{auxiliary_vector, proc_file};
 /// # Errors
 /// [`ImageError::Stays`] with the reason why not.
 pub fn may_leave(pid: i32, is_counted: bool) -> Result<(), ImageError> {
-    let status = proc_file(pid, "status").map_err(ImageError::step("read the status", pid))?;
-    refuse_foreign(pid, &String::from_utf8_lossy(&status), is_counted)?;
+    let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
+    refuse_foreign(pid, &status, is_counted)?;
     match ties(pid) {
         Some(reason) => Err(ImageError::Stays { pid, reason }),
         None => Ok(()),
@@ -35,22 +35,15 @@ fn ties(pid: i32) -> Option<Reason> {
     if own("ns/time") != clocks || own("ns/time_for_children") != clocks {
         return Some(Reason::TimeNamespace);
     }
-    let timers = proc_file(pid, "timers").unwrap_or_default();
-    let of_cpu_time = |line: &str| {
-        let clock = line.strip_prefix("ClockID:")?.trim().parse::<i32>().ok()?;
-        let is_of_cpu_time = clock < 0
-            || [
-                libc::CLOCK_PROCESS_CPUTIME_ID,
-                libc::CLOCK_THREAD_CPUTIME_ID,
-            ]
-            .contains(&clock);
-        is_of_cpu_time.then_some(())
+    let timers = proc_string(pid, "timers").unwrap_or_default();
+    let clock = |line: &str| line.strip_prefix("ClockID:")?.trim().parse::<i32>().ok();
+    let is_of_cpu_time = |clock| {
+        matches!(
+            clock,
+            ..0 | libc::CLOCK_PROCESS_CPUTIME_ID | libc::CLOCK_THREAD_CPUTIME_ID
+        )
     };
-    if String::from_utf8_lossy(&timers)
-        .lines()
-        .find_map(of_cpu_time)
-        .is_some()
-    {
+    if timers.lines().filter_map(clock).any(is_of_cpu_time) {
         return Some(Reason::CpuTimer);
     }
     sys::proc_text::links(pid).find_map(|(_, target)| {

@@ -6,7 +6,7 @@ use sys::vm;
 use zerocopy::IntoBytes;
 
 use crate::ImageError;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, Loan, ask_thread};
 use crate::interrupted_calls;
 use crate::interrupted_calls::from_its_arguments;
 use crate::process_state::registers::to_words;
@@ -67,13 +67,7 @@ fn add_signals_of_all(image: &mut Image, pid: i32, loan: Loan) -> Result<(), Ima
         let all = ptrace::pending_signals(pid, true).map_err(step("read the pending signals"))?;
         let limits = rlimits::of(pid).map_err(step("read the limits"))?;
         let timers = match image.cpu_timers.are_armed() {
-            true => {
-                let mut leader = Injector::begin(pid, loan).map_err(step("take over a thread"))?;
-                let asked = CpuTimers::ask(&mut leader);
-                let asked = asked.map_err(step("ask for timers"));
-                leader.end_keeping_signals(pid)?;
-                asked?
-            }
+            true => ask_thread(pid, pid, loan, "ask for timers", CpuTimers::ask)?,
             false => image.cpu_timers,
         };
         let is_same = limits == image.limits && !timers.have_run_out_since(&image.cpu_timers);

@@ -349,19 +349,12 @@ mod tests {
                 fingerprint: Fingerprint::None,
                 copy: Some(vec![(2, writer.append(b"file")?)]),
             }],
-            sockets: Vec::new(),
-            connections: Vec::new(),
-            segments: Vec::new(),
-            terminals: Vec::new(),
-            credentials: Vec::new(),
-            owners: Vec::new(),
-            signal_driven: Vec::new(),
-            temporary: Vec::new(),
             pipes: vec![Pipe {
                 path: None,
                 capacity: 4096,
                 content: writer.append(b"pipe")?,
             }],
+            ..Checkpoint::default()
         };
         change(&mut checkpoint);
         writer.finish(&checkpoint)?;

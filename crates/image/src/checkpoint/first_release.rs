@@ -5,10 +5,9 @@
 
 use serde::Deserialize;
 
-use crate::process_state::memory_locks::Right;
 use crate::schema::{
-    Backing, CpuTime, CpuTimers, FileIdentity, Image, Keys, Lock, Mapping, MemoryLimit,
-    MemorySettings, MmFields, PageRun, PendingSignal, SignalAction, Thread, VERSION,
+    Backing, CpuTime, CpuTimers, FileIdentity, Image, Lock, Mapping, MemoryLimit, MemorySettings,
+    MmFields, PageRun, PendingSignal, SignalAction, Thread, VERSION,
 };
 
 /// Version of these images.
@@ -103,7 +102,6 @@ impl From<FirstImage> for Image {
             files: old.files,
             group: old.group,
             shared: old.shared,
-            filters: Vec::new(),
             actions: old.actions,
             limits: old.limits,
             departure: old.departure,
@@ -114,19 +112,15 @@ impl From<FirstImage> for Image {
                 is_merged: old.is_merged,
                 ..MemorySettings::default()
             },
-            new_memory: Lock::None,
-            keys: Keys::default(),
-            lock_right: Right::No,
             cpu_timers: old.cpu_timers,
             asks_cpu_time: old.asks_cpu_time,
             threads: old.threads,
             held: old.held,
             pending: old.pending,
             pages: old.pages,
-            guards: Vec::new(),
             later: old.later,
             before: old.before,
-            sums: Vec::new(),
+            ..Image::default()
         }
     }
 }

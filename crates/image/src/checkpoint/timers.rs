@@ -10,7 +10,7 @@ use crate::checkpoint::schema::{PosixTimer, Timers};
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
 use crate::inject::{Injector, ask_main_thread};
-use crate::proc_files::proc_file;
+use crate::proc_files::proc_string;
 use crate::schema::Image;
 
 impl Timers {
@@ -45,10 +45,9 @@ impl Timers {
     /// The timers of process `pid`, without their settings.
     fn listed(pid: i32) -> Result<Timers, ImageError> {
         let step = || ImageError::step("list the timers", pid);
-        let listed = proc_file(pid, "timers").map_err(step())?;
-        let posix = parse(&String::from_utf8_lossy(&listed));
+        let listed = proc_string(pid, "timers").map_err(step())?;
         Ok(Timers {
-            posix: posix.ok_or_else(|| step()(io::ErrorKind::InvalidData.into()))?,
+            posix: parse(&listed).ok_or_else(|| step()(io::ErrorKind::InvalidData.into()))?,
             ..Timers::default()
         })
     }

@@ -92,12 +92,8 @@ impl<'a> Maker<'a> {
                         io::Error::from_raw_os_error(-result as i32),
                     ));
                 }
-                let wanted = if call.nr == libc::SYS_mmap as u64 {
-                    call.args[0]
-                } else {
-                    0
-                };
-                if wanted != 0 && result as u64 != wanted {
+                let wanted = call.args[0];
+                if call.nr == libc::SYS_mmap as u64 && wanted != 0 && result as u64 != wanted {
                     return Err(ImageError::step(doing, self.tid)(io::Error::other(
                         "mapped elsewhere",
                     )));

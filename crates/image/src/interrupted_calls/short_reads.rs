@@ -26,10 +26,10 @@ pub fn was_cut(tid: i32, nr: i64, args: &[u64; 6], result: i64) -> bool {
         }
         _ => 0,
     };
-    (result as u64) < wanted && makes_what_is_read(tid, args[0])
+    (result as u64) < wanted && is_generated_device(tid, args[0])
 }
 
-fn makes_what_is_read(tid: i32, fd: u64) -> bool {
+fn is_generated_device(tid: i32, fd: u64) -> bool {
     let Ok(file) = fs::metadata(format!("/proc/{tid}/fd/{}", fd as i32)) else {
         return false;
     };

@@ -2,8 +2,6 @@
 
 use sys::proc_text::set_field;
 
-use crate::proc_files::proc_file;
-
 /// Signals whose default action leaves a core file.
 const DUMPING: [i32; 10] = [
     libc::SIGQUIT,
@@ -27,8 +25,7 @@ pub fn dumps_core(tid: i32, signal: i32) -> bool {
 /// Whether a signal gets its default action. The kernel may have reset the disposition itself, for a
 /// fault that could not be handled.
 fn is_unhandled(tid: i32, signal: i32) -> bool {
-    let status = proc_file(tid, "status").unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
+    let status = sys::proc_text::status(tid);
     let has = |set| {
         let set = set_field(&status, set);
         set.is_none_or(|set| set & 1 << (signal - 1) != 0)

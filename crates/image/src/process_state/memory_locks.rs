@@ -15,7 +15,7 @@ use sys::window::BATCH_CALLS_MAX;
 use crate::capture::maps::Line;
 use crate::inject::Injector;
 use crate::inject::batches::Maker;
-use crate::proc_files::proc_file;
+use crate::proc_files::proc_string;
 use crate::schema::{Image, Lock, Mapping, PAGE_BYTES};
 
 impl Lock {
@@ -50,9 +50,9 @@ impl Lock {
             // The address space has no room for a page.
             return Ok(Lock::None);
         };
-        let now = proc_file(thread.tid(), "status")?;
+        let now = proc_string(thread.tid(), "status")?;
         let locked = |status: &str| status_field(status, "VmLck:").map(str::to_owned);
-        let lock = match locked(&String::from_utf8_lossy(&now)) == locked(status) {
+        let lock = match locked(&now) == locked(status) {
             true => Lock::None,
             false => {
                 let mut is_present = [0];
@@ -87,8 +87,7 @@ impl Right {
     /// # Errors
     /// The process is gone.
     pub fn of_process(pid: i32) -> io::Result<Right> {
-        let status = proc_file(pid, "status")?;
-        Ok(Right::of(&String::from_utf8_lossy(&status)))
+        Ok(Right::of(&proc_string(pid, "status")?))
     }
 
     /// Reads the right from the text of `/proc/PID/status`.

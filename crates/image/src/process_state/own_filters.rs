@@ -17,10 +17,8 @@ use sys::seccomp::{self, Listener};
 use sys::vm;
 
 use crate::ImageError;
-use crate::capture::maps;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, ask_main_thread};
 use crate::process_state::memory_policy::Place;
-use crate::process_state::resend_signals::resend;
 
 /// Most instructions of a filter, with those in front.
 const INSTRUCTIONS_MAX: usize = 4096;
@@ -168,27 +166,20 @@ pub fn restore(
     if filters.is_empty() {
         return Ok(());
     }
-    let step = |doing| ImageError::step(doing, pid);
-    let lines = maps::read(pid).map_err(step("read the mappings"))?;
     let place = match listener {
         Some(_) => Place::Host,
         None => Place::Home,
     };
-    let loan = Loan::of(pid, &lines)?;
-    let mut leader = Injector::begin(pid, loan).map_err(step("take over a thread"))?;
     let flags = |own: u64| match is_alone {
         true => own & !ALL_THREADS,
         false => own | ALL_THREADS,
     };
-    let installed = match install(&mut leader, filters, flags, place, listener) {
-        Ok(0) => Ok(()),
-        Ok(result) => Err(io::Error::from_raw_os_error(-result as i32)),
-        Err(error) => Err(error),
-    };
-    let installed = installed.map_err(step("install the program's own filter"));
-    let signals = leader.end().map_err(step("release a thread"))?;
-    resend(pid, &signals).map_err(step("send a signal again"))?;
-    installed
+    let install_all =
+        |leader: &mut Injector| match install(leader, filters, flags, place, listener)? {
+            0 => Ok(()),
+            result => Err(io::Error::from_raw_os_error(-result as i32)),
+        };
+    ask_main_thread(pid, "install the program's own filter", install_all)
 }
 
 #[cfg(test)]

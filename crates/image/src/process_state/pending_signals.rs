@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use sys::proc_text::status_field;
+use sys::proc_text::set_field;
 use sys::ptrace::{self, SignalInfo};
 use sys::window::BATCH_CALLS_MAX;
 
@@ -173,9 +173,7 @@ pub(crate) fn newer(
 
 /// Signals that are pending for thread `tid` alone.
 fn own_pending(tid: i32) -> u64 {
-    let status = sys::proc_text::status(tid);
-    let field = status_field(&status, "SigPnd:");
-    field.map_or(0, |hex| u64::from_str_radix(hex, 16).unwrap_or(0))
+    set_field(&sys::proc_text::status(tid), "SigPnd:").unwrap_or(0)
 }
 
 #[cfg(test)]

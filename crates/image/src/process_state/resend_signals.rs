@@ -16,9 +16,10 @@ pub const STOPS: [i32; 4] = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::
 /// `ESRCH`: the process has ended.
 pub fn resend(pid: i32, signals: &[i32]) -> io::Result<()> {
     // Check before sending any: a stop signal after a SIGCONT of `signals` must stop the process.
-    let is_told = signals.iter().any(|signal| STOPS.contains(signal)) && is_told_to_continue(pid);
+    let was_pending =
+        signals.iter().any(|signal| STOPS.contains(signal)) && has_pending_sigcont(pid);
     for (index, signal) in signals.iter().enumerate() {
-        let is_continued = is_told || signals[index..].contains(&libc::SIGCONT);
+        let is_continued = was_pending || signals[index..].contains(&libc::SIGCONT);
         if !(STOPS.contains(signal) && is_continued) {
             ptrace::kill(pid, *signal)?;
         }
@@ -28,7 +29,7 @@ pub fn resend(pid: i32, signals: &[i32]) -> io::Result<()> {
 
 /// Whether a SIGCONT is pending for the process. It arrived after the stop signals, and so cancels
 /// them.
-fn is_told_to_continue(pid: i32) -> bool {
+fn has_pending_sigcont(pid: i32) -> bool {
     const CONTINUE: u64 = 1 << (libc::SIGCONT - 1);
     // ESRCH: the process has ended.
     let status = sys::proc_text::status(pid);
@@ -66,7 +67,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(state(pid), 'T');
-        assert!(!is_told_to_continue(pid));
+        assert!(!has_pending_sigcont(pid));
         resend(pid, &[libc::SIGSTOP, libc::SIGCHLD, libc::SIGCONT]).unwrap();
         while state(pid) != 'S' && since.elapsed() < Duration::from_secs(20) {
             std::thread::sleep(Duration::from_millis(5));

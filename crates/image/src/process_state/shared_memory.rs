@@ -17,7 +17,7 @@ use sys::memfd;
 use crate::ImageError;
 use crate::capture::maps::{self, Line};
 use crate::capture::pagemap::PageMap;
-use crate::inject::{Injector, Loan, SCRATCH_BYTES};
+use crate::inject::{Injector, Loan, SCRATCH_BYTES, ask_thread};
 use crate::process_state::registers::from_words;
 use crate::schema::{Backing, FIRST_AT_HOME, Image, Lock, MemorySettings, PAGE_BYTES, PageRun};
 use crate::{page_runs, page_sums};
@@ -41,15 +41,15 @@ pub struct Group {
 }
 
 impl Group {
-    /// Whether an earlier image contains the memory behind `line`. If not, marks it as contained.
-    pub(crate) fn is_told(&mut self, line: &Line) -> bool {
+    /// Marks the memory behind `line` as contained. Returns whether it is new: no earlier image contains it.
+    pub(crate) fn insert(&mut self, line: &Line) -> bool {
         let (start, end) = (line.offset, line.offset + (line.end - line.start));
         let has = |told: &(u64, u64, u64)| told.0 == line.inode && told.1 <= start && end <= told.2;
         if self.told.iter().any(has) {
-            return true;
+            return false;
         }
         self.told.push((line.inode, start, end));
-        false
+        true
     }
 }
 
@@ -241,15 +241,11 @@ pub(crate) fn pages(
     let own = page_map
         .present(line.start, line.end)
         .map_err(ImageError::step("read the page map", pid))?;
-    let mut leader =
-        Injector::begin(pid, loan).map_err(ImageError::step("take over a thread", pid))?;
     let mut others = Vec::new();
-    let asked = page_runs::without(&all, &own)
-        .into_iter()
-        .try_for_each(|gap| add_resident(gap, &mut leader, &mut others));
-    let asked = asked.map_err(ImageError::step("ask for shared memory", pid));
-    leader.end_keeping_signals(pid)?;
-    asked?;
+    ask_thread(pid, pid, loan, "ask for shared memory", |leader| {
+        let mut gaps = page_runs::without(&all, &own).into_iter();
+        gaps.try_for_each(|gap| add_resident(gap, leader, &mut others))
+    })?;
     Ok(page_runs::united(&own, &others))
 }
 
@@ -311,13 +307,13 @@ mod tests {
             maps::parse_line(&text).expect("a line")
         };
         let mut group = Group::default();
-        assert!(!group.is_told(&line("10000-18000", "00000000", 7)));
-        assert!(group.is_told(&line("50000-58000", "00000000", 7)));
-        assert!(group.is_told(&line("50000-52000", "00004000", 7)));
+        assert!(group.insert(&line("10000-18000", "00000000", 7)));
+        assert!(!group.insert(&line("50000-58000", "00000000", 7)));
+        assert!(!group.insert(&line("50000-52000", "00004000", 7)));
         assert!(
-            !group.is_told(&line("50000-58000", "00004000", 7)),
+            group.insert(&line("50000-58000", "00004000", 7)),
             "more than was told"
         );
-        assert!(!group.is_told(&line("10000-18000", "00000000", 8)));
+        assert!(group.insert(&line("10000-18000", "00000000", 8)));
     }
 }

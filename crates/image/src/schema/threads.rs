@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::schema::usage::CpuTime;
 
 /// State of one thread.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Thread {
     /// Thread id, the same at home and in the guest's namespace.
     pub tid: i32,
