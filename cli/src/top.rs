@@ -236,14 +236,7 @@ fn changed(saved: Settings, before: &Settings, now: &Settings) -> Settings {
 
 /// Signals that end a program, and would leave the terminal as it is.
 fn ending() -> SigSet {
-    [
-        Signal::SIGTERM,
-        Signal::SIGINT,
-        Signal::SIGHUP,
-        Signal::SIGQUIT,
-    ]
-    .into_iter()
-    .collect()
+    Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP | Signal::SIGQUIT
 }
 
 fn start_threads(interval: Duration, only: Vec<i32>, ending: SigSet) -> anyhow::Result<Threads> {

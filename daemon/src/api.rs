@@ -123,9 +123,7 @@ impl Drop for Listener {
 
 /// Signals that end a daemon.
 fn ending() -> SigSet {
-    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
-        .into_iter()
-        .collect()
+    Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP
 }
 
 /// Signals by which batch systems warn a job. They are not meant for the daemon, and stay pending.

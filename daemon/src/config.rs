@@ -2,9 +2,8 @@
 
 mod complaints;
 mod examples;
-mod metrics;
+mod http;
 mod peers;
-mod web;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -43,12 +42,12 @@ pub struct Config {
     /// Speed of a core, 0.01 to 100; 1 is the cluster's reference. Measured if `None`.
     pub speed: Option<f64>,
     /// Address for monitoring systems; `None`: no metrics.
-    #[serde(deserialize_with = "metrics::address")]
+    #[serde(deserialize_with = "http::metrics")]
     pub metrics: Option<SocketAddr>,
     /// Whether that may be an address that other machines can connect to.
     pub metrics_open: bool,
     /// Address of the web page; `None`: there is none.
-    #[serde(deserialize_with = "web::address")]
+    #[serde(deserialize_with = "http::web")]
     pub web: Option<SocketAddr>,
     /// Whether that may be an address that other machines can connect to.
     pub web_open: bool,
@@ -199,39 +198,35 @@ impl Config {
         for name in named.flatten() {
             check_name(name).map_err(|error| wrong("nodes", error))?;
         }
+        let refuse = |key, allowed: &'static str| Err(wrong(key, anyhow::anyhow!(allowed)));
         if !(0.0..=100.0).contains(&config.balance.leave_above) {
-            let error = anyhow::anyhow!("balance.leave_above is a number from 0 to 100");
-            return Err(wrong("leave_above", error));
+            return refuse(
+                "leave_above",
+                "balance.leave_above is a number from 0 to 100",
+            );
         }
-        if config
-            .speed
-            .is_some_and(|speed| !(0.01..=100.0).contains(&speed))
+        if let Some(speed) = config.speed
+            && !(0.01..=100.0).contains(&speed)
         {
-            let error = anyhow::anyhow!("speed is a number from 0.01 to 100");
-            return Err(wrong("speed", error));
+            return refuse("speed", "speed is a number from 0.01 to 100");
         }
-        if config
-            .address
-            .is_some_and(|address| address.is_unspecified())
-        {
-            let error = anyhow::anyhow!("address is one that other nodes can connect to");
-            return Err(wrong("address", error));
+        if config.address.is_some_and(|own| own.is_unspecified()) {
+            return refuse("address", "address is one that other nodes can connect to");
         }
         if config.guests.cpus.as_ref().is_some_and(Vec::is_empty) {
-            let error = anyhow::anyhow!(
-                "guests.cpus is a list of CPU numbers, at least one; jobs_max = 0 allows no guests"
+            return refuse(
+                "cpus",
+                "guests.cpus is a list of CPU numbers, at least one; jobs_max = 0 allows no guests",
             );
-            return Err(wrong("cpus", error));
         }
         if config.guests.nice > 19 {
-            let error = anyhow::anyhow!("guests.nice is a number from 0 to 19");
-            return Err(wrong("nice", error));
+            return refuse("nice", "guests.nice is a number from 0 to 19");
         }
         if let Some(Err(error)) = config.processor.as_deref().map(Baseline::parse) {
             return Err(wrong("processor", error.context("processor")));
         }
-        metrics::check(&config).map_err(|error| wrong("metrics", error))?;
-        web::check(&config).map_err(|error| wrong("web", error))?;
+        http::check_metrics(&config).map_err(|error| wrong("metrics", error))?;
+        http::check_web(&config).map_err(|error| wrong("web", error))?;
         peers::check(&config).map_err(|error| wrong("peers", error))?;
         Ok(config)
     }
@@ -295,12 +290,10 @@ fn memory<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> 
 /// Number of the first line that sets `key`.
 fn line_of(text: &str, key: &str) -> Option<usize> {
     let sets = |line: &str| {
-        let rest = line.trim_start().strip_prefix(key)?;
-        rest.trim_start().strip_prefix('=').map(|_| ())
+        let rest = line.trim_start().strip_prefix(key);
+        rest.is_some_and(|rest| rest.trim_start().starts_with('='))
     };
-    text.lines()
-        .position(|line| sets(line).is_some())
-        .map(|at| at + 1)
+    text.lines().position(sets).map(|at| at + 1)
 }
 
 /// Refuses paths that a socket cannot have.

@@ -115,7 +115,7 @@ impl State {
         let mut builder = DirBuilder::new();
         let made = builder.recursive(true).mode(0o700).create(&self.0);
         made.map_err(|error| self.not_written(&error))?;
-        self.is_ours()?;
+        self.check_directory()?;
         self.has_room()
     }
 
@@ -153,7 +153,7 @@ impl State {
     /// # Errors
     /// There is none, or others can write it, with what to do; or it is damaged.
     pub fn load(&self) -> anyhow::Result<(NodeKey, Members)> {
-        self.is_ours()?;
+        self.check_directory()?;
         let path = self.0.join(KEY);
         let text = match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => anyhow::bail!(
@@ -234,7 +234,7 @@ impl State {
     /// # Errors
     /// A file cannot be removed, or the directory is not ours.
     pub fn remove(&self) -> anyhow::Result<()> {
-        if !self.is_kept() || !self.is_ours()? {
+        if !self.is_kept() || !self.check_directory()? {
             return Ok(());
         }
         for name in [KEY, MEMBERS, LEARNED, ADVERTISED, OWNER] {
@@ -261,7 +261,7 @@ impl State {
     /// # Errors
     /// Another one does, or the directory is not ours.
     pub fn lock(&self) -> anyhow::Result<Flock<File>> {
-        self.is_ours()?;
+        self.check_directory()?;
         let path = self.0.join(OWNER);
         let mut options = File::options();
         let options = options.create(true).truncate(false).read(true).write(true);
@@ -290,12 +290,12 @@ impl State {
         Ok(locked)
     }
 
-    /// Whether the directory exists.
+    /// Checks that only this user and root can change the directory. Returns whether it exists.
     ///
     /// # Errors
     /// Another user could have written its content, or could do so later; the message says what to
     /// do.
-    fn is_ours(&self) -> anyhow::Result<bool> {
+    fn check_directory(&self) -> anyhow::Result<bool> {
         let said = || format!("the state directory {}", self.0.display());
         let found = match fs::symlink_metadata(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

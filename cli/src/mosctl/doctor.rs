@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use daemon::config::{self, Config};
 use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
-use node::api::daemon::{Client, Link, Reply, Request, Status};
+use node::api::daemon::{Client, Link, NO_PEER_EVENT, Reply, Request, Status};
 use node::api::job_daemon::Held;
 use serde::Serialize;
 
@@ -82,11 +82,8 @@ pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Res
         }
         return show(cli, &findings.0);
     }
-    let is_running = status.as_ref().map(|_| ());
-    findings.add(
-        "the node daemon runs",
-        is_running.map_err(|error| format!("{error:#}")),
-    );
+    let is_running = status.as_ref().map_err(|error| format!("{error:#}"));
+    findings.add("the node daemon runs", is_running.map(|_| ()));
     match status {
         Ok(status) => others(cli, config, &status, &mut findings)?,
         Err(_) => {
@@ -115,12 +112,8 @@ fn others(
     for link in &links {
         test_link(link, status, config, findings);
     }
-    let is_alive = |name: &str| {
-        status
-            .nodes
-            .iter()
-            .any(|node| node.name == name && node.alive)
-    };
+    let alive = || status.nodes.iter().filter(|node| node.alive);
+    let is_alive = |name: &str| alive().any(|node| node.name == name);
     let is_open = |link: &&Link| {
         link.tcp_to.is_ok() && !matches!(link.tcp_from, Some(Err(_))) && is_alive(&link.node)
     };
@@ -143,7 +136,7 @@ fn links(client: Client) -> anyhow::Result<Vec<Link>> {
 ///
 /// # Errors
 /// Its daemon does not answer.
-pub(crate) fn is_connected(status: &Status, config: &Config) -> anyhow::Result<bool> {
+pub(crate) fn check_connections(status: &Status, config: &Config) -> anyhow::Result<bool> {
     /// How long the news of a member may take to reach all nodes, which refuse it until then.
     const SPREADS_WITHIN: Duration = Duration::from_secs(3);
     let (mut findings, began) = (Findings::default(), Instant::now());
@@ -169,11 +162,9 @@ pub(crate) fn is_connected(status: &Status, config: &Config) -> anyhow::Result<b
 
 /// What the daemon has last said of peers that do not let it in.
 fn refusal(cli: &Cli, config: &Config) -> anyhow::Result<String> {
-    let Reply::Events(events) = client(cli, config)?.ask(&Request::Events)? else {
-        bail!("unexpected reply from the node daemon");
-    };
+    let events = client(cli, config)?.events()?;
     let mut said = events.into_iter().rev().map(|event| event.what);
-    let refusal = said.find(|what| what.starts_with("no other node is known yet"));
+    let refusal = said.find(|what| what.starts_with(NO_PEER_EVENT));
     Ok(refusal.unwrap_or_else(|| "none has been asked yet: try again".to_owned()))
 }
 
@@ -239,11 +230,9 @@ fn no_userfaultfd(error: &io::Error) -> String {
 
 /// The configuration, as far as it names things that may not be there.
 fn settings(cli: &Cli, config: &Config, status: Option<&Status>, findings: &mut Findings) {
-    let known = status.map(|status| {
-        let names = status.nodes.iter().map(|node| node.name.clone());
-        names.collect::<Vec<_>>()
-    });
-    let mut complaints = config.complaints(&known.unwrap_or_default());
+    let nodes = status.iter().flat_map(|status| &status.nodes);
+    let known = Vec::from_iter(nodes.map(|node| node.name.clone()));
+    let mut complaints = config.complaints(&known);
     for peer in &config.peers {
         if let Err(error) = peer.resolve(config.listen.port()) {
             complaints.push(format!(

@@ -74,10 +74,7 @@ pub(crate) fn invite(
         bail!("unexpected reply from the node daemon");
     };
     let addresses = addresses(&daemon()?.status()?, config);
-    let (first, others) = match addresses.split_first() {
-        Some((first, others)) => (Some(first), others),
-        None => (None, &[][..]),
-    };
+    let (first, others) = (addresses.first(), addresses.get(1..).unwrap_or_default());
     if cli.json {
         return print_json(
             &serde_json::json!({"token": token, "address": first, "others": others}),
@@ -145,7 +142,7 @@ pub(crate) fn join(
         return Ok(());
     };
     let status = Client::at(&config.socket)?.status()?;
-    if count > TESTED_MAX || doctor::is_connected(&status, config)? {
+    if count > TESTED_MAX || doctor::check_connections(&status, config)? {
         match status.nodes.first().is_some_and(|own| own.host_only) {
             true => eprintln!("It is host-only. Try it on {other}: mosexec -v --on {name} -- true"),
             false => eprintln!("Try it: mosexec -v --on {other} -- true"),

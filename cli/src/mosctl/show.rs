@@ -71,10 +71,7 @@ pub(crate) fn events(
     lines: Option<usize>,
     why: bool,
 ) -> anyhow::Result<()> {
-    let ask = || match client(cli, config)?.ask(&Request::Events)? {
-        Reply::Events(events) => Ok(events),
-        _ => bail!("unexpected reply from the node daemon"),
-    };
+    let ask = || client(cli, config)?.events();
     let mut events = ask()?;
     events.drain(..events.len().saturating_sub(lines.unwrap_or(usize::MAX)));
     if cli.json && !follow {

@@ -24,19 +24,19 @@ pub(super) fn carry_out(action: &Action) -> String {
             summary(done.collect(), &format!("moved: {to}"))
         }
         Action::Signal { processes, signal } => {
-            let send = |id: &Id| is_of_a_job(*id).and_then(|()| send_signal(*id, *signal));
+            let send = |id: &Id| check_job(*id).and_then(|()| send_signal(*id, *signal));
             let done = processes.iter().map(send);
             let name = Signal::try_from(*signal).map_or("a signal", Signal::as_str);
             summary(done.collect(), &format!("got {name}"))
         }
         Action::Nice { values } => {
-            let set = |(id, nice): &_| is_of_a_job(*id).and_then(|()| set_nice(*id, *nice));
+            let set = |(id, nice): &_| check_job(*id).and_then(|()| set_nice(*id, *nice));
             let done = values.iter().map(set);
             let nice = values.first().map_or(0, |(_, nice)| *nice);
             summary(done.collect(), &format!("the nice value {nice}"))
         }
         Action::Processors { processes, allowed } => {
-            let set = |id: &Id| is_of_a_job(*id).and_then(|()| set_processors(*id, allowed));
+            let set = |id: &Id| check_job(*id).and_then(|()| set_processors(*id, allowed));
             let numbers: Vec<String> = allowed.iter().map(usize::to_string).collect();
             let what = format!("at home CPU {}", numbers.join(", "));
             summary(processes.iter().map(set).collect(), &what)
@@ -44,7 +44,7 @@ pub(super) fn carry_out(action: &Action) -> String {
     }
 }
 
-/// The first failure, or how many processes have what.
+/// Sums up an action in one line: its first failure, or else the number of processes and `what` they have now.
 fn summary(done: Vec<anyhow::Result<i32>>, what: &str) -> String {
     let count = done.len();
     let mut pids = Vec::new();
@@ -78,7 +78,7 @@ fn began(pid: i32) -> Option<u64> {
 
 /// Checks what a job has listed. Root sees the jobs of all users, and one could name any process as its
 /// own, to have root end it.
-fn is_of_a_job((pid, _): Id) -> anyhow::Result<()> {
+fn check_job((pid, _): Id) -> anyhow::Result<()> {
     Client::of_process(pid).map(drop)
 }
 

@@ -71,11 +71,9 @@ impl State {
 
     /// The user has done something with the mouse.
     pub(super) fn mouse(&mut self, event: MouseEvent) -> Option<Action> {
-        let (up, down) = (KeyCode::Up, KeyCode::Down);
-        let times = |key: KeyCode| KeyEvent::from(key);
         match event.kind {
-            MouseEventKind::ScrollUp => (0..WHEEL).find_map(|_| self.key(times(up))),
-            MouseEventKind::ScrollDown => (0..WHEEL).find_map(|_| self.key(times(down))),
+            MouseEventKind::ScrollUp => (0..WHEEL).find_map(|_| self.key(KeyCode::Up.into())),
+            MouseEventKind::ScrollDown => (0..WHEEL).find_map(|_| self.key(KeyCode::Down.into())),
             MouseEventKind::Down(MouseButton::Left) => {
                 let at = Position::new(event.column, event.row);
                 let mut targets = self.drawn.targets.iter().rev();
@@ -165,9 +163,7 @@ impl State {
             Command::TagChildren => self.tag_children(),
             Command::Untag => self.tagged.clear(),
             Command::Nodes => self.node = (!self.sample.nodes.is_empty()).then_some(0),
-            Command::Pause => {
-                self.is_paused = !self.is_paused;
-            }
+            Command::Pause => self.is_paused = !self.is_paused,
             Command::Back => self.show_all(),
             Command::Pid => {}
             Command::NiceLess => return self.nice(-1),

@@ -242,10 +242,7 @@ impl Sampler {
 /// Bytes that process `pid` has read and written by calls, proc_pid_io(5). None of another user's.
 fn bytes(pid: i32) -> Option<(u64, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let field = |name: &str| {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-        rest.trim().parse().ok()
-    };
+    let field = |name| sys::proc_text::status_field(&text, name)?.parse().ok();
     Some((field("rchar:")?, field("wchar:")?))
 }
 

@@ -74,7 +74,7 @@ pub struct Runtime {
 /// Finds our user's runtimes that a daemon of the node with this key has started: their arguments say so.
 pub fn of_node(node: &str) -> Vec<Runtime> {
     let own = sys::process::ids().uid;
-    let home_of = |pid: u32| {
+    let home_of = |pid: i32| {
         let words = sys::proc_text::read(format!("/proc/{pid}/cmdline")).ok()?;
         let [program, key, home, ""] = Vec::from_iter(words.split('\0'))[..] else {
             return None;
@@ -87,21 +87,18 @@ pub fn of_node(node: &str) -> Vec<Runtime> {
         (key == node && program.ends_with("/homenode-runtime") && is_ours())
             .then(|| home.to_owned())
     };
-    let runtime = |entry: fs::DirEntry| {
-        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+    let runtime = |pid: i32| {
         // Reading the arguments of any process could wait for its memory.
-        fs::read(entry.path().join("comm"))
+        fs::read(format!("/proc/{pid}/comm"))
             .ok()
             .filter(|name| name == b"homenode-runtim\n")?;
-        let pidfd = sys::pidfd::open(pid.cast_signed()).ok()?;
         Some(Runtime {
-            pid,
-            pidfd,
+            pid: pid.cast_unsigned(),
+            pidfd: sys::pidfd::open(pid).ok()?,
             home: home_of(pid)?,
         })
     };
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(runtime).collect()
+    sys::proc_text::processes().filter_map(runtime).collect()
 }
 
 /// Hands over what is logged line by line, until its end.

@@ -155,13 +155,13 @@ pub(crate) fn runs_and_parent(pid: i32) -> Option<(bool, i32)> {
     );
     Some((
         // `t`: a program that has been placed stops for its tracer until that has taken the answer.
-        matches!(state, 'R' | 't') || threads != 1 && !running_threads(&pid.to_string()).is_empty(),
+        matches!(state, 'R' | 't') || threads != 1 && !running_threads(pid).is_empty(),
         parent,
     ))
 }
 
 /// Threads of process `pid` that run or could, each with its CPU.
-fn running_threads(pid: &str) -> Vec<u16> {
+fn running_threads(pid: i32) -> Vec<u16> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task"));
     let tasks = tasks.into_iter().flatten().flatten();
     let stats = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
@@ -174,11 +174,9 @@ fn running_threads(pid: &str) -> Vec<u16> {
 
 /// Threads of the machine that run or could on these CPUs.
 fn running_on(cpus: &[u16]) -> u32 {
-    let own = std::process::id().to_string();
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let names = processes.filter_map(|entry| entry.file_name().into_string().ok());
-    let pids = names.filter(|name| name.bytes().all(|b| b.is_ascii_digit()) && *name != own);
-    let running = pids.flat_map(|pid| running_threads(&pid));
+    let own = std::process::id().cast_signed();
+    let others = sys::proc_text::processes().filter(|pid| *pid != own);
+    let running = others.flat_map(running_threads);
     running.filter(|cpu| cpus.contains(cpu)).count() as u32
 }
 
@@ -186,8 +184,8 @@ fn running_on(cpus: &[u16]) -> u32 {
 fn running_of(quota: &Quota) -> u32 {
     let own = std::process::id();
     let others = quota.processes().into_iter().filter(|pid| *pid != own);
-    let running = others.map(|pid| running_threads(&pid.to_string()).len());
-    running.sum::<usize>() as u32
+    let running = others.flat_map(|pid| running_threads(pid.cast_signed()));
+    running.count() as u32
 }
 
 /// Cores of which speed have the time of `given` cores of this speed.
@@ -199,9 +197,8 @@ fn in_whole_cores(given: f64, speed: f64) -> (u16, f64) {
 /// Threads of a runtime and its guests that run or could: what it does is done for those.
 fn guests_of(runtime: u32) -> u32 {
     let guests = node::supervisor_process::guests(runtime).into_iter();
-    let all = guests.chain([runtime]);
-    let running = all.map(|pid| running_threads(&pid.to_string()).len());
-    running.sum::<usize>() as u32
+    let all = guests.chain([runtime]).map(u32::cast_signed);
+    all.flat_map(running_threads).count() as u32
 }
 
 /// Speed of a core, by the CPU time of a fixed piece of work: others' load does not count.
@@ -238,8 +235,7 @@ mod tests {
 
     #[test]
     fn a_thread_that_computes_is_seen() {
-        let own = std::process::id().to_string();
-        assert!(!running_threads(&own).is_empty());
+        assert!(!running_threads(std::process::id().cast_signed()).is_empty());
         let mut meter = Meter::new(None, None);
         assert_eq!(meter.sample(&[]).guests, 0.0);
         assert!(meter.cores > 0 && meter.speed > 0.0);

@@ -315,10 +315,8 @@ pub(crate) fn seconds(told: f64) -> Duration {
 /// The first word of a command, without characters that could control a terminal.
 fn name(command: &str) -> String {
     const LETTERS_MAX: usize = 64;
-    let word = command.split(' ').next().unwrap_or_default();
-    let file = word.rsplit('/').next().unwrap_or_default();
-    let name: String = file.chars().take(LETTERS_MAX).collect();
-    job::shown(&name)
+    let letters = job::program_name(command).chars().take(LETTERS_MAX);
+    job::shown(&String::from_iter(letters))
 }
 
 #[cfg(test)]

@@ -41,13 +41,8 @@ struct Kept {
 
 /// Reads the learned needs of an earlier daemon; nothing, with a message, if they cannot be read.
 pub(crate) fn load(state: &State) -> (Learned, Option<String>) {
-    let read = || -> anyhow::Result<Learned> {
-        let Some(text) = state.learned()? else {
-            return Ok(Learned::default());
-        };
-        parse(&text)
-    };
-    match read() {
+    let read = |text: Option<Vec<u8>>| text.map_or(Ok(Learned::default()), |text| parse(&text));
+    match state.learned().and_then(read) {
         Ok(learned) => (learned, None),
         Err(error) => {
             let said = format!("the saved program profiles are discarded: {error:#}");

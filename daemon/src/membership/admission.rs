@@ -353,54 +353,28 @@ mod tests {
         members.merge_trusted(all);
         assert_eq!(members.entries().count(), MEMBERS_MAX);
         let (address, signer) = (([10, 0, 0, 9], 1).into(), NodeKey::generate().unwrap());
-        let error = with_new(
-            (&members, &signer),
-            (&join("new", 9999), false),
-            address,
-            None,
-            7,
-        )
-        .unwrap_err();
+        let with_new = |join: &Join| with_new((&members, &signer), (join, false), address, None, 7);
+        let error = with_new(&join("new", 9999)).unwrap_err();
         assert!(error.to_string().contains("which is the most"), "{error}");
-        let back = with_new(
-            (&members, &signer),
-            (&join("n7", 7), false),
-            address,
-            None,
-            7,
-        )
-        .unwrap();
+        let back = with_new(&join("n7", 7)).unwrap();
         assert!(back.by_name("n7").is_some());
     }
 
     #[test]
     fn a_member_that_asks_again_changes_nothing_but_its_address() {
-        let key = PublicKey::from_bytes([1; 32]);
         let [here, there]: [SocketAddr; 2] = [1, 2].map(|n| ([10, 0, 0, n], 7746).into());
         let mut members = Members::default();
         members.merge_trusted([Member {
-            membership: Membership::Member,
-            revision: 1,
-            joined: 1000,
-            name: "a".to_owned(),
-            key,
             address: Some(here),
+            ..member(1, "a", Membership::Member)
         }]);
-        let asks = |name: &str, key: PublicKey, address: SocketAddr, lives: bool| {
-            let join = Join {
-                name: name.to_owned(),
-                key,
-                port: 7746,
-                signs: true,
-                address: None,
-            };
-            is_known(&members, &join, address, |_| lives)
+        let asks = |name: &str, number: u16, address: SocketAddr, lives: bool| {
+            is_known(&members, &join(name, number), address, |_| lives)
         };
-        assert!(asks("a", key, here, false) && asks("a", key, there, true));
-        assert!(!asks("a", key, there, false), "it has moved");
-        assert!(!asks("b", key, here, true), "it has another name");
-        let other = PublicKey::from_bytes([2; 32]);
-        assert!(!asks("a", other, here, true), "it is another node");
+        assert!(asks("a", 1, here, false) && asks("a", 1, there, true));
+        assert!(!asks("a", 1, there, false), "it has moved");
+        assert!(!asks("b", 1, here, true), "it has another name");
+        assert!(!asks("a", 2, here, true), "it is another node");
     }
 
     #[test]

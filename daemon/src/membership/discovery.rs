@@ -17,6 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use node::api::daemon::NO_PEER_EVENT;
 use node::at_once;
 use protocol::messages::hello::Id;
 use sys::thread::lock;
@@ -80,9 +81,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>, secret: &SharedSecret) {
         }
         // Log the reason once, and again when it changes.
         if let Some(why) = refusals.filter(|why| is_alone && *why != said) {
-            daemon.event(&format!(
-                "no other node is known yet, peers are asked again: {why}"
-            ));
+            daemon.event(&format!("{NO_PEER_EVENT}, peers are asked again: {why}"));
             said = why;
         }
         // Look names up after asking the known addresses: a look-up may take long.

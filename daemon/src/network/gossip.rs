@@ -34,7 +34,7 @@ use crate::{Daemon, STACK_BYTES, unix_seconds};
 /// Load vectors in a message; they fit three datagrams.
 const WINDOW: usize = 32;
 /// Nodes that receive the load vectors in each step.
-const TOLD: usize = 2;
+const FAN_OUT: usize = 2;
 /// Load measurements between two messages.
 pub(crate) const MEASURED_EACH: u32 = 10;
 /// Load measurements for each echo request to a node that this node's jobs use.
@@ -232,11 +232,8 @@ impl Gossip {
             let Some(membership) = &mut self.membership else {
                 return;
             };
-            if membership
-                .members()
-                .iter()
-                .any(|peer| peer.address == address)
-            {
+            let peers = membership.members();
+            if peers.iter().any(|peer| peer.address == address) {
                 continue;
             }
             match membership.join(address, now) {
@@ -332,15 +329,16 @@ impl Gossip {
     /// Sends an echo request to one of these nodes. The token is the present time.
     async fn echo(&self, nodes: &[NodeId]) {
         let node = lock(&self.daemon.links).next_echo(nodes, self.now());
-        let address = node.and_then(|node| lock(&self.daemon.members).by_id(node)?.address);
-        if let (Some(node), Some(address)) = (node, address) {
-            self.send(
-                node,
-                address,
-                &wire::echo_request(self.now().as_nanos() as u64),
-            )
-            .await;
+        if let Some(node) = node
+            && let Some(address) = self.address_of(node)
+        {
+            let request = wire::echo_request(self.now().as_nanos() as u64);
+            self.send(node, address, &request).await;
         }
+    }
+
+    fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
+        lock(&self.daemon.members).by_id(node)?.address
     }
 
     /// Sends the time of this node's clock to one node after another, with the list of members.
@@ -418,7 +416,7 @@ impl Gossip {
         let mut vectors: Vec<Aged> = Vec::new();
         self.board.tell(own, self.now(), &mut vectors);
         if let Ok(datagrams) = wire::loads(&vectors) {
-            for (to, address) in self.told() {
+            for (to, address) in self.recipients() {
                 for datagram in &datagrams {
                     self.send(to, address, datagram).await;
                 }
@@ -443,26 +441,23 @@ impl Gossip {
             load: own,
             age: Duration::ZERO,
         };
+        let datagrams = wire::loads(&[vector]).unwrap_or_default();
         for id in to {
-            let member = lock(&self.daemon.members).by_id(id).cloned();
-            if let (Some(address), Ok(datagrams)) = (
-                member.and_then(|member| member.address),
-                wire::loads(&[vector]),
-            ) {
-                for datagram in datagrams {
-                    self.send(id, address, &datagram).await;
+            if let Some(address) = self.address_of(id) {
+                for datagram in &datagrams {
+                    self.send(id, address, datagram).await;
                 }
             }
         }
     }
 
     /// Some members, chosen at random.
-    fn told(&mut self) -> Vec<(NodeId, SocketAddr)> {
+    fn recipients(&mut self) -> Vec<(NodeId, SocketAddr)> {
         let peers = self.membership.as_ref().map(Membership::members);
         let peers = peers.unwrap_or_default().to_vec();
         let ids: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
         let mut chosen: Vec<(NodeId, SocketAddr)> = Vec::new();
-        for _ in 0..TOLD {
+        for _ in 0..FAN_OUT {
             let Some(id) = partner(&ids, self.me, &mut self.random) else {
                 break;
             };

@@ -28,11 +28,11 @@ pub(super) struct Bundle {
 impl Bundle {
     /// Reads the programs in this directory, and what they load.
     pub(super) fn read(programs: &Path) -> anyhow::Result<Bundle> {
+        let read = |path: &Path| segments(path).with_context(|| format!("read {}", path.display()));
         let (mut files, mut libraries) = (Vec::new(), std::collections::BTreeMap::new());
         for name in PROGRAMS {
             let path = programs.join(name);
-            let (content, loader) =
-                segments(&path).with_context(|| format!("read {}", path.display()))?;
+            let (content, loader) = read(&path)?;
             files.push((name.to_owned(), content));
             if let Some(loader) = loader {
                 libraries.extend(loaded(&loader, &path)?);
@@ -40,12 +40,7 @@ impl Bundle {
             }
         }
         for (name, path) in libraries {
-            files.push((
-                name,
-                segments(&path)
-                    .with_context(|| format!("read {}", path.display()))?
-                    .0,
-            ));
+            files.push((name, read(&path)?.0));
         }
         let mut hasher = blake3::Hasher::new();
         files

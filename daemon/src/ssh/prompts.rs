@@ -180,12 +180,7 @@ fn copy_some(mut from: impl Read, mut to: impl Write) {
 
 /// Whether this process or a descendant waits for the user: ssh has `/dev/tty` open only then.
 pub(super) fn is_prompting(pid: u32, depth: u32) -> bool {
-    let open = std::fs::read_dir(format!("/proc/{pid}/fd"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let mut open = open.filter_map(|entry| std::fs::read_link(entry.path()).ok());
-    open.any(|path| path.as_os_str() == "/dev/tty")
+    sys::proc_text::links(pid.cast_signed()).any(|(_, path)| path.as_os_str() == "/dev/tty")
         || sys::proc_text::read(format!("/proc/{pid}/comm"))
             .is_ok_and(|name| name.contains("askpa"))
         || depth < 4

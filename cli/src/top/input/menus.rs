@@ -277,14 +277,8 @@ fn words(targets: &[&Entry]) -> String {
     match targets {
         [Entry { row, .. }] => {
             let process = &row.process;
-            let name = process.command.split(' ').next().unwrap_or_default();
-            let name: String = name
-                .rsplit('/')
-                .next()
-                .unwrap_or_default()
-                .chars()
-                .take(16)
-                .collect();
+            let letters = node::api::job::program_name(&process.command).chars();
+            let name: String = letters.take(16).collect();
             format!("process {} ({})", process.pid, node::api::job::shown(&name))
         }
         _ => format!("{} tagged processes", targets.len()),

@@ -24,6 +24,8 @@ use crate::release::{self, NOT_UNDERSTOOD};
 
 /// Variable that names the [daemon of its job](job_daemon) to a home proxy.
 pub const JOB_DAEMON: &str = "HOMENODE_JOB_DAEMON";
+/// Beginning of the [`Event`] that says why no configured peer lets this node in. Daemons of earlier releases use the same words.
+pub const NO_PEER_EVENT: &str = "no other node is known yet";
 /// Longest request or reply in bytes.
 pub const LINE_BYTES_MAX: u64 = 8 << 20;
 
@@ -570,6 +572,17 @@ impl Client {
     pub fn guests(self) -> anyhow::Result<Vec<Guest>> {
         match self.ask(&Request::Guests)? {
             Reply::Guests(guests) => Ok(guests),
+            _ => bail!("unexpected reply from the node daemon"),
+        }
+    }
+
+    /// Asks for the latest events, oldest first.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    pub fn events(self) -> anyhow::Result<Vec<Event>> {
+        match self.ask(&Request::Events)? {
+            Reply::Events(events) => Ok(events),
             _ => bail!("unexpected reply from the node daemon"),
         }
     }

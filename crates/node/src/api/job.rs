@@ -147,6 +147,12 @@ pub fn shown(text: &str) -> String {
         .collect()
 }
 
+/// Returns the file name in the first word of a command.
+pub fn program_name(command: &str) -> &str {
+    let word = command.split(' ').next().unwrap_or_default();
+    word.rsplit('/').next().unwrap_or_default()
+}
+
 /// A job's processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listing {

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::Context;
 use cluster::load::NodeId;
 use cluster::memory_in_transit::{Footprints, Seen};
 use sys::PAGE_BYTES;
@@ -113,13 +113,11 @@ impl Meter {
             .map(|limit| Limit::of(*limit, used))
             .collect();
         if let Some(cgroups) = &self.machine {
-            limits.push(machine());
-            let bounds = cgroups.bounds();
-            limits.extend(
-                bounds
-                    .iter()
-                    .map(|bound| Limit::of(bound.limit, bound.used)),
-            );
+            let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+            limits.push(machine_of(&info));
+            for bound in cgroups.bounds() {
+                limits.push(Limit::of(bound.limit, bound.used));
+            }
         }
         // Growth outside the processes counts where memory is scarcest.
         let scarce = (0..limits.len()).min_by_key(|at| limits[*at].free);
@@ -197,10 +195,6 @@ fn resident_of(statm: &str) -> Option<u64> {
     Some(all.saturating_sub(of_files).saturating_mul(PAGE_BYTES))
 }
 
-fn machine() -> Limit {
-    machine_of(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
-}
-
 /// In a text as of proc_meminfo(5). What is missing is 0.
 fn machine_of(info: &str) -> Limit {
     let bytes = |name: &str| -> u64 {
@@ -245,8 +239,7 @@ pub fn limit(text: &str) -> anyhow::Result<u64> {
     let number = digits.parse::<u64>().ok().filter(|_| is_number);
     let bytes = number.and_then(|number| number.checked_mul(1 << shift));
     let bytes = bytes.filter(|bytes| (LIMIT_MIN..=1 << 60).contains(bytes));
-    ensure!(bytes.is_some(), "\"{text}\" is not {LIMIT_WORDS}");
-    Ok(bytes.unwrap_or_default())
+    bytes.with_context(|| format!("\"{text}\" is not {LIMIT_WORDS}"))
 }
 
 #[cfg(test)]

@@ -142,10 +142,12 @@ impl Entry {
         self.proof.admission.map(|admission| admission.by)
     }
 
+    fn terms(&self) -> Terms {
+        self.proof.admission.map(|of| of.terms).unwrap_or_default()
+    }
+
     pub(crate) fn is_host_only(&self) -> bool {
-        self.proof
-            .admission
-            .is_some_and(|admission| admission.terms.host_only)
+        self.terms().host_only
     }
 
     pub(super) fn is_self_signed(&self) -> bool {
@@ -156,10 +158,6 @@ impl Entry {
 
     /// Whether the node is known to run a release that signs entries.
     pub(crate) fn signs(&self) -> bool {
-        self.is_self_signed()
-            || self
-                .proof
-                .admission
-                .is_some_and(|admission| admission.terms.signs)
+        self.is_self_signed() || self.terms().signs
     }
 }

@@ -110,10 +110,9 @@ fn of_node(node: &Node) -> NodeState {
 }
 
 fn of_guest(guest: node::api::daemon::Guest) -> Guest {
-    let program = guest.command.split(' ').next().unwrap_or_default();
     Guest {
         pid: guest.home_pid,
-        name: program.rsplit('/').next().unwrap_or_default().to_owned(),
+        name: node::api::job::program_name(&guest.command).to_owned(),
         home: guest.home,
         memory: guest.memory,
     }
