@@ -72,7 +72,7 @@ pub(crate) struct Args {
     /// Use these machines; they need nothing but sshd
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
     #[arg(conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
-    ssh: Vec<String>,
+    pub(crate) ssh: Vec<String>,
     /// Make N private nodes here; node 1 is home
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     #[arg(help_heading = WHERE)]
@@ -200,11 +200,6 @@ impl Args {
     /// Nodes there are.
     pub(crate) fn nodes(&self) -> u32 {
         self.embedded.unwrap_or(1)
-    }
-
-    /// Hosts that are reached through ssh.
-    pub(crate) fn ssh(&self) -> &[String] {
-        &self.ssh
     }
 
     /// Name of the node on which the command is to begin, if the user has named one.

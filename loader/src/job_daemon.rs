@@ -17,18 +17,14 @@ pub(crate) fn join(args: &Args) -> anyhow::Result<Option<Held>> {
     if args.slurm {
         return of_slurm(&programs()?).map(Some);
     }
-    let (awaited, hosts) = match (args.ssh(), args.named_host()) {
+    let (awaited, hosts) = match (args.ssh.as_slice(), args.named_host()) {
         ([], Some(name)) => {
             let mut hosts = listed_hosts();
+            if !hosts.contains(name) {
+                return Ok(None);
+            }
             hosts.sort_by_key(|host| host != name);
-            (
-                Awaited::First,
-                if hosts.first() == Some(name) {
-                    hosts
-                } else {
-                    Vec::new()
-                },
-            )
+            (Awaited::First, hosts)
         }
         ([], None) if args.seeks_nodes() && args.can_start_alone() => {
             (Awaited::Unknown, listed_hosts())

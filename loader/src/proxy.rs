@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use node::api::daemon::{Client, JOB_DAEMON};
 use node::api::job::Sharers;
@@ -29,13 +29,12 @@ const DESCRIPTORS: u64 = 64;
 /// the command. Returns the features of processors that programs are to do without.
 /// `keeps_ids`: see [`Setup::keeps_ids`]. `held`: the job's own cluster, if it has been joined already.
 pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow::Result<Features> {
-    let alone = args.restart.is_some() || args.checkpoint.is_some() || args.confine;
-    let refuse = || {
-        bail!(
+    if is_within_job()? {
+        // The command joins that job.
+        ensure!(
+            args.restart.is_none() && args.checkpoint.is_none() && !args.confine,
             "mosexec --confine, --restart and --checkpoint work only outside of a job of mosexec: start them there"
-        )
-    };
-    let join = || {
+        );
         if args.is_profiled() {
             eprintln!(
                 "mosexec: no report and no timeline of a command within another job: ask the outer mosexec for them"
@@ -44,24 +43,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         if let Some(number) = args.jobs {
             jobs::join(number);
         }
-        Ok(args.withheld(None))
-    };
-    if process::is_guest() {
-        if alone {
-            return refuse();
-        }
-        // Inside a running job: the command joins it.
-        return join();
-    }
-    match tracer()? {
-        None => {}
-        // Inside a running job: the command joins it.
-        Some((_, name)) if PROXY.starts_with(&name) && alone => return refuse(),
-        Some((_, name)) if PROXY.starts_with(&name) => return join(),
-        Some((pid, name)) => bail!(
-            "process {pid} ({name}) traces mosexec, and only one can trace a process: start it under \
-             mosexec instead (mosexec ... {name} ... COMMAND)"
-        ),
+        return Ok(args.withheld(None));
     }
     // Of the soft limit as much as we need, until we become the command.
     let _descriptors = Raised::to(0, limits::RLIMIT_NOFILE, DESCRIPTORS)
@@ -174,6 +156,20 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
             }
             unable => bail!("{}", unable.unwrap_or(why)),
         },
+    }
+}
+
+/// Whether this process belongs to a running job. Any other tracer is an error.
+fn is_within_job() -> anyhow::Result<bool> {
+    if process::is_guest() {
+        return Ok(true);
+    }
+    match tracer()? {
+        Some((pid, name)) if !PROXY.starts_with(&name) => bail!(
+            "process {pid} ({name}) traces mosexec, and only one can trace a process: start it under \
+             mosexec instead (mosexec ... {name} ... COMMAND)"
+        ),
+        proxy => Ok(proxy.is_some()),
     }
 }
 
