@@ -91,7 +91,7 @@ impl Packer {
             .unwrap_or(bytes);
         let packed_bytes = LENGTH_BYTES + block;
         let left = packed_bytes as f64 / bytes as f64;
-        self.has_packed(begun.elapsed(), bytes, left);
+        self.note_packed(begun.elapsed(), bytes, left);
         if packed_bytes >= bytes {
             return false;
         }
@@ -102,7 +102,7 @@ impl Packer {
         true
     }
 
-    fn has_packed(&mut self, took: Duration, bytes: usize, left: f64) {
+    fn note_packed(&mut self, took: Duration, bytes: usize, left: f64) {
         let packing = took.as_nanos() as f64 / bytes as f64;
         match &mut self.measured {
             Some(measured) => {
@@ -121,8 +121,8 @@ impl Packer {
         }
     }
 
-    /// Takes in that a record of `record_bytes` has been encrypted and sent.
-    pub(crate) fn has_sent(&mut self, took: Duration, record_bytes: usize) {
+    /// Records that a record of `record_bytes` has been encrypted and sent.
+    pub(crate) fn note_sent(&mut self, took: Duration, record_bytes: usize) {
         let sending = took.as_nanos() as f64 / record_bytes.max(1) as f64;
         if record_bytes >= PAYLOAD_BYTES_MIN
             && let Some(measured) = &mut self.measured
@@ -201,26 +201,26 @@ mod tests {
         let mut packer = Packer::new();
         // The first is tried. It packs well, but the connection takes half of what packing takes.
         assert!(packer.wants());
-        packer.has_packed(ms(2), bytes, 0.5);
-        packer.has_sent(ms(1), bytes);
+        packer.note_packed(ms(2), bytes, 0.5);
+        packer.note_sent(ms(1), bytes);
         let mut tried = 0;
         for _ in 0..10 * (FRAMES_BETWEEN_TRIES + 1) {
             match packer.wants() {
                 true => {
                     tried += 1;
-                    packer.has_packed(ms(2), bytes, 0.5);
+                    packer.note_packed(ms(2), bytes, 0.5);
                 }
-                false => packer.has_sent(ms(1), bytes),
+                false => packer.note_sent(ms(1), bytes),
             }
         }
         assert_eq!(tried, 10);
         // The connection becomes slow.
         for _ in 0..20 {
-            packer.has_sent(ms(9), bytes);
+            packer.note_sent(ms(9), bytes);
         }
         assert!((0..100).all(|_| packer.wants()));
         // The content no longer compresses.
-        packer.has_packed(ms(2), bytes, 1.0);
+        packer.note_packed(ms(2), bytes, 1.0);
         assert!(!packer.wants());
     }
 }

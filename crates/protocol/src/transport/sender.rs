@@ -136,7 +136,7 @@ impl Sender {
         }
         let (begun, bytes) = (Instant::now(), self.buffer.len());
         let sent = self.send_number(number, request);
-        packer.has_sent(begun.elapsed(), bytes);
+        packer.note_sent(begun.elapsed(), bytes);
         self.packer = Some(packer);
         sent
     }
