@@ -224,7 +224,8 @@ fn programs_without_tmpdir_have_a_place_to_write() {
 #[test]
 fn naming_a_temporary_file_is_no_denial() {
     let Some(site) = Site::new() else { return };
-    let script = r#"python3 -c 'import os; os.link(f"/proc/self/fd/%d" % os.open(".", os.O_TMPFILE | os.O_RDWR), "a", src_dir_fd=0)' && exit 3"#;
+    // Without -S Python looks up its user, and glibc tries the socket of nscd: that would be a denial.
+    let script = r#"python3 -S -c 'import os; os.link(f"/proc/self/fd/%d" % os.open(".", os.O_TMPFILE | os.O_RDWR), "a", src_dir_fd=0)' && exit 3"#;
     let said = site.run(AT_HOME, script);
     assert_eq!((said.status, &*said.stderr), (3, ""));
 }
