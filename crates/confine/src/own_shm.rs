@@ -8,7 +8,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use sys::files::rename;
+
 use nix::unistd::{AccessFlags, access};
 
 use crate::caller::{Caller, link_to};
@@ -30,17 +31,11 @@ pub(crate) fn translated(own: &Path, path: &Path) -> Option<PathBuf> {
 
 /// Makes a call that changes `names`, which are translated; `None`: it makes more than a file.
 pub(crate) fn change(nr: i64, args: &[u64; 6], names: &[PathBuf]) -> Option<io::Result<()>> {
-    let rename =
-        |from: &PathBuf, to: &PathBuf, flags| Ok(renameat2(AT_FDCWD, from, AT_FDCWD, to, flags)?);
     Some(match (nr, names) {
         (libc::SYS_unlink | libc::SYS_unlinkat, [name]) => std::fs::remove_file(name),
         (libc::SYS_link | libc::SYS_linkat, [from, to]) => std::fs::hard_link(from, to),
-        (libc::SYS_rename | libc::SYS_renameat, [from, to]) => {
-            rename(from, to, RenameFlags::empty())
-        }
-        (libc::SYS_renameat2, [from, to]) => {
-            rename(from, to, RenameFlags::from_bits_retain(args[4] as u32))
-        }
+        (libc::SYS_rename | libc::SYS_renameat, [from, to]) => rename(from, to, 0),
+        (libc::SYS_renameat2, [from, to]) => rename(from, to, args[4] as u32),
         _ => return None,
     })
 }

@@ -1,9 +1,10 @@
 //! Calls about files whose raw results are passed on to guests.
 #![allow(unsafe_code, reason = "raw system calls")]
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::path::Path;
 
 use nix::fcntl::{FcntlArg, fcntl};
 
@@ -30,6 +31,24 @@ pub fn statx(
         )
     })?;
     Ok(words)
+}
+
+/// Renames a file, with the `flags` of renameat2(2). nix has that call only with glibc.
+pub fn rename(from: &Path, to: &Path, flags: u32) -> io::Result<()> {
+    let name = |path: &Path| CString::new(path.as_os_str().as_encoded_bytes());
+    let (from, to, here) = (name(from)?, name(to)?, libc::AT_FDCWD);
+    // SAFETY: both names are live, and end with a NUL.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_renameat2,
+            here,
+            from.as_ptr(),
+            here,
+            to.as_ptr(),
+            flags,
+        )
+    };
+    crate::check(result).map(drop)
 }
 
 /// Reads records of a directory into `room`, and returns their length: getdents64(2).
