@@ -118,28 +118,58 @@ static void without_name(void)
     pid_t child = CHILD(EQUAL(at[PAGE + 1], 'b'));
     EXITS(child, 0);
     OKAY(munmap(at, (size_t)(2 * PAGE)));
+}
 
-    int files[] = {(int)OKAY(open(".", O_TMPFILE | O_RDWR, 0600)), (int)OKAY(memfd_create("memory", 0))};
-    for (int i = 0; i < 2; i++) {
-        OKAY(ftruncate(files[i], 2 * PAGE));
-        EQUAL(OKAY(pwrite(files[i], "first", 6, 0)), 6);
-        at = mmap(NULL, (size_t)(2 * PAGE), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_POPULATE, files[i], 0);
-        CHECK(at != MAP_FAILED);
-        SAME_TEXT(at, "first");
-        at[PAGE] = 'o';
-        EQUAL(OKAY(pwrite(files[i], "later", 6, PAGE)), 6);
-        EQUAL(at[PAGE], 'o');
-        EQUAL(OKAY(pread(files[i], at + 10, 6, PAGE)), 6);
-        SAME_TEXT(at + 10, "later");
-        char *again = mmap(NULL, (size_t)(2 * PAGE), PROT_READ, MAP_PRIVATE, files[i], 0);
-        SAME_TEXT(again + PAGE, "later");
-        EQUAL(OKAY(pwrite(files[i], "third", 6, PAGE)), 6);
-        SAME_TEXT(again + PAGE, "third");
-        OKAY(close(files[i]));
-        SAME_TEXT(again + PAGE, "third");
-        OKAY(munmap(at, (size_t)(2 * PAGE)));
-        OKAY(munmap(again, (size_t)(2 * PAGE)));
+/* `fd` is a new file that never had a name. */
+static void never_named(int fd)
+{
+    OKAY(ftruncate(fd, 2 * PAGE));
+    EQUAL(OKAY(pwrite(fd, "first", 6, 0)), 6);
+    char *at = mmap(NULL, (size_t)(2 * PAGE), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_POPULATE, fd, 0);
+    CHECK(at != MAP_FAILED);
+    SAME_TEXT(at, "first");
+    at[PAGE] = 'o';
+    EQUAL(OKAY(pwrite(fd, "later", 6, PAGE)), 6);
+    EQUAL(at[PAGE], 'o');
+    EQUAL(OKAY(pread(fd, at + 10, 6, PAGE)), 6);
+    SAME_TEXT(at + 10, "later");
+    char *again = mmap(NULL, (size_t)(2 * PAGE), PROT_READ, MAP_PRIVATE, fd, 0);
+    SAME_TEXT(again + PAGE, "later");
+    EQUAL(OKAY(pwrite(fd, "third", 6, PAGE)), 6);
+    SAME_TEXT(again + PAGE, "third");
+    OKAY(close(fd));
+    SAME_TEXT(again + PAGE, "third");
+    OKAY(munmap(at, (size_t)(2 * PAGE)));
+    OKAY(munmap(again, (size_t)(2 * PAGE)));
+}
+
+/* The only writer of a memfd is another process. */
+static void written_by_parent(void)
+{
+    int fd = (int)OKAY(memfd_create("memory", 0)), mapped[2], changed[2];
+    char path[32], byte;
+    OKAY(ftruncate(fd, PAGE));
+    OKAY(pipe(mapped));
+    OKAY(pipe(changed));
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    pid_t child = (pid_t)OKAY(fork());
+    if (child == 0) {
+        int reader = (int)OKAY(open(path, O_RDONLY));
+        OKAY(close(fd));
+        char *own = mmap(NULL, (size_t)PAGE, PROT_READ, MAP_PRIVATE, reader, 0);
+        char *shared = mmap(NULL, (size_t)PAGE, PROT_READ, MAP_SHARED, reader, 0);
+        CHECK(own != MAP_FAILED && shared != MAP_FAILED);
+        EQUAL(OKAY(write(mapped[1], "m", 1)), 1);
+        EQUAL(OKAY(read(changed[0], &byte, 1)), 1);
+        SAME_TEXT(own, "later");
+        SAME_TEXT(shared, "later");
+        _exit(0);
     }
+    OKAY(close(mapped[1]));
+    EQUAL(OKAY(read(mapped[0], &byte, 1)), 1);
+    EQUAL(OKAY(pwrite(fd, "later", 6, 0)), 6);
+    EQUAL(OKAY(write(changed[1], "c", 1)), 1);
+    EXITS(child, 0);
 }
 
 static void made_writable(void)
@@ -203,6 +233,9 @@ int main(void)
     PART(own_writing());
     PART(truncated());
     PART(without_name());
+    PART(never_named((int)OKAY(open(".", O_TMPFILE | O_RDWR, 0600))));
+    PART(never_named((int)OKAY(memfd_create("memory", 0))));
+    PART(written_by_parent());
     PART(made_writable());
     PART(devices());
     PART(left_alone());

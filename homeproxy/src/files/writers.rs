@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
 use image::capture::maps;
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use sys::file_systems::{self, OVERLAYFS};
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
@@ -25,10 +26,13 @@ pub(crate) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
     }
 }
 
-/// Whether a process can write `file` although a lease on it can be had. On overlayfs the kernel counts a mapping as a
-/// writer of the file in the upper layer, so only its descriptor is seen. Processes of other users cannot be checked
-/// without privilege.
+/// Whether a process can write `file` although a lease on it can be had. The kernel does not count two kinds of writers:
+/// the descriptor that memfd_create(2) returns, and a mapping on overlayfs, which counts for the file in the upper layer.
+/// Processes of other users cannot be checked without privilege.
 pub(crate) fn has_hidden_writer(file: &File) -> bool {
+    if is_changeable_memfd(file) {
+        return Identity::of(file).map_or(true, |file| file.any_writer(|_| false).is_some());
+    }
     if file_systems::kind(file).is_ok_and(|kind| kind != OVERLAYFS) {
         return false;
     }
@@ -36,6 +40,14 @@ pub(crate) fn has_hidden_writer(file: &File) -> bool {
         return true;
     };
     mapped_for_writing().any(|written| written == inode)
+}
+
+/// Whether `file` is in memory, has no name, and lacks a seal that keeps its content or length as they are.
+fn is_changeable_memfd(file: &File) -> bool {
+    let fixed = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW;
+    fcntl(file, FcntlArg::F_GET_SEALS)
+        .is_ok_and(|seals| !SealFlag::from_bits_retain(seals).contains(fixed))
+        && file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
 
 /// Returns the inodes of all shared mappings that can be written, or be made so.
