@@ -62,7 +62,8 @@ impl Watch {
 /// Takes a read lease on `file`, which must be open for reading only; thread `watcher` is notified
 /// of its break. Closing the last duplicate of `file` releases it.
 ///
-/// `EAGAIN`: the file is open for writing; `EACCES`: it belongs to another user.
+/// `EAGAIN`: the file is open for writing; `EACCES`: it belongs to another user. The kernel does not
+/// count the descriptor that memfd_create(2) returns.
 pub fn take(file: BorrowedFd<'_>, watcher: i32) -> io::Result<()> {
     take_as(file, watcher, libc::F_RDLCK)
 }
