@@ -21,6 +21,7 @@ mod file_systems;
 mod fuzz;
 mod guests;
 mod hardened;
+mod hardware;
 mod harness;
 mod hosts;
 mod jobs;

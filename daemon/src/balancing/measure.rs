@@ -18,6 +18,8 @@ const STEPS: u32 = 1_000_000;
 /// Measurements of a core's speed, one with each sample. The best counts: what a virtual machine is not given of its core's
 /// time counts as CPU time.
 const TRIES: u32 = 10;
+/// The variable by which tests and benchmarks emulate an otherwise idle machine of so many cores.
+const EMULATED_CORES: &str = "HOMENODE_TEST_CORES";
 
 /// Demand for cores at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -37,6 +39,8 @@ pub(crate) struct Meter {
     quota: Option<Quota>,
     /// Number of cores offered.
     pub(crate) cores: u16,
+    /// Whether that number is from [`EMULATED_CORES`].
+    is_emulated: bool,
     /// Speed of one, with what it is given of its time; 1.0 is the cluster's reference.
     pub(crate) speed: f64,
     /// Part of its time that a core is given, and the number of measurements of its speed that are still to come.
@@ -74,10 +78,13 @@ impl Meter {
             Some(quota) => in_whole_cores(quota.cores, 1.0),
             None => (cores, 1.0),
         };
+        let emulated = std::env::var(EMULATED_CORES).ok();
+        let emulated = emulated.and_then(|cores| cores.parse().ok());
         Meter {
             cpus,
             quota,
-            cores: cores.max(1),
+            cores: emulated.unwrap_or(cores).max(1),
+            is_emulated: emulated.is_some(),
             speed: share * configured.unwrap_or_else(speed),
             share,
             tries: configured.map_or(TRIES - 1, |_| 0),
@@ -106,6 +113,7 @@ impl Meter {
             return self.last;
         };
         let all = match (&self.quota, &self.cpus) {
+            _ if self.is_emulated => 0.0,
             // Others do not take of what it is given.
             (Some(quota), _) => f64::from(running_of(quota)),
             (None, Some(cpus)) => f64::from(running_on(cpus)),

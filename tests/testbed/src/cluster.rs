@@ -13,6 +13,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::PATIENCE;
+use crate::hardware;
 use crate::hosts::{self, Network};
 use crate::programs::{CleanEnvironment, PATH, mosexec};
 
@@ -39,6 +40,8 @@ pub struct Node {
     daemon: Option<Child>,
     /// The words that let a command run on its host; none if that is this machine.
     pub(crate) entrance: Vec<String>,
+    /// The words after those, which show a command other [`hardware`]. They start no further process.
+    disguise: Vec<String>,
     /// Directory of the build of Homenode that the node runs.
     pub programs: PathBuf,
 }
@@ -120,6 +123,22 @@ impl Cluster {
             cluster.add(more);
         }
         cluster.await_up(usize::from(count));
+        Some(cluster)
+    }
+
+    /// Two nodes on loopback that offer so many `cores`; `n2` has a better processor than `n1`. `None` without root, which is said.
+    ///
+    /// # Panics
+    /// The nodes do not form a cluster in time.
+    #[must_use]
+    pub fn laptop_and_server(cores: [u16; 2], more: &str) -> Option<Cluster> {
+        let mut cluster = Cluster::empty();
+        let laptop = cluster.prepare(more).offer_cores(cores[0]);
+        laptop.lessen_processor()?;
+        cluster.prepare(more).offer_cores(cores[1]);
+        cluster.join(1);
+        cluster.join(2);
+        cluster.await_up(2);
         Some(cluster)
     }
 
@@ -229,6 +248,7 @@ impl Cluster {
             directory,
             daemon: None,
             entrance: entrance.unwrap_or_default(),
+            disguise: Vec::new(),
             programs: mosexec().with_file_name(""),
         });
         let last = self.nodes.len() - 1;
@@ -298,6 +318,31 @@ impl Cluster {
 }
 
 impl Node {
+    /// Makes the node offer so many cores, from the next start of its daemon: see [`hardware::CORES`].
+    pub fn offer_cores(&mut self, cores: u16) -> &mut Node {
+        let variable = format!("{}={cores}", hardware::CORES);
+        self.disguise.extend(["env".to_owned(), variable]);
+        self
+    }
+
+    /// Shows a [lesser processor](hardware::lesser_processor) to all that starts on this node from now on. Each command then
+    /// has a mount namespace of its own. `None` without root, which is said.
+    ///
+    /// # Panics
+    /// This machine's processor has nothing to hide.
+    #[must_use]
+    pub fn lessen_processor(&mut self) -> Option<&mut Node> {
+        if !nix::unistd::geteuid().is_root() {
+            eprintln!("NOT RUN: a lesser processor needs root, to mount over /proc/cpuinfo");
+            return None;
+        }
+        let mount = hardware::lesser_processor(&self.directory).expect("a lesser processor");
+        let script = format!(r#"{mount} && exec "$@""#);
+        let words = ["unshare", "--mount", "sh", "-c", &script, "sh"];
+        self.disguise.extend(words.map(str::to_owned));
+        Some(self)
+    }
+
     fn command(&self, program: &str) -> Command {
         self.command_of(&self.programs.join(program))
     }
@@ -308,9 +353,10 @@ impl Node {
     }
 
     pub(crate) fn command_of(&self, program: &Path) -> Command {
-        let mut command = match self.entrance.split_first() {
+        let mut words = self.entrance.iter().chain(&self.disguise);
+        let mut command = match words.next() {
             None => Command::new(program),
-            Some((enter, words)) => {
+            Some(enter) => {
                 let mut command = Command::new(enter);
                 // A process that enters a namespace begins in the root directory.
                 let env = command.args(words).args(["env", "-C"]);

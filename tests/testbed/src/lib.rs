@@ -5,6 +5,7 @@
 //! | [`cluster`] | node daemons, on loopback or on hosts |
 //! | [`hosts`] | hosts in namespaces, with links that can be cut |
 //! | [`rack`] | a cluster of hosts that divide this machine's cores among them |
+//! | [`hardware`] | nodes with any number of cores, or a lesser processor |
 //! | [`cable`] | a link with latency, bandwidth and loss |
 //! | [`cgroup`] | limits and counts a node's CPU time |
 //! | [`programs`] | where Homenode's programs and other tools are, and how they are run |
@@ -13,6 +14,7 @@
 pub mod cable;
 pub mod cgroup;
 pub mod cluster;
+pub mod hardware;
 pub mod hosts;
 pub mod programs;
 pub mod rack;
