@@ -2,6 +2,8 @@
 
 pub mod ages;
 pub mod build;
+pub mod check;
+pub mod measured;
 pub mod members;
 mod node;
 mod omniscient;
@@ -9,6 +11,7 @@ pub mod policy;
 mod process;
 pub mod report;
 pub mod scenario;
+pub mod server;
 pub mod svg;
 pub mod topology;
 mod transfer;

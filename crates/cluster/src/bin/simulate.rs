@@ -1,6 +1,6 @@
 //! `simulate`: a cluster of any size on one machine, from a seed. Prints Markdown tables.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,14 @@ use cluster::load_gossip::{WINDOW_MAX, steps_to_fill};
 use cluster::settings::Settings;
 use cluster::sim::ages;
 use cluster::sim::build::Build;
+use cluster::sim::measured::{Machines, Measured};
 use cluster::sim::members::{Members, Network, Spread};
 use cluster::sim::policy::Policy;
 use cluster::sim::report::table;
 use cluster::sim::scenario::{Machine, Plan, Scenario};
-use cluster::sim::svg;
 use cluster::sim::topology::Topology;
 use cluster::sim::world::run;
+use cluster::sim::{check, server, svg};
 
 /// Largest cluster that is simulated: what is needed then still fits 64 GiB.
 const NODES_MAX: u64 = 100_000;
@@ -63,6 +64,16 @@ struct Args {
     /// Predicts the speed-up of parallel builds on 8, 32 and 256 nodes instead.
     #[arg(long, conflicts_with_all = ["ages", "members"])]
     builds: bool,
+    /// Predicts a laptop with a server instead, from this file of `homenode-bench-real --figures`, and checks
+    /// predictions against its runs.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["ages", "members", "builds"])]
+    measured: Option<PathBuf>,
+    /// Cores of that laptop.
+    #[arg(long, default_value_t = 8, requires = "measured", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    laptop_cores: u32,
+    /// Cores of that server.
+    #[arg(long, default_value_t = 64, requires = "measured", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    server_cores: u32,
 }
 
 fn main() -> ExitCode {
@@ -76,6 +87,8 @@ fn main() -> ExitCode {
     } else if args.builds {
         compare_builds(args.seed);
         Ok(())
+    } else if let Some(file) = &args.measured {
+        compare_measured(file, &args)
     } else {
         compare_policies(&args)
     };
@@ -170,6 +183,69 @@ fn compare_builds(seed: u64) {
             time(&[Machine::with(1)]) / time(&machines)
         });
         println!("| {nodes} | {cores} | {at_home} | {short:.1} | {long:.1} |");
+    }
+}
+
+fn compare_measured(file: &Path, args: &Args) -> Result<(), String> {
+    let unusable = |why: &dyn std::fmt::Display| {
+        format!(
+            "cannot predict from {}: {why}; make it with `homenode-bench-real --server --figures FILE`",
+            file.display()
+        )
+    };
+    let text = std::fs::read(file).map_err(|error| unusable(&error))?;
+    let runs: Vec<Measured> = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
+    let prediction = |run: &Measured| {
+        let rates = server::predict(run, args.laptop_cores, args.server_cores)?;
+        Some(format!(
+            "| {} | {:.0} | {:.0} | {:.0} | {:.0} | {:.1} |\n",
+            label(run),
+            rates.by_server,
+            rates.by_link,
+            rates.by_home,
+            rates.together,
+            rates.together / f64::from(args.laptop_cores)
+        ))
+    };
+    let check = |run: &Measured| {
+        let (predicted, measured) = (check::predicted_seconds(run, &runs)?, run.seconds);
+        Some(format!(
+            "| {} | {predicted:.0} s | {measured:.0} s | {:.2} |\n",
+            label(run),
+            predicted / measured
+        ))
+    };
+    let predictions: String = runs.iter().filter_map(prediction).collect();
+    let checks: String = runs.iter().filter_map(check).collect();
+    if predictions.is_empty() && checks.is_empty() {
+        return Err(unusable(
+            &"it has no repeated run on a server, and no repeated build",
+        ));
+    }
+    if !predictions.is_empty() {
+        println!(
+            "| job | measured with | bound by the server | by the link | by home | both machines | speed-up over the laptop |"
+        );
+        println!("|---|---|---|---|---|---|---|\n{predictions}");
+    }
+    if !checks.is_empty() {
+        println!("| job | measured with | predicted | measured | predicted / measured |");
+        print!("|---|---|---|---|---|\n{checks}");
+    }
+    Ok(())
+}
+
+/// Returns two cells of a table: the job of a run, and its machines.
+fn label(run: &Measured) -> String {
+    match run.machines {
+        Machines::Rack { nodes, .. } => format!("{} | {nodes} nodes", run.job),
+        Machines::Server(link) => {
+            let (ms, mbits) = (
+                (link.round_trip * 1e6).round() / 1e3,
+                link.outbound * 8.0 / 1e6,
+            );
+            format!("{} | a server at {ms} ms, {mbits} Mbit/s", run.job)
+        }
     }
 }
 

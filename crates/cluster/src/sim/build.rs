@@ -17,6 +17,8 @@ use crate::slots::{Offer, Pid, Slots, Start, Step, Terms, Usage, spare_work};
 pub(super) const BEGINS: Nanos = 5 * SECOND;
 /// Bytes by which a compiler grows in its first second.
 const GROWTH: f64 = 150e6;
+/// Standard deviation of the logarithm of a compiler's CPU time.
+pub(super) const SPREAD: f64 = 0.5;
 /// Interval at which a build samples its processes.
 const SAMPLE_EVERY: Nanos = SECOND / 20;
 
@@ -180,7 +182,7 @@ impl World {
         }
         building.begun += 1;
         building.served += helpers;
-        let cpu = seconds * building.random.around_one(0.5);
+        let cpu = seconds * building.random.around_one(SPREAD);
         let need = Need {
             cpu,
             memory: (cpu.min(1.0) * GROWTH) as u64,
