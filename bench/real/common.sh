@@ -4,7 +4,8 @@
 #   toolchain              prints further directories that the hosts must lack
 #   clean                  removes what a run has made
 #   run [PREFIX...]        does the work as a user would type it, behind that prefix
-#   ideal                  does it with $NODES compilers or workers, each started by the program $PLACE
+#   ideal                  does it with $NODES compilers or workers, each started by the program $PLACE; --server does not need it
+#   workers                prints the size of a pool that does not follow the number of cores; optional
 #   with_distcc [PREFIX]   does it with distcc; optional
 #   result                 prints what must be the same after each run
 set -o pipefail
@@ -20,6 +21,10 @@ prepare_once() {
     declare -f prepare > ../prepared
 }
 
+# give_to ID: changes only the files of other owners, since a new ctime invalidates a file in the hosts' caches.
+give_to() { find "$work" ../runs ! -uid "$1" -exec chown -h "$1:$1" {} +; }
+
+workers() { echo 1; }
 toolchain() { :; }
 hidden() { printf '%s\n' "$work" /usr/include /usr/lib/gcc; toolchain; }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use cluster::distance::{self, Route};
-use cluster::link::{Link, Traffic};
+use cluster::link::Traffic;
 use testbed::cable::Shape;
 use testbed::rack::{HOME, Rack};
 
@@ -24,12 +24,7 @@ pub(crate) const CHECKS: [(&str, Check); 4] = [
 
 /// Returns the route over a cable to an idle home.
 pub(crate) fn route(shape: &Shape) -> Route {
-    let [outbound, inbound] = shape.mbits.map(|mbits| mbits * 1e6 / 8.0);
-    Route::new(Link {
-        round_trip: shape.round_trip.as_secs_f64(),
-        outbound,
-        inbound,
-    })
+    Route::new(shape.link())
 }
 
 /// Runs a script that prints the time twice. Returns the difference in seconds.

@@ -55,6 +55,16 @@ impl Job {
             .env("STORE", &self.directory)
     }
 
+    /// Returns a script that does the same by itself, for a user who cannot read this source tree.
+    pub(crate) fn as_one_script(&self, code: &str) -> Result<String> {
+        let common = fs::read_to_string(Path::new(SCRIPTS).join("common.sh"))?;
+        let (store, own) = (
+            self.call("declare -p STORE")?,
+            fs::read_to_string(&self.script)?,
+        );
+        Ok(format!("{store}{common}{own}\n{code}\n"))
+    }
+
     /// Calls one of the job's functions outside the cluster, and returns its output.
     pub(crate) fn call(&self, function: &str) -> Result<String> {
         output(self.arguments(&mut Command::new("bash"), function))

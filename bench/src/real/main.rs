@@ -1,14 +1,21 @@
-//! `homenode-bench-real`: software that others wrote, under `mosexec -j`, on hosts that lack its files.
+//! `homenode-bench-real`: software that others wrote, under `mosexec -j`, on hosts that lack its files: those of a
+//! cluster, or a server that is reached by ssh.
 //!
 //! | file | concept |
 //! |---|---|
 //! | `job.rs` | a job, which is a script in `bench/real/` |
 //! | `ideal.rs` | placement at no cost: the yardstick |
+//! | `set_up.rs` | the machines, and a job's command on them |
 //! | `run.rs` | one run, and what is counted of it |
+//! | `reported.rs` | what mosexec says about a run |
+//! | `figures.rs` | all runs, as a table and for the simulator |
 
+mod figures;
 mod ideal;
 mod job;
+mod reported;
 mod run;
+mod set_up;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -17,19 +24,20 @@ use anyhow::{Result, ensure};
 use bench::product::Product;
 use clap::Parser;
 use testbed::cable::Shape;
-use testbed::cgroup::Cgroup;
-use testbed::rack::{Cpu, Rack};
 
+use figures::Figures;
 use ideal::Ideal;
 use job::Job;
 use run::{Run, Way};
+use set_up::SetUp;
 
 /// Times real software on emulated nodes / the same with placement at no cost; 1 is ideal. Needs root.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// Jobs of bench/real, or paths of scripts like those
+    /// Jobs of bench/real, or paths of scripts like those; --server also has the job pool
     #[arg(default_values = ["linux", "leveldb", "ripgrep", "go", "pytest", "search"])]
+    #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
     jobs: Vec<String>,
     /// Sizes of clusters. Two nodes have a core each and a cable, more have a part of a core each and a switch
     #[arg(long, value_delimiter = ',', default_value = "2,8", value_parser = clap::value_parser!(u8).range(2..=64))]
@@ -37,19 +45,27 @@ struct Options {
     /// That part of a core
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
     percent: u8,
-    /// That cable
+    /// Instead of clusters, an ordinary user's laptop and a server with a better processor, by ssh. One process computes at a time, there
+    #[arg(long, conflicts_with_all = ["nodes", "percent"])]
+    server: bool,
+    /// The cable between two machines; with --server the default is 10,200
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
+    #[arg(default_value_if("server", "true", "10,200"))]
     cable: Shape,
     /// Runs of each job, in one new cluster. Without `ideal` the stored one counts, if there is one
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "ideal,first,again,distcc,pump"
+        default_value = "ideal,first,again,distcc,pump",
+        default_value_if("server", "true", "ideal,first,again,like,wide")
     )]
     ways: Vec<Way>,
-    /// Options of mosexec
-    #[arg(long, default_value = "-j", allow_hyphen_values = true)]
-    options: String,
+    /// Options of mosexec in place of -j; with --server, further ones
+    #[arg(long, allow_hyphen_values = true)]
+    options: Option<String>,
+    /// Add the figures of each run to this file, for `simulate --measured`
+    #[arg(long, value_name = "FILE")]
+    figures: Option<PathBuf>,
     /// End a run after this time
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u32,
@@ -62,24 +78,18 @@ struct Options {
 }
 
 impl Options {
-    /// Describes the cluster of so many `nodes`.
-    fn describe(&self, nodes: u8) -> String {
-        match nodes {
-            2 => format!("2 nodes of one core, {}", self.cable),
-            _ => format!("{nodes} nodes of {} % of a core", self.percent),
+    fn set_ups(&self) -> Vec<SetUp> {
+        if self.server {
+            return vec![SetUp::Server(self.cable)];
         }
-    }
-
-    fn start(&self, nodes: u8) -> Result<Rack> {
-        if nodes > 2 {
-            let cpus = (0..nodes).map(|_| Cpu::share(f64::from(self.percent) / 100.0));
-            return Rack::start(cpus.collect::<Result<_>>()?, None);
-        }
-        let mut cpus = Cpu::two_cores()?;
-        for cpu in &mut cpus {
-            cpu.group = Some(Cgroup::new()?);
-        }
-        Rack::start(cpus, Some(self.cable))
+        let cluster = |nodes: &u8| match *nodes {
+            2 => SetUp::Pair(self.cable),
+            nodes => SetUp::Rack {
+                nodes,
+                percent: self.percent,
+            },
+        };
+        self.nodes.iter().map(cluster).collect()
     }
 }
 
@@ -103,6 +113,20 @@ fn bench(options: &Options) -> Result<()> {
         nix::unistd::geteuid().is_root(),
         "emulated nodes need network namespaces and cgroups: run this as root"
     );
+    let (unfit, remedy) = match options.server {
+        true => (
+            [Way::Distcc, Way::Pump],
+            "distcc and pump need a cluster: leave out --server",
+        ),
+        false => (
+            [Way::Like, Way::Wide],
+            "like and wide need a server: add --server",
+        ),
+    };
+    ensure!(
+        !unfit.iter().any(|way| options.ways.contains(way)),
+        "the ways {remedy}"
+    );
     let jobs = options
         .jobs
         .iter()
@@ -112,10 +136,16 @@ fn bench(options: &Options) -> Result<()> {
         return Ok(());
     }
     let mut are_right = true;
-    for nodes in &options.nodes {
-        println!("{}", options.describe(*nodes));
+    let mut figures = Figures::open(options.figures.as_deref())?;
+    for set_up in options.set_ups() {
+        println!("{}", set_up.describe());
         for job in &jobs {
-            are_right &= compare(job, *nodes, options)?;
+            are_right &= compare(job, set_up, options, &mut figures)?;
+        }
+        if options.server
+            && let Some(table) = figures.table(set_up.machines())
+        {
+            print!("\n{table}");
         }
     }
     let store = options.store.display();
@@ -127,13 +157,18 @@ fn bench(options: &Options) -> Result<()> {
 }
 
 /// Runs a job in each way, and prints the figures. Returns whether all runs under mosexec gave the result of the ideal one.
-fn compare(job: &Job, nodes: u8, options: &Options) -> Result<bool> {
-    let rack = options.start(nodes)?;
-    let stored = job.ideal_file(&options.describe(nodes))?;
+fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -> Result<bool> {
+    ensure!(
+        set_up.is_server() || job.defines("ideal"),
+        "the job {} has no function `ideal` to compare a cluster with: run it with --server",
+        job.name
+    );
+    let rack = set_up.start()?;
+    let stored = job.ideal_file(&set_up.describe())?;
     let ideal = match Ideal::load(&stored).filter(|_| !options.ways.contains(&Way::Ideal)) {
         Some(ideal) => ideal,
         None => {
-            let run = Run::of(job, &rack, Way::Ideal, options)?;
+            let run = Run::of(job, set_up, &rack, Way::Ideal, options)?;
             let ideal = run.as_ideal()?;
             ideal.save(&stored)?;
             print!("{}", run.lines(&job.name, &ideal));
@@ -142,9 +177,15 @@ fn compare(job: &Job, nodes: u8, options: &Options) -> Result<bool> {
     };
     let has_distcc = job.defines("with_distcc") && bench::distcc::is_installed();
     let (ours, others): (Vec<Way>, _) = options.ways.iter().partition(|way| way.uses_mosexec());
-    let show = |way| {
-        let run = Run::of(job, &rack, way, options)?;
+    let mut show = |way: Way| {
+        let run = Run::of(job, set_up, &rack, way, options)?;
         print!("{}", run.lines(&job.name, &ideal));
+        if way.uses_mosexec()
+            && run.is_right(&ideal)
+            && (options.server || options.figures.is_some())
+        {
+            figures.add(run.measured(&job.name, set_up, &ideal)?)?;
+        }
         anyhow::Ok(run.is_right(&ideal))
     };
     // distcc before anything is hidden: its hosts need the compiler.

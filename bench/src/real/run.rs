@@ -3,19 +3,26 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bench::distcc;
 use clap::ValueEnum;
-use testbed::rack::{HOME, Rack};
+use cluster::link::Traffic;
+use cluster::sim::measured::Measured;
+use testbed::rack::Rack;
+use testbed::server;
 
 use crate::Options;
-use crate::ideal::{self, Ideal};
+use crate::ideal::Ideal;
 use crate::job::Job;
+use crate::reported::{compilers, proxy_seconds, round_trips};
+use crate::set_up::SetUp;
 
 /// Time in which the load of the last run fades, and inputs get old enough to be cached.
 const SETTLE: Duration = Duration::from_secs(2);
+/// Interval at which the server's memory is sampled. A sample walks all page tables there.
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Exit status of timeout(1) when the time is up.
 const TIMED_OUT: i32 = 124;
 /// The lines of `mosexec --report` that are shown.
@@ -30,7 +37,7 @@ const REPORTED: [&str; 5] = [
 /// A way to run a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Way {
-    /// Without Homenode, each compiler or worker on a free node's processor
+    /// Without Homenode, each compiler or worker on a free node's processor; with --server, the whole job there by ssh
     Ideal,
     /// Without Homenode, on the home node
     Alone,
@@ -38,6 +45,10 @@ pub(crate) enum Way {
     First,
     /// The same once more, with warm caches
     Again,
+    /// With --server: once more, with like processors
+    Like,
+    /// With --server: once more, on the cores of both machines, to check the simulator's prediction
+    Wide,
     /// With distcc, for C and C++, if it is installed
     Distcc,
     /// The same in pump mode, in which the hosts preprocess
@@ -46,7 +57,7 @@ pub(crate) enum Way {
 
 impl Way {
     pub(crate) fn uses_mosexec(self) -> bool {
-        matches!(self, Way::First | Way::Again)
+        matches!(self, Way::First | Way::Again | Way::Like | Way::Wide)
     }
 
     fn name(self) -> String {
@@ -57,6 +68,7 @@ impl Way {
 /// What a rack has used: CPU time in seconds, and megabytes through home's interface.
 struct Usage {
     home: f64,
+    /// Zero without a cluster: the daemon of `--ssh` counts among the programs, as ssh does.
     home_daemon: f64,
     hosts: f64,
     sent: f64,
@@ -67,10 +79,7 @@ impl Usage {
     fn of(rack: &Rack) -> Result<Usage> {
         let groups = rack.cpus.iter().flat_map(|cpu| &cpu.group);
         let mut seconds = groups.map(|group| anyhow::Ok(group.cpu_time()?.as_secs_f64()));
-        let daemon = rack
-            .home()
-            .daemon_cpu_time()
-            .context("home's daemon has ended")?;
+        let daemon = rack.home().daemon_cpu_time().unwrap_or_default();
         let [sent, received] = rack.carried()?.map(|bytes| bytes as f64 / 1e6);
         Ok(Usage {
             home: seconds.next().context("home has no cgroup")??,
@@ -102,58 +111,90 @@ pub(crate) struct Run {
     result: Option<String>,
     /// The file with the job's output and mosexec's report.
     log: PathBuf,
+    /// The file of `mosexec --stats`.
+    stats: Option<PathBuf>,
+    /// Most bytes that were in use on the server.
+    server_memory: Option<u64>,
 }
 
 impl Run {
     /// Runs `job` from a clean state.
-    pub(crate) fn of(job: &Job, rack: &Rack, way: Way, options: &Options) -> Result<Run> {
-        let nodes = rack.cpus.len().to_string();
-        let log = job.run_file(&format!("{nodes}-{}.txt", way.name()));
-        let mut command = rack.command(
-            HOME,
-            &["timeout", "-k5", &options.timeout.to_string(), "bash"],
-        );
-        let function = match way {
-            Way::Alone => "run",
-            Way::Ideal => {
-                ideal::offer(rack, &mut command)?;
-                "ideal"
-            }
-            Way::First | Way::Again => {
-                command
-                    .env("OPTIONS", &options.options)
-                    .env("TIMELINE", log.with_extension("json"));
-                r#"run exec mosexec --report --timeline "$TIMELINE" $OPTIONS --"#
-            }
-            Way::Distcc => {
-                command.env("DISTCC_HOSTS", distcc::serve(rack, "")?);
-                "with_distcc"
-            }
-            Way::Pump => {
-                command.env("DISTCC_HOSTS", distcc::serve(rack, ",cpp,lzo")?);
-                "with_distcc distcc-pump"
-            }
+    pub(crate) fn of(
+        job: &Job,
+        set_up: SetUp,
+        rack: &Rack,
+        way: Way,
+        options: &Options,
+    ) -> Result<Run> {
+        let (machines, user) = match set_up.is_server() {
+            true => (server::NAME.to_owned(), server::USER),
+            false => (rack.cpus.len().to_string(), 0),
         };
+        let log = job.run_file(&format!("{machines}-{}.txt", way.name()));
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
-        job.arguments(&mut command, function)
-            .env("NODES", nodes)
-            .env("TMPDIR", rack.work());
+        // What distcc can build is what the simulator can: compilers that do not wait for each other.
+        let is_simulated =
+            options.figures.is_some() && !set_up.is_server() && job.defines("with_distcc");
+        let stats = is_simulated.then(|| log.with_extension("stats"));
+        let mut command = set_up.command(rack, job, way, options)?;
         command
+            .env("TMPDIR", rack.work())
+            .env("TIMELINE", log.with_extension("json"))
+            .envs(stats.iter().map(|file| ("STATS", file)))
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
-        job.call("clean")?;
+        job.call(&format!("clean; give_to {user}"))?;
         std::thread::sleep(SETTLE);
         let (before, began) = (Usage::of(rack)?, Instant::now());
-        let status = command.status().context("start the job")?;
+        let (status, server_memory) = match set_up.is_server() {
+            true => with_peak_memory(rack, || command.status()),
+            false => (command.status(), None),
+        };
+        let status = status.context("start the job")?;
         Ok(Run {
             way,
             seconds: began.elapsed().as_secs_f64(),
             usage: Usage::of(rack)?.since(&before),
             has_timed_out: status.code() == Some(TIMED_OUT),
             result: job.call("result").ok().filter(|_| status.success()),
+            server_memory,
             log,
+            stats,
         })
+    }
+
+    /// The figures of a run under mosexec, for the simulator.
+    pub(crate) fn measured(&self, job: &str, set_up: SetUp, ideal: &Ideal) -> Result<Measured> {
+        let output = self.output();
+        let round_trips = round_trips(&output).with_context(|| {
+            format!(
+                "find mosexec's report in {}: the job must not redirect its standard error",
+                self.log.display()
+            )
+        })?;
+        let serving = proxy_seconds(&output).unwrap_or_default() + self.usage.home_daemon;
+        let compilers = |stats| compilers(stats, self.usage.home - serving, self.usage.hosts);
+        Ok(Measured {
+            job: job.to_owned(),
+            way: self.way.name(),
+            machines: set_up.machines(),
+            seconds: self.seconds,
+            ideal_seconds: ideal.seconds,
+            home_cpu: self.usage.home,
+            hosts_cpu: self.usage.hosts,
+            traffic: Traffic {
+                round_trips,
+                outbound: (self.usage.sent * 1e6).round(),
+                inbound: (self.usage.received * 1e6).round(),
+            },
+            server_memory: self.server_memory,
+            compilers: self.stats.as_deref().map(compilers).transpose()?,
+        })
+    }
+
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     pub(crate) fn as_ideal(&self) -> Result<Ideal> {
@@ -178,7 +219,7 @@ impl Run {
             None if self.has_timed_out => " TIMED OUT",
             None => " FAILED",
         };
-        let log = String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned();
+        let log = self.output();
         let Usage {
             home,
             home_daemon,
@@ -193,6 +234,9 @@ impl Run {
              daemon {home_daemon:.1}; on hosts {hosts:.1}; MB from home {sent:.0}, to home {received:.0}\n",
             seconds / ideal.seconds
         );
+        if let Some(bytes) = self.server_memory {
+            text += &format!("{:11}server's memory  {:.0} MB\n", "", bytes as f64 / 1e6);
+        }
         for line in log
             .lines()
             .filter_map(|line| line.strip_prefix("mosexec: "))
@@ -205,13 +249,17 @@ impl Run {
     }
 }
 
-/// Reads the home proxy's CPU time from a report.
-fn proxy_seconds(report: &str) -> Option<f64> {
-    let mut words = report.split_once("; home proxy ")?.1.split_whitespace();
-    let number: f64 = words.next()?.parse().ok()?;
-    Some(if words.next()? == "ms" {
-        number / 1e3
-    } else {
-        number
+/// Runs `work`, and returns the most memory that the server has used meanwhile; `None`: it has ended before the first sample.
+fn with_peak_memory<T>(rack: &Rack, work: impl FnOnce() -> T) -> (T, Option<u64>) {
+    std::thread::scope(|scope| {
+        let (running, ended) = mpsc::channel::<()>();
+        let sample = move || {
+            let is_running = ended.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout);
+            is_running.then(|| server::memory(rack))
+        };
+        let sampler = scope.spawn(|| std::iter::from_fn(sample).max());
+        let done = work();
+        drop(running);
+        (done, sampler.join().unwrap_or_default())
     })
 }

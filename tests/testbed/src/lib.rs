@@ -5,6 +5,7 @@
 //! | [`cluster`] | node daemons, on loopback or on hosts |
 //! | [`hosts`] | hosts in namespaces, with links that can be cut |
 //! | [`rack`] | a cluster of hosts that divide this machine's cores among them |
+//! | [`server`] | two such hosts with an ordinary user, and sshd in place of daemons |
 //! | [`hardware`] | nodes with any number of cores, or a lesser processor |
 //! | [`cable`] | a link with latency, bandwidth and loss |
 //! | [`cgroup`] | limits and counts a node's CPU time |
@@ -18,6 +19,7 @@ pub mod hardware;
 pub mod hosts;
 pub mod programs;
 pub mod rack;
+pub mod server;
 pub mod temporary;
 
 /// How long a test waits for an event. Only a hang may take this long, also on a slow and busy machine.

@@ -66,7 +66,7 @@ impl Cpu {
     }
 }
 
-/// Nodes whose daemons run. Nothing of them outlives this process, however that ends.
+/// Nodes with their processors and links. Nothing of them outlives this process, however that ends.
 pub struct Rack {
     /// The nodes `n1`, `n2` and so on. Dropped before their cgroups, which must be empty by then.
     pub cluster: Cluster,
@@ -90,6 +90,19 @@ impl Rack {
     /// # Errors
     /// Something is missing: root, `/dev/net/tun`, or a tool.
     pub fn start(cpus: Vec<Cpu>, cable: Option<Shape>) -> Result<Rack> {
+        let mut rack = Rack::without_daemons(cpus, cable)?;
+        for number in HOME..=rack.cpus.len() {
+            rack.cluster.join(number);
+        }
+        rack.await_links();
+        Ok(rack)
+    }
+
+    /// Makes the same machines, but no cluster of them.
+    ///
+    /// # Errors
+    /// Those of [`Rack::start`].
+    pub fn without_daemons(cpus: Vec<Cpu>, cable: Option<Shape>) -> Result<Rack> {
         if let Some(lacking) = Network::lacking() {
             bail!("emulated nodes need {lacking}");
         }
@@ -121,9 +134,7 @@ impl Rack {
                 // Otherwise 64 KiB would be lost at a time.
                 rack.sh(number, "ip link set eth0 gso_max_segs 1")?;
             }
-            rack.cluster.join(number);
         }
-        rack.await_links();
         Ok(rack)
     }
 

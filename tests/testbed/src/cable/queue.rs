@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use cluster::link::Link;
 use cluster::random::Random;
 
 /// Longest queueing delay. Further packets are dropped, as by a router.
@@ -28,6 +29,16 @@ impl Shape {
             round_trip: Duration::from_secs_f64(milliseconds / 1e3),
             mbits: [mbits; 2],
             loss: 0.0,
+        }
+    }
+
+    /// The cable as the policy would know it, with home at its first end.
+    pub fn link(&self) -> Link {
+        let [outbound, inbound] = self.mbits.map(|mbits| mbits * 1e6 / 8.0);
+        Link {
+            round_trip: self.round_trip.as_secs_f64(),
+            outbound,
+            inbound,
         }
     }
 }

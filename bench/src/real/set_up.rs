@@ -1,0 +1,171 @@
+//! The machines on which a job runs, and its command for each way.
+
+use std::fs;
+use std::os::unix::fs::chown;
+use std::process::Command;
+
+use anyhow::Result;
+use bench::distcc;
+use cluster::link::Link;
+use cluster::sim::measured::Machines;
+use testbed::cable::Shape;
+use testbed::cgroup::Cgroup;
+use testbed::rack::{Cpu, HOME, Rack};
+use testbed::{hardware, server};
+
+use crate::job::Job;
+use crate::run::Way;
+use crate::{Options, ideal};
+
+/// Runs a job under mosexec. The caller sets the variables of the two files.
+const UNDER_MOSEXEC: &str =
+    r#"run exec mosexec --report --timeline "$TIMELINE" ${STATS:+--stats "$STATS"} $OPTIONS --"#;
+
+/// Emulated machines.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SetUp {
+    /// A cluster of two nodes with a core each.
+    Pair(Shape),
+    /// A cluster of more nodes, each with a part of a core.
+    Rack { nodes: u8, percent: u8 },
+    /// A laptop and a server with a core each: see [`server`].
+    Server(Shape),
+}
+
+impl SetUp {
+    pub(crate) fn is_server(self) -> bool {
+        matches!(self, SetUp::Server(_))
+    }
+
+    pub(crate) fn describe(self) -> String {
+        match self {
+            SetUp::Pair(cable) => format!("2 nodes of one core, {cable}"),
+            SetUp::Rack { nodes, percent } => format!("{nodes} nodes of {percent} % of a core"),
+            SetUp::Server(cable) => format!("a laptop and a server of one core each, {cable}"),
+        }
+    }
+
+    /// Describes the machines to the simulator.
+    pub(crate) fn machines(self) -> Machines {
+        match self {
+            SetUp::Pair(cable) => Machines::Rack {
+                nodes: 2,
+                share: 1.0,
+                link: cable.link(),
+            },
+            SetUp::Rack { nodes, percent } => Machines::Rack {
+                nodes,
+                share: f64::from(percent) / 100.0,
+                link: Link::LOOPBACK,
+            },
+            SetUp::Server(cable) => Machines::Server(cable.link()),
+        }
+    }
+
+    pub(crate) fn start(self) -> Result<Rack> {
+        match self {
+            SetUp::Pair(cable) => Rack::start(two_counted_cores()?, Some(cable)),
+            SetUp::Rack { nodes, percent } => {
+                let cpus = (0..nodes).map(|_| Cpu::share(f64::from(percent) / 100.0));
+                Rack::start(cpus.collect::<Result<_>>()?, None)
+            }
+            SetUp::Server(cable) => {
+                let rack = Rack::without_daemons(two_counted_cores()?, Some(cable))?;
+                server::set_up(&rack).map(|()| rack)
+            }
+        }
+    }
+
+    /// Prepares `rack` for a run of `job`, and returns its command.
+    pub(crate) fn command(
+        self,
+        rack: &Rack,
+        job: &Job,
+        way: Way,
+        options: &Options,
+    ) -> Result<Command> {
+        let timeout = ["timeout", "-k5", &options.timeout.to_string()];
+        let given = options.options.as_deref();
+        match self {
+            SetUp::Server(_) => on_laptop(server::command(rack, &timeout), rack, job, way, given),
+            _ => in_cluster(rack.command(HOME, &timeout), rack, job, way, given),
+        }
+    }
+}
+
+fn two_counted_cores() -> Result<Vec<Cpu>> {
+    let mut cpus = Cpu::two_cores()?;
+    for cpu in &mut cpus {
+        cpu.group = Some(Cgroup::new()?);
+    }
+    Ok(cpus)
+}
+
+fn in_cluster(
+    mut command: Command,
+    rack: &Rack,
+    job: &Job,
+    way: Way,
+    options: Option<&str>,
+) -> Result<Command> {
+    let code = match way {
+        Way::Alone => "run",
+        Way::Ideal => {
+            ideal::offer(rack, &mut command)?;
+            "ideal"
+        }
+        Way::Distcc => {
+            command.env("DISTCC_HOSTS", distcc::serve(rack, "")?);
+            "with_distcc"
+        }
+        Way::Pump => {
+            command.env("DISTCC_HOSTS", distcc::serve(rack, ",cpp,lzo")?);
+            "with_distcc distcc-pump"
+        }
+        _ => UNDER_MOSEXEC,
+    };
+    job.arguments(command.arg("bash"), code)
+        .env("OPTIONS", options.unwrap_or("-j"))
+        .env("NODES", rack.cpus.len().to_string());
+    Ok(command)
+}
+
+fn on_laptop(
+    mut command: Command,
+    rack: &Rack,
+    job: &Job,
+    way: Way,
+    options: Option<&str>,
+) -> Result<Command> {
+    server::set_processors(rack, way == Way::Like)?;
+    let script = rack.work().join("job.sh");
+    let code = if way.uses_mosexec() {
+        UNDER_MOSEXEC
+    } else {
+        "run"
+    };
+    fs::write(&script, job.as_one_script(code)?)?;
+    chown(&script, Some(server::USER), None)?;
+    if way == Way::Ideal {
+        command.args(["ssh", server::NAME]);
+    }
+    command.args(["bash", "-e"]).arg(script);
+    let width = match way {
+        Way::Wide => "-j".to_owned(),
+        _ => {
+            let cores: u16 = job.call("workers")?.trim().parse()?;
+            command.env(
+                "HOMENODE_SSH",
+                format!("ssh -oSetEnv={}={cores}", hardware::CORES),
+            );
+            format!("-j{cores} --spare-home")
+        }
+    };
+    let options = format!(
+        "--ssh {} {width} {}",
+        server::NAME,
+        options.unwrap_or_default()
+    );
+    command.env("OPTIONS", options);
+    Ok(command)
+}
