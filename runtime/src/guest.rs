@@ -152,8 +152,6 @@ pub(crate) struct Process {
     /// A child of vfork: its parent waits for the shared memory until the child executes a program
     /// or ends.
     pub(crate) borrows_memory: bool,
-    /// The program was started on this node.
-    pub(crate) began_here: bool,
     /// Calls since the last report to home. `None`: there are no statistics.
     pub(crate) calls: Option<Mutex<Calls>>,
     /// How far the pages have arrived. Shared by all processes that have the same memory.
@@ -232,7 +230,6 @@ impl Process {
             refused: Mutex::default(),
             memory_shared,
             borrows_memory: false,
-            began_here: false,
             calls: stats.then(Mutex::default),
             pages: Arc::default(),
             table: 0,

@@ -74,8 +74,6 @@ pub(crate) struct Supervisor {
     pub(crate) observed: bool,
     /// Home's vDSO, if it differs from this node's.
     pub(crate) vdso: Option<HomeVdso>,
-    /// Why programs that were started here cannot migrate home, if they cannot.
-    pub(crate) keeps: Option<String>,
     pub(crate) guard_pages: GuardPages,
     /// See [`sys::features::loses_answers`].
     pub(crate) loses_answers: bool,
@@ -138,16 +136,13 @@ impl Supervisor {
         }));
         let is_other = protocol::fault_injection::point("same-vdso").is_err();
         let vdso = HomeVdso::new(&setup.vdso, &files, is_other).context("copy home's vDSO")?;
-        let keeps = match protocol::fault_injection::point("same-processor") {
-            Ok(()) => processor::keeps_what_began(&processor::features(), &setup.processor),
-            Err(fault) => Some(fault.to_string()),
-        };
         let (home, receiver) = Home::connect(setup, &delegations)?;
         let ready = ToHome::Ready {
             node: setup.node,
             pid: std::process::id(),
             post_copy: userfaults.is_some() && cpu_quota::allows_post_copy(),
-            begins_at_home: keeps.is_some(),
+            has_better_processor: processor::is_better(&processor::features(), &setup.processor)
+ || protocol::fault_injection::point("same-processor").is_err(),
             shares_pages: coherence::is_possible(),
             processor: own_processor(),
         };
@@ -171,7 +166,6 @@ impl Supervisor {
             times_waits: setup.times_waits,
             observed: setup.stats || trace::is_logged(),
             vdso,
-            keeps,
             guard_pages: GuardPages {
                 at_home: setup.guard_pages,
                 here: sys::guard_pages::are_supported()

@@ -6,6 +6,7 @@ pub(crate) mod memory_survey;
 mod obstacles;
 pub(crate) mod pagemap;
 pub mod peak_memory;
+mod prologue;
 mod threads;
 
 use std::fs::File;
@@ -22,6 +23,7 @@ use crate::capture::maps::Line;
 use crate::capture::memory_survey::Survey;
 pub use crate::capture::obstacles::may_leave;
 use crate::capture::obstacles::refuse_foreign;
+pub use crate::capture::prologue::Prologue;
 pub use crate::capture::threads::StoppedThread;
 use crate::capture::threads::capture_threads;
 use crate::inject::Loan;
@@ -37,18 +39,23 @@ use crate::schema::{FileIdentity, Image, MmFields, SignalAction, Thread, VERSION
 /// Captures process `pid`, which the tracer has stopped right after an execve: it has one thread,
 /// no handlers, and nothing registered with the kernel yet.
 ///
-/// Changes nothing in the process, so the image lacks its CPU time. `is_counted`: see
+/// Injects no call into the process, so the image lacks its CPU time. `is_counted`: see
 /// [`may_leave`].
 ///
 /// # Errors
 /// [`ImageError::Stays`] with the reason why this program cannot run elsewhere.
-pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool) -> Result<Image, ImageError> {
+pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool, prologue: Prologue) -> Result<Image, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
     let status = proc_string(pid, "status").map_err(step("read the status"))?;
     refuse_foreign(pid, &status, is_counted)?;
+    let heap_end = match prologue {
+        Prologue::Here => prologue::run(pid)?,
+        Prologue::There => None,
+    };
     let regs = ptrace::registers(pid).map_err(step("read the registers"))?;
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     let mut image = empty(pid, pid)?;
+    image.mm.brk = heap_end.unwrap_or(image.mm.brk);
     image.actions = ignored_signals(&status);
     image.threads.push(Thread {
         tid: pid,

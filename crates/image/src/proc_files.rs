@@ -25,9 +25,3 @@ pub(crate) fn auxiliary_value(pid: i32, name: u64) -> Option<u64> {
     let mut pairs = auxiliary_vector(pid).ok()?.into_iter();
     pairs.find(|pair| pair[0] == name).map(|[_, value]| value)
 }
-
-/// Returns the entry point of the program of process `pid`, if a dynamic loader runs before it.
-pub fn entry_point(pid: i32) -> Option<u64> {
-    auxiliary_value(pid, libc::AT_BASE).filter(|base| *base != 0)?;
-    auxiliary_value(pid, libc::AT_ENTRY)
-}

@@ -38,7 +38,7 @@ pub const POINTS: &[&str] = &[
     "answers", //
     // The kernel of a host lets signals interrupt notified calls: calls are traced instead.
     "killable", //
-    // The processors of a host can do more than home's: programs for it begin at home.
+    // The processors of a host can do more than home's: the prologues of its programs run at home.
     "same-processor",
     //
     // The processors of a host lack what home's have: a process that needs it comes home.

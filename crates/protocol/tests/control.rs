@@ -90,13 +90,13 @@ fn to_home() -> impl Strategy<Value = ToHome> {
             any::<bool>(),
             prop::collection::vec(".*", 0..4)
         )
-            .prop_map(|(node, pid, post_copy, begins_at_home, processor)| {
+            .prop_map(|(node, pid, post_copy, has_better_processor, processor)| {
                 ToHome::Ready {
                     shares_pages: true,
                     node,
                     pid,
                     post_copy,
-                    begins_at_home,
+                    has_better_processor,
                     processor,
                 }
             }),
@@ -283,7 +283,7 @@ fn numbers_of_messages_do_not_change() {
             node: 0,
             pid: 0,
             post_copy: false,
-            begins_at_home: false,
+            has_better_processor: false,
             shares_pages: true,
             processor: Vec::new(),
         },

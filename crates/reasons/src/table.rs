@@ -63,7 +63,6 @@ reasons! {
     Drives => Lasting, OTHER, "it starts the programs of a parallel job";
     CannotWait => Transient, OTHER, "it could not wait for a slot";
     StoppedAtExecve => Transient, OTHER, "it was asked to move, or to be saved";
-    BeginsAtHome => Transient, OTHER, "it starts at home, since its node has other CPU features, and then migrates there";
     Restarted => Transient, OTHER, "it was restarted from a checkpoint";
 
     // Hosts.
@@ -136,7 +135,8 @@ reasons! {
     NoProcessor => Transient, "cpu-features", "no node of the job has a processor that executes its instruction";
     LacksInstruction(node: String) => Lasting, "cpu-features", "the processors of node {node} lack an instruction of its program";
     RefusedBy(nodes: String) => Lasting, "cpu-features", "its program uses instructions that the processors of node {nodes} lack";
-    BeganOnHost(why: String) => Lasting, "cpu-features", "{why}";
+    LacksRegisters(why: String) => Lasting, "cpu-features", "its registers cannot be restored at home: {why}";
+    FilteredPrologue => Lasting, "cpu-features", "it starts under a seccomp filter, and the CPU of its host has features that home's lacks";
 
     // Its memory.
     FillsPages => Lasting, "userfaultfd", "it has pages that the program itself fills (userfaultfd) in its memory";

@@ -163,14 +163,9 @@ const OF_LIBRARIES: &[&str] = &[
     "abm", "rtm", "xsave", "xsavec", "avx512f", "avx512bw", "avx512vl",
 ];
 
-/// Returns the reason, in words, if a program that was started with the features `here` cannot continue with
-/// those of `home`.
-pub fn keeps_what_began(here: &[String], home: &[String]) -> Option<String> {
-    missing(here, home, OF_LIBRARIES).map(|missing| {
-        format!(
-            "it was started on this node and may use {missing}, which the processors at home lack"
-        )
-    })
+/// Whether a C library that has chosen its functions by the features `here` may be unable to run at `home`.
+pub fn is_better(here: &[String], home: &[String]) -> bool {
+    missing(here, home, OF_LIBRARIES).is_some()
 }
 
 /// Features without which an instruction does something else, and is not refused: LZCNT and TZCNT are BSR
@@ -211,9 +206,8 @@ mod tests {
             |flags: &str| features_of(&format!("processor\t: 0\nflags\t\t: {flags}\nbugs\t: x\n"));
         let home = of("fpu sse avx512f avx2 hypervisor pti");
         assert_eq!(home, ["avx2", "avx512f", "sse"]);
-        assert_eq!(keeps_what_began(&of("avx2 vaes"), &of("avx2")), None);
-        let kept = keeps_what_began(&home, &of("sse")).unwrap_or_default();
-        assert!(kept.contains("may use avx2, avx512f, which"), "{kept}");
+        assert!(!is_better(&of("avx2 vaes"), &of("avx2")));
+        assert!(is_better(&home, &of("sse")) && !is_better(&of("sse"), &home));
         let better = of("sse avx2 abm bmi1");
         assert_eq!(agrees(&better, &of("sse abm bmi1")), Ok(()));
         let error = agrees(&better, &of("sse avx2")).expect_err("two are missing");

@@ -233,56 +233,22 @@ pub fn step(pid: i32) -> io::Result<()> {
     request(libc::PTRACE_SINGLESTEP, pid, 0, 0).map(drop)
 }
 
-/// Breakpoints of the processor, by their use; the values are the numbers of debug registers.
-#[derive(Debug, Clone, Copy)]
-pub enum Breakpoint {
-    /// At the entry point of a program.
-    Entry = 0,
-    /// Where a function returns to.
-    Return = 1,
-}
-
 /// Lets a stopped tracee stop with SIGTRAP before it executes the instruction at `address`.
-pub fn stop_at(pid: i32, breakpoint: Breakpoint, address: u64) -> io::Result<()> {
-    request(
-        libc::PTRACE_POKEUSER,
-        pid,
-        debug_register(breakpoint as u64),
-        address,
-    )?;
-    switch_breakpoint(pid, breakpoint, true)
+pub fn stop_at(pid: i32, address: u64) -> io::Result<()> {
+    // Bit 0 of DR7 enables the breakpoint whose address is in DR0.
+    set_debug_register(pid, 0, address)?;
+    set_debug_register(pid, 7, 1)
 }
 
-/// Removes a breakpoint of [`stop_at`].
-pub fn stop_nowhere(pid: i32, breakpoint: Breakpoint) -> io::Result<()> {
-    switch_breakpoint(pid, breakpoint, false)?;
-    request(
-        libc::PTRACE_POKEUSER,
-        pid,
-        debug_register(breakpoint as u64),
-        0,
-    )
-    .map(drop)
+/// Removes the breakpoint of [`stop_at`].
+pub fn stop_nowhere(pid: i32) -> io::Result<()> {
+    set_debug_register(pid, 7, 0)?;
+    set_debug_register(pid, 0, 0)
 }
 
-/// Sets the bit in DR7 that enables a breakpoint for the execution of an instruction.
-fn switch_breakpoint(pid: i32, breakpoint: Breakpoint, is_on: bool) -> io::Result<()> {
-    let (control, bit) = (debug_register(7), 1 << (2 * breakpoint as u64));
-    let others = request(libc::PTRACE_PEEKUSER, pid, control, 0)? as u64 & !bit;
-    let all = if is_on { others | bit } else { others };
-    request(libc::PTRACE_POKEUSER, pid, control, all).map(drop)
-}
-
-/// Offset of a debug register in the user area.
-fn debug_register(number: u64) -> u64 {
-    std::mem::offset_of!(libc::user, u_debugreg) as u64 + number * 8
-}
-
-/// Whether a tracee that has stopped with SIGTRAP did so at the breakpoint of [`stop_at`].
-pub fn is_stopped_there(pid: i32) -> io::Result<bool> {
-    /// `si_code` of such a SIGTRAP, sigaction(2).
-    const TRAP_HWBKPT: i32 = 4;
-    Ok(signal_info(pid)?.code() == TRAP_HWBKPT)
+fn set_debug_register(pid: i32, number: u64, value: u64) -> io::Result<()> {
+    let offset = std::mem::offset_of!(libc::user, u_debugreg) as u64 + number * 8;
+    request(libc::PTRACE_POKEUSER, pid, offset, value).map(drop)
 }
 
 /// Stops tracing; the tracee runs on natively.

@@ -88,8 +88,8 @@ pub(crate) struct Host {
 pub(crate) struct Abilities {
     /// Whether pages may follow a process that migrates there.
     pub(crate) post_copy: bool,
-    /// Whether programs for it begin at home: its processors can do more than home's.
-    pub(crate) begins_at_home: bool,
+    /// Whether its processors have a feature that the C library uses and home's lack.
+    pub(crate) has_better_processor: bool,
     /// Whether its guests can share memory with guests of other hosts.
     pub(crate) shares_pages: bool,
     /// Features of its processors, by the names of `/proc/cpuinfo`.
@@ -205,9 +205,9 @@ impl Host {
         self.abilities().is_some_and(|can| can.post_copy)
     }
 
-    /// Whether programs for it begin at home: its processors can do more than home's.
-    pub(crate) fn begins_at_home(&self) -> bool {
-        self.abilities().is_some_and(|can| can.begins_at_home)
+    /// Whether its processors have a feature that the C library uses and home's lack.
+    pub(crate) fn has_better_processor(&self) -> bool {
+        self.abilities().is_some_and(|can| can.has_better_processor)
     }
 
     /// Whether this is the *near host*: a runtime on the home node, for processes that share memory with guests

@@ -172,14 +172,14 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         node,
         pid,
         post_copy,
-        begins_at_home,
+        has_better_processor,
         shares_pages,
         processor,
     }) = first
     {
         let abilities = Abilities {
             post_copy,
-            begins_at_home,
+            has_better_processor,
             shares_pages,
             processor,
         };

@@ -212,7 +212,7 @@ impl Placement {
                     placer.report(|slots, now| slots.release(pid, false, now));
                     self.start_waiting(core, pid, Err(Reason::CannotWait));
                 }
-            } else if !core.is_busy(pid) && !core.is_beginning(pid) {
+            } else if !core.is_busy(pid) {
                 let deputy = core.deputy(pid);
                 let node = deputy.map_or(HOME, |deputy| NodeId(deputy.host.node.into()));
                 if placer.slots().node(pid) != Some(node) {

@@ -276,7 +276,7 @@ fn control(host: &Host) -> Lane {
         node: 2,
         pid: 1,
         post_copy: true,
-        begins_at_home: false,
+        has_better_processor: false,
         shares_pages: true,
         processor: Vec::new(),
     };

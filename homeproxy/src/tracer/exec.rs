@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use image::ImageError;
-use image::capture;
+use image::capture::{self, Prologue};
 use image::deputy::{self, Deputised};
 use image::process_state::own_filters;
 use image::process_state::resend_signals::resend;
@@ -17,6 +17,7 @@ use sys::pidfd;
 use sys::ptrace::{self, options};
 use sys::thread::lock;
 
+use super::migration::to_host::stays;
 use super::resume::Resume;
 use super::{Event, Program, Question, Result, Start, Tracer, home_options, options_at_home};
 use crate::accounting::fact::Fact;
@@ -108,8 +109,6 @@ impl Tracer {
         self.has_started = true;
         let (told, parts) = prepare(at.as_deref().ok());
         self.complete_invocation(pid, told);
-        let better = at.clone().ok().filter(|host| host.begins_at_home());
-        let at = better.as_ref().map_or(at, |_| Err(Reason::BeginsAtHome));
         let at = at.map_err(|reason| ImageError::Stays { pid, reason });
         match at.and_then(|host| self.send_away(pid, caller.as_deref(), &host, parts)) {
             Ok(thread) => {
@@ -166,10 +165,6 @@ impl Tracer {
                     return ptrace::detach(pid, 0);
                 }
                 ptrace::set_options(pid, options_at_home(&self.job, stops_at_end))?;
-
-                if let Some(host) = better {
-                    self.begin_at_home(pid, host);
-                }
                 self.watch_attacher(pid);
                 self.resume(pid, Resume::Run)
             }
@@ -225,16 +220,22 @@ impl Tracer {
         host: &Arc<Host>,
         parts: Parts,
     ) -> Result<Arc<DeputyThread>, ImageError> {
-        let mut image = capture::after_exec(pid, &self.job.digests, self.job.accounts.counts(pid))?;
+        let filters = caller.map_or_else(Vec::new, |caller| lock(&caller.deputy.filters).clone());
+        let prologue = match host.has_better_processor() {
+            false => Prologue::There,
+            true if filters.is_empty() => Prologue::Here,
+            // The deputy lacks those filters, so the calls of a prologue would escape them.
+            true => return Err(stays(pid, Reason::FilteredPrologue)),
+        };
+        let is_counted = self.job.accounts.counts(pid);
+        let mut image = capture::after_exec(pid, &self.job.digests, is_counted, prologue)?;
+        image.filters = filters;
         // Timers end with an execve, signalfds need not.
         image.held = match caller {
             Some(caller) if caller.deputy.waiting().set() == 0 => 0,
             _ => set::of_process(pid, false),
         };
         let waiting = Waiting::new(image.held);
-        if let Some(caller) = caller {
-            image.filters.clone_from(&lock(&caller.deputy.filters));
-        }
         image.placement = self.job.next_placement();
         let mut pages = Vec::with_capacity(image.page_bytes() as usize);
         capture::pages(&image, pid, &mut pages)?;

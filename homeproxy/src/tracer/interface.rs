@@ -132,14 +132,6 @@ impl Core {
             || crate::signals::pending::set::has_due_signal(pid, None)
     }
 
-    /// Whether a program for a host has begun at home, and migrates by itself soon.
-    pub(crate) fn is_beginning(&self, pid: i32) -> bool {
-        self.0
-            .processes
-            .get(pid)
-            .is_some_and(|process| process.beginning.is_some())
-    }
-
     /// Has `make` turn a program into the processes of a checkpoint, and resumes them with the signals that it returns for each.
     /// `make` lists the children that it has made: they and the program are killed if it returns `None`.
     pub(crate) fn replace_program(

@@ -1,6 +1,5 @@
 //! Migration as the tracer drives it: the [phases](super::table) of a process. [`crate::migration`] moves images and pages.
 
-pub(super) mod beginning;
 pub(super) mod bound;
 mod groups;
 mod onward;
@@ -13,5 +12,5 @@ mod requests;
 pub(super) mod splitting;
 mod stopping;
 mod to_home;
-mod to_host;
+pub(super) mod to_host;
 mod without_host;

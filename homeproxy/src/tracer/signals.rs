@@ -86,9 +86,6 @@ impl Tracer {
         if asked && signal == libc::SIGTRAP {
             return self.add_cpu_time(tid);
         }
-        if signal == libc::SIGTRAP && self.handle_entry_point(tid)? {
-            return Ok(());
-        }
         if signal == libc::SIGILL && self.handle_refused_instruction(tid)? {
             return Ok(());
         }

@@ -29,7 +29,6 @@ use image::schema::MemorySettings;
 use reasons::Reason;
 use sys::ptrace::SignalInfo;
 
-use super::migration::beginning::Beginning;
 use super::migration::refused_instructions::record::RefusedInstructions;
 use super::migration::splitting::Split;
 use super::phases::{PostcopyIn, Recall, Stopping};
@@ -156,8 +155,6 @@ pub(super) struct Process {
     pub(super) executed_from: Option<u64>,
     /// Whether it leaves the processes behind that share its memory.
     pub(super) split: Split,
-    /// Set while its program for a host begins at home.
-    pub(super) beginning: Option<Beginning>,
     /// Why a feature keeps it at home, and sees its calls.
     pub(super) watched_for: Option<Reason>,
     /// Its fd table and working directory, which others may have too.
@@ -180,7 +177,6 @@ impl Process {
             executed_from: None,
             movers: Vec::new(),
             split: Split::default(),
-            beginning: None,
             watched_for: None,
             tables: Tables::default(),
             kept_details: HashMap::new(),
@@ -304,7 +300,7 @@ impl Processes {
             process.threads = BTreeSet::from([pid]);
             (process.bound, process.can_trace, process.left) = (None, None, None);
             process.refused = RefusedInstructions::default();
-            (process.amx, process.beginning) = (0, None);
+            process.amx = 0;
             process.tables.executed();
         }
     }

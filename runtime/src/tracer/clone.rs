@@ -211,7 +211,6 @@ impl Tracer {
                 self.supervisor.stats,
             );
             process.borrows_memory = birth.is_vfork();
-            process.began_here = thread.process.began_here;
             if birth.shares_memory() {
                 process.pages = Arc::clone(&thread.process.pages);
             }

@@ -50,14 +50,6 @@ const LEADER_LOOK: Duration = Duration::from_millis(20);
 impl Tracer {
     /// Returns what prevents a process from migrating home now, as far as that is known without a capture.
     pub(crate) fn present_obstacle(&self, process: &Process) -> Option<Reason> {
-        if let Some(why) = self
-            .supervisor
-            .keeps
-            .as_ref()
-            .filter(|_| process.began_here)
-        {
-            return Some(Reason::BeganOnHost(why.clone()));
-        }
         // A child of vfork is no obstacle to its parent, which stops only when the memory has been
         // given back.
         let shared = |other: &&Arc<Process>| {

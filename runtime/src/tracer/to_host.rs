@@ -276,7 +276,6 @@ impl Tracer {
             );
         }
         process.held = image.held.into();
-        process.began_here = image.departure == 0;
         process.lock_right = image.lock_right;
         process.filters = std::mem::take(&mut image.filters).into();
         process.unheld_locks = Unheld::of(&image, self.held_locks(&image));

@@ -212,7 +212,7 @@ fn main() {
         node,
         pid: 1,
         post_copy: false,
-        begins_at_home: false,
+        has_better_processor: false,
         shares_pages: false,
         processor,
     };

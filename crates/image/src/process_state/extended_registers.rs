@@ -53,6 +53,16 @@ pub(crate) fn load(tid: i32, packed: &[u8]) -> io::Result<()> {
     ptrace::set_xstate(tid, &area)
 }
 
+/// Checks that this processor has all components that are in use in these registers.
+///
+/// # Errors
+/// In words, what it lacks.
+pub(crate) fn check(packed: &[u8]) -> Result<(), String> {
+    let own = xsave_components();
+    let bytes = own.iter().map(|part| part.offset + part.bytes).max();
+    unpack(packed, own, bytes.unwrap_or(0)).map(drop)
+}
+
 fn word(bytes: &[u8], at: usize) -> Option<u64> {
     let word = bytes.get(at..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*word))

@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use sys::ptrace::SignalFields;
-use sys::ptrace::{self, Breakpoint, Registers, Stop};
+use sys::ptrace::{self, Registers, Stop};
 
 use crate::ImageError;
 use crate::process_state::resend_signals::resend;
@@ -66,7 +66,7 @@ pub(crate) fn step_out(
                     break;
                 }
                 if runs_until.is_none() && !passed.insert(regs.rip) {
-                    let stops = |at| ptrace::stop_at(tid, Breakpoint::Return, at).is_ok();
+                    let stops = |at| ptrace::stop_at(tid, at).is_ok();
                     runs_until = way_out(&regs)
                         .is_some_and(stops)
                         .then(|| Instant::now() + RUN_MAX);
@@ -79,7 +79,7 @@ pub(crate) fn step_out(
         }
     }
     if runs_until.is_some() {
-        ptrace::stop_nowhere(tid, Breakpoint::Return).map_err(step)?;
+        ptrace::stop_nowhere(tid).map_err(step)?;
     }
     ptrace::set_signal_mask(tid, mask).map_err(step)?;
     // SIGSTOP cannot be blocked.

@@ -27,6 +27,7 @@ use crate::process_state::pending_signals::{
 use crate::process_state::record_locks;
 use crate::restore::pages::Pages;
 use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outside};
+use crate::process_state::extended_registers;
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, PendingSignal, SignalAction};
 
@@ -118,6 +119,13 @@ impl Returning<'_> {
             return Err(ImageError::Refused(
                 "pages are missing that should have arrived before the image".into(),
             ));
+        }
+        // Registers are loaded last, when the process cannot return to its host any more.
+        for thread in &image.threads {
+            extended_registers::check(&thread.xstate).map_err(|why| ImageError::Stays {
+                pid,
+                reason: Reason::LacksRegisters(why),
+            })?;
         }
         let kept = self.kept();
         let is_in_the_way =

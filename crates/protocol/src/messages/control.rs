@@ -238,9 +238,8 @@ pub enum ToHome {
         pid: u32,
         /// Whether pages may follow a process that comes here.
         post_copy: bool,
-        /// Programs for this node begin at home: its processors can do more than home's, and a
-        /// program that had started here would rely on that.
-        begins_at_home: bool,
+        /// Whether its processors have a feature that the C library uses and home's lack.
+        has_better_processor: bool,
         /// Whether its guests can share memory with guests of other hosts.
         shares_pages: bool,
         /// Features of this node's processors, by the names of `/proc/cpuinfo`.
