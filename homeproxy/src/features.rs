@@ -150,6 +150,7 @@ impl Features {
             } => self.placement.offered(&offers, terms, cores, expected),
             Request::Tokens => self.placement.distribute_tokens(),
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
+            Request::TemplatesSent { pool } => self.placement.templates_sent(pool),
             Request::Replacement { host } => self.placement.replace_node(core, &host),
             Request::SplitPool { worker, done } => {
                 spawned_pools::split(core, &self.job, &self.placement.pool_of(worker), &done);

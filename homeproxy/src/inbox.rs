@@ -94,6 +94,8 @@ pub(crate) enum Request {
     Tokens,
     /// A node has been prepared for an executable, unless its host has failed to start.
     Prepared { node: u32, executable: Executable },
+    /// The next hosts of a pool have what its workers have in common.
+    TemplatesSent { pool: u64 },
     /// A guest is about to map memory that its parent has mapped at home.
     SplitPool { worker: i32, done: Done },
     /// This call waits for a snapshot of its process.

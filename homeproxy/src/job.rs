@@ -35,6 +35,7 @@ use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
+use crate::migration::to_host::templates::Templates;
 use crate::process::deputies::Deputies;
 use crate::procfs::Procfs;
 use crate::shared_memory::shared_files::SharedFiles;
@@ -100,6 +101,8 @@ pub(crate) struct Job {
     pub(crate) precopies: Precopies,
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
+    /// Memory that forked processes have in common, on their hosts.
+    pub(crate) templates: Templates,
 }
 
 impl Job {
@@ -171,6 +174,7 @@ impl Job {
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
+            templates: Templates::default(),
 
             inbox,
             deputies,

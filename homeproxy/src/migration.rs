@@ -12,7 +12,9 @@ pub(crate) mod to_home {
 
 /// From home to a host.
 pub(crate) mod to_host {
+    pub(crate) mod family;
     pub(crate) mod image_sender;
     pub(crate) mod precopy;
     pub(crate) mod retained_memory;
+    pub(crate) mod templates;
 }

@@ -4,6 +4,7 @@ pub(crate) mod ask_daemon;
 mod job_node;
 pub(crate) mod offers;
 mod placer;
+mod pool_moves;
 pub(crate) mod prefetch;
 mod program_usage;
 mod send_back;
@@ -29,6 +30,7 @@ use crate::parallelism::Parallelism;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
 use placer::Placer;
+use pool_moves::PoolMoves;
 use program_usage::{End, Needs, mapped_bytes};
 use send_back::SendBack;
 pub(crate) use shuffle::Shuffle;
@@ -47,6 +49,7 @@ pub(crate) struct Placement {
     waiting: HashMap<i32, Program>,
     /// Processes whose program is known to gain nothing on a host, so that nothing is learned from its end.
     helpers: HashSet<i32>,
+    pool_moves: PoolMoves,
     send_back: SendBack,
 }
 
@@ -60,6 +63,7 @@ impl Placement {
             needs: Needs::new(job.setup.cluster.is_some()),
             waiting: HashMap::new(),
             helpers: HashSet::new(),
+            pool_moves: PoolMoves::default(),
             send_back: SendBack::new(job),
         }
     }
@@ -91,6 +95,11 @@ impl Placement {
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
         self.tell_placer(|placer| placer.prepared(node, executable));
+    }
+
+    /// Takes in [`Request::TemplatesSent`](crate::inbox::Request::TemplatesSent).
+    pub(crate) fn templates_sent(&mut self, pool: u64) {
+        self.pool_moves.prepared(pool);
     }
 
     /// Makes the node of `host` that of the job.
@@ -181,6 +190,7 @@ impl Feature for Placement {
             }
             Event::Executed { pid, was_guest } => {
                 self.helpers.remove(&pid);
+                self.pool_moves.forget(pid);
                 self.needs.executed(pid, was_guest);
             }
             Event::Departs { pid, spent } => self.needs.departs(pid, spent),
@@ -205,6 +215,7 @@ impl Feature for Placement {
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
+            self.pool_moves.forget(pid);
             self.needs.forget(pid);
             self.send_back.forget(pid);
             self.tell_placer(|placer| placer.ended(pid));
@@ -219,6 +230,7 @@ impl Feature for Placement {
         self.take_steps(core);
         self.sample(core);
         self.take_steps(core);
+        self.move_to_slots(core);
         let due = [
             self.send_back.poll(core, &self.node),
             self.placer.as_ref().and_then(Placer::until),

@@ -10,7 +10,7 @@ use reasons::Reason;
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
-use crate::migration::precopy;
+use crate::migration::{precopy, templates};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::{Arrival, Order};
 
@@ -32,6 +32,7 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
         match message {
             Ok(ToHost::Place { body }) => place(supervisor, body),
             Ok(ToHost::Prepare { pid, departure }) => precopy::start(supervisor, pid, departure),
+            Ok(ToHost::Template { number }) => templates::start(supervisor, number),
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
                 let (files, home) = (&supervisor.files, &supervisor.home);

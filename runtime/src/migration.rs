@@ -5,3 +5,4 @@ pub(crate) mod home_clocks;
 pub(crate) mod page_stage;
 pub(crate) mod postcopy;
 pub(crate) mod precopy;
+pub(crate) mod templates;

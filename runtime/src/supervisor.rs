@@ -35,6 +35,7 @@ use crate::forwarding::trace;
 use crate::guest::{Process, Thread, Threads};
 use crate::home::Home;
 use crate::migration::home_clocks::HomeClocks;
+use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
@@ -91,6 +92,8 @@ pub(crate) struct Supervisor {
     pub(crate) writes_behind: bool,
     /// Whether home keeps snapshots of the guests.
     pub(crate) survive: bool,
+    /// Memory that forked guests have in common.
+    pub(crate) templates: Templates,
     /// Of all pipes between guests.
     pub(crate) shortcuts: Shortcuts,
     /// Files that guests share.
@@ -142,7 +145,7 @@ impl Supervisor {
             pid: std::process::id(),
             post_copy: userfaults.is_some() && cpu_quota::allows_post_copy(),
             has_better_processor: processor::is_better(&processor::features(), &setup.processor)
- || protocol::fault_injection::point("same-processor").is_err(),
+                || protocol::fault_injection::point("same-processor").is_err(),
             shares_pages: coherence::is_possible(),
             processor: own_processor(),
         };
@@ -188,6 +191,7 @@ impl Supervisor {
             delegations,
             writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
             survive: setup.survive,
+            templates: Templates::default(),
             shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
             spare: Mutex::default(),
@@ -197,7 +201,11 @@ impl Supervisor {
 
     /// Receives the image that home sends on `link`, and finds or fetches its files.
     pub(crate) fn arrival(&self, mut link: CallLane) -> Result<Arrival, LaneError> {
-        let ([signals, program], image, pages) = link.receive_image()?;
+        let ([signals, program, template], mut image, mut pages) = link.receive_image()?;
+        let template = (template != 0).then_some(template);
+        if let Some(number) = template {
+            self.templates.complete(number, &mut image, &mut pages)?;
+        }
         let granted = link.granted.take().unwrap_or_default();
         let files = image
             .files
@@ -214,6 +222,7 @@ impl Supervisor {
         }
         Ok(Arrival {
             granted,
+            template,
             program: u32::try_from(program).ok(),
             is_apart,
             signals: signals & !(HIGH_DESCRIPTORS | RUNS_APART),

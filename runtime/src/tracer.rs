@@ -22,6 +22,7 @@ pub(crate) mod to_home;
 pub(crate) mod to_host;
 mod traced_calls;
 mod write_watch;
+mod zygotes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use arrivals::Arrivals;
 use body::Body;
 use filters::Filters;
 use resume::Resume;
+use zygotes::Zygotes;
 
 type Result<T, E = std::io::Error> = std::result::Result<T, E>;
 
@@ -70,6 +72,7 @@ pub(crate) struct Tracer {
     /// Newborn children that have stopped before their parent's event, and since when.
     early: HashMap<HostTid, Instant>,
     arrivals: Arrivals,
+    zygotes: Zygotes,
     /// Signals for programs (pid at home) that are about to run here.
     waiting: HashMap<i32, Vec<(i32, Sent)>>,
     /// Number of the last signal that home has sent for a process (pid at home).
@@ -102,6 +105,7 @@ impl Tracer {
             newborn: HashMap::new(),
             early: HashMap::new(),
             arrivals: Arrivals::default(),
+            zygotes: Zygotes::default(),
             waiting: HashMap::new(),
             sent: HashMap::new(),
             frozen: HashMap::new(),

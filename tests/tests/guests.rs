@@ -84,11 +84,11 @@ guests! {
         files_habits files_names files_rewritten files_seeks files_small files_special files_stat files_vectors files_xattr fork_memory fork_refused fresh_looks fork_tree
         fork_wait futex_raw high_descriptors handler_registers hogs host_facts hostile idle_waits ids_sessions ignored_signals inherited inotify instructions ipc killed_forking leak_check locks locks_mapped many_children masked_rivals masked_wait memory_changes memory_flags memory_forks memory_lock_limits memory_locked memory_policy guard_pages
         mmap_anonymous mmap_errors mmap_file mmap_large moving_target names_of_bytes orphans own_filter pipe_basic pipe_large pipe_splice proc_maps proc_self
-        process_state protection_keys registers restart_codes rlimits rows_attributes rows_data rows_devices rows_gone rows_host rows_ids rows_ioctl rows_ipc
+        process_state prologue protection_keys registers restart_codes rlimits rows_attributes rows_data rows_devices rows_gone rows_host rows_ids rows_ioctl rows_ipc
         rows_keys rows_mounts rows_network rows_notify rows_paths rows_prctl rows_processes rows_sched rows_security rows_sizes rows_terminal settings signal_at_execve signal_child signal_default
         signal_ends_wait signal_leaderless signal_fault signal_fd signal_group
         shared_calls shared_duplicate shared_files shared_news shared_reading shared_results shared_turns signal_handler signal_mask signal_pending signal_refused signal_restart signal_sequence signal_siginfo signal_stack signal_storm signal_toggled
-        segments shared_come_and_go socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_often stopped_waits
+        segments shared_come_and_go siblings socket_receive_all socket_tcp socket_timeout socket_udp socket_unix spawn stack_growth static_libc static_pie static_raw stopped_often stopped_waits
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
         files_cached files_threads paths_change paths_threads pipe_busy write_bursts write_large_signal write_terminal write_vectors;
     needs_home:

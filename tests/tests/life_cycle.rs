@@ -136,11 +136,12 @@ fn a_process_that_is_stopped_in_an_execve_does_not_run() {
 
 #[test]
 fn a_late_order_to_discard_a_body_spares_the_next_one() {
-    // With this fault each program begins at home, and migrates to the host at its entry point.
-    let case = guest("life_cycle").env("HOMENODE_FAULT", "same-processor");
+    // With this fault the next program starts at home.
+    let case = guest("life_cycle").env("HOMENODE_FAULT", "executed");
     let guest = Guest::of(case.argument("execve"));
     let held = guest.holds.at(&["order", "Discard"], || guest.tell("act"));
     guest.running.await_output("acted");
+    guest.migrate("2").join().expect("a migration");
     drop(held);
     guest.holds.await_events(&[&["obey", "Discard"]]);
     guest.ends(Status::Exited(0));

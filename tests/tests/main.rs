@@ -57,6 +57,7 @@ mod same_files;
 mod scale;
 mod sessions;
 mod shared_files;
+mod siblings;
 mod slurm;
 mod ssh;
 mod stopping;

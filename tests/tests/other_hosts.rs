@@ -61,9 +61,34 @@ fn a_kernel_that_cannot_run_guests_gets_none() {
 fn programs_that_begin_for_better_processors_can_go_home() {
     let better = |case: Case| case.env("HOMENODE_FAULT", "same-processor");
     check(Way::Elsewhere, &better(guest("rows_at_home")));
-    check(Way::Elsewhere, &better(guest("static_libc")));
+    for name in ["static_libc", "static_pie", "prologue", "exec_keeps"] {
+        check(Way::Elsewhere, &better(guest(name)));
+    }
     let script = "for n in 1 2 3; do sh -c 'echo $0 $(ps -o comm= $$)' $n; done; sleep 0.3";
     check(Way::Elsewhere, &better(Case::script("sh", script)));
+}
+
+/// glibc keeps the answers of CPUID, of which one names the core that has given them.
+#[test]
+fn the_c_library_of_a_program_on_a_better_host_knows_the_processor_of_home() {
+    if std::thread::available_parallelism().is_ok_and(|cores| cores.get() < 2) {
+        return eprintln!("NOT RUN: this machine has one core");
+    }
+    let Some(cluster) = Cluster::laptop_and_server([1, 1], "[guests]\ncpus = [1]") else {
+        return;
+    };
+    let script = r#"set -e
+        echo 'int main() { printf("%x", __x86_get_cpuid_feature_leaf(0)->cpuid_array[1] >> 24); }' > core.c
+        for linked in pie static; do
+            gcc -$linked -include stdio.h -include sys/platform/x86.h core.c
+            [ $(taskset -c 0 ./a.out) != $(taskset -c 1 ./a.out) ]
+            [ $(taskset -c 0 ./a.out) = $(taskset -c 0 mosexec --report --lock --on n2 env ./a.out 2> report) ]
+            sed -n 's/^\(remote starts\|moves\) *\([0-9]*\).*/\1 \2/p' report
+        done"#;
+    assert_eq!(
+        cluster.node(1).script(script).ok(),
+        "remote starts 2\nmoves 0\n".repeat(2)
+    );
 }
 
 /// A process that is refused an instruction goes to a node whose processors have more, tries again there, and

@@ -1,6 +1,6 @@
 //! Slots: which processes of a job leave home, and that each does so once.
 //!
-//! With `--spare-home` the outcome does not depend on the machine's load.
+//! With `--spare-home` the outcome does not depend on the machine's load. Hosts have a better processor than home.
 
 use testbed::cluster::Cluster;
 
@@ -21,7 +21,12 @@ const SAYS: &str = r#"says() { until [ "$(grep -c "$2" log)" -ge $1 ]; do sleep 
 
 /// Runs `script` as a job on so many `nodes`, with its holds in `holds`. Returns its output and its log.
 fn placed(nodes: u8, options: &str, script: &str) -> (String, String) {
-    let cluster = Cluster::of(nodes, "speed = 1\n[guests]\ncpus = [0]");
+    let (mut cluster, settings) = (Cluster::empty(), "speed = 1\n[guests]\ncpus = [0]");
+    // Without root the processors are alike, which is said.
+    let _ = cluster.prepare(settings).lessen_processor();
+    cluster.join(1);
+    (1..nodes).for_each(|_| cluster.add(settings));
+    cluster.await_up(nodes.into());
     let home = cluster.node(1);
     for (name, content) in [
         ("job", &*format!("{SAYS}\n{script}")),
@@ -105,6 +110,15 @@ fn spawned_workers_open_the_semaphores_of_their_parent_without_coming_home() {
         log.matches("is placed on").count() >= 2 && !log.contains("moved"),
         "{log}"
     );
+}
+
+#[test]
+fn no_spawned_worker_migrates() {
+    let script = "/usr/bin/python3 pool.py spawn & says 1 'is placed on'
+        until [ -e 0.works -a -e 1.works -a -e 2.works ]; do sleep 0.05; done; touch end; wait";
+    let (output, log) = placed(3, "--apart --lock", script);
+    assert_eq!(output, "[0, 1, 4]\n");
+    assert!(!log.contains("moved"), "{log}");
 }
 
 #[test]

@@ -8,8 +8,10 @@ use nix::unistd::Pid;
 use testbed::cluster::wait_for;
 
 /// Kills the runtime of `case` when the file `ready` is there, between making the files `second` and `over`.
-fn lose_host(case: &Case) -> Outcome {
-    let running = Running::start(case, Way::Elsewhere);
+/// The host has a better processor than home, so the program starts again behind its prologue.
+fn lose_host(case: Case) -> Outcome {
+    let case = case.env("HOMENODE_FAULT", "same-processor");
+    let running = Running::start(&case, Way::Elsewhere);
     let runtime = running.await_processes("homenode-runtime")[0].pid;
     wait_for(
         || {
@@ -36,7 +38,7 @@ fn between(before: &str, after: &str) -> (i32, String) {
     );
     let case = Case::new(["python3", "-BS", "-c", &program])
         .around(r#": > empty; echo text > full; exec "$@" < full"#);
-    let outcome = lose_host(&case);
+    let outcome = lose_host(case);
     let said = String::from_utf8_lossy(&outcome.stderr).replace('\0', "");
     assert_eq!(said.matches("node 2 is lost").count(), 1, "{said}");
     assert_eq!(
@@ -124,7 +126,7 @@ fn a_compiler_starts_again() {
         cc1=$(gcc -print-prog-name=cc1); $cc1 -quiet -O2 big.c -o right
         "$@" $cc1 -quiet -O2 big.c -o ready && cmp right ready"#;
     let case = Case::new(["env"]).option("--verbose").around(around);
-    let outcome = lose_host(&case);
+    let outcome = lose_host(case);
     let said = String::from_utf8_lossy(&outcome.stderr);
     assert!(
         outcome.status.as_shell() == 0 && said.contains("starts again at home"),
@@ -145,7 +147,7 @@ if not os.path.exists('second'):
 threading.Thread(target=lambda: print(os.write(1, b'first second '))).start()";
     let numbers = String::from_iter((0..50).map(|n| format!("{n} ")));
     for streams in [r#""$@" 2>&1 | cat"#, r#""$@" >> log 2>&1; cat log"#] {
-        let outcome = lose_host(&Case::new(["python3", "-BS", "-c", program]).around(streams));
+        let outcome = lose_host(Case::new(["python3", "-BS", "-c", program]).around(streams));
         let said = String::from_utf8_lossy(&outcome.stdout);
         let (before, after) = said.split_once("mosexec: node 2 is lost").expect("a line");
         let said = [before, after.split_once('\n').expect("its end").1].concat();

@@ -19,6 +19,8 @@ pub(crate) const RUNTIME: f64 = 0.015;
 const MOVE: f64 = 0.01;
 /// Most bytes a second that two cores encrypt, copy and put in place.
 pub const THROUGHPUT_MAX: f64 = 450e6;
+/// Bytes a second that one core reads from another process and hashes.
+const COMPARISON_RATE: f64 = 1e9;
 
 /// Round trips from an execve at home to the program's first instruction, and from its exit to home.
 pub const START_ROUND_TRIPS: f64 = 3.0;
@@ -117,6 +119,11 @@ pub fn moving(memory: u64, from: Option<Route>, to: Option<Route>) -> f64 {
     let round_trip: f64 = legs.clone().map(|(round_trip, _)| round_trip).sum();
     let rate = legs.map(|(_, rate)| *rate).fold(THROUGHPUT_MAX, f64::min);
     MOVE + MOVE_ROUND_TRIPS * round_trip + memory as f64 / rate
+}
+
+/// Seconds that home takes to find so many bytes of a process equal to those of a sibling on its next host.
+pub fn comparing(bytes: u64) -> f64 {
+    bytes as f64 / COMPARISON_RATE
 }
 
 #[cfg(test)]

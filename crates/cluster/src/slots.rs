@@ -306,6 +306,12 @@ impl Slots {
         Some(self.processes.get(&pid)?.usage)
     }
 
+    /// Whether process `pid` has no slot, and runs the program of its parent.
+    pub fn is_unplaced_fork(&self, pid: Pid) -> bool {
+        let process = self.processes.get(&pid);
+        process.is_some_and(|of| of.state == State::Unplaced && !of.has_executed)
+    }
+
     /// Whether a sample of process `pid` with this `usage` needs its memory and traffic, which are dear to find at home.
     pub fn needs_details(&self, pid: Pid, usage: &Usage) -> bool {
         let is_open = |process: &Process| match process.state {
@@ -569,6 +575,7 @@ impl Slots {
         let mut pool =
             self.count(|other| other.pool() == first.pool() && other.state == State::Placed);
         let (mut plan, mut used, mut nodes) = (Vec::new(), 0.0, self.nodes.clone());
+        let mut moving = 0.0;
         for (pid, worker) in self.processes.iter().filter(|(_, other)| is_worker(other)) {
             let request = Request {
                 executable,
@@ -582,21 +589,29 @@ impl Slots {
             } else {
                 here
             };
+            let memory = if node == here {
+                0
+            } else {
+                request.memory_on(node)
+            };
             if node != here {
-                nodes.reserve(node, usage.memory.try_into().unwrap_or(i64::MAX));
+                nodes.reserve(node, memory.try_into().unwrap_or(i64::MAX));
+                moving += distance::moving(memory, nodes.route(here), nodes.route(node))
+                    + distance::comparing(usage.inherited);
             }
             taken.add(node);
             pool.add(node);
-            plan.push((*pid, node));
+            plan.push(((*pid, node), memory));
             used += worker.usage.cpu;
             self.candidates.remove(pid);
         }
-        let moves = Vec::from_iter(plan.iter().copied().filter(|(_, node)| *node != here));
-        let moving = |(_, to): &(Pid, NodeId)| {
-            distance::moving(usage.memory, nodes.route(here), nodes.route(*to))
-        };
+        let moves = Vec::from_iter(
+            plan.iter()
+                .map(|(to, _)| *to)
+                .filter(|(_, node)| *node != here),
+        );
         // They are expected to compute twice as long again, which has to outweigh their moves.
-        let pays = used >= STARTED_SECONDS && 2.0 * used >= moves.iter().map(moving).sum();
+        let pays = used >= STARTED_SECONDS && 2.0 * used >= moving;
         let is_decided = match moves.is_empty() {
             true => {
                 taken.on(here) <= nodes.cores(here) && !(nodes.spares_home && here == nodes.home)
@@ -610,8 +625,8 @@ impl Slots {
             }
         };
         if is_decided {
-            for (pid, node) in plan {
-                self.give_slot(pid, node, if node == here { 0 } else { usage.memory }, now);
+            for ((pid, node), memory) in plan {
+                self.give_slot(pid, node, memory, now);
             }
             steps.extend((!moves.is_empty()).then_some(Step::Move(moves)));
         }

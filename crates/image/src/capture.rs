@@ -44,7 +44,12 @@ use crate::schema::{FileIdentity, Image, MmFields, SignalAction, Thread, VERSION
 ///
 /// # Errors
 /// [`ImageError::Stays`] with the reason why this program cannot run elsewhere.
-pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool, prologue: Prologue) -> Result<Image, ImageError> {
+pub fn after_exec(
+    pid: i32,
+    digests: &Digests,
+    is_counted: bool,
+    prologue: Prologue,
+) -> Result<Image, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
     let status = proc_string(pid, "status").map_err(step("read the status"))?;
     refuse_foreign(pid, &status, is_counted)?;

@@ -20,6 +20,7 @@ pub mod proc_files;
 pub mod process_state;
 pub mod restore;
 pub mod schema;
+pub mod template;
 
 pub use schema::Image;
 

@@ -8,3 +8,4 @@ pub mod pages;
 pub mod precopy_target;
 pub mod remove_window;
 pub(crate) mod state;
+pub mod template;

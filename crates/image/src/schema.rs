@@ -101,7 +101,7 @@ pub struct Image {
     /// the process has resumed: [`crate::postcopy`].
     pub later: Vec<PageRun>,
     /// Runs of pages, as `later`, whose contents arrived before the image, under the number of its
-    /// departure: [`crate::precopy`].
+    /// departure ([`crate::precopy`]) or in a [template](crate::template).
     pub before: Vec<PageRun>,
     /// Checksums of all these pages, by mapping: `crate::page_sums`. Empty in release builds.
     pub sums: Vec<PageSum>,
@@ -139,6 +139,11 @@ impl Image {
     /// Whether pages of this mapping arrive later.
     pub fn has_later(&self, m: &Mapping) -> bool {
         has_runs(&self.later, m)
+    }
+
+    /// Whether pages of this mapping have arrived before the image.
+    pub(crate) fn has_before(&self, m: &Mapping) -> bool {
+        has_runs(&self.before, m)
     }
 
     /// Whether pages of this mapping follow the image.

@@ -2,6 +2,7 @@
 
 pub mod baseline;
 pub mod cgroup;
+pub mod copy_on_write;
 pub mod cpu_quota;
 pub mod io_calls;
 pub mod memory;

@@ -10,6 +10,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 
 use anyhow::Context;
 use protocol::messages::supervisor_setup::RuntimeSetup;
+use sys::proc_text::status_field;
 
 /// Longest log line that stays in one piece, in bytes.
 pub const LINE_BYTES_MAX: u64 = 64 * 1024;
@@ -128,6 +129,12 @@ pub fn guests(runtime: u32) -> Vec<u32> {
         }
     }
     guests
+}
+
+/// Returns the pid at home of the guest with this `status`, which is its pid in the innermost namespace.
+pub fn home_pid(status: &str) -> Option<i32> {
+    let pids = status_field(status, "NSpid:")?;
+    pids.split_whitespace().last()?.parse().ok()
 }
 
 /// Whether pages of a guest are still coming to this runtime: it watches those that are missing.

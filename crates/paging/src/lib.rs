@@ -5,7 +5,7 @@
 //! nothing is missing ([`take`]); from host to host the pages pass through home ([`relay_all`]). It
 //! is the same in either direction: for a process that leaves home, and for one that comes home.
 //!
-//! And both ends of pre-copy ([`precopy`]), and both copies of a [shared object](shared_objects), with what
+//! And both ends of pre-copy ([`precopy`]) and of a [`template`], and both copies of a [shared object](shared_objects), with what
 //! [comparing](comparison_budget) them may cost.
 
 pub mod coherence;
@@ -15,6 +15,7 @@ mod receive;
 mod relay;
 mod send;
 pub mod shared_objects;
+pub mod template;
 
 use image::ImageError;
 use image::schema::PageRun;

@@ -17,7 +17,7 @@ use image::precopy::dirty_tracker::Tracker;
 use image::precopy::{Areas, are_sound, runs_of, split_before};
 use image::schema::{IMAGE_BYTES_MAX, PAGES_BYTES_MAX, PageRun};
 use protocol::messages::pages;
-use protocol::{Kind, LaneError, Receiver, Sender};
+use protocol::{Frame, Kind, LaneError, Receiver, Sender};
 use sys::page_map::Writes;
 use sys::thread::lock;
 
@@ -152,7 +152,7 @@ impl Outgoing {
     }
 }
 
-fn await_answer(receiver: &mut Receiver) -> Result<(), PagesError> {
+pub(crate) fn await_answer(receiver: &mut Receiver) -> Result<(), PagesError> {
     let frame = receiver.recv()?;
     match frame.kind {
         Kind::Complete => Ok(()),
@@ -258,22 +258,11 @@ pub fn take_before(
     receiver: &mut Receiver,
     make_room: impl FnOnce(Areas) -> Result<Arc<Incoming>, String>,
 ) -> Result<(), PagesError> {
-    let frame = receiver.recv()?;
-    let areas = match frame.kind {
-        Kind::Areas => pages::Areas::decode(frame.payload)?,
-        _ => return Err(PagesError::Malformed("pre-copy without memory areas")),
-    };
-    if !are_sound(&areas) {
-        return Err(PagesError::Malformed("areas that no process can have"));
-    }
+    let areas = decode_areas(&receiver.recv()?)?;
     let room = runs_of(&areas);
     let received = match make_room(areas) {
         Ok(received) => received,
-        Err(why) => {
-            sender.begin().extend_from_slice(why.as_bytes());
-            sender.send(Kind::Error, 0)?;
-            return Ok(());
-        }
+        Err(why) => return Ok(refuse(&why, sender)?),
     };
     answer(sender)?;
     loop {
@@ -283,7 +272,24 @@ pub fn take_before(
     }
 }
 
-fn answer(sender: &mut Sender) -> Result<(), LaneError> {
+/// Returns the areas in a frame, if they are [sound](are_sound).
+pub(crate) fn decode_areas(frame: &Frame<'_>) -> Result<Areas, PagesError> {
+    let areas = match frame.kind {
+        Kind::Areas => pages::Areas::decode(frame.payload)?,
+        _ => return Err(PagesError::Malformed("pre-copy without memory areas")),
+    };
+    match are_sound(&areas) {
+        true => Ok(areas),
+        false => Err(PagesError::Malformed("areas that no process can have")),
+    }
+}
+
+pub(crate) fn refuse(why: &str, sender: &mut Sender) -> Result<(), LaneError> {
+    sender.begin().extend_from_slice(why.as_bytes());
+    sender.send(Kind::Error, 0)
+}
+
+pub(crate) fn answer(sender: &mut Sender) -> Result<(), LaneError> {
     sender.begin();
     sender.send(Kind::Complete, 0)
 }

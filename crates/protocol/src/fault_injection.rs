@@ -16,11 +16,17 @@ pub const POINTS: &[&str] = &[
     // Capture of a running process, at home or at its host: the process continues where it is.
     "capture",
     //
+    // Capture of a program that a guest has executed: it starts at home.
+    "executed",
+    //
     // Room at home for memory that is sent before a process: the memory travels with its image.
     "room",
     //
     // Memory is sent before its process: it travels with the image.
     "before",
+    //
+    // Room at a host for what forked processes have in common: each takes all of its memory along.
+    "template",
     //
     // Sending the image of a process that leaves home: it continues at home.
     "ship",

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 
 use node::api::daemon::Guest;
 use node::api::job::{PROCESSES_MAX, TEXT_BYTES_MAX};
-use node::supervisor_process;
+use node::supervisor_process::{self, home_pid};
 use sys::PAGE_BYTES;
 use sys::proc_text::stat::{Field, Stat};
-use sys::proc_text::{self, status_field};
+use sys::proc_text::{self, set_field};
 use sys::thread::lock;
 
 use crate::Daemon;
@@ -28,6 +28,9 @@ pub(crate) fn list(daemon: &Daemon) -> Vec<Guest> {
 /// Returns the guests of one runtime, whose job is of node `home`.
 pub(crate) fn of(runtime: u32, home: &str) -> impl Iterator<Item = Guest> {
     let pids = supervisor_process::guests(runtime).into_iter();
+    // What still has capabilities runs no program: it holds memory for guests that are yet to come.
+    let capabilities = |pid: u32| set_field(&proc_text::status(pid.cast_signed()), "CapPrm:");
+    let pids = pids.filter(move |pid| capabilities(*pid) == Some(0));
     pids.filter_map(move |pid| read(pid, home))
 }
 
@@ -66,12 +69,6 @@ fn with_usage(guest: Guest, stat: &str) -> Option<Guest> {
             .saturating_mul(PAGE_BYTES),
         ..guest
     })
-}
-
-/// The pid in the innermost namespace, which is that at home.
-fn home_pid(status: &str) -> Option<i32> {
-    let pids = status_field(status, "NSpid:")?;
-    pids.split_whitespace().last()?.parse().ok()
 }
 
 fn command(words: &[u8], stat: &str) -> String {

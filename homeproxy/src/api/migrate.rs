@@ -9,9 +9,10 @@ use reasons::{Outlook, Reason};
 
 use crate::api::process_list;
 use crate::hosts::host::Host;
-use crate::inbox::{Destination, Movers, Order};
+use crate::inbox::{Destination, Movers, Order, Seen};
 use crate::job::Job;
 use crate::launch;
+use crate::migration::to_host::templates;
 use crate::placement::ask_daemon;
 use crate::placement::prefetch::MappedPaths;
 
@@ -58,7 +59,7 @@ pub(crate) fn migrate(
 /// Migrates processes to `to`, as [`migrate`] does.
 fn move_to(job: &Arc<Job>, who: Movers, to: Destination, why: Option<&str>) -> Migrated {
     if let Destination::Host(host) = &to {
-        copy_files(job, who.pid, who.all, host);
+        send_ahead(job, who.pid, who.all, host);
     }
     let movers = (!who.all).then_some(who.pid);
     job.narrator
@@ -112,16 +113,19 @@ fn destination(job: &Arc<Job>, pid: i32, to: &str) -> Result<Destination, String
         .map_err(|why| why.to_string())
 }
 
-/// Copies the files that process `pid`, or any of the job, has mapped to host `to`. Returns when
+/// Copies the files that process `pid`, or any of the job, has mapped to host `to`, and its template. Returns when
 /// they are there, or when that host does nothing for it: do not call this on the tracer's thread.
-fn copy_files(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
+fn send_ahead(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
     let Ok(seen) = process_list::seen(&job.inbox) else {
         return;
     };
     let mut files = HashMap::new();
-    for process in seen.iter().filter(|process| all || process.pid == pid) {
+    let stays = |process: &Seen| process.deputy.as_ref().is_some_and(|of| of.is_at(to));
+    let movers = seen
+        .iter()
+        .filter(|of| (all || of.pid == pid) && !stays(of));
+    for process in movers.clone() {
         match &process.deputy {
-            Some(deputy) if deputy.is_at(to) => {}
             Some(_) => files.extend(job.mapped.of(process.pid)),
             None => files.extend(MappedPaths::of(process.pid).identify(job, false)),
         }
@@ -132,4 +136,6 @@ fn copy_files(job: &Job, pid: i32, all: bool, to: &Arc<Host>) {
             .copies
             .during(|| job.files_ahead.send(job.next_placement(), files, to));
     }
+    // The host has to keep the first template until it has got the last.
+    let _kept = Vec::from_iter(movers.map(|process| templates::send_ahead(job, process.pid, to)));
 }

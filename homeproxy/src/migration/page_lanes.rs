@@ -30,6 +30,9 @@ pub(crate) fn serve(
     if let Which::Offered | Which::OfferedWanted = opening.which {
         return job.arrivals.offered(host, opening, lane, open);
     }
+    if opening.which == Which::Template {
+        return job.templates.serve(host, opening.departure, lane);
+    }
     let (mut sender, mut receiver) = lane;
     let pid = opening.pid;
     if opening.which == Which::OfferedBefore {

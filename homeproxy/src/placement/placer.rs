@@ -8,6 +8,7 @@ use cluster::load::NodeId;
 use cluster::program::{Executable, Program};
 use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
 use node::api::job::HOME_NODE;
+use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
 use node::resources::io_calls;
 use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
@@ -17,6 +18,7 @@ use super::prefetch::{self, MappedPaths};
 use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
+use crate::migration::to_host::family;
 use crate::process::deputy::Deputy;
 
 /// A process is sampled again after a third of its age, but within these bounds.
@@ -47,6 +49,8 @@ struct Watched {
     since: Instant,
     cpu_before: f64,
     due: Instant,
+    /// Bytes that one of its children has inherited, and until when that counts for all of them.
+    bequeathed: (u64, Instant),
 }
 
 impl Placer {
@@ -180,6 +184,7 @@ impl Placer {
                 since,
                 cpu_before,
                 due,
+                bequeathed: (0, since),
             },
         );
         self.due.insert((due, pid));
@@ -232,6 +237,7 @@ impl Placer {
         if self.slots.needs_details(pid, &usage) {
             (usage.memory, usage.traffic) =
                 (private_bytes(pid).unwrap_or(0), io_calls::at_home(pid));
+            usage.inherited = self.measure_inherited(pid, None).unwrap_or(0);
             self.note_files(pid);
         }
         // `D`: it pages its code in. `t`: it stops for the tracer.
@@ -249,8 +255,25 @@ impl Placer {
         {
             usage.cpu += body.cpu;
             (usage.memory, usage.traffic) = (body.memory, deputy.traffic().totals().traffic);
+            usage.inherited = self
+                .measure_inherited(deputy.pid, Some(deputy))
+                .unwrap_or(0);
             self.report(|slots, now| slots.sampled(deputy.pid, usage, || true, now));
         }
+    }
+
+    /// Returns how much memory a forked worker on this machine has in common with its siblings.
+    fn measure_inherited(&mut self, pid: i32, deputy: Option<&Deputy>) -> Option<u64> {
+        if !self.slots.is_unplaced_fork(pid) {
+            return None;
+        }
+        let (bytes, until) = &mut self.watched.get_mut(&self.slots.parent(pid)?)?.bequeathed;
+        let now = Instant::now();
+        if now >= *until {
+            *bytes = inherited_bytes(family::memory_holder(pid, deputy)?)?;
+            *until = now + now.elapsed() * MEASURING_PAUSE;
+        }
+        Some(*bytes)
     }
 
     fn note_files(&mut self, pid: i32) {

@@ -183,6 +183,7 @@ impl Needs {
         };
         let cpu = run.away.iter().fold(run.cpu, |sum, (_, away)| sum + away);
         let usage = Usage {
+            inherited: 0,
             cpu,
             memory: run.memory,
             traffic: run.traffic,

@@ -175,11 +175,16 @@ impl Placement {
                     Step::Prepare(node, executable) => {
                         self.tell_placer(|placer| placer.prepare(node.0 as u32, executable))
                     }
-                    Step::Move(moves) => moves
-                        .into_iter()
-                        .for_each(|(pid, node)| self.move_to_slot(core, pid, node)),
+                    Step::Move(moves) => self.pool_moves.prepare(&self.job, moves),
                 }
             }
+        }
+    }
+
+    /// Begins the moves that are prepared.
+    pub(super) fn move_to_slots(&mut self, core: &mut Core) {
+        for (pid, node) in self.pool_moves.take_due(core) {
+            self.move_to_slot(core, pid, node);
         }
     }
 
@@ -212,7 +217,7 @@ impl Placement {
                     placer.report(|slots, now| slots.release(pid, false, now));
                     self.start_waiting(core, pid, Err(Reason::CannotWait));
                 }
-            } else if !core.is_busy(pid) {
+            } else if !core.is_busy(pid) && !self.pool_moves.has(pid) {
                 let deputy = core.deputy(pid);
                 let node = deputy.map_or(HOME, |deputy| NodeId(deputy.host.node.into()));
                 if placer.slots().node(pid) != Some(node) {

@@ -87,15 +87,8 @@ fn an_image_is_recorded_before_it_is_sent() {
         assert!(!receiver.is_ready(), "the host has a part of it already");
         recorded.set(bytes);
     };
-    send_image(
-        (1 << 20, None),
-        ships,
-        deputy,
-        &captured,
-        &frame,
-        &mut sender,
-    )
-    .unwrap_or_else(|_| panic!("an image that is sent"));
+    send_image(&job, None, ships, deputy, &captured, &frame, &mut sender)
+        .unwrap_or_else(|_| panic!("an image that is sent"));
     assert!(recorded.get() > 0);
     assert_eq!(receiver.recv().expect("a part").kind, Kind::ImagePart);
 }

@@ -220,6 +220,10 @@ impl Tracer {
         host: &Arc<Host>,
         parts: Parts,
     ) -> Result<Arc<DeputyThread>, ImageError> {
+        if caller.is_some() {
+            protocol::fault_injection::point("executed")
+                .map_err(|fault| stays(pid, Reason::failed(fault)))?;
+        }
         let filters = caller.map_or_else(Vec::new, |caller| lock(&caller.deputy.filters).clone());
         let prologue = match host.has_better_processor() {
             false => Prologue::There,

@@ -63,6 +63,7 @@ impl Tracer {
         self.newborn.remove(&outer);
         self.early.remove(&outer);
         self.shortenings.forget(outer.raw());
+        self.zygotes.ended(outer);
         let successor = self.arrivals.ended(outer);
         let Some(thread) = self.supervisor.threads.remove(outer) else {
             return;

@@ -11,6 +11,7 @@ use image::precopy::Areas;
 use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
+use paging::template::Memory;
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::HomeCall;
 use reasons::Reason;
@@ -32,6 +33,8 @@ pub(crate) struct Arrival {
     pub(crate) program: Option<u32>,
     /// Number of the last signal that home has sent for the process.
     pub(crate) signals: u64,
+    /// Number of the template that has the pages of [`Image::before`].
+    pub(crate) template: Option<u64>,
     pub(crate) image: Image,
     pub(crate) pages: Vec<u8>,
     pub(crate) files: Vec<Arc<File>>,
@@ -139,6 +142,15 @@ pub(crate) enum Order {
     },
     /// Discard the waiting body of this departure, unless it runs by now.
     Unprepare { pid: i32, departure: u64 },
+    /// Start the process of a template, with `pid` in the guests' namespace; the sender receives its memory.
+    StartZygote {
+        number: u64,
+        pid: i32,
+        areas: Areas,
+        done: Sender<Result<Memory, String>>,
+    },
+    /// End the process of a template.
+    EndZygote { number: u64 },
     /// All pages of this body have arrived.
     PagesHere { body: BodyId },
     /// A message from home.
@@ -182,6 +194,8 @@ impl Order {
             Order::Home(ToHost::Freeze { .. } | ToHost::Thaw { .. }) => None,
             // These belong to the process, whichever body it has by now.
             Order::Home(ToHost::Signal { .. } | ToHost::Waits { .. } | ToHost::Kill { .. }) => None,
+            // A template belongs to no process.
+            Order::StartZygote { .. } | Order::EndZygote { .. } => None,
             // These end the runtime.
             Order::Over | Order::Home(ToHost::Shutdown) => None,
             // The control lane's thread handles these itself.
@@ -189,6 +203,7 @@ impl Order {
                 ToHost::Place { .. }
                 | ToHost::Prepare { .. }
                 | ToHost::Files { .. }
+                | ToHost::Template { .. }
                 | ToHost::Object { .. }
                 | ToHost::Heartbeat,
             ) => None,
@@ -213,6 +228,8 @@ impl fmt::Debug for Order {
             Order::Prepare { pid, departure, .. } => write!(f, "Prepare {pid} {departure}"),
             Order::Precede { body, number, .. } => write!(f, "Precede {body:?} {number}"),
             Order::Unprepare { pid, departure } => write!(f, "Unprepare {pid} {departure}"),
+            Order::StartZygote { number, .. } => write!(f, "StartZygote {number}"),
+            Order::EndZygote { number } => write!(f, "EndZygote {number}"),
             Order::PagesHere { body } => write!(f, "PagesHere {body:?}"),
             Order::Home(message) => message.fmt(f),
             Order::Discard { body } => write!(f, "Discard {body:?}"),

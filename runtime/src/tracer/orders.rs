@@ -91,6 +91,16 @@ impl Tracer {
                 goes_on,
             } => self.precede(body.pid, number, goes_on),
             Order::Unprepare { pid, departure } => self.arrivals.cancel_precopy(pid, departure),
+            Order::StartZygote {
+                number,
+                pid,
+                areas,
+                done,
+            } => {
+                // The lane's thread waits for this.
+                let _ = done.send(self.zygotes.start(&mut self.init, number, pid, &areas));
+            }
+            Order::EndZygote { number } => self.zygotes.end(number),
             Order::Home(message) => self.told_by_home(message),
             Order::Resume { outer } => self.resume(outer, Resume::Run)?,
             Order::Respond { outer, result } => self.respond(outer, result)?,
@@ -150,6 +160,7 @@ impl Tracer {
             } => self.cancelled(body.pid, recall, &refusal),
             ToHost::Place { .. }
             | ToHost::Files { .. }
+            | ToHost::Template { .. }
             | ToHost::Prepare { .. }
             | ToHost::Object { .. }
             | ToHost::Heartbeat

@@ -205,6 +205,16 @@ impl Tracer {
             pages: &arrival.pages,
             files: &arrival.files,
         };
+        let prepared = match arrival.template {
+            Some(number) => {
+                // A pre-copy that has brought nothing of use.
+                if let Some((unused, _)) = prepared {
+                    unused.discard();
+                }
+                Some(self.zygotes.fork(&self.init, number, image)?)
+            }
+            None => prepared,
+        };
         body::rebuild(&mut self.init, shipment, ground, prepared)
     }
 

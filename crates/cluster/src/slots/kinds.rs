@@ -21,6 +21,8 @@ pub struct Usage {
     pub cpu: f64,
     /// Memory in bytes.
     pub memory: u64,
+    /// The part of that memory which it has in common with its forked siblings. A host needs that once for all of them.
+    pub inherited: u64,
     /// Traffic as a guest: counted on a host, estimated at home.
     pub traffic: Traffic,
     /// Children that it has started.
@@ -85,6 +87,7 @@ impl Kind {
         let mean_of = |runs| move |old: f64, new: f64| old + (new - old) / f64::from(runs);
         let old = self.mean;
         self.mean = Usage {
+            inherited: 0,
             cpu: mean_of(self.runs)(old.cpu, run.cpu),
             children: mean_of(self.runs)(old.children, run.children),
             // Too little is worse than too much: it rises at once, and falls slowly.
@@ -105,6 +108,7 @@ impl Kind {
         let shown = usage_of(self.witness?)?;
         Some(Usage {
             cpu: shown.cpu.max(LONG_SECONDS),
+            inherited: 0,
             ..shown
         })
     }

@@ -95,6 +95,16 @@ pub(super) struct Request<'a> {
     pub(super) pool: &'a Counts,
 }
 
+impl Request<'_> {
+    /// Returns the memory that the process adds to `node`. The first worker of a pool brings what all have in common.
+    pub(super) fn memory_on(&self, node: NodeId) -> u64 {
+        match self.pool.on(node) > 0.0 {
+            true => self.usage.memory.saturating_sub(self.usage.inherited),
+            false => self.usage.memory,
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Node {
     offer: Offer,
@@ -112,8 +122,9 @@ impl Node {
         self.others[0].min(self.others[1])
     }
 
-    fn fits(&self, usage: &Usage) -> bool {
-        fits(&self.offer.load, usage.memory, &Settings::default())
+    fn fits(&self, request: &Request<'_>) -> bool {
+        let load = &self.offer.load;
+        fits(load, request.memory_on(load.node), &Settings::default())
     }
 }
 
@@ -309,7 +320,7 @@ impl Nodes {
             request.taken.on(self.home).max(request.pool.on(self.home)),
         );
         let is_idle = |home: &Node| {
-            ours + home.others() < self.terms.leave_above * cores && home.fits(&request.usage)
+            ours + home.others() < self.terms.leave_above * cores && home.fits(request)
         };
         self.all.get(&self.home).is_some_and(is_idle)
             && self.left_at_home(request) >= IDLE_SHARE * cores
@@ -360,7 +371,7 @@ impl Nodes {
                 COLD,
             ),
             (request.pool.on(id) >= cores, POOL_FULL),
-            (!node.fits(usage), THRASHING),
+            (!node.fits(request), THRASHING),
         ];
         let factor: f64 = factors
             .iter()
@@ -379,9 +390,7 @@ impl Nodes {
         if request.here == self.home && self.is_home_idle(request) {
             return self.home;
         }
-        let (usage, is_prepared) = (request.usage, |node: &Node| {
-            node.files.contains_key(&request.executable)
-        });
+        let is_prepared = |node: &Node| node.files.contains_key(&request.executable);
         // Preparing far more cores than home can feed would only cost its time.
         let prepared = self.all.values().filter(|node| is_prepared(node));
         let cores: f64 = prepared.map(|node| f64::from(node.offer.load.cores)).sum();
@@ -389,7 +398,9 @@ impl Nodes {
             request.pool.0.is_empty() && cores * self.serving() >= FED_MAX * self.cores(self.home);
         let is_open = |(id, node): &(&NodeId, &Node)| {
             **id == self.home
-                || node.not_before <= now && (is_prepared(node) || !has_enough) && node.fits(&usage)
+                || node.not_before <= now
+                    && (is_prepared(node) || !has_enough)
+                    && node.fits(request)
         };
         let times = self
             .all

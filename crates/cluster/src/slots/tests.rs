@@ -177,6 +177,28 @@ fn forked_workers_leave_together_and_once() {
 }
 
 #[test]
+fn a_host_needs_the_memory_that_siblings_share_only_once() {
+    let leaving = |inherited| {
+        let mut offers = offers(2, Link::new(0.01, 200.0));
+        offers[1].load.cores = 16;
+        let mut job = Job::new(&offers, true);
+        (2..18).for_each(|pid| job.0.forked(pid, DRIVER));
+        for cpu in [7.0, 8.0, 9.0] {
+            let usage = Usage {
+                memory: 205 << 20,
+                inherited,
+                ..computed(cpu)
+            };
+            job.0.sampled(2, usage, || true, NOW);
+            job.steps();
+        }
+        job.spread::<2>()[1]
+    };
+    assert_eq!(leaving(200 << 20), 16);
+    assert!(leaving(0) <= 4);
+}
+
+#[test]
 fn workers_that_sleep_keep_their_slots_from_each_other() {
     let mut job = Job::on(4);
     for pid in 2..6 {

@@ -103,6 +103,18 @@ impl PageMap {
         })
     }
 
+    /// Whether one of these pages, of which there are few, is shared copy-on-write with another process.
+    pub(crate) fn has_inherited(&self, run: PageRun) -> bool {
+        const IS_PRESENT: u64 = 1 << 63;
+        const IS_FILE_OR_EXCLUSIVE: u64 = 1 << 61 | 1 << 56;
+        let mut entries = vec![0u64; run.count as usize];
+        let read = self
+            .pages
+            .read_at(entries.as_mut_bytes(), run.start / PAGE_BYTES * 8);
+        let is_inherited = |entry: &u64| entry & (IS_PRESENT | IS_FILE_OR_EXCLUSIVE) == IS_PRESENT;
+        read.is_ok() && entries.iter().any(is_inherited)
+    }
+
     /// Returns present pages, except those of the kinds `but`.
     fn runs(&self, start: u64, end: u64, but: u64) -> io::Result<Written> {
         let mut found = Written::default();

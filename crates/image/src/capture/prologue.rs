@@ -85,7 +85,11 @@ fn run_without_signals(pid: i32) -> io::Result<Option<u64>> {
     }
     ptrace::set_signal_mask(pid, mask)?;
     resend(pid, &taken)?;
-    Ok(heap_end)
+    match taken.contains(&libc::SIGTRAP) {
+        // The process dies of that here. Injected calls would mistake the signal for their own.
+        true => Err(io::Error::other("it has hit a breakpoint")),
+        false => Ok(heap_end),
+    }
 }
 
 /// Resumes process `pid` and returns its next stop: before a call at the latest, or when its time is up.

@@ -9,6 +9,7 @@ use sys::vm;
 
 use super::page_batch::{CONTENT_BYTES_MAX, RUNS_MAX, seal, sort};
 use crate::capture::maps;
+use crate::capture::pagemap::PageMap;
 use crate::schema::{PAGE_BYTES, PageRun};
 
 /// Pages of a process, read in the order of their addresses.
@@ -17,6 +18,7 @@ pub struct Source<'a> {
     runs: &'a [PageRun],
     /// Index of the next run, and how many of its pages have been read.
     next: (usize, u64),
+    page_map: OnceLock<Option<PageMap>>,
     memory: OnceLock<File>,
     /// Whether `memory` has pages that the process may not read.
     sees_protected: bool,
@@ -38,6 +40,7 @@ impl<'a> Source<'a> {
             pid,
             runs,
             next: (0, 0),
+            page_map: OnceLock::new(),
             memory: OnceLock::new(),
             sees_protected: vm::shows_protected(),
         }
@@ -121,7 +124,7 @@ impl<'a> Source<'a> {
         let from = out.len();
         let bytes = (run.count * PAGE_BYTES) as usize;
         out.resize(from + bytes, 0);
-        let mut done = 0;
+        let mut done = self.read_inherited(run, &mut out[from..]).unwrap_or(0);
         while done < bytes {
             let (at, rest) = (run.start + done as u64, &mut out[from + done..]);
             match vm::read(self.pid, at, rest) {
@@ -136,20 +139,31 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
+    /// Reads pages by `/proc/PID/mem` if some are shared copy-on-write, and returns how many bytes. process_vm_readv(2) is
+    /// faster, but pins each page, for which Linux 5.19 and later give the process a copy of its own.
+    fn read_inherited(&self, run: PageRun, into: &mut [u8]) -> Option<usize> {
+        let page_map = self.page_map.get_or_init(|| PageMap::of(self.pid).ok());
+        if !page_map.as_ref()?.has_inherited(run) {
+            return None;
+        }
+        self.memory().ok()?.read_at(into, run.start).ok()
+    }
+
+    fn memory(&self) -> io::Result<&File> {
+        if let Some(memory) = self.memory.get() {
+            return Ok(memory);
+        }
+        let memory = File::open(format!("/proc/{}/mem", self.pid))?;
+        Ok(self.memory.get_or_init(|| memory))
+    }
+
     /// Reads a page to which the program has no read access itself, or past the end of its file.
     fn read_protected(&self, at: u64, page: &mut [u8]) -> io::Result<()> {
         if !self.sees_protected && is_protected(self.pid, at)? {
             let why = "memory without read access is hidden (boot option proc_mem.force_override)";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        let memory = match self.memory.get() {
-            Some(memory) => memory,
-            None => {
-                let memory = File::open(format!("/proc/{}/mem", self.pid))?;
-                self.memory.get_or_init(|| memory)
-            }
-        };
-        if memory.read_exact_at(page, at).is_err() {
+        if self.memory()?.read_exact_at(page, at).is_err() {
             page.fill(0);
         }
         Ok(())

@@ -12,7 +12,8 @@ const STACK_BELOW_BYTES: u64 = 8 * 1024;
 /// memory that no thread is about to use. If they are fewer than `bytes_min`, nothing changes.
 ///
 /// Arguments and environment travel with the image: reads of them by way of `/proc` return only
-/// present pages, because the kernel does not wait for missing ones there.
+/// present pages, because the kernel does not wait for missing ones there. So does the rest of
+/// a mapping that is there in part: a huge page may have filled its gaps with zeros.
 pub fn split_later(image: &mut Image, bytes_min: u64) {
     let mut now = Vec::new();
     let mut later = Vec::new();
@@ -23,7 +24,9 @@ pub fn split_later(image: &mut Image, bytes_min: u64) {
     for run in &image.pages {
         while mappings.next_if(|m| m.end <= run.start).is_some() {}
         match mappings.peek() {
-            Some(m) if m.may_arrive_later() => split(*run, &hot, &mut now, &mut later),
+            Some(m) if m.may_arrive_later() && !image.has_before(m) => {
+                split(*run, &hot, &mut now, &mut later)
+            }
             _ => now.push(*run),
         }
     }

@@ -228,6 +228,18 @@ mod tests {
     }
 
     #[test]
+    fn registers_that_this_processor_lacks_are_noticed_before_they_are_loaded() {
+        let future = (vec![component(40, 576, 64)], 640);
+        let checked = |in_use| check(&pack(&area(&future, in_use), &future.0).unwrap());
+        assert_eq!(checked(LEGACY), Ok(()));
+        assert!(
+            checked(1 << 40)
+                .unwrap_err()
+                .contains("extended registers 40")
+        );
+    }
+
+    #[test]
     fn an_area_of_an_old_checkpoint_is_as_it_was() {
         let processor = &processors()[1];
         let old = area(processor, 0x2e7);

@@ -17,6 +17,7 @@ use crate::deputy::{GEOMETRY, raise_limits};
 use crate::inject::batches::Maker;
 use crate::page_sums;
 use crate::precopy::{self, Came};
+use crate::process_state::extended_registers;
 use crate::process_state::landlock;
 use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
@@ -27,7 +28,6 @@ use crate::process_state::pending_signals::{
 use crate::process_state::record_locks;
 use crate::restore::pages::Pages;
 use crate::restore::remove_window::{borrowed_instruction, stop, unmap_from_outside};
-use crate::process_state::extended_registers;
 use crate::restore::state::{Device, load_registers};
 use crate::schema::{Image, PendingSignal, SignalAction};
 

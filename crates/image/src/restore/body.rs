@@ -259,8 +259,7 @@ impl Builder {
                 Some(thread.tid),
             )?;
             self.threads.push((tid, thread.tid));
-            let no_slot = || ImageError::Refused("no free slot in the window".into());
-            let mut slot = init.window.take_slot().ok_or_else(no_slot)?;
+            let mut slot = init.take_slot()?;
             start_stub(tid, self.place, &slot)?;
             let mut maker = Maker::new(tid, self.place, &mut slot);
             finish_thread(&mut maker, thread);

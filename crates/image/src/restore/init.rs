@@ -36,7 +36,7 @@ pub(crate) const PLACES: [u64; 3] = [0x1_0000, 0x6_0000_0000, 0x3000_0000_0000];
 // Descriptors of init, and so of a body while it is made.
 pub(crate) const SOCKET: u64 = 1;
 const LAST_PID: u64 = 2;
-const CLONE_NEWTIME: u64 = 0x80;
+pub(crate) const CLONE_NEWTIME: u64 = 0x80;
 /// Flags for a new thread of the same process, clone(2).
 pub(crate) const THREAD_FLAGS: u64 = (libc::CLONE_VM
     | libc::CLONE_FS
@@ -133,6 +133,12 @@ impl Init {
         const PF_EXITING: u64 = 4;
         let flags = stat::field::<u64>(self.pid, Field::Flags);
         flags.is_none_or(|flags| flags & PF_EXITING != 0)
+    }
+
+    /// Takes a slot of the window, for one of its descendants.
+    pub(crate) fn take_slot(&self) -> Result<Slot, ImageError> {
+        let none = || ImageError::Refused("no free slot in the window".into());
+        self.window.take_slot().ok_or_else(none)
     }
 
     fn data_address(&self) -> u64 {

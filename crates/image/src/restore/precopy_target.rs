@@ -31,36 +31,51 @@ pub fn prepare(init: &mut Init, pid: i32, areas: Areas) -> Result<Prepared, Imag
     let slot = init.window.take_slot().ok_or_else(no_slot)?;
     drop(spare);
     let here = init.fork_with_pid(pid)?;
-    let mut prepared = Prepared {
-        pid: here,
-        place,
-        slot,
-        areas,
-    };
-    match prepared.make_areas() {
-        Ok(()) => Ok(prepared),
-        Err(error) => {
-            prepared.discard();
-            Err(error)
-        }
-    }
+    Prepared::of(here, place, slot, areas, |leader, areas| {
+        leader.unmap_all_but(&[window_at(place)]);
+        leader.map_areas(areas);
+    })
 }
 
-impl Prepared {
-    fn make_areas(&mut self) -> Result<(), ImageError> {
-        start_stub(self.pid, self.place, &self.slot)?;
-        let mut leader = Maker::new(self.pid, self.place, &mut self.slot);
-        leader.unmap_all_but(&[window_at(self.place)]);
+impl Maker<'_> {
+    /// Adds calls that map memory for pages which arrive before their image.
+    pub(crate) fn map_areas(&mut self, areas: &Areas) {
         let flags = libc::MAP_PRIVATE
             | libc::MAP_ANONYMOUS
             | libc::MAP_FIXED_NOREPLACE
             | libc::MAP_NORESERVE;
         let prot = (libc::PROT_READ | libc::PROT_WRITE) as u64;
-        for (start, end) in &self.areas {
+        for (start, end) in areas {
             let args = [*start, end - start, prot, flags as u64, u64::MAX, 0];
-            leader.add(libc::SYS_mmap, &args, "map memory");
+            self.add(libc::SYS_mmap, &args, "map memory");
         }
-        leader.run()
+    }
+}
+
+impl Prepared {
+    /// Starts the stub in the newborn process `pid`, and makes the `calls` that leave it only its window and `areas`.
+    ///
+    /// # Errors
+    /// The failed step; the process is dead and reaped.
+    pub(crate) fn of(
+        pid: i32,
+        place: u64,
+        mut slot: Slot,
+        areas: Areas,
+        calls: impl FnOnce(&mut Maker<'_>, &Areas),
+    ) -> Result<Prepared, ImageError> {
+        let made = start_stub(pid, place, &slot).and_then(|()| {
+            let mut leader = Maker::new(pid, place, &mut slot);
+            calls(&mut leader, &areas);
+            leader.run()
+        });
+        made.inspect_err(|_| end_all(&[(pid, 0)]))?;
+        Ok(Prepared {
+            pid,
+            place,
+            slot,
+            areas,
+        })
     }
 
     /// Returns the place of the body's window, if it does not overlap these ranges.

@@ -14,6 +14,7 @@ use cluster::memory_in_transit::{Footprints, Seen};
 use sys::PAGE_BYTES;
 
 use crate::resources::cgroup::Cgroups;
+use crate::resources::copy_on_write::Overlap;
 
 /// Smallest memory limit of a node, in bytes.
 pub const LIMIT_MIN: u64 = 16 << 20;
@@ -71,6 +72,7 @@ pub struct Meter {
     machine: Option<Cgroups>,
     began: Instant,
     prints: Footprints,
+    overlap: Overlap,
     waited: Option<(Instant, u64)>,
     pressure: f64,
 }
@@ -92,6 +94,7 @@ impl Meter {
             machine,
             began: Instant::now(),
             prints: Footprints::default(),
+            overlap: Overlap::default(),
             waited: None,
             pressure: 0.0,
         }
@@ -107,10 +110,16 @@ impl Meter {
             used = used.saturating_add(memory);
             self.see(u64::from(*pid), *moving, memory, now);
         }
+        // The overlap is dear to measure, and only a configured limit that is near needs it.
+        let mut charged = used;
+        if self.limit.is_some_and(|limit| used > limit / 2) {
+            let pids = Vec::from_iter(processes.iter().map(|process| process.pid));
+            charged = used.saturating_sub(self.overlap.measure(&pids));
+        }
         let mut limits: Vec<Limit> = self
             .limit
             .iter()
-            .map(|limit| Limit::of(*limit, used))
+            .map(|limit| Limit::of(*limit, charged))
             .collect();
         if let Some(cgroups) = &self.machine {
             let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -135,7 +144,7 @@ impl Meter {
         Memory {
             total,
             free: free.min(total),
-            used,
+            used: charged,
             growth: self.prints.growth_of_all(),
             pressure: self.pressure,
         }

@@ -175,6 +175,11 @@ pub enum ToHost {
         /// For [`Kind::Files`](crate::Kind::Files).
         number: u64,
     },
+    /// Forked processes are about to come: open a lane for the pages that they have in common.
+    Template {
+        /// For [`Which::Template`](super::pages::Which::Template).
+        number: u64,
+    },
     /// About a [shared object](crate::messages::shared_objects).
     Object {
         /// Number of the object, unique within the job.

@@ -1,5 +1,7 @@
 //! Lanes for pages that travel apart from their image.
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::LaneError;
 
 /// Which pages a lane is for.
@@ -20,6 +22,17 @@ pub enum Which {
     Before,
     /// As [`Before`](Self::Before), from the side that opens the lane.
     OfferedBefore,
+    /// Pages that forked processes have in common. The number is that of their template, which belongs to no process.
+    Template,
+}
+
+/// How a host is to make a template.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// A pid in the guests' namespace that no guest will need.
+    pub pid: i32,
+    /// Number of an earlier template, from which pages are copied.
+    pub base: Option<u64>,
 }
 
 /// First frame of a lane about pages.
@@ -47,6 +60,7 @@ impl Opening {
             Which::OfferedWanted => 4,
             Which::Before => 5,
             Which::OfferedBefore => 6,
+            Which::Template => 7,
         });
     }
 
@@ -70,6 +84,7 @@ impl Opening {
             4 => Which::OfferedWanted,
             5 => Which::Before,
             6 => Which::OfferedBefore,
+            7 => Which::Template,
             _ => return Err(refuse),
         };
         Ok(Opening {
@@ -157,6 +172,7 @@ mod tests {
             Which::OfferedWanted,
             Which::Before,
             Which::OfferedBefore,
+            Which::Template,
         ] {
             let opening = Opening {
                 pid: 77,
@@ -179,7 +195,7 @@ mod tests {
         let mut out = Vec::new();
         wanted.encode(&mut out);
         assert_eq!(Wanted::decode(&out).ok(), Some(wanted));
-        for bad in [&[][..], &[0; 4], &[7; 13], &[0; 15], &[0; 24]] {
+        for bad in [&[][..], &[0; 4], &[8; 13], &[0; 15], &[0; 24]] {
             assert!(Opening::decode(bad).is_err() && Wanted::decode(bad).is_err());
         }
     }

@@ -247,8 +247,8 @@ impl Server<'_> {
         self.grant(&granted)?;
         self.put_after_recalls()?;
         let ships = |bytes| job.journal.record(deputy.pid, Fact::Shipped { bytes });
-        let (of_job, sender) = ((job.later_bytes_min, program), &mut self.sender);
-        image_sender::send_image(of_job, ships, deputy, &captured, frame, sender)?;
+        let sender = &mut self.sender;
+        image_sender::send_image(job, program, ships, deputy, &captured, frame, sender)?;
         Ok(())
     }
 

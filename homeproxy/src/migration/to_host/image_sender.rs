@@ -9,20 +9,23 @@ use std::sync::atomic::Ordering;
 use image::postcopy::page_batch::CONTENT_BYTES_MAX;
 use image::postcopy::source::Source;
 use image::postcopy::working_set::split_later;
+use image::{Image, page_runs};
 use paging::PagesError;
 use protocol::messages::control::RUNS_APART;
 use protocol::{Frame, Kind, Sender};
 
+use super::templates;
 use crate::forwarding::high_descriptors;
+use crate::job::Job;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::Deputy;
 
-/// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its
-/// host was notified and that of its `program`, then the image, then the pages that come with it, each after its length. With
-/// `later_bytes_min` bytes or more, pages may follow later. `ships` is told before how many bytes are
-/// sent with the image: the process may run, and be listed, as soon as they are there.
+/// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its host was notified, and
+/// those of its `program` and its template; then the image, then the pages that come with it, each after its length.
+/// `ships` is told before how many bytes those are: the process may run, and be listed, as soon as they are there.
 pub(crate) fn send_image(
-    (later_bytes_min, program): (u64, Option<u32>),
+    job: &Job,
+    program: Option<u32>,
     ships: impl FnOnce(u64),
     deputy: &Deputy,
     captured: &Captured,
@@ -34,9 +37,16 @@ pub(crate) fn send_image(
         protocol::fault_injection::point("ship")?;
     }
     let mut image = Cow::Borrowed(&captured.image);
-    let has_gone_ahead = !captured.image.before.is_empty();
-    if frame.payload == [1] && is_kept && !has_gone_ahead {
-        split_later(image.to_mut(), later_bytes_min);
+    let mut contents = match &captured.contents {
+        Contents::Bytes(pages) => Some(Cow::Borrowed(&pages[..])),
+        Contents::Kept => None,
+    };
+    let mut template = None;
+    if image.departure != 0 && image.before.is_empty() {
+        template = cut_template(job, deputy, &mut image, &mut contents);
+        if frame.payload == [1] && is_kept {
+            split_later(image.to_mut(), job.later_bytes_min);
+        }
     }
     deputy.kept().follow(&image.later);
     let refuse = |_| PagesError::Malformed("an image that cannot be encoded");
@@ -48,11 +58,12 @@ pub(crate) fn send_image(
     high_descriptors::find(deputy);
     let is_apart = deputy.sharing_parent().is_some() || deputy.host.is_near();
     let signals = signals | high_descriptors::flag(deputy) | if is_apart { RUNS_APART } else { 0 };
-    let head = [signals, program.map_or(u64::MAX, u64::from)].map(u64::to_le_bytes);
+    let program = program.map_or(u64::MAX, u64::from);
+    let head = [signals, program, template.unwrap_or(0)].map(u64::to_le_bytes);
     sender.begin().extend_from_slice(head.as_flattened());
     sender.queue(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
-    if let Contents::Bytes(pages) = &captured.contents {
+    if let Some(pages) = &contents {
         return send_parts(pages, frame, sender);
     }
     sender.begin().extend_from_slice(&page_bytes.to_le_bytes());
@@ -68,6 +79,29 @@ pub(crate) fn send_image(
         }
         sender.send_packed(Kind::ImagePart, frame.request)?;
     }
+}
+
+/// Takes the pages out of an image and its `contents` that a template on its host has. Returns the number of that.
+fn cut_template(
+    job: &Job,
+    deputy: &Deputy,
+    image: &mut Cow<'_, Image>,
+    contents: &mut Option<Cow<'_, [u8]>>,
+) -> Option<u64> {
+    let (pid, host) = (deputy.pid, &deputy.host);
+    let template = match contents {
+        Some(_) => job.templates.current(pid, host)?,
+        None => templates::provide(job, pid, host)?,
+    };
+    let equal = match contents {
+        Some(contents) => template.index.equal_in(&image.pages, contents),
+        None => template.index.equal_in_process(pid, &image.pages).ok()?,
+    };
+    *contents = image::template::cut(image.to_mut(), &equal, contents.as_deref()).map(Cow::Owned);
+    let (number, kib) = (template.number, page_runs::bytes(&equal) >> 10);
+    tracing::info!("{kib} KiB of process {pid} are in a template");
+    deputy.origin().set(template);
+    Some(number)
 }
 
 /// A length, then so many bytes.

@@ -27,6 +27,7 @@ impl Tracer {
             && watches_writes()
             && resident_bytes(pid) >= self.job.later_bytes_min
             && !has_direct_files(pid)
+            && !self.job.templates.cover(pid, to)
     }
 
     /// Tracks what a stopped process writes from now on, and notifies its host.

@@ -117,6 +117,11 @@ impl Tracer {
         }
         let (job, number) = (&self.job, self.job.next_placement());
         (recall.number, recall.asked) = (number, Some(Instant::now()));
+        // Only pages that come with the image can be compared with a template.
+        let pages = match (pages, &recall.purpose.to, &recall.precopy) {
+            (WantedPages::Any, Some(to), None) if job.templates.cover(pid, to) => WantedPages::All,
+            (pages, ..) => pages,
+        };
         let takes_later = match &recall.purpose.to {
             // Pages that follow would be lost with their host.
             _ if job.setup.survive || !matches!(pages, WantedPages::Any) => false,

@@ -72,6 +72,7 @@ impl Tracer {
             return Ok(());
         };
         tracing::warn!("process {pid} cannot run on its host: {reason}");
+        deputy.origin().fail();
         self.recall_without_host(pid, reason, Reason::HostFailed(reason.cause()))?;
         self.restore_when_idle(deputy, reason.clone(), Instant::now());
         Ok(())

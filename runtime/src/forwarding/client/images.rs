@@ -26,9 +26,9 @@ impl CallLane {
         sender.send(Kind::FetchImage, self.request)
     }
 
-    /// Receives the number of the last signal that home has sent for the bound process and that of its program, its
-    /// image, and the contents of its pages.
-    pub(crate) fn receive_image(&mut self) -> Result<([u64; 2], Image, Vec<u8>), LaneError> {
+    /// Receives the number of the last signal that home has sent for the bound process and those of its program and its
+    /// template, then its image, and the contents of its pages.
+    pub(crate) fn receive_image(&mut self) -> Result<([u64; 3], Image, Vec<u8>), LaneError> {
         let front = self.receive_numbers()?;
         let encoded = self.receive_parts(IMAGE_BYTES_MAX as u64)?;
         let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;

@@ -1,0 +1,218 @@
+//! The [templates](image::template) that hosts keep for the job: at most one current one for each host and [`Family`].
+//!
+//! A template is read from one member, as a rule while that still runs. Each member that leaves is compared with it when it
+//! has stopped, and takes only the pages along that differ. So a template that is out of date costs time, but is never wrong.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Weak, mpsc};
+use std::time::{Duration, Instant};
+
+use image::precopy::resident_bytes;
+use image::template::Written;
+use paging::Halves;
+use paging::template::{Index, send};
+use protocol::messages::control::ToHost;
+use protocol::messages::pages::Plan;
+use sys::thread::lock;
+
+use super::family::{Family, PART_MIN, memory_holder};
+use crate::hosts::Host;
+use crate::job::Job;
+use crate::process::deputy::Deputy;
+use crate::process::parts::Part;
+
+/// Time for which a host keeps a template that no guest uses: the next pool may follow.
+const UNUSED_MAX: Duration = Duration::from_secs(10);
+/// Longest time until a host opens the lane for a template.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which both are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A template that a host has, and keeps while this is referenced.
+pub(crate) struct Template {
+    pub(crate) number: u64,
+    pub(crate) index: Index,
+    /// Whether a body could not be made of it.
+    has_failed: AtomicBool,
+}
+
+/// The templates of a job.
+#[derive(Default)]
+pub(crate) struct Templates {
+    /// By the number of the host. An entry lasts while a template for it is sent or kept.
+    families: Mutex<HashMap<(u64, Family), Weak<OnHost>>>,
+    /// Templates whose lane has not been opened, by the numbers of host and template.
+    announced: Mutex<HashMap<(u64, u64), Announced>>,
+}
+
+/// What one host has of one family.
+#[derive(Default)]
+struct OnHost {
+    /// Held while a template is sent: the other members wait for it.
+    sending: Mutex<()>,
+    current: Mutex<Weak<Template>>,
+}
+
+impl OnHost {
+    fn current(&self) -> Option<Arc<Template>> {
+        let current = lock(&self.current).upgrade();
+        current.filter(|template| !template.has_failed.load(SeqCst))
+    }
+}
+
+struct Announced {
+    /// The process on this machine that is read.
+    pid: i32,
+    family: Family,
+    memory: Written,
+    on_host: Arc<OnHost>,
+    sent: mpsc::Sender<Arc<Template>>,
+}
+
+impl Templates {
+    /// Returns the template that host `to` has for the family of process `pid`.
+    pub(crate) fn current(&self, pid: i32, to: &Host) -> Option<Arc<Template>> {
+        let key = (to.number, Family::of(pid)?);
+        let on_host = lock(&self.families).get(&key)?.upgrade()?;
+        on_host.current()
+    }
+
+    /// Whether host `to` has a template that may spare process `pid` much. A pre-copy would send those pages again.
+    pub(crate) fn cover(&self, pid: i32, to: &Host) -> bool {
+        let template = self.current(pid, to);
+        template.is_some_and(|template| template.index.bytes() >= resident_bytes(pid) / PART_MIN)
+    }
+
+    fn on_host(&self, family: Family, host: &Host) -> Arc<OnHost> {
+        let mut all = lock(&self.families);
+        all.retain(|_, on_host| on_host.strong_count() > 0);
+        let entry = all.entry((host.number, family)).or_default();
+        let on_host = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&on_host);
+        on_host
+    }
+
+    /// Serves the lane that `host` has opened for a template, until that is not needed any more.
+    pub(crate) fn serve(&self, host: &Host, number: u64, mut lane: Halves) {
+        let Some(order) = lock(&self.announced).remove(&(host.number, number)) else {
+            return tracing::debug!("node {} asks for an unknown template", host.name);
+        };
+        let base = order.on_host.current();
+        let plan = Plan {
+            // No guest can have the id of this thread, which outlasts the template.
+            pid: nix::unistd::gettid().as_raw(),
+            base: base.as_ref().map(|base| base.number),
+        };
+        let known = base.as_ref().map(|base| &base.index);
+        let is_member = || Family::of(order.pid) == Some(order.family);
+        let index = match send(
+            &mut lane,
+            plan,
+            (order.pid, &order.memory),
+            known,
+            is_member,
+        ) {
+            Ok(index) => index,
+            Err(error) => return tracing::info!("node {} takes no template: {error}", host.name),
+        };
+        drop(base);
+        let kib = index.bytes() >> 10;
+        tracing::info!("node {} has a template of {kib} KiB", host.name);
+        let template = Arc::new(Template {
+            number,
+            index,
+            has_failed: false.into(),
+        });
+        *lock(&order.on_host.current) = Arc::downgrade(&template);
+        // The receiver waits until the lane fails.
+        let _ = order.sent.send(Arc::clone(&template));
+        await_disuse(template, host);
+    }
+}
+
+/// Returns when nobody has referenced a template for some time, and nobody can any more; or when its host is lost.
+fn await_disuse(mut template: Arc<Template>, host: &Host) {
+    let mut used = Instant::now();
+    while !host.is_lost() {
+        if Arc::strong_count(&template) > 1 {
+            used = Instant::now();
+        } else if used.elapsed() > UNUSED_MAX {
+            match Arc::try_unwrap(template) {
+                Ok(_) => return,
+                Err(in_use) => template = in_use,
+            }
+        }
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+/// Returns the template on host `to` for process `pid` of this machine, which is sent first if that is worth it.
+/// Waits for the host: do not call this on the tracer's thread.
+pub(crate) fn provide(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+    let (templates, family) = (&job.templates, Family::of(pid)?);
+    let on_host = templates.on_host(family, to);
+    let _sending = lock(&on_host.sending);
+    let current = on_host.current();
+    let known = current.as_ref().map(|current| &current.index);
+    let Some(memory) = family.common_memory(pid, known, job.later_bytes_min) else {
+        return current;
+    };
+    let (number, (sent, done)) = (job.next_placement(), mpsc::channel());
+    let order = Announced {
+        pid,
+        family,
+        memory,
+        on_host: Arc::clone(&on_host),
+        sent,
+    };
+    lock(&templates.announced).insert((to.number, number), order);
+    to.tell(&ToHost::Template { number });
+    let since = Instant::now();
+    loop {
+        match done.recv_timeout(CHECK_INTERVAL) {
+            Ok(template) => return Some(template),
+            Err(mpsc::RecvTimeoutError::Disconnected) => return current,
+            Err(_) if since.elapsed() > OPEN_TIMEOUT || to.is_lost() => {
+                // Drops the sender, unless the lane has taken it.
+                lock(&templates.announced).remove(&(to.number, number));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// As [`provide`], for a process of the job that still runs.
+pub(crate) fn send_ahead(job: &Job, pid: i32, to: &Host) -> Option<Arc<Template>> {
+    let holder = memory_holder(pid, job.deputies.deputy(pid).as_deref())?;
+    provide(job, holder, to)
+}
+
+/// The template from which a guest's body was forked.
+#[derive(Default)]
+pub(crate) struct Origin(Mutex<Option<Arc<Template>>>);
+
+impl Origin {
+    pub(crate) fn set(&self, template: Arc<Template>) {
+        *lock(&self.0) = Some(template);
+    }
+
+    /// The body could not be made. Its template may have been killed, so it is not used again.
+    pub(crate) fn fail(&self) {
+        if let Some(template) = lock(&self.0).take() {
+            template.has_failed.store(true, SeqCst);
+        }
+    }
+}
+
+impl Part for Origin {
+    fn close(&self) {
+        lock(&self.0).take();
+    }
+}
+
+impl Deputy {
+    pub(crate) fn origin(&self) -> &Origin {
+        self.parts.get()
+    }
+}

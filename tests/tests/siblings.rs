@@ -1,0 +1,123 @@
+//! What forked workers have in common is sent to a host once, and is in its memory once: `guests/siblings.c`.
+
+use homenode_tests::guest_program;
+use testbed::cluster::Cluster;
+
+/// Bytes that the workers have in common.
+const COPY: f64 = (32 << 20) as f64;
+
+/// `pool N COMMAND` runs the command when that pool waits, and prints how many of its `$workers` are on n2 then, and the
+/// bytes that they use. `each` moves them there one by one.
+const FUNCTIONS: &str = r#"
+    pool() {
+        until [ -e $1.pool ]; do kill -0 $job; sleep 0.05; done
+        workers=$(cat $1.pool)
+        eval "$2" >&2
+        mosps -o pid,migr | grep -wF "$workers" | grep -c n2
+        for pid in $workers; do grep -ls "^NSpid:.*[0-9].$pid$" /proc/[0-9]*/status || true; done | sed s/status/smaps_rollup/ |
+            xargs awk '/^Pss_Anon:/ { kib += $2 } END { print kib * 1024 }'
+        touch $1.go
+    }
+    each() { for pid in $workers; do migrate "$@" $pid n2; done; }"#;
+
+/// Copies of the common memory.
+#[derive(Debug)]
+struct Copies {
+    /// Sent by home for both pools.
+    sent: f64,
+    /// Used by the workers of each pool.
+    used: [f64; 2],
+}
+
+/// Runs the two pools as the `job`, with this `argument`. The `commands` move all workers of each.
+fn pools(cluster: &Cluster, job: &str, argument: &str, commands: [&str; 2]) -> Copies {
+    let (program, [first, second]) = (guest_program("siblings"), commands);
+    let script = format!(
+        r#"set -e; trap 'cat report >&2' EXIT; {FUNCTIONS}
+        {job} --report --lock {program:?} {argument} > report 2>&1 & job=$!
+        pool 1 '{first}'; pool 2 '{second}'; wait $job
+        awk '$2 == "carried" {{ print $3 $4 }}' report | numfmt --from auto --suffix B | tr -d B"#
+    );
+    let said = cluster.node(1).script(&script).ok();
+    let figures = Vec::from_iter(said.lines().flat_map(str::parse::<f64>));
+    let [8.0, first, 8.0, second, sent] = figures[..] else {
+        panic!("not all workers have moved: {said}");
+    };
+    Copies {
+        sent: sent / COPY,
+        used: [first / COPY, second / COPY],
+    }
+}
+
+fn assert_once(copies: &Copies) {
+    let is_once = |copies: &f64| (0.8..1.5).contains(copies);
+    assert!(
+        is_once(&copies.sent) && copies.used.iter().all(is_once),
+        "{copies:?}"
+    );
+}
+
+#[test]
+fn workers_that_leave_one_by_one_bring_one_copy_and_the_next_pool_only_what_is_new() {
+    for job in ["mosexec", "mosexec --no-post-copy", "mosexec --survive"] {
+        assert_once(&pools(&Cluster::of(2, ""), job, "plain", ["each"; 2]));
+    }
+}
+
+#[test]
+fn so_do_workers_that_leave_together_with_their_parent() {
+    let commands = ["migrate $job n2", "true"];
+    assert_once(&pools(&Cluster::of(2, ""), "mosexec", "shared", commands));
+}
+
+/// All but the first come from the near host, where the second pool is born.
+#[test]
+fn so_do_workers_that_leave_their_shared_memory_behind() {
+    let commands = ["each --alone"; 2];
+    assert_once(&pools(&Cluster::of(2, ""), "mosexec", "shared", commands));
+}
+
+#[test]
+fn workers_that_have_been_home_again_still_share() {
+    let twice = "each; for pid in $workers; do migrate $pid home; done; each";
+    let copies = pools(&Cluster::of(2, ""), "mosexec", "plain", [twice, "each"]);
+    assert!(copies.used[0] < 1.5, "{copies:?}");
+}
+
+#[test]
+fn a_limit_of_memory_counts_one_copy_and_only_workers_count_as_guests() {
+    let cluster = Cluster::of(2, "memory = \"200M\"");
+    let host = cluster.node(2).directory().join("socket");
+    let command = format!(
+        r#"each; [ $(HOMENODE_SOCKET={host:?} mosps --guests | grep -c n1) = 8 ]
+        sleep 1; until mosctl nodes --json | python3 -c "
+import json, sys
+sys.exit(not all(100 < node[\"load\"][\"memory_free\"] >> 20 < 175 for node in json.load(sys.stdin)))"; do sleep 0.1; done"#
+    );
+    assert_once(&pools(&cluster, "mosexec", "plain", [&command, "each"]));
+}
+
+#[test]
+fn a_worker_whose_template_is_killed_stays_whole_and_the_next_one_gets_another() {
+    let command = r#"set -- $1 $workers; migrate $2 n2
+        body=$(grep -ls "^NSpid:.*[0-9].$2$" /proc/[0-9]*/status | cut -d / -f 3)
+        kill -KILL $(pgrep -P $(ps -o ppid= $body) | grep -vx $body)
+        if migrate $3 n2; then exit 1; fi
+        for pid in $(tail -n +2 1.pool); do migrate $pid n2; done"#;
+    let copies = pools(&Cluster::of(2, ""), "mosexec", "plain", [command, "each"]);
+    assert!((2.0..2.5).contains(&copies.sent), "{copies:?}");
+}
+
+#[test]
+fn without_room_for_a_template_each_worker_takes_all_along() {
+    let job = "HOMENODE_FAULT=template mosexec --embedded 2";
+    let script = format!(
+        "set -e; touch 2.go; {job} {:?} plain & until [ -e 1.pool ]; do sleep 0.05; done
+        for pid in $(cat 1.pool); do migrate $pid 2; done; touch 1.go; wait $!",
+        guest_program("siblings")
+    );
+    assert_eq!(
+        Cluster::of(1, "").node(1).script(&script).ok(),
+        "OK siblings\n"
+    );
+}
