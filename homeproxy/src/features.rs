@@ -35,7 +35,7 @@ impl Features {
             job: Arc::clone(job),
             placement: Placement::new(job),
             attachers: Attachers::new(&job.mapped.shared),
-            trials: Trials::new(&job.mapped.shared),
+            trials: Trials::new(&job.mapped.shared, &job.templates),
             checkpoints: Checkpoints::new(job, core, saver, restart),
             evacuations: Evacuations::new(&job.mapped.shared.coherence),
             losses: Losses::new(job),

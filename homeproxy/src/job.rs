@@ -102,7 +102,7 @@ pub(crate) struct Job {
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
     /// Memory that forked processes have in common, on their hosts.
-    pub(crate) templates: Templates,
+    pub(crate) templates: Arc<Templates>,
 }
 
 impl Job {
@@ -174,7 +174,7 @@ impl Job {
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
-            templates: Templates::default(),
+            templates: Arc::default(),
 
             inbox,
             deputies,

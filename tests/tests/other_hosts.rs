@@ -83,7 +83,7 @@ fn the_c_library_of_a_program_on_a_better_host_knows_the_processor_of_home() {
             gcc -$linked -include stdio.h -include sys/platform/x86.h core.c
             [ $(taskset -c 0 ./a.out) != $(taskset -c 1 ./a.out) ]
             [ $(taskset -c 0 ./a.out) = $(taskset -c 0 mosexec --report --lock --on n2 env ./a.out 2> report) ]
-            sed -n 's/^\(remote starts\|moves\) *\([0-9]*\).*/\1 \2/p' report
+            sed -n 's/^mosexec: \(remote starts\|moves\) *\([0-9]*\).*/\1 \2/p' report
         done"#;
     assert_eq!(
         cluster.node(1).script(script).ok(),

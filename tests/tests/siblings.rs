@@ -70,7 +70,7 @@ fn so_do_workers_that_leave_together_with_their_parent() {
     assert_once(&pools(&Cluster::of(2, ""), "mosexec", "shared", commands));
 }
 
-/// All but the first come from the near host, where the second pool is born.
+/// All but the first come from the near host.
 #[test]
 fn so_do_workers_that_leave_their_shared_memory_behind() {
     let commands = ["each --alone"; 2];
@@ -106,6 +106,19 @@ fn a_worker_whose_template_is_killed_stays_whole_and_the_next_one_gets_another()
         for pid in $(tail -n +2 1.pool); do migrate $pid n2; done"#;
     let copies = pools(&Cluster::of(2, ""), "mosexec", "plain", [command, "each"]);
     assert!((2.0..2.5).contains(&copies.sent), "{copies:?}");
+}
+
+#[test]
+fn a_mapping_grows_into_its_reservation_after_a_pre_copy() {
+    let script = format!(
+        "set -e; touch 2.go; HOMENODE_FAULT=template mosexec --embedded 2 --pre-copy {:?} plain &
+        until [ -e 1.pool ]; do sleep 0.05; done; migrate $! 2; touch 1.go; wait $!",
+        guest_program("siblings")
+    );
+    assert_eq!(
+        Cluster::of(1, "").node(1).script(&script).ok(),
+        "OK siblings\n"
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::shared_files::SharedFiles;
 use super::shared_files::paged::Use;
 use super::trial::{Sample, Trial};
 use crate::inbox::Seen;
+use crate::migration::to_host::templates::Templates;
 use crate::tracer::{Core, Event, Feature, Gone};
 use crate::user_message;
 
@@ -21,10 +22,13 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Recalls after which the user is told of a guest that cannot follow its shared memory home. It continues until
 /// it touches that memory, and is recalled again at each sample.
 const REFUSALS_TOLD: u32 = 100;
+/// Memory for whose sake guests stay on the near host, although their calls are slower there.
+const SAVED_BYTES_MIN: u64 = 64 << 20;
 
 /// Watches the processes that run apart.
 pub(crate) struct Trials {
     shared: Arc<SharedFiles>,
+    templates: Arc<Templates>,
     by_pid: HashMap<i32, Trial>,
     /// How many times in a row each process was recalled to its shared memory.
     refusals: HashMap<i32, u32>,
@@ -33,9 +37,10 @@ pub(crate) struct Trials {
 }
 
 impl Trials {
-    pub(crate) fn new(shared: &Arc<SharedFiles>) -> Trials {
+    pub(crate) fn new(shared: &Arc<SharedFiles>, templates: &Arc<Templates>) -> Trials {
         Trials {
             shared: Arc::clone(shared),
+templates: Arc::clone(templates),
             by_pid: HashMap::new(),
             refusals: HashMap::new(),
             sampled: None,
@@ -78,7 +83,7 @@ impl Trials {
         let is_spread = guests
             .iter()
             .any(|(pid, node)| *node != HOME_NODE && may_share(pid));
-        let is_near_host_idle = !is_spread && !core.is_any_moving();
+        let is_near_host_idle = !is_spread && !core.is_any_moving() && self.bytes_saved_by_near_host(core) < SAVED_BYTES_MIN;
         if samples.keys().any(|pid| core.has_image(*pid)) {
             // They wait for a process that has not arrived.
             samples.values_mut().for_each(|sample| sample.lost = 0.0);
@@ -96,6 +101,15 @@ impl Trials {
             }
             self.follow_memory(core, pid, &uses);
         }
+    }
+
+    /// Returns how much more memory the guests of the near host would take at home, where each gets a copy of its template.
+    fn bytes_saved_by_near_host(&self, core: &Core) -> u64 {
+        let near = core.pids().filter_map(|pid| core.deputy(pid)).filter(|of| of.host.is_near());
+        let templates = near.filter_map(|of| self.templates.current(of.pid, &of.host));
+        let mut seen = BTreeSet::new();
+        let copies = templates.filter(|template| !seen.insert(template.number));
+        copies.map(|template| template.index.bytes()).sum()
     }
 
     /// Recalls process `pid` if one of its paged objects is closed, and ends it if one is lost.

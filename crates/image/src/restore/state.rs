@@ -186,7 +186,18 @@ impl Maker<'_> {
         self.run()?;
         let userfault = Userfault::enable(fetched, device.tells_forks)
             .map_err(step("agree on userfault events"))?;
-        for m in image.mappings.iter().filter(|m| image.has_later(m)) {
+        // Reservations beside them, too: otherwise mprotect(2) of one would not join the two, and mremap(2) of both would fail.
+        let mappings = image.mappings.iter();
+        let lacking = Vec::from_iter(
+            mappings
+                .clone()
+                .filter(|m| image.has_later(m))
+                .map(Mapping::pages),
+        );
+        let is_empty = |m| !image.has_pages(m) && !image.has_before(m);
+        for m in
+            mappings.filter(|m| image.has_later(m) || m.is_reserved_beside(&lacking) && is_empty(m))
+        {
             let watched = userfault.register(m.start, m.end - m.start);
             watched.map_err(step("watch for missing pages"))?;
         }
@@ -215,9 +226,12 @@ impl Maker<'_> {
                 libc::MAP_PRIVATE
             };
             let mut flags = kind | libc::MAP_FIXED_NOREPLACE;
-            // Memory that was copied ahead has this flag. The rest needs it too: otherwise the kernel does not join
-            // the parts, and mremap(2) of the whole fails.
-            if m.reserves_nothing() || !page_runs::common(&[m.pages()], kept).is_empty() {
+            // Memory that was copied ahead has this flag. The rest, and what is reserved for its growth, needs it too:
+            // otherwise the kernel does not join the parts, and mremap(2) of the whole fails.
+            if m.reserves_nothing()
+                || !page_runs::common(&[m.pages()], kept).is_empty()
+                || m.is_reserved_beside(kept)
+            {
                 flags |= libc::MAP_NORESERVE;
             }
             if m.grows_down {

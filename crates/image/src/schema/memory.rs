@@ -89,6 +89,14 @@ impl Mapping {
         self.may_arrive_apart() && self.lock != Lock::Full
     }
 
+    /// Whether it only reserves addresses next to one of `runs`, which may grow into it.
+    pub(crate) fn is_reserved_beside(&self, runs: &[PageRun]) -> bool {
+        let next = runs.get(runs.partition_point(|run| run.end() < self.start));
+        self.prot == libc::PROT_NONE
+            && self.may_arrive_later()
+            && next.is_some_and(|run| run.start <= self.end)
+    }
+
     /// Whether it is made with MAP_NORESERVE. So is a large one of which the flags are unknown, as after an execve
     /// and in older checkpoints: counted as a whole it may exceed what a node has.
     pub(crate) fn reserves_nothing(&self) -> bool {
