@@ -40,7 +40,7 @@ impl Trials {
     pub(crate) fn new(shared: &Arc<SharedFiles>, templates: &Arc<Templates>) -> Trials {
         Trials {
             shared: Arc::clone(shared),
-templates: Arc::clone(templates),
+            templates: Arc::clone(templates),
             by_pid: HashMap::new(),
             refusals: HashMap::new(),
             sampled: None,
@@ -83,7 +83,9 @@ templates: Arc::clone(templates),
         let is_spread = guests
             .iter()
             .any(|(pid, node)| *node != HOME_NODE && may_share(pid));
-        let is_near_host_idle = !is_spread && !core.is_any_moving() && self.bytes_saved_by_near_host(core) < SAVED_BYTES_MIN;
+        let is_near_host_idle = !is_spread
+            && !core.is_any_moving()
+            && self.bytes_saved_by_near_host(core) < SAVED_BYTES_MIN;
         if samples.keys().any(|pid| core.has_image(*pid)) {
             // They wait for a process that has not arrived.
             samples.values_mut().for_each(|sample| sample.lost = 0.0);
@@ -105,7 +107,10 @@ templates: Arc::clone(templates),
 
     /// Returns how much more memory the guests of the near host would take at home, where each gets a copy of its template.
     fn bytes_saved_by_near_host(&self, core: &Core) -> u64 {
-        let near = core.pids().filter_map(|pid| core.deputy(pid)).filter(|of| of.host.is_near());
+        let near = core
+            .pids()
+            .filter_map(|pid| core.deputy(pid))
+            .filter(|of| of.host.is_near());
         let templates = near.filter_map(|of| self.templates.current(of.pid, &of.host));
         let mut seen = BTreeSet::new();
         let copies = templates.filter(|template| !seen.insert(template.number));
