@@ -1,5 +1,5 @@
 //! Programs that can trace others, as debuggers and strace do, or that make a process which traces
-//! them: LeakSanitizer, which AddressSanitizer includes.
+//! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -26,6 +26,8 @@ struct Imports {
     ptrace: bool,
     /// LeakSanitizer.
     leak_check: bool,
+    /// getcpu(2), or restartable sequences.
+    cpu_number: bool,
 }
 
 /// Executables that a job has run, and what they import. A check takes long, and processes wait for
@@ -53,6 +55,11 @@ impl Known {
     /// Returns whether that program has LeakSanitizer or AddressSanitizer.
     pub(crate) fn has_sanitizer(&self, pid: i32) -> bool {
         self.imports(pid).leak_check
+    }
+
+    /// Returns whether that program asks on which CPU it runs. Misses what only its libraries do.
+    pub(crate) fn reads_cpu_number(&self, pid: i32) -> bool {
+        self.imports(pid).cpu_number
     }
 
     fn imports(&self, pid: i32) -> Imports {
@@ -90,9 +97,9 @@ fn imports_of(file: File) -> Imports {
     // Search for the bytes first: most programs lack them, and that takes little time. The end of a
     // longer name may match, too.
     let names = elf.section_by_name_bytes(b".dynstr");
-    let Some(names) = names.and_then(|section| section.data().ok()) else {
-        return Imports::default();
-    };
+    let names = names
+        .and_then(|section| section.data().ok())
+        .unwrap_or_default();
     let has = |name: &[u8]| memmem::find(names, name).is_some();
     let mut symbols = elf.dynamic_symbols();
     Imports {
@@ -102,6 +109,9 @@ fn imports_of(file: File) -> Imports {
         leak_check: [&b"libasan.so"[..], b"liblsan.so", b"__lsan_do_leak_check\0"]
             .into_iter()
             .any(has),
+        cpu_number: has(b"getcpu\0")
+            || has(b"__rseq_")
+            || elf.section_by_name_bytes(b"__rseq_cs").is_some(),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::accounting::idle_time::IdleTime;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
 use crate::confined::Confined;
+use crate::cpus::Cpus;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
 use crate::files::distribution::Distribution;
@@ -151,6 +152,7 @@ impl Job {
             calls: 0.into(),
             parts: Parts::default(),
             procfs: Procfs {
+                cpus: Cpus::new(&setup),
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
                 accounts: Arc::clone(&accounts),

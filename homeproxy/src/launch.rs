@@ -111,6 +111,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         processor: sys::processor::features(),
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
         guard_pages: sys::guard_pages::are_supported(),
+        cpus_below: job.procfs.cpus.bound(),
         stats: setup.stats.is_some(),
         times_waits: job.journal.times_waits_on(host.node),
         read_ahead: setup.read_ahead,
@@ -151,6 +152,9 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         anyhow::bail!("{}", runtime.give_up());
     }
     job.hosts.keep_log(runtime.log());
+    if let Some(line) = job.procfs.cpus.remark_on(host) {
+        job.narrator.say(|| line);
+    }
     Ok(())
 }
 

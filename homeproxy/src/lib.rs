@@ -10,6 +10,7 @@
 //! | other threads | `launch`, `forwarding`, `api` | start hosts, serve their lanes, and answer tools |
 //! | services | `delegations`, `files`, `migration` | what hosts may do with files; mapped files and pipes; images and pages on the wire |
 //! | | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
+//! | | `cpus` | which CPUs guests see |
 //! | | `confined`, `debuggers`, `job` | `--confine`; programs that trace; composes the services |
 //! | data | `process`, `hosts` | deputies; the machines that run guests |
 
@@ -17,6 +18,7 @@ mod accounting;
 mod api;
 mod checkpoint;
 mod confined;
+mod cpus;
 mod debuggers;
 mod delegations;
 mod features;
@@ -120,6 +122,17 @@ pub fn run() -> anyhow::Result<()> {
         Ok((mut core, restart)) => {
             let saver = checkpoint::Saver::new(&job.setup, &job.inbox);
             let mut features = features::Features::new(&job, &mut core, &saver, restart);
+            if let Some(named) = job.setup.named_host() {
+                match launch::reach(&job, named.node) {
+                    Ok(host) => why = format!(", and threaded programs on node {}", host.name),
+                    Err(why) => {
+                        _ = user_message::write(
+                            job.setup.target,
+                            &format!("the job does without its named host: {why}"),
+                        )
+                    }
+                }
+            }
             if job.setup.verbose && is_reached {
                 // Before the command has begun: nothing can be in the way.
                 let node = job.hosts.nodes.name(job.setup.node);

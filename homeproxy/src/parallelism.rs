@@ -1,6 +1,6 @@
 //! `--jobs`: programs that choose a number of processes choose it for all nodes, within one budget.
 //!
-//! No system call gets another answer, so programs that count cores for their threads see those of home. Instead each known
+//! Within a build or a pool no system call gets another answer, so programs count the cores of home for their threads. Each known
 //! tool (`tools.toml`) is told at its execve, by its own variable or option. The budget is a number of tokens:
 //!
 //! * A build takes them from the jobserver if it can. Otherwise its commands wait for one, stopped at their execve.
@@ -11,6 +11,7 @@ mod cargo;
 mod command_line;
 mod counters;
 mod jobserver;
+mod lineage;
 mod make;
 mod plan;
 mod probe;
@@ -37,6 +38,7 @@ use crate::accounting::idle_time::Cause;
 use crate::inbox::Inbox;
 use budget::{Budget, Group};
 use counters::Counters;
+pub(crate) use lineage::Nature;
 use plan::Plan;
 use scope::{Numbers, Scope};
 use table::Table;
@@ -82,6 +84,8 @@ struct Process {
     /// Until its first execve: the tool that has forked it.
     forked_by: Option<(i32, Role)>,
     plan: Option<Plan>,
+    /// The CPUs of the named host, if its program starts there and counts them.
+    host_cpus: Option<Vec<usize>>,
 }
 
 /// How a tool takes part in the budget.
@@ -268,7 +272,7 @@ impl Parallelism {
     pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
         let forked_by = process.forked_by.take();
-        process.role = None;
+        (process.role, process.host_cpus) = (None, None);
         process.plan = self.plan(pid, &mut process.scope);
         self.processes.insert(pid, process);
         match forked_by {
@@ -326,6 +330,23 @@ impl Parallelism {
             .get(&pid)
             .and_then(|process| process.plan.as_ref())
             .is_some_and(Plan::drives)
+    }
+
+    /// Judges the program that process `pid` has executed, for a job with a named host. Call this once for each program.
+    pub(crate) fn judge(&mut self, pid: i32, is_command: bool) -> Option<Nature> {
+        let lineage = &mut self.processes.get_mut(&pid)?.scope.lineage;
+        (*lineage != lineage::Lineage::BuildOrPool).then_some(())?;
+        let mut call = Invocation::arguments_of(pid).ok()?;
+        call.read_environment(pid).ok()?;
+        let read = |script: &str| wish::read(&Path::new(&format!("/proc/{pid}/cwd")).join(script));
+        Some(lineage.enter(&call, &self.table.find(&call.words()), is_command, read))
+    }
+
+    /// The program of process `pid` counts these `cpus` of the named host by itself.
+    pub(crate) fn counts_host(&mut self, pid: i32, cpus: impl IntoIterator<Item = u16>) {
+        if let Some(process) = self.processes.get_mut(&pid) {
+            process.host_cpus = Some(cpus.into_iter().map(usize::from).collect());
+        }
     }
 
     /// The program of process `pid` starts on `host`, or at home. Returns its invocation, if that may have changed.

@@ -2,6 +2,7 @@
 
 pub(crate) mod ask_daemon;
 mod job_node;
+mod named_host;
 pub(crate) mod offers;
 mod placer;
 pub(crate) mod prefetch;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use cluster::load::NodeId;
 use cluster::program::Executable;
 use cluster::slots::{Offer, Terms};
 use image::capture::peak_memory;
@@ -28,6 +30,7 @@ use crate::job::Job;
 use crate::parallelism::Parallelism;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
+use named_host::NamedHost;
 use placer::Placer;
 use program_usage::{End, Needs, mapped_bytes};
 use send_back::SendBack;
@@ -37,6 +40,7 @@ pub(crate) use shuffle::Shuffle;
 pub(crate) struct Placement {
     job: Arc<Job>,
     node: JobNode,
+    named: NamedHost,
     /// Gives processes their slots; `None`: they start where their job or their parent runs.
     placer: Option<Placer>,
     /// `None`: the job does not have `--jobs`.
@@ -55,6 +59,7 @@ impl Placement {
         Placement {
             job: Arc::clone(job),
             node: JobNode::new(job),
+            named: NamedHost::new(job),
             placer: Placer::of(job),
             parallelism: Parallelism::of(&job.setup, job.cache.as_deref(), &job.inbox),
             needs: Needs::new(job.setup.cluster.is_some()),
@@ -125,7 +130,10 @@ impl Placement {
         let Some(placer) = &self.placer else { return };
         let better = placer.slots().better_nodes(self.job.began.elapsed());
         for process in all {
-            process.better = better.get(&process.pid).map(|node| node.0 as u32);
+            let usage = placer.slots().usage(process.pid).unwrap_or_default();
+            if !self.named.keeps(process.pid, usage.cpu) {
+                process.better = better.get(&process.pid).map(|node| node.0 as u32);
+            }
         }
     }
 
@@ -172,9 +180,13 @@ impl Placement {
 impl Feature for Placement {
     fn hear(&mut self, core: &mut Core, event: &Event) {
         self.send_back.hear(core, event);
+        self.named.hear(core, event);
         match *event {
             Event::Born { pid, parent } => {
                 self.tell_placer(|placer| placer.forked(pid, parent));
+                if let Some(node) = self.named.keep_child(core, pid, parent) {
+                    self.report(|slots, _| slots.settle(pid, NodeId(node.into())));
+                }
                 self.parallelism
                     .iter_mut()
                     .for_each(|all| all.forked(pid, parent));
@@ -202,6 +214,7 @@ impl Feature for Placement {
     }
 
     fn forget(&mut self, gone: Gone) {
+        self.named.forget(gone);
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
@@ -215,6 +228,7 @@ impl Feature for Placement {
     }
 
     fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        self.named.poll(core);
         self.place_admitted(core);
         self.take_steps(core);
         self.sample(core);

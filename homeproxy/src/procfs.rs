@@ -1,4 +1,4 @@
-//! Reads and writes of those files of `/proc/PID` that describe a body.
+//! Reads and writes of those files of `/proc/PID` that describe a body, and reads of those that [count CPUs](crate::cpus::files).
 //!
 //! The deputy opens such a file as any other, and all but its content stays with the kernel: the
 //! descriptor, its position, its copies, the result of fstat. A read is answered here, with the
@@ -31,11 +31,13 @@ use sys::window::{Call, Slot};
 use syscalls::wire::{CALL_BYTES_MAX, WireCall};
 
 use crate::accounting::cpu_time::Accounts;
+use crate::cpus::Cpus;
+use crate::cpus::files::CpuFile;
 use crate::hosts::host::Host;
 use crate::process::deputies::Deputies;
 use crate::process::deputy::DeputyThread;
 use crate::signals::pending::SignalWatch;
-use open_files::{Named, TEXTS_MAX};
+use open_files::{Named, TEXTS_MAX, Text};
 use status::Circumstances;
 
 /// `f_type` of procfs, statfs(2).
@@ -104,7 +106,13 @@ pub(crate) fn file_system(slot: &mut Slot) -> Option<u64> {
 }
 
 /// Notes which descriptors `call` has opened or duplicated.
-pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot: &mut Slot) {
+pub(crate) fn note(
+    procfs: &Procfs,
+    thread: &DeputyThread,
+    call: &WireCall<'_>,
+    result: i64,
+    slot: &mut Slot,
+) {
     let Ok(fd @ 0..) = i32::try_from(result) else {
         return;
     };
@@ -114,7 +122,8 @@ pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot
             let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
             let link = || fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid));
             let is_named = |link: PathBuf| Named::parse(&link.to_string_lossy()).is_some();
-            files.note(fd, is_proc && link().is_ok_and(is_named));
+            let counts_cpus = || procfs.cpus.file(thread, fd).is_some();
+            files.note(fd, is_proc && link().is_ok_and(is_named) || counts_cpus());
         }
         Family::Duplicates => files.note(fd, files.is_noted(call.args[0] as i32)),
         _ => {}
@@ -123,12 +132,13 @@ pub(crate) fn note(thread: &DeputyThread, call: &WireCall<'_>, result: i64, slot
 
 /// State for reads and writes of such files.
 pub(crate) struct Procfs {
+    pub(crate) cpus: Cpus,
     pub(crate) deputies: Arc<Deputies>,
     pub(crate) signals: Arc<SignalWatch>,
     pub(crate) accounts: Arc<Accounts>,
 }
 
-/// Executes `call` if it is about a file that describes a body. Returns the result; what was read
+/// Executes `call` if it is about a file that describes a body, or about a host's CPUs. Returns the result; what was read
 /// is in the slot's data, as if the deputy had read it.
 pub(crate) fn execute(
     procfs: &Procfs,
@@ -136,6 +146,12 @@ pub(crate) fn execute(
     slot: &mut Slot,
     call: &WireCall<'_>,
 ) -> Option<i64> {
+    if let Some(result) = procfs
+        .cpus
+        .execute(&procfs.deputies, thread, call, slot.data())
+    {
+        return Some(after_signals(procfs, thread, slot, result));
+    }
     let family = family(call);
     let fd = match family {
         Family::Reads | Family::Writes | Family::Asks => call.args[0] as i32,
@@ -150,6 +166,14 @@ pub(crate) fn execute(
         let result = find_mapping(procfs, thread, slot, call)?;
         return Some(after_signals(procfs, thread, slot, result));
     }
+    if let Some(file) = procfs.cpus.file(thread, fd) {
+        let result = match family {
+            Family::Reads => read_cpus(procfs, thread, slot, call, file)?,
+            Family::Moves(_) => -i64::from(libc::EINVAL),
+            _ => return None,
+        };
+        return Some(after_signals(procfs, thread, slot, result));
+    }
     let open = Open::of(procfs, thread, fd)?;
     let result = match family {
         Family::Reads => open.read(slot, call)?,
@@ -158,6 +182,26 @@ pub(crate) fn execute(
         _ => return None,
     };
     Some(after_signals(procfs, thread, slot, result))
+}
+
+/// Answers a read of a file that counts CPUs.
+fn read_cpus(
+    procfs: &Procfs,
+    thread: &DeputyThread,
+    slot: &mut Slot,
+    call: &WireCall<'_>,
+    (kind, link): (CpuFile, String),
+) -> Option<i64> {
+    let (deputy, fd) = (&thread.deputy, call.args[0] as i32);
+    let file = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
+    // EBADF if it is not open for reading.
+    file.read_at(&mut [], 0).ok()?;
+    let mut texts = lock(&deputy.proc_files().texts);
+    let place = Place::of(call, thread, slot, &file)?;
+    let text = || procfs.cpus.text(deputy, kind).map(String::into_bytes);
+    let done = place.fill_from_text(slot, &mut texts, (fd, &link), text)?;
+    place.advance(&file, done);
+    Some(done as i64)
 }
 
 /// Returns `result` after the deputy has executed a call: it stops for signals first, so that a
@@ -273,21 +317,7 @@ impl<'a> Open<'a> {
             }
             place.fill(slot, &bytes)
         } else {
-            let known = texts
-                .iter()
-                .position(|(fd, link, _)| *fd == self.fd && *link == self.link);
-            let known = known.map(|at| texts.swap_remove(at).2);
-            let text = match known.filter(|_| place.position > 0) {
-                Some(text) => text,
-                None => self.text()?,
-            };
-            let rest = usize::try_from(place.position).ok();
-            let rest = rest.and_then(|at| text.get(at..)).unwrap_or(&[]);
-            let done = place.fill(slot, rest);
-            if done > 0 && texts.len() < TEXTS_MAX {
-                texts.push((self.fd, self.link.clone(), text));
-            }
-            done
+            place.fill_from_text(slot, &mut texts, (self.fd, &self.link), || self.text())?
         };
         place.advance(&self.file, done);
         Some(done as i64)
@@ -327,6 +357,11 @@ impl<'a> Open<'a> {
             _ => return body,
         };
         let (deputy, is_stopped) = self.deputys_text()?;
+        let deputy = self
+            .procfs
+            .cpus
+            .status(&self.subject, &deputy)
+            .unwrap_or(deputy);
         let at_home = &self.subject.place;
         let is_executed = at_home.window.is_busy(self.subject.slot_index);
         let circumstances = Circumstances {
@@ -442,6 +477,29 @@ impl Place {
             done += part;
         }
         done
+    }
+
+    /// Copies from the text of a file into the buffers. A text that was read in part is among `texts`.
+    fn fill_from_text(
+        &self,
+        slot: &mut Slot,
+        texts: &mut Vec<Text>,
+        (fd, link): (i32, &str),
+        make: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Option<usize> {
+        let known = texts.iter().position(|of| (of.0, &*of.1) == (fd, link));
+        let known = known.map(|at| texts.swap_remove(at).2);
+        let text = match known.filter(|_| self.position > 0) {
+            Some(text) => text,
+            None => make()?,
+        };
+        let rest = usize::try_from(self.position).ok();
+        let rest = rest.and_then(|at| text.get(at..)).unwrap_or(&[]);
+        let done = self.fill(slot, rest);
+        if done > 0 && texts.len() < TEXTS_MAX {
+            texts.push((fd, link.to_owned(), text));
+        }
+        Some(done)
     }
 
     fn gather(&self, slot: &mut Slot) -> Vec<u8> {

@@ -51,7 +51,7 @@ Environment:
 #[command(group = clap::ArgGroup::new("checkpoint_when").multiple(true))]
 pub(crate) struct Args {
     /// Spread builds and pools over all cores, or N
-    #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["on", "home", "restart"])]
+    #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
     pub(crate) jobs: Option<Option<u32>>,
     /// Start each program where it finishes soonest
@@ -60,7 +60,7 @@ pub(crate) struct Args {
     /// The same, but compute only on other nodes; also with -j
     #[arg(long, conflicts_with_all = ["on", "home"], help_heading = WHERE, hide_short_help = true)]
     pub(crate) spare_home: bool,
-    /// Start on this node
+    /// Start on this node; with -j, use all its cores
     #[arg(long, value_name = "NODE", conflicts_with_all = ["home", "best"], help_heading = WHERE)]
     on: Option<String>,
     /// Start here; only migrate moves its processes away
@@ -208,7 +208,7 @@ impl Args {
         self.on.as_ref().or(self
             .ssh
             .first()
-            .filter(|_| is_only && !self.best() && !self.home))
+            .filter(|_| is_only && (self.jobs.is_some() || !self.best()) && !self.home))
     }
 
     /// Nodes to which the cluster may move the processes, each once.
@@ -238,7 +238,11 @@ impl Args {
 
     /// Whether the user wants other nodes, and has not said which.
     pub(crate) fn seeks_nodes(&self) -> bool {
-        self.best() && self.ssh.is_empty() && !self.slurm && self.embedded.is_none()
+        self.best()
+            && self.on.is_none()
+            && self.ssh.is_empty()
+            && !self.slurm
+            && self.embedded.is_none()
     }
 
     /// The node of `--on`, unless it is a private one.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use node::api::daemon::{Client, JOB_DAEMON};
-use node::api::job::Sharers;
+use node::api::job::{HOME_NODE, Sharers};
 use node::api::job_daemon::Held;
 use node::api::job_setup::{Channel, Checkpoints, Cluster, DESCRIPTOR, Setup, UNABLE};
 use node::resources::baseline::Features;
@@ -75,7 +75,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
     let checkpoint = args.checkpoint.as_deref().map(in_words).transpose()?;
     let mut setup = Setup {
         target: std::process::id() as i32,
-        node,
+        node: args.jobs.map_or(node, |_| HOME_NODE),
         nodes: args.nodes(),
         memory_per_node: args.memory_per_node,
         shows_progress: cluster.is_some() && args.shows_progress(),
@@ -84,7 +84,9 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         best: args.best(),
         spares_home: args.spare_home,
         first_reason: None,
-        jobs: args.jobs.map(jobs::begin),
+        jobs: args
+            .jobs
+            .map(|number| jobs::begin(number, node, confinement.as_ref())),
         kept: args.kept(),
         allowed: args.allowed(),
         shuffle_ms: args.shuffle,
@@ -202,6 +204,10 @@ fn launch(programs: &Path, theirs: UnixStream, setup: &Setup) -> anyhow::Result<
         let code = guard::guard(target, write, || become_proxy(programs, &theirs, setup));
         if setup.jobs.is_some() || setup.restart.is_some() {
             node::token_pipes::remove_unused();
+        }
+        if let Some(host) = setup.named_host() {
+            // ENOENT: no program has needed it.
+            let _ = std::fs::remove_dir_all(&host.directory);
         }
         code
     };

@@ -18,6 +18,7 @@
 //! | `guest.rs`, `guest_memory.rs` | processes and threads of guests, and their memory |
 //! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
 //! | `procfs.rs` | home's questions for `/proc/PID` |
+//! | `cpus.rs` | the CPUs on which guests run |
 //! | `lock_order.rs` | order of the locks that nest |
 //! | `background.rs` | threads that wait for home on behalf of the tracer |
 //!
@@ -28,6 +29,7 @@ mod background;
 mod clone;
 mod closing;
 mod coherence;
+mod cpus;
 mod dispatch;
 mod files;
 mod forwarding;
@@ -109,12 +111,14 @@ fn run() -> anyhow::Result<()> {
     let changed = gives_up_root.then(|| nobody::change_user(&mut setup.storage));
     let _partition = changed.transpose().context("change from root to nobody")?;
     let (init, outside) = start_init(inside, is_root)?;
+    let cpus =
+        cpus::GuestCpus::new(init.pid, setup.cpus_below).context("choose the CPUs for guests")?;
     sys::files::reserve_descriptors(std::io::stdin().as_fd(), DESCRIPTORS);
     if gives_up_root {
         sys::privileges::drop_all().context("drop the capabilities of root")?;
     }
     let (supervisor, receiver) =
-        supervisor::Supervisor::connect(&setup, outside, bell, userfaults)?;
+        supervisor::Supervisor::connect(&setup, outside, bell, userfaults, cpus)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;

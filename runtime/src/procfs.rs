@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use image::capture::maps;
+use protocol::messages::control;
 use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, BodyFile, Doing, PART_BYTES, Question};
 use protocol::{Kind, LaneError, Sender};
 use sys::thread::lock;
@@ -41,15 +42,22 @@ fn serve(supervisor: &Supervisor) -> Result<(), LaneError> {
                 let (question, data) = Question::decode(frame.payload)?;
                 answer(supervisor, &question, data)
             }
-            Kind::AskRecording => recording(),
+            Kind::AskRecording => {
+                whole(serde_json::to_vec(&recorder::recording()).unwrap_or_default())
+            }
+            Kind::AskCpus => {
+                let answer = supervisor
+                    .cpus
+                    .answer(&supervisor.threads, control::decode(frame.payload)?);
+                whole(answer.to_string().into_bytes())
+            }
             _ => return Err(LaneError::Refused("not a question")),
         };
         send(&mut sender, frame.request, answer, &bytes)?;
     }
 }
 
-fn recording() -> (Answer, Vec<u8>) {
-    let text = serde_json::to_vec(&recorder::recording()).unwrap_or_default();
+fn whole(text: Vec<u8>) -> (Answer, Vec<u8>) {
     let answer = Answer {
         errno: 0,
         waits_at_home: false,

@@ -23,6 +23,7 @@ use sys::thread::lock;
 
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
+use crate::cpus::GuestCpus;
 use crate::files::cache_writer::CacheWriter;
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
@@ -61,6 +62,7 @@ pub(crate) struct Supervisor {
     /// Threads for the workers of all listeners.
     pub(crate) workers: Helpers,
     pub(crate) clocks: Mutex<HomeClocks>,
+    pub(crate) cpus: GuestCpus,
     /// User id that guests see.
     pub(crate) uid: u32,
     /// A guest has changed its user ids: from then on home is asked for those of the sender of a
@@ -121,6 +123,7 @@ impl Supervisor {
         bodies: Ids,
         bell: Bell,
         userfaults: Option<std::fs::File>,
+        cpus: GuestCpus,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
         let userfaults = userfaults.filter(|_| setup.post_copy).map(Arc::new);
         let storage = &setup.storage;
@@ -150,6 +153,7 @@ impl Supervisor {
             begins_at_home: keeps.is_some(),
             shares_pages: coherence::is_possible(),
             processor: own_processor(),
+            cpus: cpus.describe(),
         };
         home.send(&ready)
             .context("report to home that this node is ready")?;
@@ -165,6 +169,7 @@ impl Supervisor {
             helpers: Helpers::new("helper"),
             workers: Helpers::new("worker"),
             clocks: Mutex::default(),
+            cpus,
             uid: setup.uid,
             ids_changed: false.into(),
             stats: setup.stats,

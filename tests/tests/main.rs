@@ -13,6 +13,7 @@ mod causality;
 mod checkpoints;
 mod cluster;
 mod confine;
+mod cpus;
 mod decoders;
 mod documentation;
 mod early_answers;

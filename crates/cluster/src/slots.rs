@@ -1,4 +1,5 @@
-//! Where the processes of one job run: each that computes gets a slot, which is a core of some node, once.
+//! Where the processes of one job run: each that computes is placed once, and holds a slot, which is a core of that node, for each
+//! thread that computes.
 //!
 //! The job counts its own processes, so a decision needs no question and no fresh load. A process that has its slot is never
 //! placed again, so nothing can oscillate. The caller reports events, and carries out the [`Step`]s.
@@ -104,6 +105,8 @@ struct Process {
     /// Bytes that were set aside for it.
     reserved: i64,
     living_children: u32,
+    /// Its runnable threads by the last two samples.
+    runnable: [u32; 2],
     /// When it was last seen to make progress; `None`: it sleeps.
     active: Option<Duration>,
 }
@@ -121,6 +124,11 @@ impl Process {
 
     fn computes(&self) -> bool {
         self.usage.computes() && !self.drives()
+    }
+
+    /// Threads that compute. One that is runnable in a single sample may only have woken up.
+    fn threads(&self) -> f64 {
+        self.runnable[0].min(self.runnable[1]).max(1).into()
     }
 
     fn holds_slot(&self) -> bool {
@@ -161,12 +169,8 @@ impl Slots {
     /// Takes in, once a second, what home and the hosts offer, and on which `terms`. Home has spent `served` CPU seconds
     /// on the job besides computing.
     pub fn offer(&mut self, offers: &[Offer], terms: Terms, served: f64) {
-        let active = self
-            .processes
-            .values()
-            .filter(|process| process.active.is_some());
-        self.nodes
-            .offer(offers, &Counts::of(active.map(|process| process.node)));
+        let active = self.count_slots(|process| process.active.is_some());
+        self.nodes.offer(offers, &active);
         self.nodes.served_lately = served - self.nodes.served;
         (self.nodes.terms, self.nodes.served) = (terms, served);
     }
@@ -188,6 +192,7 @@ impl Slots {
             recent: Usage::default(),
             reserved: 0,
             living_children: 0,
+            runnable: [1; 2],
             active: None,
         };
         self.processes.entry(pid).insert_entry(process).into_mut()
@@ -358,6 +363,13 @@ impl Slots {
         }
     }
 
+    /// Takes in how many threads of process `pid` are `runnable` at this moment.
+    pub fn count_threads(&mut self, pid: Pid, runnable: u32) {
+        if let Some(process) = self.processes.get_mut(&pid) {
+            process.runnable = [runnable, process.runnable[0]];
+        }
+    }
+
     /// Ends the probe of process `pid`, if it is one. Unless it computes, its program is a helper.
     fn end_probe(&mut self, pid: Pid) {
         if self.probes.remove(&pid)
@@ -391,7 +403,7 @@ impl Slots {
     /// speed: its samples cannot tell a free slot from a pause.
     pub fn better_nodes(&self, now: Duration) -> BTreeMap<Pid, NodeId> {
         let is_placing = self.last_placement.is_some_and(|at| now < at + PLACING_FOR);
-        let (taken, mut pools) = (self.count(Process::holds_slot), HashMap::new());
+        let (taken, mut pools) = (self.count_slots(Process::holds_slot), HashMap::new());
         let better = |(pid, process): (&Pid, &Process)| {
             let (here, usage) = (process.node, process.recent);
             let mostly_waits = self.nodes.waiting(here, &usage) > usage.cpu;
@@ -404,8 +416,9 @@ impl Slots {
                 executable: process.program.executable(),
                 usage,
                 here,
-                taken: &taken.without(here),
-                pool: &pool.without(here),
+                threads: process.threads(),
+                taken: &taken.without(here, process.threads()),
+                pool: &pool.without(here, 1.0),
             };
             let best = self.nodes.choose(&request, now);
             let time_on = |node| Some(self.nodes.time_on(node, &request, false)?.0);
@@ -417,7 +430,7 @@ impl Slots {
     /// Returns how the job uses the nodes at this moment.
     pub fn occupancy(&self) -> Occupancy {
         let (home, nodes) = (self.nodes.home, &self.nodes);
-        let (host_cores, used) = nodes.host_cores(&self.count(Process::holds_slot));
+        let (host_cores, used) = nodes.host_cores(&self.count_slots(Process::holds_slot));
         let at_home = self
             .count(|process| process.active.is_some() && process.living_children == 0)
             .on(home);
@@ -460,8 +473,14 @@ impl Slots {
             self.processes
                 .values()
                 .filter(|process| is_meant(process))
-                .map(|process| process.node),
+                .map(|process| (process.node, 1.0)),
         )
+    }
+
+    /// Counts the threads that compute, instead of the processes.
+    fn count_slots(&self, is_meant: impl Fn(&Process) -> bool) -> Counts {
+        let meant = self.processes.values().filter(|process| is_meant(process));
+        Counts::of(meant.map(|process| (process.node, process.threads())))
     }
 
     fn expect(&self, program: Program) -> Expected {
@@ -507,7 +526,7 @@ impl Slots {
                 }
                 Expected::Computes(_) if self.waiting.len() >= EXAMINED_MAX => None,
                 Expected::Computes(usage) => {
-                    let taken = taken.get_or_insert_with(|| self.count(Process::holds_slot));
+                    let taken = taken.get_or_insert_with(|| self.count_slots(Process::holds_slot));
                     let workers =
                         || self.count(|other| other.pool() == pool && other.state == State::Placed);
                     let pool = match parent.is_some() && usage.cpu >= LONG_SECONDS {
@@ -519,13 +538,14 @@ impl Slots {
                             executable,
                             usage,
                             here: home,
+                            threads: 1.0,
                             taken,
                             pool,
                         },
                         now,
                     );
-                    taken.add(node);
-                    pool.add(node);
+                    taken.add(node, 1.0);
+                    pool.add(node, 1.0);
                     self.prepare(node, executable, now, steps).then(|| {
                         self.give_slot(pid, node, usage.memory, now);
                         Start::Slot(node)
@@ -565,7 +585,7 @@ impl Slots {
         let is_worker = |other: &Process| {
             other.pool() == first.pool() && is_unplaced(other) && other.node == here
         };
-        let mut taken = self.count(|other| other.holds_slot() && !is_worker(other));
+        let mut taken = self.count_slots(|other| other.holds_slot() && !is_worker(other));
         let mut pool =
             self.count(|other| other.pool() == first.pool() && other.state == State::Placed);
         let (mut plan, mut used, mut nodes) = (Vec::new(), 0.0, self.nodes.clone());
@@ -574,6 +594,7 @@ impl Slots {
                 executable,
                 usage,
                 here,
+                threads: worker.threads(),
                 taken: &taken,
                 pool: &pool,
             };
@@ -585,8 +606,8 @@ impl Slots {
             if node != here {
                 nodes.reserve(node, usage.memory.try_into().unwrap_or(i64::MAX));
             }
-            taken.add(node);
-            pool.add(node);
+            taken.add(node, worker.threads());
+            pool.add(node, 1.0);
             plan.push((*pid, node));
             used += worker.usage.cpu;
             self.candidates.remove(pid);

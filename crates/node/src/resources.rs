@@ -3,5 +3,6 @@
 pub mod baseline;
 pub mod cgroup;
 pub mod cpu_quota;
+pub mod cpus;
 pub mod io_calls;
 pub mod memory;

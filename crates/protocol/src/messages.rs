@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod coherence;
 pub mod control;
+pub mod cpus;
 pub mod file_parts;
 pub mod hello;
 pub mod map_query;

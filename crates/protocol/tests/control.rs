@@ -98,6 +98,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
                     post_copy,
                     begins_at_home,
                     processor,
+                    cpus: Default::default(),
                 }
             }),
         (body(), any::<[u8; 15]>())
@@ -286,6 +287,7 @@ fn numbers_of_messages_do_not_change() {
             begins_at_home: false,
             shares_pages: true,
             processor: Vec::new(),
+            cpus: Default::default(),
         },
         ToHome::Interrupt { tid, request: 0 },
         ToHome::BodyExited {

@@ -57,7 +57,8 @@ pub(crate) fn grant(
         let fd = asked
             .fd
             .or(i32::try_from(result).ok())
-            .filter(|fd| *fd >= 0)?;
+            // In a container, a file that counts CPUs may be a regular one.
+            .filter(|fd| *fd >= 0 && job.procfs.cpus.file(thread, *fd).is_none())?;
         match asked.only_idle {
             true => (result == 0).then(|| idle(job, deputy, fd))?,
             false => open_file(job, deputy, fd, asked),
@@ -68,14 +69,16 @@ pub(crate) fn grant(
     }
     let attrs =
         |fd: Option<i32>| attrs_at(&CString::new(format!("/proc/{}/fd/{}", thread.tid, fd?)).ok()?);
+    let is_wide = job.procfs.cpus.is_wide(deputy);
     Granted {
         view: ask.view.then(|| view::of(job, thread)),
         descriptors: ask.descriptors.then(|| view::descriptors(thread)).flatten(),
         file: ask.file.and_then(file),
         attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
+            _ if ask.newborn && is_wide => Vec::new(),
             Ok(tid @ 1..) if ask.newborn => sample::of_thread(thread, slot, tid),
-            _ if ask.sample => sample::of_process(thread, slot),
+            _ if ask.sample => sample::of_process(thread, slot, is_wide),
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),

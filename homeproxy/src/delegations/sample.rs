@@ -10,12 +10,13 @@ const LIMITS: u32 = 16;
 const ROOM_BYTES: usize = 128;
 const AT: usize = image::deputy::GEOMETRY.data_bytes - 4096;
 
-pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot) -> Vec<Probed> {
-    let all = (0..LIMITS).map(Probe::Limit).chain([
-        Probe::System,
-        Probe::Affinity(thread.tid),
-        Probe::AffinityWord(thread.tid),
-    ]);
+/// `is_wide`: the affinity of the process is [not its deputy's](crate::cpus).
+pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot, is_wide: bool) -> Vec<Probed> {
+    let affinity = [Probe::Affinity(thread.tid), Probe::AffinityWord(thread.tid)];
+    let all = (0..LIMITS)
+        .map(Probe::Limit)
+        .chain([Probe::System])
+        .chain(affinity.into_iter().filter(|_| !is_wide));
     // Only the standard streams: to any other device `TCGETS` may mean something else.
     let all = Vec::from_iter(all.chain((0..3).map(Probe::Terminal)));
     take(thread, slot, &all)

@@ -11,7 +11,7 @@
 //! | before the call: [`program_mask`], [`Server::before`] | the mask for an execve, pending signals, files that home has open |
 //! | around it | [`admission`] by the journal of the process's recovery |
 //! | behind it, in the same batch: [`run`] | high descriptors, pending signals |
-//! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests |
+//! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests, the CPUs of hosts |
 //! | after the call: [`Server::after`] | getppid, `/proc/PID` of guests, CPU time |
 //! | before the answer: [`Server::grant`], [`Server::put_after_changes`] | delegations, shared objects |
 
@@ -199,7 +199,10 @@ impl Server<'_> {
                 return large_calls::execute(thread, slot, call, make);
             }
             let base = thread.place.address + slot.data_offset();
-            let args = call.place(slot.data(), base);
+            let mut args = call.place(slot.data(), base);
+            job.procfs
+                .cpus
+                .redirect(&thread.deputy, call, (slot.data(), base), &mut args);
             let nr = u64::from(call.nr);
             let mut batch: Batch = smallvec![Call { nr, args }];
             batch.extend(procfs::probe(call, base));
@@ -316,7 +319,7 @@ impl Server<'_> {
     /// Records the effects of `call`, after the deputy has executed it.
     fn after(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot, result: i64) {
         getppid::learn(&thread.deputy, call, result);
-        procfs::note(thread, call, result, slot);
+        procfs::note(&self.job.procfs, thread, call, result, slot);
         self.job.mapped.shared.note(call, thread.deputy.pid);
         let (accounts, pid) = (&self.job.accounts, thread.deputy.pid);
         accounts.add_to(pid, call, result, slot.data());

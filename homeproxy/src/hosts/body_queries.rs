@@ -4,9 +4,12 @@
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use protocol::messages::control;
+use protocol::messages::cpus::{self, CpuQuestion};
 use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, Doing, PART_BYTES, Question};
 use protocol::{Kind, LaneError, Receiver, Sender};
 use recorder::Recording;
+use serde::de::DeserializeOwned;
 use sys::thread::lock;
 
 use super::open_lanes::Open;
@@ -63,6 +66,14 @@ impl Inspector {
         let mut recording: Recording = serde_json::from_slice(&text).ok()?;
         recording.align(asked..=answered);
         Some(recording)
+    }
+
+    /// Returns `None` if the host is lost, or has answered nonsense.
+    pub(crate) fn ask_about_cpus<T: DeserializeOwned>(&self, question: &CpuQuestion) -> Option<T> {
+        let mut payload = Vec::new();
+        control::encode(question, &mut payload).ok()?;
+        let (_, text) = self.exchange(Kind::AskCpus, &payload, cpus::ANSWER_BYTES_MAX)?;
+        serde_json::from_slice(&text).ok()
     }
 
     fn exchange(&self, kind: Kind, payload: &[u8], bytes_max: u64) -> Option<(Answer, Vec<u8>)> {

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
+use protocol::messages::cpus::CpuQuestion;
 use protocol::messages::procfs::{BodyFile, Doing, Question};
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
@@ -28,6 +29,8 @@ struct State {
     known: HashMap<i32, Usage>,
     /// Those that [`Bodies::take_new`] has not returned.
     new: HashMap<i32, Usage>,
+    /// The runnable threads of those that have several.
+    runnable: HashMap<i32, u32>,
 }
 
 impl Bodies {
@@ -69,12 +72,26 @@ impl Bodies {
                     None => drop(state.known.remove(&pid)),
                 }
             }
+            bodies.count_runnable(&inspector);
             bodies.finish();
         });
         if let Err(error) = started {
             tracing::warn!("no thread to ask a host for its guests' resource usage: {error}");
             self.finish();
         }
+    }
+
+    /// Returns how many threads of a body were runnable, if it has several.
+    pub(crate) fn runnable(&self, pid: i32) -> Option<u32> {
+        lock(&self.state).runnable.get(&pid).copied()
+    }
+
+    fn count_runnable(&self, inspector: &Inspector) {
+        let threaded = |(pid, usage): (&i32, &Usage)| (usage.threads > 1).then_some(*pid);
+        let pids = Vec::from_iter(lock(&self.state).known.iter().filter_map(threaded));
+        let ask = || inspector.ask_about_cpus(&CpuQuestion::Runnable(pids.clone()));
+        let counts: Vec<u32> = (!pids.is_empty()).then(ask).flatten().unwrap_or_default();
+        lock(&self.state).runnable = pids.into_iter().zip(counts).collect();
     }
 
     fn finish(&self) {

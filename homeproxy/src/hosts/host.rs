@@ -15,6 +15,7 @@ use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
 use protocol::messages::control::ToHost;
+use protocol::messages::cpus::HostCpus;
 use protocol::messages::shared_objects::FromHome;
 use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
@@ -94,6 +95,7 @@ pub(crate) struct Abilities {
     pub(crate) shares_pages: bool,
     /// Features of its processors, by the names of `/proc/cpuinfo`.
     pub(crate) processor: Vec<String>,
+    pub(crate) cpus: HostCpus,
 }
 
 /// How many messages about shared objects home and one host have exchanged.

@@ -175,6 +175,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         begins_at_home,
         shares_pages,
         processor,
+        cpus,
     }) = first
     {
         let abilities = Abilities {
@@ -182,6 +183,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             begins_at_home,
             shares_pages,
             processor,
+            cpus,
         };
         if node != host.node || !host.take_control(sender, abilities) {
             return tracing::warn!(

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use aho_corasick::AhoCorasick;
 use image::process_state::mapped_files;
-use nix::sched::{CpuSet, sched_getaffinity};
-use nix::unistd::Pid;
+use node::resources::cpus;
 
 /// Where a program's own library is, relative to its directory.
 const LIBRARIES: [&str; 3] = ["../lib", "../lib64", "../lib/x86_64-linux-gnu"];
@@ -60,8 +59,5 @@ pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
 
 /// Returns the cores that process `pid` may use; for 0, those with which the job has started.
 pub(super) fn affinity(pid: i32) -> Vec<usize> {
-    let set = sched_getaffinity(Pid::from_raw(pid)).unwrap_or_default();
-    (0..CpuSet::count())
-        .filter(|core| set.is_set(*core) == Ok(true))
-        .collect()
+    cpus::affinity(pid).into_iter().map(usize::from).collect()
 }

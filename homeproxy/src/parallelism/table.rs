@@ -19,6 +19,19 @@ pub(super) struct Found {
     pub(super) line: CommandLine,
 }
 
+/// Whether the file at `path` has this `name`, perhaps followed by a version.
+pub(super) fn is_named(path: &str, name: &str) -> bool {
+    let version = path
+        .rsplit('/')
+        .next()
+        .and_then(|file| file.strip_prefix(name));
+    version.is_some_and(|version| {
+        version
+            .chars()
+            .all(|c| c.is_ascii_digit() || ".-".contains(c))
+    })
+}
+
 impl Table {
     /// The built-in tools, and the user's `own`, which replace those of the same name.
     pub(super) fn with(own: &[Tool]) -> Table {
@@ -33,15 +46,8 @@ impl Table {
 
     /// Returns the tools of a process with these arguments.
     pub(super) fn find(&self, words: &[String]) -> Vec<Found> {
-        let is_named = |at: usize, name: &str| {
-            let file = words.get(at).and_then(|path| path.rsplit('/').next());
-            let version = file.and_then(|file| file.strip_prefix(name));
-            version.is_some_and(|version| {
-                version
-                    .chars()
-                    .all(|c| c.is_ascii_digit() || ".-".contains(c))
-            })
-        };
+        let is_named =
+            |at: usize, name: &str| words.get(at).is_some_and(|path| is_named(path, name));
         let script = (1..words.len())
             .take_while(|at| !["-c", "-ec", "-lc"].contains(&words[*at].as_str()))
             .find(|at| !words[*at].starts_with('-'))

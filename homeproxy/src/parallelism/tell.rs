@@ -27,6 +27,8 @@ impl Parallelism {
     ) -> Invocation {
         let node = host.unwrap_or(HOME_NODE);
         let mut call = plan.call.clone();
+        let host_cpus = process.host_cpus.take().filter(|_| host.is_some());
+        let counts_itself = host_cpus.is_some() && self.number.is_none() && plan.is_in_budget;
         for (found, treatment) in &plan.tools {
             let Found { tool, line } = found;
             let shares = if tool.kind == Kind::Runner && plan.is_in_budget {
@@ -45,6 +47,7 @@ impl Parallelism {
                 });
             }
             let number = match (*treatment, line.values(&tool.options).last()) {
+                _ if counts_itself && tool.kind == Kind::Counter => continue,
                 (Treatment::Told(number), _) => number.div_ceil(shares),
                 (Treatment::All, Some(value))
                     if tool.kind == Kind::Runner
@@ -106,7 +109,8 @@ impl Parallelism {
                 }
                 (Some(Special::Node), _) => _ = self.counters.node(pid, &mut call, number),
                 (Some(Special::Taskset), _) => {
-                    _ = counters::taskset(&mut call, line, number, &self.affinity)
+                    let real = host_cpus.as_ref().unwrap_or(&self.affinity);
+                    _ = counters::taskset(&mut call, line, number, real)
                 }
                 _ => tell_by_table(&mut call, found, number),
             }

@@ -8,7 +8,7 @@ use cluster::load::NodeId;
 use cluster::program::{Executable, Program};
 use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
 use node::api::job::HOME_NODE;
-use node::resources::io_calls;
+use node::resources::{cpus, io_calls};
 use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
 
@@ -234,6 +234,12 @@ impl Placer {
                 (private_bytes(pid).unwrap_or(0), io_calls::at_home(pid));
             self.note_files(pid);
         }
+        let has_run = self
+            .slots
+            .usage(pid)
+            .is_some_and(|last| usage.cpu > last.cpu);
+        let runnable = (has_run && threads.len() > 1).then(|| cpus::runnable_threads(pid));
+        self.slots.count_threads(pid, runnable.unwrap_or(1));
         // `D`: it pages its code in. `t`: it stops for the tracer.
         let is_runnable =
             |tid: &i32| matches!(stat::field(*tid, Field::State), Some('R' | 'D' | 't'));
@@ -247,6 +253,8 @@ impl Placer {
         if let Some(body) = deputy.host.bodies.take_new(deputy.pid)
             && let Some(mut usage) = self.usage(deputy.pid)
         {
+            let runnable = deputy.host.bodies.runnable(deputy.pid);
+            self.slots.count_threads(deputy.pid, runnable.unwrap_or(1));
             usage.cpu += body.cpu;
             (usage.memory, usage.traffic) = (body.memory, deputy.traffic().totals().traffic);
             self.report(|slots, now| slots.sampled(deputy.pid, usage, || true, now));

@@ -44,7 +44,7 @@ impl Placement {
         }
     }
 
-    fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
+    pub(super) fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
         self.tell_placer(|placer| placer.report(report));
     }
 
@@ -73,6 +73,13 @@ impl Placement {
         let owes_error = deputy.is_some_and(|deputy| deputy.write_errors().has_any());
         // At home a guest would get its seccomp filters from the kernel, and could never leave again.
         let has_filters = deputy.is_some_and(|deputy| !lock(&deputy.filters).is_empty());
+        let bound_to = deputy
+            .filter(|_| has_filters || owes_error)
+            .map(|deputy| deputy.host.node);
+        if let Some(host) = self.claim_for_named_host(core, pid, bound_to) {
+            self.start(core, program, Ok(host));
+            return self.take_steps(core);
+        }
         let gets_slot = !drives && !has_filters && !owes_error && core.has_started();
         let at = match self.placer.as_mut().filter(|_| gets_slot) {
             Some(placer) => {
@@ -96,6 +103,29 @@ impl Placement {
         }
         // Before the next event: the choice may have decided for other processes, too.
         self.take_steps(core);
+    }
+
+    /// Returns the job's named host, if the program of process `pid` is to start there. The process may be `bound_to` a node.
+    fn claim_for_named_host(
+        &mut self,
+        core: &mut Core,
+        pid: i32,
+        bound_to: Option<u32>,
+    ) -> Option<Arc<Host>> {
+        let (node, all) = (
+            self.job.setup.named_host()?.node,
+            self.parallelism.as_mut()?,
+        );
+        let nature = all.judge(pid, pid == core.command())?;
+        bound_to.is_none_or(|own| own == node).then_some(())?;
+        let host = self.named.claim(core, pid, nature)?;
+        all.counts_host(pid, self.job.procfs.cpus.allowed_on(&host));
+        self.tell_placer(|placer| placer.executed(pid));
+        self.report(|slots, now| {
+            slots.release(pid, false, now);
+            slots.settle(pid, NodeId(node.into()));
+        });
+        Some(host)
     }
 
     /// Starts a program on a host, or at home for a reason.

@@ -13,6 +13,7 @@ use sys::pidfd;
 use sys::proc_text::fdinfo::FdInfo;
 use sys::thread::lock;
 
+use crate::cpus::files::CpuFile;
 use crate::process::deputy::Deputy;
 use crate::process::parts::Part;
 
@@ -50,7 +51,9 @@ impl OpenFiles {
         let own = OpenFiles::default();
         for (fd, link) in sys::proc_text::links(pid) {
             let link = link.to_string_lossy();
-            if let Some(named) = Named::parse(&link) {
+            if CpuFile::named(&link).is_some() {
+                own.note(fd, !is_read_in_part(pid, fd));
+            } else if let Some(named) = Named::parse(&link) {
                 own.note(fd, true);
                 if !named.file.is_positional()
                     && is_read_in_part(pid, fd)

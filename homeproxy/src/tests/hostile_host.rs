@@ -279,6 +279,7 @@ fn control(host: &Host) -> Lane {
         begins_at_home: false,
         shares_pages: true,
         processor: Vec::new(),
+        cpus: Default::default(),
     };
     protocol::messages::control::encode(&ready, control.begin()).expect("a message");
     control.send(Kind::Control, 0).expect("a frame");

@@ -312,6 +312,7 @@ impl Tracer {
         for (index, link) in links.into_iter().enumerate() {
             let (outer, tid) = body.threads[index];
             let outer = HostTid::from_kernel(outer);
+            self.supervisor.cpus.arrive(image.placement, tid, outer);
             let mut thread = Thread::new(tid, outer, Arc::clone(&process), link);
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;

@@ -215,6 +215,7 @@ fn main() {
         begins_at_home: false,
         shares_pages: false,
         processor,
+        cpus: Default::default(),
     };
     send(&mut control, Kind::Control, 0, &encoded(&ready));
     let body = loop {

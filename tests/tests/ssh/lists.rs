@@ -83,6 +83,14 @@ fn a_long_login_is_shown_on_a_terminal_only() {
 }
 
 #[test]
+fn one_named_host_gets_the_threaded_programs() {
+    prints(
+        "for way in '--ssh box' '--on box' ''; do mosexec -vj $way xz -T0 < /dev/null 2>&1 > packed | grep 'starts on box' | wc -l; done",
+        "1\n1\n0\n",
+    );
+}
+
+#[test]
 fn a_long_job_with_idle_hosts_says_why() {
     prints(
         "printf 'all:\\n\\t@-timeout 12 nice sh -c \"while :; do :; done\"' > Makefile

@@ -56,25 +56,25 @@ impl Default for Terms {
     }
 }
 
-/// A number of processes for each node.
+/// A number of processes or slots for each node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Counts(BTreeMap<NodeId, f64>);
 
 impl Counts {
-    pub(super) fn of(nodes: impl Iterator<Item = NodeId>) -> Counts {
+    pub(super) fn of(nodes: impl Iterator<Item = (NodeId, f64)>) -> Counts {
         let mut counts = Counts::default();
-        nodes.for_each(|node| counts.add(node));
+        nodes.for_each(|(node, count)| counts.add(node, count));
         counts
     }
 
-    pub(super) fn add(&mut self, node: NodeId) {
-        *self.0.entry(node).or_default() += 1.0;
+    pub(super) fn add(&mut self, node: NodeId, count: f64) {
+        *self.0.entry(node).or_default() += count;
     }
 
-    /// Returns the same with one fewer on `node`.
-    pub(super) fn without(&self, node: NodeId) -> Counts {
+    /// Returns the same with `count` fewer on `node`.
+    pub(super) fn without(&self, node: NodeId, count: f64) -> Counts {
         let mut counts = self.clone();
-        counts.0.insert(node, (self.on(node) - 1.0).max(0.0));
+        counts.0.insert(node, (self.on(node) - count).max(0.0));
         counts
     }
 
@@ -87,6 +87,8 @@ impl Counts {
 pub(super) struct Request<'a> {
     pub(super) executable: Executable,
     pub(super) usage: Usage,
+    /// Its threads that compute.
+    pub(super) threads: f64,
     /// Where it is.
     pub(super) here: NodeId,
     /// The slots that the job's other processes hold.
@@ -309,7 +311,8 @@ impl Nodes {
             request.taken.on(self.home).max(request.pool.on(self.home)),
         );
         let is_idle = |home: &Node| {
-            ours + home.others() < self.terms.leave_above * cores && home.fits(&request.usage)
+            ours + (request.threads - 1.0) + home.others() < self.terms.leave_above * cores
+                && home.fits(&request.usage)
         };
         self.all.get(&self.home).is_some_and(is_idle)
             && self.left_at_home(request) >= IDLE_SHARE * cores
@@ -347,8 +350,8 @@ impl Nodes {
         } else {
             cores
         };
-        let crowding = (ours + node.others() + 1.0).max(least) / left;
-        let cpu = usage.cpu * f64::from(home.offer.load.speed / load.speed);
+        let crowding = (ours + node.others() + request.threads).max(least) / left;
+        let cpu = usage.cpu / request.threads * f64::from(home.offer.load.speed / load.speed);
         let starting = self
             .route(id)
             .filter(|_| starts)

@@ -265,3 +265,38 @@ fn nothing_leaves_below_the_configured_load() {
         [3, 1]
     );
 }
+
+#[test]
+fn a_process_holds_a_slot_for_each_thread_that_computes() {
+    let beside = |samples: &[u32]| {
+        let mut offers = offers(3, Link::LOOPBACK);
+        offers.iter_mut().for_each(|offer| offer.load.cores = 4);
+        let mut job = Job::new(&offers, true);
+        job.learn("cc1", compiler()).spawn([2], "xz").steps();
+        job.0.settle(2, NodeId(1));
+        for runnable in samples {
+            job.compute(2, 2.0).0.count_threads(2, *runnable);
+        }
+        let idle = job.0.occupancy().idle_cores;
+        let [_, with_it, _] = job.spawn(3..7, "cc1").spread();
+        (idle, with_it > 1)
+    };
+    assert_eq!(beside(&[4, 4]), (4.0, false));
+    assert_eq!(beside(&[1, 4]), (7.0, true));
+    assert_eq!(beside(&[4, 4, 0]), (7.0, true));
+}
+
+#[test]
+fn threads_are_worth_a_move_to_more_cores() {
+    let mut offers = offers(2, Link::LOOPBACK);
+    offers[1].load.cores = 4;
+    let mut job = Job::new(&offers, false);
+    job.spawn([2], "xz").steps();
+    assert_eq!(job.compute(2, 2.0).spread(), [1, 0]);
+    assert!(job.0.better_nodes(NOW + PLACING_FOR).is_empty());
+    (0..2).for_each(|_| job.0.count_threads(2, 4));
+    assert_eq!(
+        job.0.better_nodes(NOW + PLACING_FOR),
+        [(2, NodeId(1))].into()
+    );
+}

@@ -128,6 +128,18 @@ pub struct Jobs {
     pub number: Option<u32>,
     /// The tools of the user's configuration.
     pub tools: Vec<Tool>,
+    /// `None`: the user has named no host, or several.
+    #[serde(default)]
+    pub host: Option<NamedHost>,
+}
+
+/// The host on which the threaded programs of a job with `--jobs` run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NamedHost {
+    /// Its number.
+    pub node: u32,
+    /// A directory that the home proxy may make, for a copy of the host's topology. Its guard removes it.
+    pub directory: OsString,
 }
 
 /// When a job is saved, and where.
@@ -176,6 +188,11 @@ pub enum Right {
 }
 
 impl Setup {
+    /// The host for threaded programs, if the job has one.
+    pub fn named_host(&self) -> Option<&NamedHost> {
+        self.jobs.as_ref()?.host.as_ref()
+    }
+
     /// Whether a report or a timeline is wanted.
     pub fn is_profiled(&self) -> bool {
         self.report || self.timeline.is_some()

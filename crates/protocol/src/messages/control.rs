@@ -245,6 +245,8 @@ pub enum ToHome {
         shares_pages: bool,
         /// Features of this node's processors, by the names of `/proc/cpuinfo`.
         processor: Vec<String>,
+        /// Its CPUs.
+        cpus: super::cpus::HostCpus,
     },
     /// A signal waits for a thread that is in a forwarded call: interrupt the call.
     Interrupt {

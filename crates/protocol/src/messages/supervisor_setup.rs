@@ -36,6 +36,9 @@ pub struct RuntimeSetup {
     /// Whether home's kernel has guard pages, madvise(2) MADV_GUARD_INSTALL.
     #[serde(default, skip_serializing_if = "is_default")]
     pub guard_pages: bool,
+    /// Guests run only on CPUs with lower numbers, if the node has any for them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpus_below: Option<u16>,
     /// Whether statistics are kept and reported to home.
     pub stats: bool,
     /// Whether lanes report how long their threads have [waited](super::waited).

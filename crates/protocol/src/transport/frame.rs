@@ -152,6 +152,8 @@ pub enum Kind {
     Granted = 51,
     /// Home to host, in the place of [`AskBody`](Self::AskBody): what has the flight recorder? The bytes of the answer are JSON.
     AskRecording = 52,
+    /// Home to host, likewise: a [question about CPUs](crate::messages::cpus::CpuQuestion).
+    AskCpus = 53,
 }
 
 impl Kind {
@@ -221,7 +223,7 @@ mod tests {
             .filter(|n| Kind::from_number(*n).is_some())
             .collect();
         let reserved = [2, 6, 8, 21, 22, 23, 30, 31, 33, 39, 40, 41, 42, 43, 45];
-        let expected = (1..=52).filter(|number| !reserved.contains(number));
+        let expected = (1..=53).filter(|number| !reserved.contains(number));
         assert_eq!(known, expected.collect::<Vec<u16>>());
         assert!(
             known

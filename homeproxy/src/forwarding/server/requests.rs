@@ -216,6 +216,10 @@ impl Server<'_> {
         thread.is_forking.store(false, Ordering::SeqCst);
         drop(births);
         *lock(&thread.newborn) = None;
+        if let Ok(child @ 1..) = i32::try_from(result) {
+            let parent = (thread.deputy.pid, thread.tid);
+            self.job.procfs.cpus.inherit(parent, child, is_thread);
+        }
         self.answer_call(frame, thread, (&call, ask), result, slot)
     }
 
@@ -226,6 +230,10 @@ impl Server<'_> {
             return self.answer(frame, GONE, Some(thread));
         };
         let (job, deputy) = (self.job, &thread.deputy);
+        let reads_number = || job.debuggers.reads_cpu_number(deputy.pid);
+        job.procfs
+            .cpus
+            .pin_ahead(deputy, &captured.image, reads_number);
         if job.takes_snapshots_on(self.host) && captured.image.departure != 0 {
             job.keep_snapshot(deputy, Stored::of_departure(&captured));
         }
