@@ -172,7 +172,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         node,
         pid,
         post_copy,
-        begins_at_home,
+        has_better_processor,
         shares_pages,
         processor,
         cpus,
@@ -180,7 +180,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     {
         let abilities = Abilities {
             post_copy,
-            begins_at_home,
+            has_better_processor,
             shares_pages,
             processor,
             cpus,
