@@ -80,6 +80,12 @@ fn a_command_counts_the_named_host_by_all_means_and_only_under_the_option() {
 }
 
 #[test]
+fn a_better_processor_is_counted_but_its_features_are_not_shown() {
+    each_prints(&[0, 1], &[("sed 's/ avx2 / /; s/ sse4_2 / /' /proc/cpuinfo > lesser; mount --bind lesser /proc/cpuinfo
+             count wide; wide ./cpus pin; wide cat /proc/cpuinfo | grep ' sse4_2 ' | wc -l", "2 of all\npinned\n0")]);
+}
+
+#[test]
 fn pins_hold_on_the_host_and_outlast_a_stay_at_home() {
     each_prints(&[0, 1], &[
         ("wide taskset -c 1 ./cpus second; wide taskset -c 1 sh -c './cpus second; :'", "second\nsecond"),

@@ -278,8 +278,8 @@ fn a_process_holds_a_slot_for_each_thread_that_computes() {
             job.compute(2, 2.0).0.count_threads(2, *runnable);
         }
         let idle = job.0.occupancy().idle_cores;
-        let [_, with_it, _] = job.spawn(3..7, "cc1").spread();
-        (idle, with_it > 1)
+        let [_, with_it, _] = job.spawn(3..10, "cc1").spread();
+        (idle, with_it == 4)
     };
     assert_eq!(beside(&[4, 4]), (4.0, false));
     assert_eq!(beside(&[1, 4]), (7.0, true));
