@@ -4,5 +4,6 @@ pub mod baseline;
 pub mod cgroup;
 pub mod copy_on_write;
 pub mod cpu_quota;
+pub mod cpus;
 pub mod io_calls;
 pub mod memory;

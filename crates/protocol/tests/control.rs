@@ -98,6 +98,7 @@ fn to_home() -> impl Strategy<Value = ToHome> {
                     post_copy,
                     has_better_processor,
                     processor,
+                    cpus: Default::default(),
                 }
             }),
         (body(), any::<[u8; 15]>())
@@ -286,6 +287,7 @@ fn numbers_of_messages_do_not_change() {
             has_better_processor: false,
             shares_pages: true,
             processor: Vec::new(),
+            cpus: Default::default(),
         },
         ToHome::Interrupt { tid, request: 0 },
         ToHome::BodyExited {

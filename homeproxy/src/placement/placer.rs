@@ -9,7 +9,7 @@ use cluster::program::{Executable, Program};
 use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
 use node::api::job::HOME_NODE;
 use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
-use node::resources::io_calls;
+use node::resources::{cpus, io_calls};
 use sys::proc_text::stat::{self, Field};
 use sys::proc_text::status_field;
 
@@ -240,6 +240,12 @@ impl Placer {
             usage.inherited = self.measure_inherited(pid, None).unwrap_or(0);
             self.note_files(pid);
         }
+        let has_run = self
+            .slots
+            .usage(pid)
+            .is_some_and(|last| usage.cpu > last.cpu);
+        let runnable = (has_run && threads.len() > 1).then(|| cpus::runnable_threads(pid));
+        self.slots.count_threads(pid, runnable.unwrap_or(1));
         // `D`: it pages its code in. `t`: it stops for the tracer.
         let is_runnable =
             |tid: &i32| matches!(stat::field(*tid, Field::State), Some('R' | 'D' | 't'));
@@ -253,6 +259,8 @@ impl Placer {
         if let Some(body) = deputy.host.bodies.take_new(deputy.pid)
             && let Some(mut usage) = self.usage(deputy.pid)
         {
+            let runnable = deputy.host.bodies.runnable(deputy.pid);
+            self.slots.count_threads(deputy.pid, runnable.unwrap_or(1));
             usage.cpu += body.cpu;
             (usage.memory, usage.traffic) = (body.memory, deputy.traffic().totals().traffic);
             usage.inherited = self

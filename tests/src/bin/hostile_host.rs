@@ -215,6 +215,7 @@ fn main() {
         has_better_processor: false,
         shares_pages: false,
         processor,
+        cpus: Default::default(),
     };
     send(&mut control, Kind::Control, 0, &encoded(&ready));
     let body = loop {
