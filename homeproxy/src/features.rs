@@ -35,7 +35,7 @@ impl Features {
             job: Arc::clone(job),
             placement: Placement::new(job),
             attachers: Attachers::new(&job.mapped.shared),
-            trials: Trials::new(&job.mapped.shared),
+            trials: Trials::new(&job.mapped.shared, &job.templates),
             checkpoints: Checkpoints::new(job, core, saver, restart),
             evacuations: Evacuations::new(&job.mapped.shared.coherence),
             losses: Losses::new(job),
@@ -150,6 +150,7 @@ impl Features {
             } => self.placement.offered(&offers, terms, cores, expected),
             Request::Tokens => self.placement.distribute_tokens(),
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
+            Request::TemplatesSent { pool } => self.placement.templates_sent(pool),
             Request::Replacement { host } => self.placement.replace_node(core, &host),
             Request::SplitPool { worker, done } => {
                 spawned_pools::split(core, &self.job, &self.placement.pool_of(worker), &done);

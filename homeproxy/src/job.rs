@@ -19,6 +19,7 @@ use crate::accounting::idle_time::IdleTime;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
 use crate::confined::Confined;
+use crate::cpus::Cpus;
 use crate::delegations::history::History;
 use crate::delegations::{Delegations, Inherited};
 use crate::files::distribution::Distribution;
@@ -35,6 +36,7 @@ use crate::migration::deputy_memory::DeputyMemory;
 use crate::migration::to_home::postcopy::Arrivals;
 use crate::migration::to_home::precopy::Approaches;
 use crate::migration::to_host::precopy::Precopies;
+use crate::migration::to_host::templates::Templates;
 use crate::process::deputies::Deputies;
 use crate::procfs::Procfs;
 use crate::shared_memory::shared_files::SharedFiles;
@@ -100,6 +102,8 @@ pub(crate) struct Job {
     pub(crate) precopies: Precopies,
     /// Pre-copy of processes that are to come home.
     pub(crate) approaches: Approaches,
+    /// Memory that forked processes have in common, on their hosts.
+    pub(crate) templates: Arc<Templates>,
 }
 
 impl Job {
@@ -151,6 +155,7 @@ impl Job {
             calls: 0.into(),
             parts: Parts::default(),
             procfs: Procfs {
+                cpus: Cpus::new(&setup),
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
                 accounts: Arc::clone(&accounts),
@@ -171,6 +176,7 @@ impl Job {
             arrivals: Arrivals::new(setup.post_copy),
             precopies: Precopies::default(),
             approaches: Approaches::default(),
+            templates: Arc::default(),
 
             inbox,
             deputies,

@@ -2,8 +2,10 @@
 
 pub(crate) mod ask_daemon;
 mod job_node;
+mod named_host;
 pub(crate) mod offers;
 mod placer;
+mod pool_moves;
 pub(crate) mod prefetch;
 mod program_usage;
 mod send_back;
@@ -16,6 +18,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use cluster::load::NodeId;
 use cluster::program::Executable;
 use cluster::slots::{Offer, Terms};
 use image::capture::peak_memory;
@@ -28,7 +31,9 @@ use crate::job::Job;
 use crate::parallelism::Parallelism;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
+use named_host::NamedHost;
 use placer::Placer;
+use pool_moves::PoolMoves;
 use program_usage::{End, Needs, mapped_bytes};
 use send_back::SendBack;
 pub(crate) use shuffle::Shuffle;
@@ -37,6 +42,7 @@ pub(crate) use shuffle::Shuffle;
 pub(crate) struct Placement {
     job: Arc<Job>,
     node: JobNode,
+    named: NamedHost,
     /// Gives processes their slots; `None`: they start where their job or their parent runs.
     placer: Option<Placer>,
     /// `None`: the job does not have `--jobs`.
@@ -47,6 +53,7 @@ pub(crate) struct Placement {
     waiting: HashMap<i32, Program>,
     /// Processes whose program is known to gain nothing on a host, so that nothing is learned from its end.
     helpers: HashSet<i32>,
+    pool_moves: PoolMoves,
     send_back: SendBack,
 }
 
@@ -55,11 +62,13 @@ impl Placement {
         Placement {
             job: Arc::clone(job),
             node: JobNode::new(job),
+            named: NamedHost::new(job),
             placer: Placer::of(job),
             parallelism: Parallelism::of(&job.setup, job.cache.as_deref(), &job.inbox),
             needs: Needs::new(job.setup.cluster.is_some()),
             waiting: HashMap::new(),
             helpers: HashSet::new(),
+            pool_moves: PoolMoves::default(),
             send_back: SendBack::new(job),
         }
     }
@@ -91,6 +100,11 @@ impl Placement {
     /// A node has been prepared for an executable, unless its host has failed to start.
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
         self.tell_placer(|placer| placer.prepared(node, executable));
+    }
+
+    /// Takes in [`Request::TemplatesSent`](crate::inbox::Request::TemplatesSent).
+    pub(crate) fn templates_sent(&mut self, pool: u64) {
+        self.pool_moves.prepared(pool);
     }
 
     /// Makes the node of `host` that of the job.
@@ -125,7 +139,10 @@ impl Placement {
         let Some(placer) = &self.placer else { return };
         let better = placer.slots().better_nodes(self.job.began.elapsed());
         for process in all {
-            process.better = better.get(&process.pid).map(|node| node.0 as u32);
+            let usage = placer.slots().usage(process.pid).unwrap_or_default();
+            if !self.named.keeps(process.pid, usage.cpu) {
+                process.better = better.get(&process.pid).map(|node| node.0 as u32);
+            }
         }
     }
 
@@ -172,15 +189,20 @@ impl Placement {
 impl Feature for Placement {
     fn hear(&mut self, core: &mut Core, event: &Event) {
         self.send_back.hear(core, event);
+        self.named.hear(core, event);
         match *event {
             Event::Born { pid, parent } => {
                 self.tell_placer(|placer| placer.forked(pid, parent));
+                if let Some(node) = self.named.keep_child(core, pid, parent) {
+                    self.report(|slots, _| slots.settle(pid, NodeId(node.into())));
+                }
                 self.parallelism
                     .iter_mut()
                     .for_each(|all| all.forked(pid, parent));
             }
             Event::Executed { pid, was_guest } => {
                 self.helpers.remove(&pid);
+                self.pool_moves.forget(pid);
                 self.needs.executed(pid, was_guest);
             }
             Event::Departs { pid, spent } => self.needs.departs(pid, spent),
@@ -202,9 +224,11 @@ impl Feature for Placement {
     }
 
     fn forget(&mut self, gone: Gone) {
+        self.named.forget(gone);
         if let Gone::Process { pid, was_killed } = gone {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
+            self.pool_moves.forget(pid);
             self.needs.forget(pid);
             self.send_back.forget(pid);
             self.tell_placer(|placer| placer.ended(pid));
@@ -215,10 +239,12 @@ impl Feature for Placement {
     }
 
     fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        self.named.poll(core);
         self.place_admitted(core);
         self.take_steps(core);
         self.sample(core);
         self.take_steps(core);
+        self.move_to_slots(core);
         let due = [
             self.send_back.poll(core, &self.node),
             self.placer.as_ref().and_then(Placer::until),

@@ -23,6 +23,7 @@ use sys::thread::lock;
 
 use crate::background::Helpers;
 use crate::coherence::{self, Coherence};
+use crate::cpus::GuestCpus;
 use crate::files::cache_writer::CacheWriter;
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
@@ -35,6 +36,7 @@ use crate::forwarding::trace;
 use crate::guest::{Process, Thread, Threads};
 use crate::home::Home;
 use crate::migration::home_clocks::HomeClocks;
+use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
@@ -61,6 +63,7 @@ pub(crate) struct Supervisor {
     /// Threads for the workers of all listeners.
     pub(crate) workers: Helpers,
     pub(crate) clocks: Mutex<HomeClocks>,
+    pub(crate) cpus: GuestCpus,
     /// User id that guests see.
     pub(crate) uid: u32,
     /// A guest has changed its user ids: from then on home is asked for those of the sender of a
@@ -74,8 +77,6 @@ pub(crate) struct Supervisor {
     pub(crate) observed: bool,
     /// Home's vDSO, if it differs from this node's.
     pub(crate) vdso: Option<HomeVdso>,
-    /// Why programs that were started here cannot migrate home, if they cannot.
-    pub(crate) keeps: Option<String>,
     pub(crate) guard_pages: GuardPages,
     /// See [`sys::features::loses_answers`].
     pub(crate) loses_answers: bool,
@@ -93,6 +94,8 @@ pub(crate) struct Supervisor {
     pub(crate) writes_behind: bool,
     /// Whether home keeps snapshots of the guests.
     pub(crate) survive: bool,
+    /// Memory that forked guests have in common.
+    pub(crate) templates: Templates,
     /// Of all pipes between guests.
     pub(crate) shortcuts: Shortcuts,
     /// Files that guests share.
@@ -121,6 +124,7 @@ impl Supervisor {
         bodies: Ids,
         bell: Bell,
         userfaults: Option<std::fs::File>,
+        cpus: GuestCpus,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
         let userfaults = userfaults.filter(|_| setup.post_copy).map(Arc::new);
         let storage = &setup.storage;
@@ -138,18 +142,16 @@ impl Supervisor {
         }));
         let is_other = protocol::fault_injection::point("same-vdso").is_err();
         let vdso = HomeVdso::new(&setup.vdso, &files, is_other).context("copy home's vDSO")?;
-        let keeps = match protocol::fault_injection::point("same-processor") {
-            Ok(()) => processor::keeps_what_began(&processor::features(), &setup.processor),
-            Err(fault) => Some(fault.to_string()),
-        };
         let (home, receiver) = Home::connect(setup, &delegations)?;
         let ready = ToHome::Ready {
             node: setup.node,
             pid: std::process::id(),
             post_copy: userfaults.is_some() && cpu_quota::allows_post_copy(),
-            begins_at_home: keeps.is_some(),
+            has_better_processor: processor::is_better(&processor::features(), &setup.processor)
+                || protocol::fault_injection::point("same-processor").is_err(),
             shares_pages: coherence::is_possible(),
             processor: own_processor(),
+            cpus: cpus.describe(),
         };
         home.send(&ready)
             .context("report to home that this node is ready")?;
@@ -165,13 +167,13 @@ impl Supervisor {
             helpers: Helpers::new("helper"),
             workers: Helpers::new("worker"),
             clocks: Mutex::default(),
+            cpus,
             uid: setup.uid,
             ids_changed: false.into(),
             stats: setup.stats,
             times_waits: setup.times_waits,
             observed: setup.stats || trace::is_logged(),
             vdso,
-            keeps,
             guard_pages: GuardPages {
                 at_home: setup.guard_pages,
                 here: sys::guard_pages::are_supported()
@@ -194,6 +196,7 @@ impl Supervisor {
             delegations,
             writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
             survive: setup.survive,
+            templates: Templates::default(),
             shortcuts: Shortcuts::default(),
             coherence: OnceLock::new(),
             spare: Mutex::default(),
@@ -203,7 +206,11 @@ impl Supervisor {
 
     /// Receives the image that home sends on `link`, and finds or fetches its files.
     pub(crate) fn arrival(&self, mut link: CallLane) -> Result<Arrival, LaneError> {
-        let ([signals, program], image, pages) = link.receive_image()?;
+        let ([signals, program, template], mut image, mut pages) = link.receive_image()?;
+        let template = (template != 0).then_some(template);
+        if let Some(number) = template {
+            self.templates.complete(number, &mut image, &mut pages)?;
+        }
         let granted = link.granted.take().unwrap_or_default();
         let files = image
             .files
@@ -220,6 +227,7 @@ impl Supervisor {
         }
         Ok(Arrival {
             granted,
+            template,
             program: u32::try_from(program).ok(),
             is_apart,
             signals: signals & !(HIGH_DESCRIPTORS | RUNS_APART),

@@ -90,14 +90,15 @@ fn to_home() -> impl Strategy<Value = ToHome> {
             any::<bool>(),
             prop::collection::vec(".*", 0..4)
         )
-            .prop_map(|(node, pid, post_copy, begins_at_home, processor)| {
+            .prop_map(|(node, pid, post_copy, has_better_processor, processor)| {
                 ToHome::Ready {
                     shares_pages: true,
                     node,
                     pid,
                     post_copy,
-                    begins_at_home,
+                    has_better_processor,
                     processor,
+                    cpus: Default::default(),
                 }
             }),
         (body(), any::<[u8; 15]>())
@@ -283,9 +284,10 @@ fn numbers_of_messages_do_not_change() {
             node: 0,
             pid: 0,
             post_copy: false,
-            begins_at_home: false,
+            has_better_processor: false,
             shares_pages: true,
             processor: Vec::new(),
+            cpus: Default::default(),
         },
         ToHome::Interrupt { tid, request: 0 },
         ToHome::BodyExited {

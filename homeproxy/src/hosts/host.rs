@@ -15,6 +15,7 @@ use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
 use protocol::messages::control::ToHost;
+use protocol::messages::cpus::HostCpus;
 use protocol::messages::shared_objects::FromHome;
 use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
@@ -88,12 +89,13 @@ pub(crate) struct Host {
 pub(crate) struct Abilities {
     /// Whether pages may follow a process that migrates there.
     pub(crate) post_copy: bool,
-    /// Whether programs for it begin at home: its processors can do more than home's.
-    pub(crate) begins_at_home: bool,
+    /// Whether its processors have a feature that the C library uses and home's lack.
+    pub(crate) has_better_processor: bool,
     /// Whether its guests can share memory with guests of other hosts.
     pub(crate) shares_pages: bool,
     /// Features of its processors, by the names of `/proc/cpuinfo`.
     pub(crate) processor: Vec<String>,
+    pub(crate) cpus: HostCpus,
 }
 
 /// How many messages about shared objects home and one host have exchanged.
@@ -205,9 +207,9 @@ impl Host {
         self.abilities().is_some_and(|can| can.post_copy)
     }
 
-    /// Whether programs for it begin at home: its processors can do more than home's.
-    pub(crate) fn begins_at_home(&self) -> bool {
-        self.abilities().is_some_and(|can| can.begins_at_home)
+    /// Whether its processors have a feature that the C library uses and home's lack.
+    pub(crate) fn has_better_processor(&self) -> bool {
+        self.abilities().is_some_and(|can| can.has_better_processor)
     }
 
     /// Whether this is the *near host*: a runtime on the home node, for processes that share memory with guests

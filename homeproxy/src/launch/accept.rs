@@ -172,16 +172,18 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         node,
         pid,
         post_copy,
-        begins_at_home,
+        has_better_processor,
         shares_pages,
         processor,
+        cpus,
     }) = first
     {
         let abilities = Abilities {
             post_copy,
-            begins_at_home,
+            has_better_processor,
             shares_pages,
             processor,
+            cpus,
         };
         if node != host.node || !host.take_control(sender, abilities) {
             return tracing::warn!(

@@ -44,7 +44,7 @@ impl Placement {
         }
     }
 
-    fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
+    pub(super) fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
         self.tell_placer(|placer| placer.report(report));
     }
 
@@ -73,6 +73,13 @@ impl Placement {
         let owes_error = deputy.is_some_and(|deputy| deputy.write_errors().has_any());
         // At home a guest would get its seccomp filters from the kernel, and could never leave again.
         let has_filters = deputy.is_some_and(|deputy| !lock(&deputy.filters).is_empty());
+        let bound_to = deputy
+            .filter(|_| has_filters || owes_error)
+            .map(|deputy| deputy.host.node);
+        if let Some(host) = self.claim_for_named_host(core, pid, bound_to) {
+            self.start(core, program, Ok(host));
+            return self.take_steps(core);
+        }
         let gets_slot = !drives && !has_filters && !owes_error && core.has_started();
         let at = match self.placer.as_mut().filter(|_| gets_slot) {
             Some(placer) => {
@@ -96,6 +103,29 @@ impl Placement {
         }
         // Before the next event: the choice may have decided for other processes, too.
         self.take_steps(core);
+    }
+
+    /// Returns the job's named host, if the program of process `pid` is to start there. The process may be `bound_to` a node.
+    fn claim_for_named_host(
+        &mut self,
+        core: &mut Core,
+        pid: i32,
+        bound_to: Option<u32>,
+    ) -> Option<Arc<Host>> {
+        let (node, all) = (
+            self.job.setup.named_host()?.node,
+            self.parallelism.as_mut()?,
+        );
+        let nature = all.judge(pid, pid == core.command())?;
+        bound_to.is_none_or(|own| own == node).then_some(())?;
+        let host = self.named.claim(core, pid, nature)?;
+        all.counts_host(pid, self.job.procfs.cpus.allowed_on(&host));
+        self.tell_placer(|placer| placer.executed(pid));
+        self.report(|slots, now| {
+            slots.release(pid, false, now);
+            slots.settle(pid, NodeId(node.into()));
+        });
+        Some(host)
     }
 
     /// Starts a program on a host, or at home for a reason.
@@ -175,11 +205,16 @@ impl Placement {
                     Step::Prepare(node, executable) => {
                         self.tell_placer(|placer| placer.prepare(node.0 as u32, executable))
                     }
-                    Step::Move(moves) => moves
-                        .into_iter()
-                        .for_each(|(pid, node)| self.move_to_slot(core, pid, node)),
+                    Step::Move(moves) => self.pool_moves.prepare(&self.job, moves),
                 }
             }
+        }
+    }
+
+    /// Begins the moves that are prepared.
+    pub(super) fn move_to_slots(&mut self, core: &mut Core) {
+        for (pid, node) in self.pool_moves.take_due(core) {
+            self.move_to_slot(core, pid, node);
         }
     }
 
@@ -212,7 +247,7 @@ impl Placement {
                     placer.report(|slots, now| slots.release(pid, false, now));
                     self.start_waiting(core, pid, Err(Reason::CannotWait));
                 }
-            } else if !core.is_busy(pid) && !core.is_beginning(pid) {
+            } else if !core.is_busy(pid) && !self.pool_moves.has(pid) {
                 let deputy = core.deputy(pid);
                 let node = deputy.map_or(HOME, |deputy| NodeId(deputy.host.node.into()));
                 if placer.slots().node(pid) != Some(node) {

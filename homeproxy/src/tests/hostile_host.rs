@@ -276,9 +276,10 @@ fn control(host: &Host) -> Lane {
         node: 2,
         pid: 1,
         post_copy: true,
-        begins_at_home: false,
+        has_better_processor: false,
         shares_pages: true,
         processor: Vec::new(),
+        cpus: Default::default(),
     };
     protocol::messages::control::encode(&ready, control.begin()).expect("a message");
     control.send(Kind::Control, 0).expect("a frame");

@@ -205,6 +205,16 @@ impl Tracer {
             pages: &arrival.pages,
             files: &arrival.files,
         };
+        let prepared = match arrival.template {
+            Some(number) => {
+                // A pre-copy that has brought nothing of use.
+                if let Some((unused, _)) = prepared {
+                    unused.discard();
+                }
+                Some(self.zygotes.fork(&self.init, number, image)?)
+            }
+            None => prepared,
+        };
         body::rebuild(&mut self.init, shipment, ground, prepared)
     }
 
@@ -276,7 +286,6 @@ impl Tracer {
             );
         }
         process.held = image.held.into();
-        process.began_here = image.departure == 0;
         process.lock_right = image.lock_right;
         process.filters = std::mem::take(&mut image.filters).into();
         process.unheld_locks = Unheld::of(&image, self.held_locks(&image));
@@ -312,6 +321,7 @@ impl Tracer {
         for (index, link) in links.into_iter().enumerate() {
             let (outer, tid) = body.threads[index];
             let outer = HostTid::from_kernel(outer);
+            self.supervisor.cpus.arrive(image.placement, tid, outer);
             let mut thread = Thread::new(tid, outer, Arc::clone(&process), link);
             thread.spent = spent(image.threads[index].spent);
             let unfinished = image.threads[index].unfinished;

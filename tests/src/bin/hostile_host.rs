@@ -212,9 +212,10 @@ fn main() {
         node,
         pid: 1,
         post_copy: false,
-        begins_at_home: false,
+        has_better_processor: false,
         shares_pages: false,
         processor,
+        cpus: Default::default(),
     };
     send(&mut control, Kind::Control, 0, &encoded(&ready));
     let body = loop {

@@ -56,25 +56,25 @@ impl Default for Terms {
     }
 }
 
-/// A number of processes for each node.
+/// A number of processes or slots for each node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Counts(BTreeMap<NodeId, f64>);
 
 impl Counts {
-    pub(super) fn of(nodes: impl Iterator<Item = NodeId>) -> Counts {
+    pub(super) fn of(nodes: impl Iterator<Item = (NodeId, f64)>) -> Counts {
         let mut counts = Counts::default();
-        nodes.for_each(|node| counts.add(node));
+        nodes.for_each(|(node, count)| counts.add(node, count));
         counts
     }
 
-    pub(super) fn add(&mut self, node: NodeId) {
-        *self.0.entry(node).or_default() += 1.0;
+    pub(super) fn add(&mut self, node: NodeId, count: f64) {
+        *self.0.entry(node).or_default() += count;
     }
 
-    /// Returns the same with one fewer on `node`.
-    pub(super) fn without(&self, node: NodeId) -> Counts {
+    /// Returns the same with `count` fewer on `node`.
+    pub(super) fn without(&self, node: NodeId, count: f64) -> Counts {
         let mut counts = self.clone();
-        counts.0.insert(node, (self.on(node) - 1.0).max(0.0));
+        counts.0.insert(node, (self.on(node) - count).max(0.0));
         counts
     }
 
@@ -87,12 +87,24 @@ impl Counts {
 pub(super) struct Request<'a> {
     pub(super) executable: Executable,
     pub(super) usage: Usage,
+    /// Its threads that compute.
+    pub(super) threads: f64,
     /// Where it is.
     pub(super) here: NodeId,
     /// The slots that the job's other processes hold.
     pub(super) taken: &'a Counts,
     /// The other workers of its pool, also those that sleep.
     pub(super) pool: &'a Counts,
+}
+
+impl Request<'_> {
+    /// Returns the memory that the process adds to `node`. The first worker of a pool brings what all have in common.
+    pub(super) fn memory_on(&self, node: NodeId) -> u64 {
+        match self.pool.on(node) > 0.0 {
+            true => self.usage.memory.saturating_sub(self.usage.inherited),
+            false => self.usage.memory,
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -112,8 +124,9 @@ impl Node {
         self.others[0].min(self.others[1])
     }
 
-    fn fits(&self, usage: &Usage) -> bool {
-        fits(&self.offer.load, usage.memory, &Settings::default())
+    fn fits(&self, request: &Request<'_>) -> bool {
+        let load = &self.offer.load;
+        fits(load, request.memory_on(load.node), &Settings::default())
     }
 }
 
@@ -309,7 +322,8 @@ impl Nodes {
             request.taken.on(self.home).max(request.pool.on(self.home)),
         );
         let is_idle = |home: &Node| {
-            ours + home.others() < self.terms.leave_above * cores && home.fits(&request.usage)
+            ours + (request.threads - 1.0) + home.others() < self.terms.leave_above * cores
+                && home.fits(request)
         };
         self.all.get(&self.home).is_some_and(is_idle)
             && self.left_at_home(request) >= IDLE_SHARE * cores
@@ -347,8 +361,8 @@ impl Nodes {
         } else {
             cores
         };
-        let crowding = (ours + node.others() + 1.0).max(least) / left;
-        let cpu = usage.cpu * f64::from(home.offer.load.speed / load.speed);
+        let crowding = (ours + node.others() + request.threads).max(least) / left;
+        let cpu = usage.cpu / request.threads * f64::from(home.offer.load.speed / load.speed);
         let starting = self
             .route(id)
             .filter(|_| starts)
@@ -360,7 +374,7 @@ impl Nodes {
                 COLD,
             ),
             (request.pool.on(id) >= cores, POOL_FULL),
-            (!node.fits(usage), THRASHING),
+            (!node.fits(request), THRASHING),
         ];
         let factor: f64 = factors
             .iter()
@@ -379,9 +393,7 @@ impl Nodes {
         if request.here == self.home && self.is_home_idle(request) {
             return self.home;
         }
-        let (usage, is_prepared) = (request.usage, |node: &Node| {
-            node.files.contains_key(&request.executable)
-        });
+        let is_prepared = |node: &Node| node.files.contains_key(&request.executable);
         // Preparing far more cores than home can feed would only cost its time.
         let prepared = self.all.values().filter(|node| is_prepared(node));
         let cores: f64 = prepared.map(|node| f64::from(node.offer.load.cores)).sum();
@@ -389,7 +401,9 @@ impl Nodes {
             request.pool.0.is_empty() && cores * self.serving() >= FED_MAX * self.cores(self.home);
         let is_open = |(id, node): &(&NodeId, &Node)| {
             **id == self.home
-                || node.not_before <= now && (is_prepared(node) || !has_enough) && node.fits(&usage)
+                || node.not_before <= now
+                    && (is_prepared(node) || !has_enough)
+                    && node.fits(request)
         };
         let times = self
             .all

@@ -177,6 +177,28 @@ fn forked_workers_leave_together_and_once() {
 }
 
 #[test]
+fn a_host_needs_the_memory_that_siblings_share_only_once() {
+    let leaving = |inherited| {
+        let mut offers = offers(2, Link::new(0.01, 200.0));
+        offers[1].load.cores = 16;
+        let mut job = Job::new(&offers, true);
+        (2..18).for_each(|pid| job.0.forked(pid, DRIVER));
+        for cpu in [7.0, 8.0, 9.0] {
+            let usage = Usage {
+                memory: 205 << 20,
+                inherited,
+                ..computed(cpu)
+            };
+            job.0.sampled(2, usage, || true, NOW);
+            job.steps();
+        }
+        job.spread::<2>()[1]
+    };
+    assert_eq!(leaving(200 << 20), 16);
+    assert!(leaving(0) <= 4);
+}
+
+#[test]
 fn workers_that_sleep_keep_their_slots_from_each_other() {
     let mut job = Job::on(4);
     for pid in 2..6 {
@@ -263,5 +285,40 @@ fn nothing_leaves_below_the_configured_load() {
     assert_eq!(
         job.learn("cc1", compiler()).spawn(2..6, "cc1").spread(),
         [3, 1]
+    );
+}
+
+#[test]
+fn a_process_holds_a_slot_for_each_thread_that_computes() {
+    let beside = |samples: &[u32]| {
+        let mut offers = offers(3, Link::LOOPBACK);
+        offers.iter_mut().for_each(|offer| offer.load.cores = 4);
+        let mut job = Job::new(&offers, true);
+        job.learn("cc1", compiler()).spawn([2], "xz").steps();
+        job.0.settle(2, NodeId(1));
+        for runnable in samples {
+            job.compute(2, 2.0).0.count_threads(2, *runnable);
+        }
+        let idle = job.0.occupancy().idle_cores;
+        let [_, with_it, _] = job.spawn(3..10, "cc1").spread();
+        (idle, with_it == 4)
+    };
+    assert_eq!(beside(&[4, 4]), (4.0, false));
+    assert_eq!(beside(&[1, 4]), (7.0, true));
+    assert_eq!(beside(&[4, 4, 0]), (7.0, true));
+}
+
+#[test]
+fn threads_are_worth_a_move_to_more_cores() {
+    let mut offers = offers(2, Link::LOOPBACK);
+    offers[1].load.cores = 4;
+    let mut job = Job::new(&offers, false);
+    job.spawn([2], "xz").steps();
+    assert_eq!(job.compute(2, 2.0).spread(), [1, 0]);
+    assert!(job.0.better_nodes(NOW + PLACING_FOR).is_empty());
+    (0..2).for_each(|_| job.0.count_threads(2, 4));
+    assert_eq!(
+        job.0.better_nodes(NOW + PLACING_FOR),
+        [(2, NodeId(1))].into()
     );
 }

@@ -53,6 +53,16 @@ pub(crate) fn load(tid: i32, packed: &[u8]) -> io::Result<()> {
     ptrace::set_xstate(tid, &area)
 }
 
+/// Checks that this processor has all components that are in use in these registers.
+///
+/// # Errors
+/// In words, what it lacks.
+pub(crate) fn check(packed: &[u8]) -> Result<(), String> {
+    let own = xsave_components();
+    let bytes = own.iter().map(|part| part.offset + part.bytes).max();
+    unpack(packed, own, bytes.unwrap_or(0)).map(drop)
+}
+
 fn word(bytes: &[u8], at: usize) -> Option<u64> {
     let word = bytes.get(at..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*word))
@@ -215,6 +225,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn registers_that_this_processor_lacks_are_noticed_before_they_are_loaded() {
+        let future = (vec![component(40, 576, 64)], 640);
+        let checked = |in_use| check(&pack(&area(&future, in_use), &future.0).unwrap());
+        assert_eq!(checked(LEGACY), Ok(()));
+        assert!(
+            checked(1 << 40)
+                .unwrap_err()
+                .contains("extended registers 40")
+        );
     }
 
     #[test]

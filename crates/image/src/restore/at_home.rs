@@ -17,6 +17,7 @@ use crate::deputy::{GEOMETRY, raise_limits};
 use crate::inject::batches::Maker;
 use crate::page_sums;
 use crate::precopy::{self, Came};
+use crate::process_state::extended_registers;
 use crate::process_state::landlock;
 use crate::process_state::memory_locks;
 use crate::process_state::memory_policy::Place;
@@ -118,6 +119,13 @@ impl Returning<'_> {
             return Err(ImageError::Refused(
                 "pages are missing that should have arrived before the image".into(),
             ));
+        }
+        // Registers are loaded last, when the process cannot return to its host any more.
+        for thread in &image.threads {
+            extended_registers::check(&thread.xstate).map_err(|why| ImageError::Stays {
+                pid,
+                reason: Reason::LacksRegisters(why),
+            })?;
         }
         let kept = self.kept();
         let is_in_the_way =

@@ -175,6 +175,11 @@ pub enum ToHost {
         /// For [`Kind::Files`](crate::Kind::Files).
         number: u64,
     },
+    /// Forked processes are about to come: open a lane for the pages that they have in common.
+    Template {
+        /// For [`Which::Template`](super::pages::Which::Template).
+        number: u64,
+    },
     /// About a [shared object](crate::messages::shared_objects).
     Object {
         /// Number of the object, unique within the job.
@@ -238,13 +243,14 @@ pub enum ToHome {
         pid: u32,
         /// Whether pages may follow a process that comes here.
         post_copy: bool,
-        /// Programs for this node begin at home: its processors can do more than home's, and a
-        /// program that had started here would rely on that.
-        begins_at_home: bool,
+        /// Whether its processors have a feature that the C library uses and home's lack.
+        has_better_processor: bool,
         /// Whether its guests can share memory with guests of other hosts.
         shares_pages: bool,
         /// Features of this node's processors, by the names of `/proc/cpuinfo`.
         processor: Vec<String>,
+        /// Its CPUs.
+        cpus: super::cpus::HostCpus,
     },
     /// A signal waits for a thread that is in a forwarded call: interrupt the call.
     Interrupt {
