@@ -1,5 +1,5 @@
 /*
- * Two pools in turn over 32 MiB of their parent, which changes between the forks. Each worker changes some pages in its own
+ * Two pools in turn over 16 MiB of their parent, which changes between the forks. Each worker changes some pages in its own
  * way, and later finds all as it has left them, in memory that behaves as private memory does.
  *
  * With an argument, pool N lists its workers in the file `N.pool`, and waits for the file `N.go`. With `shared` they also
@@ -8,7 +8,7 @@
 #include "guest.h"
 #include <sys/mman.h>
 
-enum { PAGE = 4096, WORDS = PAGE / 8, PAGES = 8192, ROOM = 64, WORKERS = 8 };
+enum { PAGE = 4096, WORDS = PAGE / 8, PAGES = 4096, ROOM = 64, WORKERS = 8 };
 
 static unsigned long (*pages)[WORDS];
 /* What each page was filled from; 0: zeros. */
@@ -78,7 +78,7 @@ int main(int count, char **arguments)
         int ready[2], go[2];
         pid_t workers[WORKERS];
         OKAY(pipe(go));
-        fill(5000, PAGES / 8, 10 + pool);
+        fill(3500, PAGES / 8, 10 + pool);
         for (int n = 0; n < WORKERS; n++) {
             /* The mapping grows downwards, as when another one is made beside it. */
             OKAY(mprotect(pages[--first], PAGE, both));

@@ -68,6 +68,17 @@ fn programs_that_begin_for_better_processors_can_go_home() {
     check(Way::Elsewhere, &better(Case::script("sh", script)));
 }
 
+#[test]
+fn the_filter_of_a_confined_job_sees_nothing_of_a_start_on_a_better_processor() {
+    if homenode_tests::can_confine() {
+        let case = Case::new(["env", "false"]).env("HOMENODE_FAULT", "same-processor");
+        let case = case
+            .option("--confine")
+            .ends(homenode_tests::Status::Exited(1));
+        check(Way::Elsewhere, &case);
+    }
+}
+
 /// glibc keeps the answers of CPUID, of which one names the core that has given them.
 #[test]
 fn the_c_library_of_a_program_on_a_better_host_knows_the_processor_of_home() {

@@ -4,7 +4,7 @@ use homenode_tests::guest_program;
 use testbed::cluster::Cluster;
 
 /// Bytes that the workers have in common.
-const COPY: f64 = (32 << 20) as f64;
+const COPY: f64 = (16 << 20) as f64;
 
 /// `pool N COMMAND` runs the command when that pool waits, and prints how many of its `$workers` are on n2 then, and the
 /// bytes that they use. `each` moves them there one by one.
@@ -86,13 +86,13 @@ fn workers_that_have_been_home_again_still_share() {
 
 #[test]
 fn a_limit_of_memory_counts_one_copy_and_only_workers_count_as_guests() {
-    let cluster = Cluster::of(2, "memory = \"200M\"");
+    let cluster = Cluster::of(2, "memory = \"120M\"");
     let host = cluster.node(2).directory().join("socket");
     let command = format!(
         r#"each; [ $(HOMENODE_SOCKET={host:?} mosps --guests | grep -c n1) = 8 ]
         sleep 1; until mosctl nodes --json | python3 -c "
 import json, sys
-sys.exit(not all(100 < node[\"load\"][\"memory_free\"] >> 20 < 175 for node in json.load(sys.stdin)))"; do sleep 0.1; done"#
+sys.exit(not all(70 < node[\"load\"][\"memory_free\"] >> 20 < 106 for node in json.load(sys.stdin)))"; do sleep 0.1; done"#
     );
     assert_once(&pools(&cluster, "mosexec", "plain", [&command, "each"]));
 }

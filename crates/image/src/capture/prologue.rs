@@ -108,8 +108,7 @@ fn run_to_stop(pid: i32, has_time: impl Fn() -> bool) -> io::Result<Stop> {
 /// Whether a call does nothing but allocate plain memory.
 fn only_allocates(call: &Registers) -> bool {
     const PLAIN: u64 = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
-    // `syscall` leaves its return address in rcx. With `int 0x80` the numbers mean other calls.
-    call.rcx == call.rip
+    is_64_bit(call)
         && match call.orig_rax as i64 {
             libc::SYS_brk => true,
             libc::SYS_mmap => call.r10 == PLAIN,
@@ -117,16 +116,26 @@ fn only_allocates(call: &Registers) -> bool {
         }
 }
 
-/// Skips the `call` that process `pid` is about to make, so that it makes it when it resumes.
+/// Whether a call is made by `syscall`, which leaves its return address in rcx. With `int 0x80` the numbers mean other calls.
+fn is_64_bit(call: &Registers) -> bool {
+    call.rcx == call.rip
+}
+
+/// Postpones the `call` that process `pid` is about to make until it resumes.
 fn put_before(pid: i32, call: Registers) -> io::Result<()> {
+    const GETPID_32_BIT: u64 = 20;
+    // A harmless call instead of none: seccomp filters would see the number -1, and may punish that.
+    let orig_rax = match is_64_bit(&call) {
+        true => libc::SYS_getpid as u64,
+        false => GETPID_32_BIT,
+    };
+    ptrace::set_registers(pid, &Registers { orig_rax, ..call })?;
+    finish_call(pid)?;
     let before = Registers {
         rip: call.rip - SYSCALL_BYTES,
         rax: call.orig_rax,
         orig_rax: u64::MAX,
         ..call
     };
-    ptrace::set_registers(pid, &before)?;
-    finish_call(pid)?;
-    // Again: a seccomp filter may have given the skipped call a result.
     ptrace::set_registers(pid, &before)
 }
