@@ -3,10 +3,10 @@
 //! Within a build or a pool no system call gets another answer, so programs count the cores of home for their threads. Each known
 //! tool (`tools.toml`) is told at its execve, by its own variable or option. The budget is a number of tokens:
 //!
-//! * A build takes them from the jobserver if it can. Otherwise its commands wait for one, stopped at their execve.
-//! * The commands of a runner may have time limits, so they never wait. Runners divide the number when they start.
+//! * make takes them from the jobserver. The commands of other builds wait for one, stopped at their execve, but only those beyond
+//!   what the build runs natively.
+//! * The commands of a runner may have timeouts, so they never wait. Nor do those of a tool whose number was typed.
 
-mod budget;
 mod cargo;
 mod command_line;
 mod counters;
@@ -28,6 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::slots::{Budget, Group};
 use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::{JOBS_MAX, Setup};
@@ -36,7 +37,6 @@ use sys::invocation::Invocation;
 
 use crate::accounting::idle_time::Cause;
 use crate::inbox::Inbox;
-use budget::{Budget, Group};
 use counters::Counters;
 pub(crate) use lineage::Nature;
 use plan::Plan;
@@ -44,8 +44,6 @@ use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
 
-/// Time for which a runner waits for others that are started with it.
-const GATHER_FOR: Duration = Duration::from_millis(150);
 /// Interval at which waiting programs are checked for signals.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
@@ -69,12 +67,10 @@ pub(crate) struct Parallelism {
     /// The programs that may not start yet, and when they were last checked.
     waiting: BTreeMap<i32, Wait>,
     checked: Instant,
-    /// The runners that have a share of the budget, each with the one above it.
-    runners: HashMap<i32, Option<i32>>,
-    /// A program has been shown the cores.
-    has_counted: bool,
-    /// A tool has been killed, perhaps with tokens in hand.
-    has_lost_tokens: bool,
+    /// The least and the most commands for which each cargo has tokens, by pid.
+    cargos: HashMap<i32, (u32, u32)>,
+    /// The jobservers whose tokens a process may have taken with it at its end.
+    robbed: HashSet<Purpose>,
 }
 
 #[derive(Default)]
@@ -93,18 +89,18 @@ struct Process {
 enum Role {
     /// It takes a token for each command.
     Client,
-    /// Its commands wait for a token.
-    Limited,
+    /// Its commands wait for a token, except for so many.
+    Limited(u32),
     /// Its commands start at once, and are paid for with the next free tokens.
     Counted,
-    /// It takes tokens for its threads.
-    Compiler,
+    /// It takes tokens for its threads on this node.
+    Compiler(u32),
 }
 
 #[derive(Clone, Copy)]
 enum Wait {
     ForToken,
-    Until(Instant),
+    Over,
 }
 
 impl Parallelism {
@@ -134,9 +130,8 @@ impl Parallelism {
             processes: HashMap::new(),
             waiting: BTreeMap::new(),
             checked: Instant::now(),
-            runners: HashMap::new(),
-            has_counted: false,
-            has_lost_tokens: false,
+            cargos: HashMap::new(),
+            robbed: HashSet::new(),
         })
     }
 
@@ -161,20 +156,10 @@ impl Parallelism {
         let [cores, processes] =
             [cores, processes].map(|number| given.unwrap_or(number).clamp(1, JOBS_MAX));
         Numbers {
-            home,
+            home: self.affinity.len().max(1) as u32,
             cores,
             processes,
         }
-    }
-
-    /// Returns the number of runners that divide the budget. One that runs others leaves its share to them.
-    fn shares(&self) -> u32 {
-        let outer = HashSet::<_>::from_iter(self.runners.values().flatten());
-        self.runners
-            .keys()
-            .filter(|pid| !outer.contains(pid))
-            .count()
-            .max(1) as u32
     }
 
     /// Takes in the present cores of each node.
@@ -201,21 +186,28 @@ impl Parallelism {
     }
 
     fn replace_lost_tokens(&mut self) {
-        if std::mem::take(&mut self.has_lost_tokens) {
-            let clients = self
-                .processes
-                .iter()
-                .filter(|(_, process)| process.role == Some(Role::Client));
+        for purpose in std::mem::take(&mut self.robbed) {
+            let clients = self.processes.iter().filter(|(_, process)| {
+                purpose == Purpose::Processes && process.role == Some(Role::Client)
+            });
             // A client runs its first child without a token.
             let held = |pid: &i32| children(pid.cast_unsigned()).len().saturating_sub(1);
-            self.tokens.recount(clients.map(|(pid, _)| held(pid)).sum());
+            self.tokens
+                .recount(purpose, clients.map(|(pid, _)| held(pid)).sum());
         }
         self.distribute();
     }
 
     /// Leaves to the jobserver the tokens that other commands do not need, and ends the waits that the rest pays for.
     pub(crate) fn distribute(&mut self) {
-        let all = self.numbers(self.number, 0).processes as usize - 1;
+        let width = self.numbers(self.number, 0).processes;
+        for (pid, (least, most)) in &self.cargos {
+            self.tokens.resize(
+                Purpose::Cargo(*pid),
+                width.min(*most).max(*least) as usize - 1,
+            );
+        }
+        let all = width as usize - 1;
         loop {
             let issued = self
                 .tokens
@@ -230,30 +222,20 @@ impl Parallelism {
 
     /// Lets process `pid` start, which has its token or needs none.
     fn admit(&mut self, pid: i32) {
-        let mut start = Instant::now();
-        if let Some(Process {
-            scope,
-            plan: Some(plan),
-            ..
-        }) = self.processes.get_mut(&pid)
-        {
-            if plan.drives() {
-                self.budget.run(pid, Group::ToolsIn(scope.command));
-            }
-            if plan.has_share() && scope.runner != Some(pid) {
-                self.runners.insert(pid, scope.runner.replace(pid));
-                if self.processes.len() > 1 {
-                    start += GATHER_FOR;
-                }
-            }
+        if self.drives(pid) {
+            self.budget
+                .run(pid, Group::ToolsIn(self.processes[&pid].scope.command));
         }
-        self.waiting.insert(pid, Wait::Until(start));
+        self.waiting.insert(pid, Wait::Over);
     }
 
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
         if let Some(Process { scope, role, .. }) = self.processes.get(&parent) {
+            if let Some(Role::Limited(floor)) = role {
+                self.budget.forked(pid, parent, *floor);
+            }
             let forked_by = role
-                .filter(|role| *role != Role::Compiler)
+                .filter(|role| !matches!(role, Role::Compiler(_)))
                 .map(|role| (parent, role));
             let scope = Scope {
                 command: forked_by.map(|_| pid).or(scope.command),
@@ -276,7 +258,7 @@ impl Parallelism {
         process.plan = self.plan(pid, &mut process.scope);
         self.processes.insert(pid, process);
         match forked_by {
-            Some((tool, Role::Limited)) => {
+            Some((tool, Role::Limited(_))) => {
                 self.budget.enqueue(pid, Group::CommandsOf(tool));
                 self.waiting.insert(pid, Wait::ForToken);
             }
@@ -295,7 +277,7 @@ impl Parallelism {
     }
 
     fn is_due(&self, pid: i32) -> bool {
-        matches!(self.waiting.get(&pid), Some(Wait::Until(start)) if *start <= Instant::now())
+        matches!(self.waiting.get(&pid), Some(Wait::Over))
     }
 
     fn stop_waiting(&mut self, pid: i32) {
@@ -307,7 +289,7 @@ impl Parallelism {
     pub(crate) fn until(&self) -> Option<Instant> {
         let due = |wait: &Wait| match wait {
             Wait::ForToken => self.checked + CHECK_EVERY,
-            Wait::Until(start) => *start,
+            Wait::Over => self.checked,
         };
         self.waiting.values().map(due).min()
     }
@@ -353,6 +335,7 @@ impl Parallelism {
     pub(crate) fn starts(&mut self, pid: i32, host: Option<u32>) -> Option<Invocation> {
         let plan = self.processes.get_mut(&pid)?.plan.take()?;
         let mut process = self.processes.remove(&pid)?;
+        self.budget.tool_starts(pid);
         let call = self.tell(pid, &mut process, &plan, host);
         self.processes.insert(pid, process);
         self.replace_lost_tokens();
@@ -362,10 +345,20 @@ impl Parallelism {
     /// Process `pid` has ended, or is not traced any more.
     pub(crate) fn ended(&mut self, pid: i32, was_killed: bool) {
         if let Some(process) = self.processes.remove(&pid) {
-            self.has_lost_tokens |=
-                was_killed && matches!(process.role, Some(Role::Client | Role::Compiler));
+            let is_client = |process: &Process| process.role == Some(Role::Client);
+            // Any program below a make may hold tokens, and may exit without returning them.
+            if was_killed && process.scope.has_flags
+                || is_client(&process) && !self.processes.values().any(is_client)
+            {
+                self.robbed.insert(Purpose::Processes);
+            }
+            if let Some(Role::Compiler(node)) = process.role.filter(|_| was_killed) {
+                self.robbed.insert(Purpose::ThreadsOn(node));
+            }
+            if self.cargos.remove(&pid).is_some() {
+                self.tokens.close(Purpose::Cargo(pid));
+            }
             self.waiting.remove(&pid);
-            self.runners.remove(&pid);
             self.budget.ended(pid);
             self.distribute();
         }

@@ -45,8 +45,9 @@ fn run(cluster: &Cluster, script: &str) -> Said {
     ] {
         fs::write(top.join(name), content).expect("a file of our own");
     }
+    // No tool gets less than its native width, which must not depend on this machine.
     cluster.node(1).script(&format!(
-        "set -e; cd {}; rm -f *.here; {script}",
+        "set -e; taskset -pc 0,1 $$ > /dev/null; cd {}; rm -f *.here; {script}",
         top.display()
     ))
 }
@@ -87,7 +88,8 @@ fn processes_are_counted_for_all_nodes_and_threads_for_one() {
         "3\n2\n77",
     );
     prints(&cluster, "mosexec -j grep -c ^processor /proc/cpuinfo", "3");
-    let threads = "sh -c 'getconf _NPROCESSORS_ONLN; xz -T0 -vv < /dev/null 2>&1 | grep -ao \"to [0-9]* thr\"; echo $OMP_NUM_THREADS'";
+    prints(&cluster, "mosexec -j getconf _NPROCESSORS_ONLN", "3");
+    let threads = "sh -c 'perl -MPOSIX -le \"print sysconf 84\"; xz -T0 -vv < /dev/null 2>&1 | grep -ao \"to [0-9]* thr\"; echo $OMP_NUM_THREADS'";
     prints(
         &cluster,
         &format!("mosexec -j77 {threads}"),
@@ -186,13 +188,10 @@ fn nested_builds_share_one_budget() {
         &[
             (parts, ""),
             ("job make -s parts N=0 COMMAND='make steps'; peak", "6"),
+            // On one core each ninja may run two. The first can have taken all tokens by then.
             (
-                "job make -s parts N=0 COMMAND='ninja -f $@.ninja' > log; peak",
-                "6",
-            ),
-            (
-                "job make -s parts N=0 COMMAND='make -j$$(nproc) steps'; peak",
-                "6",
+                "taskset -pc 0 $$ > log; job make -s parts N=0 COMMAND='ninja -f $@.ninja' > log; peak | grep -cx '[678]'",
+                "1",
             ),
             ("job ninja > log; peak", "6"),
         ],
@@ -200,24 +199,24 @@ fn nested_builds_share_one_budget() {
 }
 
 #[test]
-fn runners_that_run_side_by_side_divide_the_number() {
+fn runners_that_run_side_by_side_each_get_the_number() {
     let tool = r#"mkdir -p upper/homenode; printf '\357\273\277[[tool]]\r\nnames = ["runner"]\r\narguments = ["-w{n}"]\r\noptions = ["-w"]\r\n' > upper/homenode/mosd.toml
         printf '#!/usr/bin/env sh\necho "$@"; : > begun; until [ -e go ]; do sleep 0.02; done' > runner; chmod +x runner
         echo './runner a & until [ -e begun ]; do sleep 0.02; done; rm begun; ./runner b & until [ -e begun ]; do sleep 0.02; done
               : > go; wait; ./runner c; ./runner -w2' > script
         unshare -rm sh -c 'mount -t tmpfs etc /etc; cp -r upper/homenode /etc; mosexec --embedded 2 -j6 sh script'"#;
-    each_prints(6, &[(tool, "-w6 a\n-w3 b\n-w6 c\n-w2")]);
+    each_prints(6, &[(tool, "-w6 a\n-w6 b\n-w6 c\n-w2")]);
 }
 
 #[test]
 fn a_command_that_waits_for_a_token_gets_its_signals() {
-    // make holds the only token until the second command of ninja has ended.
-    let script = r#"printf 'rule r\n command = until [ -e over ]; do sleep 0.02; done\nbuild a: r\nbuild b: r\n' > build.ninja
+    // make holds one of two tokens until the third command of ninja has ended. On one core two need none.
+    let script = r#"taskset -pc 0 $$ > log; printf 'rule r\n command = until [ -e over ]; do sleep 0.02; done\nbuild a: r\nbuild b: r\nbuild c: r\n' > build.ninja
         printf 'all: b a\na:\n\t@echo $$$$ > pid; exec ninja\nb:\n\t@until [ -e over ]; do sleep 0.02; done\n' > two.mk
         job make -f two.mk > log 2>&1 &
-        until [ -s pid ] && second=$(cut -d ' ' -f 2 /proc/$(cat pid)/task/*/children) && grep -qsx sh /proc/$second/comm; do sleep 0.02; done
-        kill -USR1 $second; while [ -e /proc/$second ]; do sleep 0.02; done; : > over; wait; grep -c FAILED log"#;
-    each_prints(2, &[(script, "1")]);
+        until [ -s pid ] && third=$(cut -d ' ' -f 3 /proc/$(cat pid)/task/*/children) && grep -qsx sh /proc/$third/comm; do sleep 0.02; done
+        kill -USR1 $third; while [ -e /proc/$third ]; do sleep 0.02; done; : > over; wait; grep -c FAILED log"#;
+    each_prints(3, &[(script, "1")]);
 }
 
 #[test]
@@ -302,4 +301,148 @@ fn each_core_that_is_shown_can_be_pinned_to() {
             ),
         ],
     );
+}
+
+#[test]
+fn every_tool_keeps_its_native_width() {
+    let files = r#"echo ': > $1.$2.here; until [ $(ls $1.*.here | wc -l) = $3 ]; do sleep 0.02; done' > meet
+        for part in part1 part2 part3; do
+            { printf 'builddir = %s\nrule r\n command = sh meet %s $out %s\n' $part $part $(($(nproc) + 1)); seq -f 'build t%g: r' 0 $(nproc); } > $part.ninja
+        done"#;
+    each_prints(
+        3,
+        &[
+            (files, ""),
+            (
+                "job make -s parts N=0 COMMAND='sh meet all $@ 3; ninja -f $@.ninja; sh meet end $@ 3' > log",
+                "",
+            ),
+            (
+                "job make -s parts N=0 COMMAND='mkdir $@.d; make -C $@.d -f ../Makefile -j$$(nproc) N=3; sh meet end $@ 3'",
+                "",
+            ),
+            (
+                "job make -s parts N=0 COMMAND='seq 3 | xargs -P$$(nproc) -I{} sh meet all $@{} 9'",
+                "",
+            ),
+            (
+                "mosexec --embedded 2 -j1 ninja -f part1.ninja > log; [ $(mosexec --embedded 2 -j1 nproc) = $(nproc) ]",
+                "",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn cargo_runs_its_native_number_without_tokens_and_more_with_them() {
+    let script = format!(
+        r#"PATH=$(dirname {}):$PATH; export CARGO_HOME=$PWD/cargo RUSTC_WRAPPER=$PWD/wrapper
+        printf '[workspace]\nresolver = "2"\nmembers = ["c?"]' > Cargo.toml
+        for c in c1 c2 c3 c4; do mkdir -p $c/src; : > $c/src/lib.rs; printf '[package]\nname = "%s"\nedition = "2021"' $c > $c/Cargo.toml; done
+        printf '#!/bin/sh\ncase $3 in c?) : > $3.here; until [ $(ls *.here | wc -l) -ge $WIDE ]; do sleep 0.02; done;; esac; exec "$@"' > wrapper
+        chmod +x wrapper; WIDE=$(nproc) mosexec --embedded 2 -j1 cargo check -q --offline --target-dir one
+        rm *.here; job env WIDE=4 cargo check -q --offline --target-dir four; ls *.here | wc -l"#,
+        env!("CARGO")
+    );
+    each_prints(4, &[(&script, "4")]);
+}
+
+#[test]
+fn tokens_that_a_recipe_has_taken_return() {
+    let script = r#"echo 'head -c 3 <&110 > taken; $1' > thief
+        job sh -c 'make -s run N=0 COMMAND="bash thief"; make N=4'; cat taken"#;
+    each_prints(4, &[(script, "+++")]);
+}
+
+#[test]
+fn a_name_is_no_proof_of_a_tool() {
+    each_prints(
+        77,
+        &[
+            (
+                "for name in parallel ninja go; do cp /bin/echo $name; job ./$name build; done",
+                "build\nbuild\nbuild",
+            ),
+            (
+                "echo 'echo $* # like GNU Parallel' | tee parallel > snakemake; job sh parallel 1; job sh snakemake -c all",
+                "1\n-c all",
+            ),
+            (
+                "for name in make cargo python3 node nproc; do cp /usr/bin/env $name; job env -i ./$name; done",
+                "",
+            ),
+            (
+                "job sh -c 'cp /usr/bin/nproc .; ./nproc; cp /usr/bin/env nproc; env -i ./nproc'",
+                "77",
+            ),
+            (
+                "ln -s /usr/bin/python3 python3.14t; job ./python3.14t -c 'import os; print(os.cpu_count())'",
+                "77",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn only_the_number_of_a_program_changes() {
+    let python = r#"cat > own.py <<'END'
+import inspect, os, pickle, sys
+class Machine: cores = os.cpu_count
+files = set()
+sys.settrace(lambda frame, *_: files.add(frame.f_code.co_filename))
+import colorsys
+cores, affinity = Machine().cores(), os.sched_getaffinity(0)
+sys.settrace(None)
+print(cores, [name for name in files if 'sitecustomize.py' in name], type(affinity), os.cpu_count)
+print(inspect.isbuiltin(os.cpu_count), pickle.loads(pickle.dumps(os.cpu_count)) is os.cpu_count)
+END
+        job python3 own.py"#;
+    let node = r#"echo 'if (!process.getuid()) process.setuid(65534);
+        new (require("worker_threads").Worker)("console.log(process.noDeprecation)", { eval: true })' > own.js
+        job node --no-deprecation own.js; job node --max-old-space-size=200 --no-deprecation own.js"#;
+    each_prints(
+        77,
+        &[
+            (
+                python,
+                "77 [] <class 'set'> <built-in function cpu_count>\nTrue True",
+            ),
+            (node, "true\ntrue"),
+            (
+                "job make -s run N=0 COMMAND='readlink /proc/self/fd/110' | tr -cd a-zBLRS",
+                "tmp",
+            ),
+        ],
+    );
+}
+
+/// A home of two cores, and a host of so many `cores` with `more` in its configuration.
+fn with_server(cores: u16, more: &str) -> Cluster {
+    let mut cluster = Cluster::empty();
+    cluster.prepare("").offer_cores(2);
+    cluster.prepare(more).offer_cores(cores);
+    cluster.join(1);
+    cluster.join(2);
+    prints(
+        &cluster,
+        &format!(
+            "until [ $(mosctl cores) = {} ]; do sleep 0.05; done",
+            cores + 2
+        ),
+        "",
+    );
+    cluster
+}
+
+#[test]
+fn a_pool_gets_no_more_workers_than_it_has_descriptors_for() {
+    let script = "mosexec -j sh -c 'ulimit -Sn 64; python3 -c \"import multiprocessing as m; print(len(m.Pool()._pool))\"'";
+    prints(&with_server(64, ""), script, "8");
+}
+
+#[test]
+fn a_private_cluster_spares_home() {
+    let script = "mosexec --embedded 2 --spare-home bash -c 'until [ -e over ]; do for ((i = 0; i < 20000; i++)); do :; done; done' &
+        until mosps --why $! 2>&1 | grep -q 'on node 2;'; do sleep 0.1; done; : > over; wait $!";
+    prints(&Cluster::of(1, ""), script, "");
 }

@@ -37,7 +37,7 @@ fn placed(nodes: u8, options: &str, script: &str) -> (String, String) {
     }
     let job = format!(
         "until [ $(mosctl cores) = {nodes} ]; do sleep 0.05; done; mkdir holds
-        HOMENODE_HOLDS=$PWD/holds mosexec -j -v --spare-home {options} -- bash job 2> log"
+        HOMENODE_HOLDS=$PWD/holds taskset -c 0,1 mosexec -j -v --spare-home {options} -- bash job 2> log"
     );
     (home.script(&job).ok(), home.script("cat log").ok())
 }

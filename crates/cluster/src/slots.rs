@@ -4,6 +4,7 @@
 //! The job counts its own processes, so a decision needs no question and no fresh load. A process that has its slot is never
 //! placed again, so nothing can oscillate. The caller reports events, and carries out the [`Step`]s.
 
+mod budget;
 mod kinds;
 mod nodes;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::time::Duration;
 use crate::distance;
 use crate::load::NodeId;
 use crate::program::{Executable, Program};
+pub use budget::{Budget, Group};
 pub use kinds::Usage;
 use kinds::{Expected, Kinds, LONG_SECONDS, STARTED_SECONDS};
 use nodes::{Counts, Nodes, Request};

@@ -1,6 +1,7 @@
 //! The named pipes of the jobservers of `--jobs`. One that has no reader belongs to no job any more.
 
 use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -11,7 +12,10 @@ use tempfile::{Builder, TempPath};
 
 /// Where they are, unless the job is confined. A job's own `TMPDIR` may be emptied, or have spaces, which `MAKEFLAGS` cannot hold.
 pub const DIRECTORY: &str = "/tmp";
-const PREFIX: &str = ".homenode-tokens-";
+/// Only digits follow it: makefiles search `MAKEFLAGS` for letters, such as the `n` of a dry run.
+const PREFIX: &str = ".HOMENODE-";
+/// That of the pipes in checkpoints of earlier releases.
+const FORMER_PREFIX: &str = ".homenode-tokens-";
 /// Ends the name of one that is not open yet.
 const UNOPENED: &str = ".new";
 
@@ -35,7 +39,11 @@ pub fn make(directory: &Path) -> io::Result<(File, TempPath)> {
         .make_in(directory, make)?;
     let pipe = open(unopened.path(), true)?;
     let named = Builder::new()
-        .prefix(PREFIX)
+        .prefix(&format!(
+            "{PREFIX}{}",
+            RandomState::new().hash_one(unopened.path())
+        ))
+        .rand_bytes(0)
         .make_in(directory, |path| fs::hard_link(unopened.path(), path))?;
     Ok((pipe, named.into_temp_path()))
 }
@@ -46,11 +54,10 @@ pub fn remove_unused() {
         let is_own = |meta: fs::Metadata| {
             meta.file_type().is_fifo() && meta.uid() == sys::process::ids().uid
         };
-        if entry
-            .file_name()
-            .to_str()
-            .is_some_and(|name| name.starts_with(PREFIX) && !name.ends_with(UNOPENED))
-            && entry.metadata().is_ok_and(is_own)
+        if entry.file_name().to_str().is_some_and(|name| {
+            (name.starts_with(PREFIX) || name.starts_with(FORMER_PREFIX))
+                && !name.ends_with(UNOPENED)
+        }) && entry.metadata().is_ok_and(is_own)
             && open(&entry.path(), false)
                 .is_err_and(|error| error.raw_os_error() == Some(libc::ENXIO))
         {

@@ -19,6 +19,8 @@ const TOLD_BYTES_MAX: usize = 4096;
 pub struct Tool {
     /// File names of the program or script. A version may follow, as in `python3.11`.
     pub names: Vec<String>,
+    /// Texts of which the program or script has to contain one. Without any, the name is enough.
+    pub signatures: Vec<String>,
     /// What it does with the number.
     pub kind: Kind,
     /// It is this tool only with one of these subcommands or options.
@@ -61,7 +63,7 @@ pub struct Tool {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// It runs so many commands, which may start late: none has a time limit or waits for another.
+    /// It runs so many commands, of which those beyond its native number may start late.
     Build,
     /// It runs so many commands, which have to start at once.
     #[default]
@@ -81,6 +83,7 @@ pub enum Special {
     Ninja,
     Cargo,
     Rustc,
+    Getconf,
     Grep,
     Python,
     Node,

@@ -7,6 +7,27 @@ os.cpus = function cpus() {
 };
 if (os.availableParallelism) os.availableParallelism = Object.assign(() => cores, { [Symbol.toPrimitive]: () => cores });
 
+// A worker thread loads this file again, unless it is given options. That would fail after a change of user.
+const threads = require("module").builtinModules.includes("worker_threads") && require("worker_threads");
+const { openSync, closeSync } = require("fs");
+function construct(Worker, [file, options = {}], target) {
+  const start = options => Reflect.construct(Worker, [file, options], target);
+  try {
+    if (options && !options.execArgv) closeSync(openSync(__filename, "r"));
+  } catch (_) {
+    try {
+      return start({ __proto__: options, execArgv: process.execArgv });
+    } catch (error) {
+      if (error.code !== "ERR_WORKER_INVALID_EXEC_ARGV") throw error;
+      // The options that it names hold for the whole process anyway.
+      const refused = error.message.split(/[:,] /);
+      return start({ __proto__: options, execArgv: process.execArgv.filter(word => !refused.includes(word)) });
+    }
+  }
+  return start(options);
+}
+if (threads) threads.Worker = threads.Worker.prototype.constructor = new Proxy(threads.Worker, { construct });
+
 // Leave the variable and the list of modules as they were.
 const found = /^--require="[^"]*\/cores-\d+\.cjs"(?: ([^]*))?$/.exec(process.env.NODE_OPTIONS);
 if (found && found[1] === undefined) delete process.env.NODE_OPTIONS;

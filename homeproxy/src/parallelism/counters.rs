@@ -5,11 +5,19 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use sys::invocation::Invocation;
+use sys::limits::{self, Limit};
 use tempfile::{NamedTempFile, TempDir};
 
 use super::command_line::CommandLine;
 use super::probe;
 use super::wish::read;
+
+/// Runs the module as code without a file, which tools for coverage leave out.
+const SITECUSTOMIZE: &str = concat!(
+    "exec(compile(  # pragma: no cover\nr'''",
+    include_str!("sitecustomize.py"),
+    "''', '<frozen sitecustomize>', 'exec'), {'__name__': __name__, '_path': __file__})\n"
+);
 
 /// The files that those programs are given.
 pub(super) struct Counters {
@@ -36,6 +44,7 @@ impl Counters {
         let directory = self.directory.as_ref()?;
         let path = directory.join(name);
         if read(&path) != content {
+            std::fs::create_dir_all(path.parent()?).ok()?;
             let mut new = NamedTempFile::new_in(directory).ok()?;
             new.write_all(content.as_bytes()).ok()?;
             new.persist(&path).ok()?;
@@ -78,7 +87,7 @@ impl Counters {
         call.set_default("PYTEST_XDIST_AUTO_NUM_WORKERS", workers.to_string());
         // With these the module would not run, and so not take itself off the path.
         (!line.has_option(&["-E", "-I", "-S"])).then_some(())?;
-        let module = self.file(pid, "sitecustomize.py", include_str!("sitecustomize.py"))?;
+        let module = self.file(pid, "sitecustomize.py", SITECUSTOMIZE)?;
         let own =
             Some(module.parent()?.as_os_str().as_bytes()).filter(|path| !path.contains(&b':'))?;
         // An empty entry would be the working directory. The module reads a second entry of its own as an empty variable.
@@ -95,13 +104,28 @@ impl Counters {
             "const cores = {cores};\n{}",
             include_str!("count_cores.cjs")
         );
-        let module = self.file(pid, &format!("cores-{cores}.cjs"), &source)?;
+        // Reports of coverage leave out a directory of this name.
+        let module = self.file(pid, &format!("node_modules/cores-{cores}.cjs"), &source)?;
         let path = module.to_str().filter(|path| !path.contains(['"', '\\']))?;
         let own = format!("--require=\"{path}\"");
         let options = Vec::from_iter([own.as_bytes()].into_iter().chain(call.get("NODE_OPTIONS")));
         call.set("NODE_OPTIONS", options.join(&b' '));
         Some(())
     }
+}
+
+/// No variable changes what getconf counts. So it is asked for its limit of processes, which is set to `cores`: it starts none.
+pub(super) fn getconf(pid: i32, call: &mut Invocation, cores: u32) -> Option<()> {
+    let [_, name] = &mut call.arguments[..] else {
+        return None;
+    };
+    let limit = Limit {
+        soft: cores.into(),
+        ..limits::get(pid, limits::RLIMIT_NPROC).ok()?
+    };
+    limits::set(pid, limits::RLIMIT_NPROC, limit).ok()?;
+    *name = b"CHILD_MAX".into();
+    Some(())
 }
 
 /// Gives taskset one of the `real` cores if it names only others, which are among so many `shown` ones.

@@ -37,6 +37,7 @@ struct Tokens {
     wanted: usize,
     /// Tokens that were taken for lost may come back.
     was_recounted: bool,
+    is_closed: bool,
 }
 
 impl Jobserver {
@@ -110,8 +111,15 @@ impl Jobserver {
     /// Takes all tokens for lost that are neither in the pipe nor among so many `held` ones.
     pub(super) fn recount(&self, held: usize) {
         let mut tokens = lock(&self.pool.tokens);
-        tokens.issued = tokens.issued.min(self.pool.free() + held);
+        tokens.issued = self.pool.free() + held;
         tokens.was_recounted = true;
+    }
+}
+
+impl Drop for Jobserver {
+    fn drop(&mut self) {
+        lock(&self.pool.tokens).is_closed = true;
+        self.pool.shrunk.notify_one();
     }
 }
 
@@ -135,10 +143,12 @@ impl Pool {
 
     fn keep_withdrawing(&self, notify: impl Fn()) {
         loop {
-            let waited = self
-                .shrunk
-                .wait_while(lock(&self.tokens), |tokens| tokens.issued <= tokens.wanted);
-            drop(waited.unwrap_or_else(PoisonError::into_inner));
+            let waited = self.shrunk.wait_while(lock(&self.tokens), |tokens| {
+                tokens.issued <= tokens.wanted && !tokens.is_closed
+            });
+            if waited.unwrap_or_else(PoisonError::into_inner).is_closed {
+                return;
+            }
             let readable = PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN);
             // EINTR is like a timeout.
             let _ = poll(&mut [readable], WAIT_MS);

@@ -48,7 +48,11 @@ fn split(value: &[u8]) -> (&[u8], &[u8]) {
 /// Returns the jobserver that `variable` names.
 pub(super) fn jobserver(call: &Invocation, variable: &str) -> Option<String> {
     let mut words = split(call.get(variable)?).0.rsplit(|byte| *byte == b' ');
-    let name = words.find_map(|word| word.strip_prefix(AUTH.as_bytes()))?;
+    // make 4.4 appends `-2,-2` for a recipe that does not inherit the descriptors.
+    let name = words.find_map(|word| {
+        word.strip_prefix(AUTH.as_bytes())
+            .filter(|name| !name.starts_with(b"-"))
+    })?;
     String::from_utf8(name.to_vec()).ok()
 }
 

@@ -1,7 +1,7 @@
 //! Decides what a program is told, when it has been executed.
 
 use node::api::job_setup::{JOBS_MAX, JOBS_VARIABLE};
-use node::tools::{Kind, Special};
+use node::tools::Special;
 use sys::invocation::Invocation;
 
 use super::scope::{Numbers, Scope, Treatment};
@@ -15,6 +15,8 @@ pub(super) struct Plan {
     pub(super) call: Invocation,
     pub(super) tools: Vec<(Found, Treatment)>,
     pub(super) numbers: Numbers,
+    /// The number that it must not exceed when hosts join.
+    pub(super) most: u32,
     /// Otherwise a mosexec within the job has given it another number.
     pub(super) is_in_budget: bool,
 }
@@ -23,14 +25,6 @@ impl Plan {
     pub(super) fn drives(&self) -> bool {
         self.tools.iter().any(|(found, _)| found.tool.drives())
     }
-
-    /// Whether it is a runner that gets a share of the budget.
-    pub(super) fn has_share(&self) -> bool {
-        self.is_in_budget
-            && self.tools.iter().any(|(found, treatment)| {
-                found.tool.kind == Kind::Runner && *treatment != Treatment::Native
-            })
-    }
 }
 
 impl Parallelism {
@@ -38,7 +32,9 @@ impl Parallelism {
     pub(super) fn plan(&mut self, pid: i32, scope: &mut Scope) -> Option<Plan> {
         let changes = std::mem::take(&mut scope.changes);
         let mut call = Invocation::arguments_of(pid).ok()?;
-        let found = self.table.find(&call.words());
+        let words = call.words();
+        let mut found = self.table.find(&words);
+        found.retain(|found| self.features.proves(pid, found, &words));
         (!found.is_empty() || !changes.is_empty()).then_some(())?;
         call.read_environment(pid).ok()?;
         for change in changes.iter() {
@@ -53,7 +49,10 @@ impl Parallelism {
             .parse()
             .ok()
             .filter(|own| Some(*own) != self.number && (1..=JOBS_MAX).contains(own));
-        let numbers = self.numbers(inner.or(self.number), self.expected);
+        let given = inner.or(self.number);
+        let mut numbers = self.numbers(given, self.expected);
+        let most = given.unwrap_or_else(|| probe::workers_max(pid));
+        (numbers.cores, numbers.processes) = (numbers.cores.min(most), numbers.processes.min(most));
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
         if !found.is_empty() && probe::affinity(pid).len() < self.affinity.len() {
             scope.limit = Some(1);
@@ -64,28 +63,20 @@ impl Parallelism {
             let wish = match Wish::of(&found, &call, &directory) {
                 None | Some(Wish::Other | Wish::InOrder) if implied.is_some() => implied,
                 None if let Some(text) = &found.tool.needs
-                    && !self.features.search(pid, text) =>
-                {
-                    Some(Wish::Other)
-                }
-                // Its commands may have to run at once, so a number that was typed stays.
-                Some(Wish::Number(own @ 2..))
-                    if found.tool.kind == Kind::Runner
-                        && !self.has_counted
-                        && own >= numbers.cores =>
+                    && !self.features.search_with_library(pid, text) =>
                 {
                     Some(Wish::Other)
                 }
                 wish => wish,
             };
             let treatment = scope.enter(&found.tool, wish, numbers);
-            self.has_counted |= found.tool.kind == Kind::Counter;
             tools.push((found, treatment));
         }
         Some(Plan {
             call,
             tools,
             numbers,
+            most,
             is_in_budget: inner.is_none(),
         })
     }
@@ -105,6 +96,9 @@ impl Parallelism {
             )
         })?;
         let was_there = make::remove_jobserver(call, |name| self.tokens.is_ours(name));
+        if special == Special::Make && !was_there {
+            scope.cargo = None;
+        }
         let was_cleared = std::mem::take(&mut scope.has_flags) && !was_there;
         match special {
             Special::Make

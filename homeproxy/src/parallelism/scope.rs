@@ -26,8 +26,8 @@ pub(super) struct Scope {
     pub(super) has_flags: bool,
     /// The nearest process above, or this one, that a tool has started.
     pub(super) command: Option<i32>,
-    /// The nearest runner above that has a share of the budget.
-    pub(super) runner: Option<i32>,
+    /// The nearest cargo above that has a jobserver of ours.
+    pub(super) cargo: Option<i32>,
     /// Why a tool above runs few processes.
     pub(super) restraint: Option<Rc<Cause>>,
     /// What is taken back at the next execve.
@@ -37,12 +37,24 @@ pub(super) struct Scope {
 /// The numbers of a job.
 #[derive(Clone, Copy)]
 pub(super) struct Numbers {
-    /// Home's cores.
+    /// The cores that programs count without `-j`.
     pub(super) home: u32,
     /// Those of all nodes.
     pub(super) cores: u32,
     /// Processes of a build, whose hosts get spare work.
     pub(super) processes: u32,
+}
+
+impl Numbers {
+    /// Returns how many commands `tool` runs at once if nobody gives it a number.
+    pub(super) fn floor(self, tool: &Tool) -> u32 {
+        match (tool.special, self.home) {
+            _ if tool.serial => 1,
+            (Some(Special::Ninja), cores @ ..=2) => cores + 1,
+            (Some(Special::Ninja), cores) => cores + 2,
+            (_, cores) => cores,
+        }
+    }
 }
 
 /// What is done with a tool.
@@ -52,7 +64,7 @@ pub(super) enum Treatment {
     Native,
     /// It is told this number.
     Told(u32),
-    /// It was given the number of cores, as by `-j$(nproc)`, and so stays within the budget.
+    /// It gets the number of cores in place of the word `all`.
     All,
 }
 
@@ -75,11 +87,6 @@ impl Scope {
         match (wish, self.limit) {
             (Some(_), _) if !tool.drives() => Treatment::Native,
             (Some(Wish::All), None) => Treatment::All,
-            (Some(Wish::Number(own @ 2..)), None)
-                if own == numbers.cores || own == numbers.processes =>
-            {
-                Treatment::All
-            }
             (Some(Wish::Number(own)), _) if tool.takes_number() => {
                 self.limit = Some(own);
                 self.restraint = tool
@@ -93,9 +100,9 @@ impl Scope {
                 self.restraint = Some(Cause::Goals.into());
                 Treatment::Native
             }
-            (None, None) if tool.takes_number() => Treatment::Told(number),
+            (None, None) if tool.takes_number() => Treatment::Told(number.max(numbers.floor(tool))),
             (None, Some(limit)) if tool.takes_number() && !tool.serial && limit > numbers.home => {
-                Treatment::Told(number.min(limit))
+                Treatment::Told(number.min(limit).max(numbers.floor(tool)))
             }
             _ => Treatment::Native,
         }

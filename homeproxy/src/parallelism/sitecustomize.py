@@ -1,16 +1,35 @@
 """Put on PYTHONPATH by mosexec -j: has os and psutil count PYTHON_CPU_COUNT cores, which only Python 3.13 knows, and only in part.
 
 An affinity gets that length, but names only real cores, so that any program can be pinned to them.
+counters.rs puts this text between three single quotes, and sets _path to that of the file.
 """
 import os
 import sys
 
 
 def _replace(owner, name, function):
+    original = getattr(owner, name)
+
+    class Builtin:
+        """Unlike a function, it does not become a method in a class."""
+
+        __class__ = type(original)
+        __call__ = staticmethod(function)
+
+        def __getattr__(self, attribute):
+            return getattr(original, attribute)
+
+        def __repr__(self):
+            return repr(original)
+
+        def __reduce__(self):
+            return name
+
+    new = Builtin() if isinstance(original, type(len)) else function
     # pickle finds a function by these.
-    function.__module__ = getattr(owner, "__module__", owner.__name__)
-    function.__name__ = function.__qualname__ = name
-    setattr(owner, name, function)
+    new.__module__ = getattr(owner, "__module__", owner.__name__)
+    new.__name__, new.__qualname__, new.__doc__ = name, original.__qualname__, original.__doc__
+    setattr(owner, name, new)
 
 
 def _after_import(name, change):
@@ -47,6 +66,8 @@ def _count(cores):
             def __reduce__(self):
                 return kind, (list(self),)
 
+        Counted.__name__ = Counted.__qualname__ = kind.__name__
+        Counted.__module__ = kind.__module__
         return Counted
 
     Set = counted(set)
@@ -72,7 +93,7 @@ def _count(cores):
 
 def _step_aside():
     """Leaves the paths as they were, and runs the module that this one has hidden."""
-    here = os.path.dirname(__file__)
+    here = os.path.dirname(_path)
     sys.path[:] = [path for path in sys.path if path != here]
     sys.path_importer_cache.pop(here, None)
     others = os.environ.pop("PYTHONPATH", here).split(":")[1:]
@@ -89,6 +110,6 @@ if os.environ.get("PYTHON_CPU_COUNT", "").isdigit() and "cpu_count" not in getat
     _cores = max(1, int(os.environ["PYTHON_CPU_COUNT"]))
     if hasattr(os, "sched_getaffinity"):
         _count(_cores)
-    else:
+    elif hasattr(os, "cpu_count"):
         _replace(os, "cpu_count", lambda cores=_cores: cores)
 _step_aside()

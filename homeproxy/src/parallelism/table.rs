@@ -1,4 +1,4 @@
-//! Recognises tools by their command lines.
+//! Finds the tools that a command line names. `probe.rs` checks that the program is one.
 
 use std::rc::Rc;
 
@@ -17,6 +17,8 @@ pub(super) struct Table(Vec<Rc<Tool>>);
 pub(super) struct Found {
     pub(super) tool: Rc<Tool>,
     pub(super) line: CommandLine,
+    /// Index of the argument that names it.
+    pub(super) at: usize,
 }
 
 /// Whether the file at `path` has this `name`, perhaps followed by a version.
@@ -26,7 +28,10 @@ pub(super) fn is_named(path: &str, name: &str) -> bool {
         .next()
         .and_then(|file| file.strip_prefix(name));
     version.is_some_and(|version| {
-        version
+        // Python's free-threaded and debug builds, such as `3.14t`.
+        Some(version.trim_end_matches(['t', 'd']))
+            .filter(|number| !number.is_empty())
+            .unwrap_or(version)
             .chars()
             .all(|c| c.is_ascii_digit() || ".-".contains(c))
     })
@@ -58,6 +63,7 @@ impl Table {
             Some(Found {
                 line: CommandLine::of(tool, words, at + 1)?,
                 tool: Rc::clone(tool),
+                at,
             })
         };
         self.0.iter().filter_map(found).collect()

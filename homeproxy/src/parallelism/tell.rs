@@ -30,32 +30,27 @@ impl Parallelism {
         let host_cpus = process.host_cpus.take().filter(|_| host.is_some());
         let counts_itself = host_cpus.is_some() && self.number.is_none() && plan.is_in_budget;
         for (found, treatment) in &plan.tools {
-            let Found { tool, line } = found;
-            let shares = if tool.kind == Kind::Runner && plan.is_in_budget {
-                self.shares()
-            } else {
-                1
-            };
+            let Found { tool, line, .. } = found;
+            let floor = plan.numbers.floor(tool);
             if tool.drives() {
                 let may_wait = tool.kind == Kind::Build
                     && plan.is_in_budget
-                    && *treatment != Treatment::Native;
+                    && matches!(treatment, Treatment::Told(_));
                 process.role = Some(if may_wait {
-                    Role::Limited
+                    Role::Limited(floor)
                 } else {
                     Role::Counted
                 });
             }
             let number = match (*treatment, line.values(&tool.options).last()) {
                 _ if counts_itself && tool.kind == Kind::Counter => continue,
-                (Treatment::Told(number), _) => number.div_ceil(shares),
-                (Treatment::All, Some(value))
-                    if tool.kind == Kind::Runner
-                        && (shares > 1 || value.text.parse::<u32>().is_err()) =>
-                {
+                // It agrees with the affinity that the program has there.
+                (Treatment::Told(number), _) if host_cpus.is_some() => number.min(plan.most),
+                (Treatment::Told(number), _) => number,
+                (Treatment::All, Some(value)) if tool.kind == Kind::Runner => {
                     let word = &mut call.arguments[value.index];
-                    let share = plan.numbers.cores.div_ceil(shares).to_string();
-                    word.splice(word.len() - value.text.len().., share.bytes());
+                    let cores = plan.numbers.cores.max(floor).to_string();
+                    word.splice(word.len() - value.text.len().., cores.bytes());
                     continue;
                 }
                 _ => continue,
@@ -66,30 +61,45 @@ impl Parallelism {
                 .special
                 .filter(|_| may_join)
                 .and_then(|special| self.style(pid, special, host.is_none()));
-            let jobserver =
-                style.and_then(|style| self.tokens.connect(pid, Purpose::Processes, style));
-            if jobserver.is_some() {
-                process.role = Some(Role::Client);
+            let purpose = match tool.special {
+                Some(Special::Cargo) => Some(pid),
+                // A build script hands cargo's jobserver to its make.
+                _ => process
+                    .scope
+                    .cargo
+                    .filter(|pid| self.cargos.contains_key(pid)),
             }
+            .map_or(Purpose::Processes, Purpose::Cargo);
+            let jobserver = style.and_then(|style| self.tokens.connect(pid, purpose, style));
             match (tool.special, jobserver.as_deref()) {
                 (Some(Special::Make), jobserver) => {
                     make::add_jobs(&mut call, make::FLAGS, number, jobserver);
                     process.scope.has_flags = jobserver.is_some();
+                    match (jobserver, purpose) {
+                        (None, _) => {}
+                        (_, Purpose::Processes) => process.role = Some(Role::Client),
+                        _ => process.role = Some(Role::Counted),
+                    }
                     // Its recipes get the variable, as under `make -j`.
                     return call;
                 }
-                (Some(Special::Ninja), jobserver @ Some(_)) => {
-                    make::add_jobs(&mut call, make::FLAGS, number, jobserver)
-                }
+                // The user's own jobserver decides, as it does natively.
                 (Some(Special::Ninja), _)
-                    if outer.is_some_and(|name| name.starts_with("fifo:"))
-                        && self.features.search(pid, KNOWS_JOBSERVER) => {}
+                    if outer.as_ref().is_some_and(|name| name.starts_with("fifo:"))
+                        && self.features.search(pid, KNOWS_JOBSERVER) =>
+                {
+                    process.role = Some(Role::Counted)
+                }
                 (Some(Special::Cargo), jobserver) => {
                     // Build scripts get it as NUM_JOBS.
-                    let jobs = number.min(plan.numbers.cores);
+                    let jobs = number.min(plan.numbers.cores).max(floor);
                     call.set("CARGO_BUILD_JOBS", jobs.to_string());
                     if jobserver.is_some() {
                         make::add_jobs(&mut call, make::CARGO_FLAGS, number, jobserver);
+                        self.cargos.insert(pid, (floor, plan.most));
+                        process.scope.cargo = Some(pid);
+                    } else if outer.is_some() {
+                        process.role = Some(Role::Counted);
                     }
                 }
                 // It starts a thread for each token that it gets.
@@ -100,9 +110,10 @@ impl Parallelism {
                         let threads = cores.unwrap_or(plan.numbers.home).clamp(1, number);
                         self.tokens.resize(purpose, threads as usize - 1);
                         make::add_jobs(&mut call, make::CARGO_FLAGS, threads, Some(&name));
-                        process.role = Some(Role::Compiler);
+                        process.role = Some(Role::Compiler(node));
                     }
                 }
+                (Some(Special::Getconf), _) => _ = counters::getconf(pid, &mut call, number),
                 (Some(Special::Grep), _) => _ = self.counters.grep(pid, &mut call, line, number),
                 (Some(Special::Python), _) => {
                     _ = self.counters.python(pid, &mut call, line, number)
@@ -127,12 +138,14 @@ impl Parallelism {
         call
     }
 
-    /// Returns how a tool can reach the jobserver for processes, if at all.
+    /// Returns how a tool can reach a jobserver for processes, if at all.
     fn style(&mut self, pid: i32, special: Special, is_at_home: bool) -> Option<Style> {
         match special {
             Special::Cargo => Some(Style::NamedPipe),
-            Special::Ninja if self.features.search(pid, KNOWS_JOBSERVER) => Some(Style::NamedPipe),
-            Special::Make if self.features.search(pid, MAKE_KNOWS_NAMED_PIPE) => {
+            Special::Make
+                if self.tokens.has_neutral_paths()
+                    && self.features.search(pid, MAKE_KNOWS_NAMED_PIPE) =>
+            {
                 Some(Style::NamedPipe)
             }
             Special::Make if is_at_home && self.features.search(pid, KNOWS_JOBSERVER) => {
@@ -143,7 +156,7 @@ impl Parallelism {
     }
 }
 
-fn tell_by_table(call: &mut Invocation, Found { tool, line }: &Found, number: u32) {
+fn tell_by_table(call: &mut Invocation, Found { tool, line, .. }: &Found, number: u32) {
     let filled = |text: &String| text.replace(NUMBER, &number.to_string()).into_bytes();
     call.arguments
         .splice(line.room..line.room, tool.arguments.iter().map(filled));

@@ -1,4 +1,5 @@
-//! The jobservers of a job: one for its processes, and one for the threads of rustc on each node. Each is made at its first use.
+//! The jobservers of a job: one for its makes, one for each cargo, and one for the threads of rustc on each node.
+//! Each is made at its first use.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -11,6 +12,8 @@ use crate::inbox::{Inbox, Request};
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
     Processes,
+    /// The cargo with this pid. From a shared jobserver others could take the tokens that it has natively.
+    Cargo(i32),
     ThreadsOn(u32),
 }
 
@@ -72,13 +75,19 @@ impl Tokens {
             .map_or(0, |server| server.resize(wanted))
     }
 
-    /// Replaces the tokens of killed tools. The living ones hold so many for `processes`.
-    pub(super) fn recount(&self, processes: usize) {
-        for (purpose, server) in &self.servers {
-            server.recount(match purpose {
-                Purpose::Processes => processes,
-                Purpose::ThreadsOn(_) => 0,
-            });
+    /// Replaces the tokens of dead processes. So many are `held` by living ones.
+    pub(super) fn recount(&self, purpose: Purpose, held: usize) {
+        if let Some(server) = self.servers.get(&purpose) {
+            server.recount(held);
         }
+    }
+
+    pub(super) fn close(&mut self, purpose: Purpose) {
+        self.servers.remove(&purpose);
+    }
+
+    /// Whether the paths of the pipes have no letter that a makefile could take for a flag of make.
+    pub(super) fn has_neutral_paths(&self) -> bool {
+        self.directory.as_os_str() == node::token_pipes::DIRECTORY
     }
 }

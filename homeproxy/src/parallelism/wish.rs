@@ -30,7 +30,7 @@ pub(super) enum Wish {
 impl Wish {
     /// Returns the wish of a tool that starts in `directory`, if the user has one.
     pub(super) fn of(found: &Found, call: &Invocation, directory: &Path) -> Option<Wish> {
-        let Found { tool, line } = found;
+        let Found { tool, line, .. } = found;
         let typed = match tool.special {
             Some(Special::Cargo) => cargo::wish(tool, call, directory),
             _ => Wish::in_line(tool, line),

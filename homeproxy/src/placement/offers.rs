@@ -4,11 +4,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::load::NodeId;
+use cluster::link::Link;
+use cluster::load::{Load, NodeId};
 use cluster::slots::{Offer, Terms};
-use node::api::daemon::{Client, Logins};
+use node::api::daemon::{Client, Cores, Logins};
 use node::api::job::{HOME_NODE, Kept};
 use node::progress::Pace;
+use node::resources::memory::Meter;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
@@ -22,6 +24,9 @@ const LOGIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks once, and has a thread go on with that. The command has not begun yet.
 pub(crate) fn start(job: &Arc<Job>) {
+    if job.setup.spares_home && job.setup.cluster.is_none() {
+        return offer_private_cluster(job);
+    }
     if !job.setup.best || job.setup.cluster.is_none() {
         return;
     }
@@ -52,6 +57,38 @@ pub(crate) fn start(job: &Arc<Job>) {
             });
             logins = ask(&job, INTERVAL);
         }
+    });
+}
+
+/// The nodes of a private cluster have no daemon. Each is this machine, so they add no cores to the job's number.
+fn offer_private_cluster(job: &Job) {
+    let (cores, memory) = (Cores::alone().home, Meter::of_machine(None).measure(&[]));
+    let nodes = &job.hosts.nodes;
+    let is_allowed = |node: &u32| {
+        job.setup
+            .allowed
+            .as_ref()
+            .is_none_or(|names| names.contains(&nodes.name(*node)))
+    };
+    let hosts = nodes
+        .numbers()
+        .filter(|node| *node != HOME_NODE)
+        .filter(is_allowed);
+    let offer = |node: u32| Offer {
+        load: Load {
+            cores: cores as u16,
+            ..Load::idle(NodeId(node.into()), memory.free)
+        },
+        link: Link::LOOPBACK,
+    };
+    job.inbox.request(Request::Offers {
+        cores: [(HOME_NODE, cores)].into(),
+        expected: 0,
+        offers: hosts.chain([HOME_NODE]).map(offer).collect(),
+        terms: Terms {
+            may_move: job.setup.kept == Kept::Free,
+            ..Terms::default()
+        },
     });
 }
 

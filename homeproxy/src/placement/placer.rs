@@ -57,7 +57,10 @@ impl Placer {
     /// `None`: the job's programs are not placed.
     pub(crate) fn of(job: &Arc<Job>) -> Option<Placer> {
         let setup = &job.setup;
-        (setup.best && setup.cluster.is_some() && job.hosts.refusal().is_none()).then(|| Placer {
+        (setup.best
+            && (setup.cluster.is_some() || setup.spares_home)
+            && job.hosts.refusal().is_none())
+        .then(|| Placer {
             job: Arc::clone(job),
             slots: Slots::new(NodeId(HOME_NODE.into()), setup.spares_home),
             watched: HashMap::new(),
