@@ -11,19 +11,20 @@ const DEPTH_MAX: usize = 32;
 /// Which files tell what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Files {
-    limit: &'static str,
+    /// The lowest counts. Above `memory.high` the kernel slows processes to a crawl.
+    limits: &'static [&'static str],
     used: &'static str,
     /// Lines of `memory.stat` with pages that can be reclaimed at once: those of files.
     of_files: [&'static str; 2],
 }
 
 const VERSION_1: Files = Files {
-    limit: "memory.limit_in_bytes",
+    limits: &["memory.limit_in_bytes"],
     used: "memory.usage_in_bytes",
     of_files: ["total_inactive_file", "total_active_file"],
 };
 const VERSION_2: Files = Files {
-    limit: "memory.max",
+    limits: &["memory.max", "memory.high"],
     used: "memory.current",
     of_files: ["inactive_file", "active_file"],
 };
@@ -154,7 +155,11 @@ fn directories(root: &Path, mount: &Path, path: &str) -> Vec<PathBuf> {
 fn bound(directory: &Path, files: Files) -> Option<Bound> {
     let read = |name: &str| fs::read_to_string(directory.join(name)).ok();
     // Most have none: the rest takes the kernel longer to tell.
-    let limit = limit_of(&read(files.limit)?)?;
+    let limit = files
+        .limits
+        .iter()
+        .filter_map(|name| limit_of(&read(name)?))
+        .min()?;
     let stat = read("memory.stat").unwrap_or_default();
     let used = used_of(&read(files.used)?, &stat, files)?;
     Some(Bound { limit, used })
@@ -227,6 +232,28 @@ mod tests {
             assert_eq!(
                 paths(&Cgroups::of(&format!("0::{path}\n"), mounts)),
                 expected
+            );
+        }
+    }
+
+    #[test]
+    fn the_lower_of_both_limits_counts() {
+        let directory = tempfile::TempDir::new().unwrap();
+        for (max, high, limit) in [
+            ("max", "70", Some(70)),
+            ("50", "70", Some(50)),
+            ("max", "max", None),
+        ] {
+            for (name, text) in [
+                ("memory.max", max),
+                ("memory.high", high),
+                ("memory.current", "9"),
+            ] {
+                fs::write(directory.path().join(name), text).unwrap();
+            }
+            assert_eq!(
+                bound(directory.path(), VERSION_2),
+                limit.map(|limit| Bound { limit, used: 9 })
             );
         }
     }

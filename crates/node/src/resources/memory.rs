@@ -123,7 +123,8 @@ impl Meter {
             .collect();
         if let Some(cgroups) = &self.machine {
             let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-            limits.push(machine_of(&info));
+            let zfs = fs::read_to_string("/proc/spl/kstat/zfs/arcstats").unwrap_or_default();
+            limits.push(machine_of(&info, &zfs));
             for bound in cgroups.bounds() {
                 limits.push(Limit::of(bound.limit, bound.used));
             }
@@ -204,17 +205,27 @@ fn resident_of(statm: &str) -> Option<u64> {
     Some(all.saturating_sub(of_files).saturating_mul(PAGE_BYTES))
 }
 
-/// In a text as of proc_meminfo(5). What is missing is 0.
-fn machine_of(info: &str) -> Limit {
+/// In a text as of proc_meminfo(5), and one as of ZFS's `arcstats`. What is missing is 0.
+fn machine_of(info: &str, zfs: &str) -> Limit {
     let bytes = |name: &str| -> u64 {
         let line = info.lines().find_map(|line| line.strip_prefix(name));
         let value = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
         value.unwrap_or(0).saturating_mul(1024)
     };
+    let cache = |name: &str| {
+        let line = zfs.lines().find_map(|line| line.strip_prefix(name))?;
+        line.split_whitespace().last()?.parse::<u64>().ok()
+    };
+    // ZFS shrinks its cache to `c_min` on demand, but `MemAvailable` leaves that out.
+    let reclaimable = cache("size ")
+        .zip(cache("c_min "))
+        .map_or(0, |(size, least)| size.saturating_sub(least));
     let total = bytes("MemTotal:");
     Limit {
         total,
-        free: bytes("MemAvailable:").min(total),
+        free: bytes("MemAvailable:")
+            .saturating_add(reclaimable)
+            .min(total),
     }
 }
 
@@ -262,8 +273,10 @@ mod tests {
             total: 2000 * 1024,
             free: 500 * 1024,
         };
-        assert_eq!(machine_of(info), expected);
-        assert_eq!(machine_of(""), Limit::default());
+        assert_eq!(machine_of(info, ""), expected);
+        let zfs = "name type data\nc_min  4  1024\ndata_size  4  7\nsize  4  4096\n";
+        assert_eq!(machine_of(info, zfs).free, 503 * 1024);
+        assert_eq!(machine_of("", ""), Limit::default());
         let pressure =
             "some avg10=12.50 avg60=0.00 avg300=0.00 total=17\nfull avg10=3.00 total=3\n";
         assert_eq!((waited_us(pressure), waited_us("some")), (17, 0));
