@@ -78,6 +78,8 @@ impl Features {
             Notice::Gone(gone) => self.all().into_iter().for_each(|one| one.forget(gone)),
             Notice::Question(question) => self.answer(core, question),
             Notice::Idle => {
+                self.losses
+                    .admit(core, |pids| self.placement.admit_lost(pids));
                 if let Some(next) = self
                     .all()
                     .into_iter()

@@ -28,7 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::slots::{Budget, Group};
+use cluster::slots::{Budget, Group, Slots};
 use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::{JOBS_MAX, Setup};
@@ -44,6 +44,8 @@ use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
 
+/// Time from the start of the job for which pools wait for hosts that are logging in.
+const LOGINS_WITHIN: Duration = Duration::from_secs(3);
 /// Interval at which waiting programs are checked for signals.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
@@ -54,8 +56,11 @@ pub(crate) struct Parallelism {
     spares_home: bool,
     /// Those of home and of each host, by its number.
     cores: BTreeMap<u32, u32>,
-    /// Those of the hosts that are about to join. Programs count them, but there are no tokens for them yet.
+    /// Those of the hosts that are about to join. Only builds count them, and get no tokens for them yet.
     expected: u32,
+    logins_until: Instant,
+    /// The commands for which the nodes have cores and memory.
+    room: u32,
     /// The cores of home that the job may use.
     affinity: Vec<usize>,
     table: Table,
@@ -99,6 +104,7 @@ enum Role {
 
 #[derive(Clone, Copy)]
 enum Wait {
+    ForLogins,
     ForToken,
     Over,
 }
@@ -118,6 +124,8 @@ impl Parallelism {
             spares_home: setup.spares_home,
             cores: [(HOME_NODE, Cores::alone().home)].into(),
             expected: 0,
+            logins_until: Instant::now() + LOGINS_WITHIN,
+            room: JOBS_MAX,
             affinity: probe::affinity(0),
             table: Table::with(&jobs.tools),
             features: probe::Features::default(),
@@ -168,6 +176,24 @@ impl Parallelism {
         self.replace_lost_tokens();
     }
 
+    /// Limits the tokens to what the `slots` have room for.
+    pub(crate) fn fit_into(&mut self, slots: &Slots, now: Duration) {
+        let room = slots.room(self.number, now).unwrap_or(JOBS_MAX).max(1);
+        if std::mem::replace(&mut self.room, room) != room {
+            self.distribute();
+        }
+    }
+
+    /// Whether process `pid` is part of a command that a build runs only because of `-j`.
+    pub(crate) fn is_added(&self, pid: i32) -> bool {
+        let command = self.processes.get(&pid).and_then(|it| it.scope.command);
+        command.is_some_and(|command| self.budget.is_above_floor(command))
+    }
+
+    fn awaits_logins(&self) -> bool {
+        self.expected > 0 && self.number.is_none() && Instant::now() < self.logins_until
+    }
+
     /// Returns what keeps the number of workers low at present.
     pub(crate) fn restraint(&self) -> Cause {
         let own = self
@@ -200,7 +226,7 @@ impl Parallelism {
 
     /// Leaves to the jobserver the tokens that other commands do not need, and ends the waits that the rest pays for.
     pub(crate) fn distribute(&mut self) {
-        let width = self.numbers(self.number, 0).processes;
+        let width = self.numbers(self.number, 0).processes.min(self.room);
         for (pid, (least, most)) in &self.cargos {
             self.tokens.resize(
                 Purpose::Cargo(*pid),
@@ -231,8 +257,10 @@ impl Parallelism {
 
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
         if let Some(Process { scope, role, .. }) = self.processes.get(&parent) {
-            if let Some(Role::Limited(floor)) = role {
-                self.budget.forked(pid, parent, *floor);
+            match role {
+                Some(Role::Limited(floor)) => self.budget.forked(pid, parent, *floor),
+                Some(Role::Client) => self.budget.forked(pid, parent, 1),
+                _ => {}
             }
             let forked_by = role
                 .filter(|role| !matches!(role, Role::Compiler(_)))
@@ -253,9 +281,16 @@ impl Parallelism {
     /// Process `pid` is stopped at its execve. Returns whether it has to wait until [`take_ready`](Self::take_ready) names it.
     pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
-        let forked_by = process.forked_by.take();
         (process.role, process.host_cpus) = (None, None);
-        process.plan = self.plan(pid, &mut process.scope);
+        let mut scope = process.scope.clone();
+        let plan = self.plan(pid, &mut scope);
+        if can_wait && self.awaits_logins() && plan.as_ref().is_some_and(Plan::cannot_shrink) {
+            self.processes.insert(pid, process);
+            self.waiting.insert(pid, Wait::ForLogins);
+            return true;
+        }
+        (process.scope, process.plan) = (scope, plan);
+        let forked_by = process.forked_by.take();
         self.processes.insert(pid, process);
         match forked_by {
             Some((tool, Role::Limited(_))) => {
@@ -288,7 +323,7 @@ impl Parallelism {
     /// Returns when [`take_ready`](Self::take_ready) has to be called, if nothing happens before.
     pub(crate) fn until(&self) -> Option<Instant> {
         let due = |wait: &Wait| match wait {
-            Wait::ForToken => self.checked + CHECK_EVERY,
+            Wait::ForLogins | Wait::ForToken => self.checked + CHECK_EVERY,
             Wait::Over => self.checked,
         };
         self.waiting.values().map(due).min()
@@ -301,7 +336,15 @@ impl Parallelism {
             self.checked = Instant::now();
         }
         let mut ready = Vec::from_iter(self.waiting.keys().copied());
-        ready.retain(|pid| self.is_due(*pid) || checks && cannot_wait(*pid));
+        ready.retain(|pid| {
+            let must_start = checks && cannot_wait(*pid);
+            match self.waiting.get(pid) {
+                Some(Wait::ForLogins) if must_start || !self.awaits_logins() => {
+                    !self.executed(*pid, !must_start)
+                }
+                _ => must_start || self.is_due(*pid),
+            }
+        });
         ready.iter().for_each(|pid| self.stop_waiting(*pid));
         ready
     }

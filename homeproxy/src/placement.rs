@@ -81,14 +81,34 @@ impl Placement {
         cores: BTreeMap<u32, u32>,
         expected: u32,
     ) {
+        // The room before the cores: otherwise a full host would bring tokens for a moment.
+        self.tell_placer(|placer| placer.offered(offers, terms));
+        self.fit_tokens();
         let few = self.parallelism.as_mut().map_or(Cause::CountsHome, |all| {
             all.offered(cores, expected);
             all.restraint()
         });
-        if let Some(placer) = &mut self.placer {
-            placer.offered(offers, terms);
-            placer.sample_idle_time(expected, few);
+        self.tell_placer(|placer| placer.sample_idle_time(expected, few));
+    }
+
+    fn fit_tokens(&mut self) {
+        if let (Some(all), Some(placer)) = (&mut self.parallelism, &self.placer) {
+            all.fit_into(placer.slots(), self.job.began.elapsed());
         }
+    }
+
+    /// Returns those of these guests of lost hosts that continue at home now.
+    pub(crate) fn admit_lost(&mut self, mut pids: Vec<i32>) -> Vec<i32> {
+        if let (Some(all), Some(placer)) = (&self.parallelism, &mut self.placer) {
+            pids.sort_by_cached_key(|pid| all.is_added(*pid));
+            placer.report(|slots, now| {
+                let admitted = pids
+                    .iter()
+                    .take_while(|pid| slots.admit_lost(**pid, all.is_added(**pid), now));
+                pids.truncate(admitted.count());
+            });
+        }
+        pids
     }
 
     pub(crate) fn distribute_tokens(&mut self) {
@@ -218,7 +238,12 @@ impl Feature for Placement {
                 peak_bytes,
             } => self.needs.used(pid, node, used, peak_bytes),
             Event::Ending { pid } => _ = self.learn(core, pid),
-            Event::HostLost { ref host, .. } => self.node.lose(host),
+            Event::HostLost { ref host, .. } => {
+                self.node.lose(host);
+                if !host.is_near() {
+                    self.report(|slots, now| slots.failed(NodeId(host.node.into()), now));
+                }
+            }
             _ => {}
         }
     }
@@ -245,6 +270,7 @@ impl Feature for Placement {
         self.sample(core);
         self.take_steps(core);
         self.move_to_slots(core);
+        self.fit_tokens();
         let due = [
             self.send_back.poll(core, &self.node),
             self.placer.as_ref().and_then(Placer::until),

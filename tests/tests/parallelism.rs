@@ -446,3 +446,34 @@ fn a_private_cluster_spares_home() {
         until mosps --why $! 2>&1 | grep -q 'on node 2;'; do sleep 0.1; done; : > over; wait $!";
     prints(&Cluster::of(1, ""), script, "");
 }
+
+#[test]
+fn a_host_without_memory_adds_no_commands() {
+    let script = r"echo 'echo 1 >> marks; sleep 0.3; echo -1 >> marks' > step
+        { printf 'rule r\n command = sh step\n'; seq -f 'build t%g: r' 9; } > build.ninja
+        mosexec -j make -s steps N=0; mosexec -j ninja > log";
+    let peak = run(
+        &with_server(32, "memory = \"64M\""),
+        &format!("{script}; {PEAK}"),
+    )
+    .ok();
+    assert!(matches!(peak.trim().parse(), Ok(1..=3)), "{peak}");
+}
+
+#[test]
+fn the_programs_of_a_lost_host_start_again_as_home_has_room_or_a_signal_comes() {
+    let cluster = with_server(16, "");
+    let script = format!(
+        r#"echo 'until (-e "end") {{ for (1..300000) {{}} select undef, undef, undef, 0.05 if (times)[0] > 0.3 }}' > spin
+        printf 'all: 1 2 3 4 5 6 7\n1:\n\t@perl spin\n2 3 4 5 6 7:\n\t@until grep -q "moved n1" log; do sleep 0.1; done; perl spin; echo $$? >> ends' > spin.mk
+        says() {{ until [ $(grep -c "$2" log) -ge $1 ]; do sleep 0.05; done; }}
+        : > log; mosexec -v -j --spare-home --survive make -f spin.mk 2>> log &
+        until [ $(mosps -o host,command | grep -c '^n2 *perl') = 7 ]; do sleep 0.1; done
+        kill -9 $(pgrep -P $(pgrep -f "mos[d].*{}") -f homenode-runtime)
+        says 2 'at home.*is lost'; sleep 0.5; grep -c 'at home.*is lost' log
+        kill $(mosps -o pid,host,command | awk '$2 == "n2" && $3 == "perl" {{ pid = $1 }} END {{ print pid }}')
+        until [ -s ends ]; do sleep 0.05; done; : > end; wait $!; echo $(cat ends)"#,
+        cluster.node(2).directory().display()
+    );
+    prints(&cluster, &script, "2\n143 0 0 0 0 0");
+}

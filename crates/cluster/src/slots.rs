@@ -7,6 +7,7 @@
 mod budget;
 mod kinds;
 mod nodes;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -106,6 +107,10 @@ struct Process {
     recent: Usage,
     /// Bytes that were set aside for it.
     reserved: i64,
+    /// Its memory at the last offer, and at the one before. Loads travel for a while, so only the latter is surely in that of its node.
+    grown: [u64; 2],
+    /// Whether a build or a runner is above it.
+    is_in_command: bool,
     living_children: u32,
     /// Its runnable threads by the last two samples.
     runnable: [u32; 2],
@@ -152,6 +157,10 @@ pub struct Slots {
     /// Unplaced processes that have just been seen to compute.
     candidates: BTreeSet<Pid>,
     last_placement: Option<Duration>,
+    /// The memory that computing processes of commands have lately needed; `None`: none has ended yet.
+    command_bytes: Option<u64>,
+    /// Since when no process of a lost host has found room.
+    no_room_since: Option<Duration>,
 }
 
 impl Slots {
@@ -165,6 +174,8 @@ impl Slots {
             probes: BTreeSet::new(),
             candidates: BTreeSet::new(),
             last_placement: None,
+            command_bytes: None,
+            no_room_since: None,
         }
     }
 
@@ -173,6 +184,7 @@ impl Slots {
     pub fn offer(&mut self, offers: &[Offer], terms: Terms, served: f64) {
         let active = self.count_slots(|process| process.active.is_some());
         self.nodes.offer(offers, &active);
+        self.renew_reservations();
         self.nodes.served_lately = served - self.nodes.served;
         (self.nodes.terms, self.nodes.served) = (terms, served);
     }
@@ -184,6 +196,8 @@ impl Slots {
         program: Program,
         node: NodeId,
     ) -> &mut Process {
+        let above = parent.and_then(|parent| self.processes.get(&parent));
+        let is_in_command = above.is_some_and(|of| of.is_in_command || of.state == State::Driver);
         let process = Process {
             parent,
             program,
@@ -193,6 +207,8 @@ impl Slots {
             usage: Usage::default(),
             recent: Usage::default(),
             reserved: 0,
+            grown: [0; 2],
+            is_in_command,
             living_children: 0,
             runnable: [1; 2],
             active: None,
@@ -205,6 +221,12 @@ impl Slots {
         self.waiting.retain(|other| *other != pid);
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
+        if process.is_in_command && process.computes() {
+            self.command_bytes = Some(kinds::next_peak(
+                self.command_bytes.unwrap_or(0),
+                process.usage.memory,
+            ));
+        }
         if process.has_executed && process.state != State::Waiting {
             self.kinds.add_run(
                 process.program,
@@ -319,7 +341,7 @@ impl Slots {
         process.is_some_and(|of| of.state == State::Unplaced && !of.has_executed)
     }
 
-    /// Whether a sample of process `pid` with this `usage` needs its memory and traffic, which are dear to find at home.
+    /// Whether a sample of process `pid` with this `usage` needs its files and traffic, which are dear to find at home.
     pub fn needs_details(&self, pid: Pid, usage: &Usage) -> bool {
         let is_open = |process: &Process| match process.state {
             State::Placed => !process.usage.may_compute(),
@@ -425,6 +447,7 @@ impl Slots {
                 usage,
                 here,
                 threads: process.threads(),
+                is_running: true,
                 taken: &taken.without(here, process.threads()),
                 pool: &pool.without(here, 1.0),
             };
@@ -470,8 +493,17 @@ impl Slots {
     fn give_slot(&mut self, pid: Pid, node: NodeId, memory: u64, now: Duration) {
         self.set_state(pid, State::Placed, Some(now));
         self.last_placement = Some(now);
+        self.reserve(pid, node, memory);
+    }
+
+    fn reserve(&mut self, pid: Pid, node: NodeId, memory: u64) {
         if let Some(process) = self.processes.get_mut(&pid) {
+            // One that stays keeps what it has.
+            if process.node == node && memory == 0 {
+                return;
+            }
             (process.node, process.reserved) = (node, memory.try_into().unwrap_or(i64::MAX));
+            process.grown = [0; 2];
             self.nodes.reserve(node, process.reserved);
         }
     }
@@ -523,6 +555,10 @@ impl Slots {
             let executable = program.executable();
             let start = match self.expect(program) {
                 Expected::Helper => Some(Start::Helper),
+                Expected::Computes(usage) if !self.nodes.has_hosts() => {
+                    self.reserve(pid, home, usage.memory);
+                    Some(Start::NoHost)
+                }
                 _ if !self.nodes.has_hosts() => Some(Start::NoHost),
                 Expected::Unknown => {
                     let probes = self
@@ -546,6 +582,7 @@ impl Slots {
                             executable,
                             usage,
                             here: home,
+                            is_running: false,
                             threads: 1.0,
                             taken,
                             pool,
@@ -604,6 +641,7 @@ impl Slots {
                 usage,
                 here,
                 threads: worker.threads(),
+                is_running: true,
                 taken: &taken,
                 pool: &pool,
             };

@@ -1,7 +1,7 @@
 //! Decides what a program is told, when it has been executed.
 
 use node::api::job_setup::{JOBS_MAX, JOBS_VARIABLE};
-use node::tools::Special;
+use node::tools::{Kind, Special};
 use sys::invocation::Invocation;
 
 use super::scope::{Numbers, Scope, Treatment};
@@ -22,6 +22,14 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Whether it gets a number of workers that never wait for a token.
+    pub(super) fn cannot_shrink(&self) -> bool {
+        self.tools.iter().any(|(found, treatment)| {
+            matches!(found.tool.kind, Kind::Runner | Kind::Counter)
+                && *treatment != Treatment::Native
+        })
+    }
+
     pub(super) fn drives(&self) -> bool {
         self.tools.iter().any(|(found, _)| found.tool.drives())
     }
@@ -50,7 +58,10 @@ impl Parallelism {
             .ok()
             .filter(|own| Some(*own) != self.number && (1..=JOBS_MAX).contains(own));
         let given = inner.or(self.number);
-        let mut numbers = self.numbers(given, self.expected);
+        let mut numbers = Numbers {
+            processes: self.numbers(given, self.expected).processes,
+            ..self.numbers(given, 0)
+        };
         let most = given.unwrap_or_else(|| probe::workers_max(pid));
         (numbers.cores, numbers.processes) = (numbers.cores.min(most), numbers.processes.min(most));
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();

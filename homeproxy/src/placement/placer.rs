@@ -9,9 +9,8 @@ use cluster::program::{Executable, Program};
 use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
 use node::api::job::HOME_NODE;
 use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
-use node::resources::{cpus, io_calls};
+use node::resources::{cpus, io_calls, memory};
 use sys::proc_text::stat::{self, Field};
-use sys::proc_text::status_field;
 
 use super::ask_daemon;
 use super::prefetch::{self, MappedPaths};
@@ -238,15 +237,17 @@ impl Placer {
             return;
         };
         if self.slots.needs_details(pid, &usage) {
-            (usage.memory, usage.traffic) =
-                (private_bytes(pid).unwrap_or(0), io_calls::at_home(pid));
+            usage.traffic = io_calls::at_home(pid);
             usage.inherited = self.measure_inherited(pid, None).unwrap_or(0);
             self.note_files(pid);
         }
         let has_run = self
             .slots
             .usage(pid)
-            .is_some_and(|last| usage.cpu > last.cpu);
+            .is_some_and(|last| usage.cpu != last.cpu);
+        if has_run {
+            usage.memory = memory::resident(pid.cast_unsigned()).unwrap_or(0);
+        }
         let runnable = (has_run && threads.len() > 1).then(|| cpus::runnable_threads(pid));
         self.slots.count_threads(pid, runnable.unwrap_or(1));
         // `D`: it pages its code in. `t`: it stops for the tracer.
@@ -297,15 +298,4 @@ impl Placer {
                 .map(|executable| (executable, MappedPaths::of(pid))),
         );
     }
-}
-
-/// Returns the memory that a move of process `pid` would copy.
-fn private_bytes(pid: i32) -> Option<u64> {
-    let status = sys::proc_text::status(pid);
-    let kib: u64 = status_field(&status, "RssAnon:")?
-        .split_whitespace()
-        .next()?
-        .parse()
-        .ok()?;
-    Some(kib << 10)
 }

@@ -1,6 +1,7 @@
 //! The end of a body, and the loss of a host. Its guests are [recovered](super::recover) if they are covered, and restored at home if
 //! they were in transit to it. The others end as if killed, and one of them tells its user why.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,8 @@ pub(crate) struct Losses {
     job: Arc<Job>,
     all: Vec<Loss>,
     reruns: Reruns,
+    /// Under `--jobs`: the guests that need room at home, and whether each has got it.
+    admitted: BTreeMap<i32, bool>,
 }
 
 /// Lost bodies whose deputies are left.
@@ -46,6 +49,7 @@ struct Loss {
     killed: Vec<i32>,
     /// Whether a program has started again.
     has_rerun: bool,
+    is_rerun_told: bool,
     is_told: bool,
     next: Instant,
     deadline: Instant,
@@ -57,6 +61,27 @@ impl Losses {
             job: Arc::clone(job),
             all: Vec::new(),
             reruns: Reruns::default(),
+            admitted: BTreeMap::new(),
+        }
+    }
+
+    /// Lets those guests continue that `choose` picks from the ones that need room at home.
+    pub(crate) fn admit(&mut self, core: &mut Core, choose: impl FnOnce(Vec<i32>) -> Vec<i32>) {
+        let waiting = Vec::from_iter(
+            self.admitted
+                .iter()
+                .filter(|(_, is)| !**is)
+                .map(|(pid, _)| *pid),
+        );
+        if waiting.is_empty() {
+            return;
+        }
+        let chosen = choose(waiting);
+        if !chosen.is_empty() {
+            self.admitted.extend(chosen.iter().map(|pid| (*pid, true)));
+            for loss in std::mem::take(&mut self.all) {
+                self.advance(core, loss);
+            }
         }
     }
 
@@ -129,6 +154,7 @@ impl Losses {
             incomplete,
             killed: Vec::new(),
             is_told: false,
+            is_rerun_told: false,
             has_rerun: false,
             next: now,
             deadline: now + QUIESCE_TIMEOUT,
@@ -153,12 +179,14 @@ impl Losses {
         for pid in &loss.killed[killed_before..] {
             core.kill_guest(*pid);
         }
+        if loss.has_rerun && !loss.is_told && !loss.is_rerun_told && wait != Some(BUSY_INTERVAL) {
+            let text = format!("{}: its programs start again at home", loss.what);
+            user_message::write(core.command(), &text);
+            loss.is_rerun_told = true;
+        }
         if let Some(interval) = wait {
             loss.next = Instant::now() + interval;
             self.all.push(loss);
-        } else if loss.has_rerun && !loss.is_told {
-            let text = format!("{}: its programs start again at home", loss.what);
-            user_message::write(core.command(), &text);
         }
     }
 
@@ -187,8 +215,22 @@ impl Losses {
             core.bring_back(pid, &loss.what);
             return None;
         }
-        let why = match recover::advance(job, core, &mut self.reruns, &deputy, &loss.what) {
+        let is_admitted = job.setup.jobs.is_none() || self.admitted.get(&pid) == Some(&true);
+        let why = match recover::advance(
+            job,
+            core,
+            &mut self.reruns,
+            &deputy,
+            &loss.what,
+            is_admitted,
+        ) {
+            Ok(Progress::NeedsRoom) => {
+                loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
+                let asked_before = self.admitted.insert(pid, false);
+                return Some(asked_before.map_or(BUSY_INTERVAL, |_| STOPPED_INTERVAL));
+            }
             Ok(Progress::Done) => {
+                self.admitted.remove(&pid);
                 loss.has_rerun = !job.setup.survive;
                 return None;
             }
@@ -248,6 +290,7 @@ impl Feature for Losses {
     fn forget(&mut self, gone: Gone) {
         if let Gone::Process { pid, .. } = gone {
             self.reruns.forget(pid);
+            self.admitted.remove(&pid);
         }
     }
 

@@ -16,6 +16,7 @@ use crate::inbox::{Returned, StoredPages};
 use crate::job::Job;
 use crate::process::deputy::{Deputy, DeputyThread, returning, take_slots};
 use crate::recovery::snapshot::Snapshot;
+use crate::signals::pending::set::has_due_signal;
 use crate::tracer::Core;
 
 const TELL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,6 +28,8 @@ pub(super) enum Progress {
     Busy,
     /// A deputy can do nothing until it is continued, its earlier writes are made, or its shared pages are at home.
     Stopped,
+    /// The guest could continue, but has not been admitted at home.
+    NeedsRoom,
 }
 
 type Threads = Vec<Arc<DeputyThread>>;
@@ -41,6 +44,7 @@ pub(super) fn advance(
     reruns: &mut Reruns,
     deputy: &Arc<Deputy>,
     loss: &Reason,
+    is_admitted: bool,
 ) -> Result<Progress, String> {
     let group = covered::group(job, deputy)?;
     if group
@@ -58,6 +62,16 @@ pub(super) fn advance(
     };
     // The last calls may have exposed one.
     covered::group(job, deputy)?;
+    // The deputy blocks all signals by now.
+    let has_signal = || {
+        threads
+            .iter()
+            .flatten()
+            .any(|thread| has_due_signal(thread.tid, Some(0)))
+    };
+    if !is_admitted && group.len() == 1 && !core.cannot_wait(deputy.pid) && !has_signal() {
+        return Ok(Progress::NeedsRoom);
+    }
     if !stages::roll_back(job, core, &group)? {
         return Ok(Progress::Stopped);
     }

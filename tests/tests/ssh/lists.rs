@@ -33,11 +33,12 @@ fn prints(script: &str, expected: &str) {
 }
 
 #[test]
-fn a_job_counts_a_known_host_without_waiting_for_it() {
+fn a_job_starts_before_a_known_host_answers_and_counts_it_only_then() {
     prints(
         "login \"$held\"; echo $(($(mosexec -j nproc) / alone))
-         mosexec -j sh -c ': > go; migrate $$ box; mosps -o host,pid | grep -c \"^box *$$$\"'",
-        "2\n1\n",
+         mosexec -j sh -c ': > go; migrate $$ box; mosps -o host,pid | grep -c \"^box *$$$\"'
+         login 'sleep 0.3'; until [ $(mosexec -j nproc) = $((2 * alone)) ]; do :; done",
+        "1\n1\n",
     );
 }
 
@@ -47,7 +48,8 @@ fn short_jobs_count_a_host_again_when_it_is_back() {
         "login 'sleep 0.2; echo No route >&2; exit 255'
          mosexec -j sh -c 'until grep -q route said; do sleep 0.02; done' 2> said; wc -l < said
          login \"$held\"; echo $(($(mosexec -j nproc) / alone)); : > go
-         until grep -q Ok cache/ssh/login-box.json; do sleep 1; mosexec -j true; done; echo $(($(mosexec -j nproc 2>&1) / alone))",
+         until grep -q Ok cache/ssh/login-box.json; do sleep 1; mosexec -j true; done
+         echo $(($(mosexec -j sh -c \"while [ \\$(nproc) = $alone ]; do sleep 0.05; done; nproc\" 2>&1) / alone))",
         "1\n1\n2\n",
     );
 }

@@ -59,6 +59,11 @@ impl Usage {
     }
 }
 
+/// Returns the memory to expect after a run that has `used` so much. Too little is worse than too much: it rises at once, and falls slowly.
+pub(super) fn next_peak(expected: u64, used: u64) -> u64 {
+    used.max(expected - expected / u64::from(RUNS))
+}
+
 /// What is expected of a new process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Expected {
@@ -90,8 +95,7 @@ impl Kind {
             inherited: 0,
             cpu: mean_of(self.runs)(old.cpu, run.cpu),
             children: mean_of(self.runs)(old.children, run.children),
-            // Too little is worse than too much: it rises at once, and falls slowly.
-            memory: run.memory.max(old.memory - old.memory / u64::from(RUNS)),
+            memory: next_peak(old.memory, run.memory),
             traffic: match (is_remote, self.remote_runs) {
                 (true, runs) => old.traffic.zip(run.traffic, mean_of(runs)),
                 (false, 0) => old.traffic.zip(run.traffic, mean_of(self.runs)),

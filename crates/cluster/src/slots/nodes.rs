@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::Usage;
-use crate::candidates::{THRASHING, fits};
+use crate::candidates::{THRASHING, fits, pressed};
 use crate::distance::{RUNTIME, Route};
 use crate::link::Link;
 use crate::load::{Load, NodeId};
@@ -91,6 +91,8 @@ pub(super) struct Request<'a> {
     pub(super) threads: f64,
     /// Where it is.
     pub(super) here: NodeId,
+    /// Whether it has its memory there already.
+    pub(super) is_running: bool,
     /// The slots that the job's other processes hold.
     pub(super) taken: &'a Counts,
     /// The other workers of its pool, also those that sleep.
@@ -214,6 +216,28 @@ impl Nodes {
         self.all
             .get(&self.home)
             .map_or(0.0, |home| home.offer.load.runnable.into())
+    }
+
+    /// Returns the nodes that take processes.
+    pub(super) fn open(&self, now: Duration) -> impl Iterator<Item = NodeId> {
+        self.all
+            .iter()
+            .filter(move |(_, node)| node.not_before <= now)
+            .map(|(id, _)| *id)
+    }
+
+    /// Returns the bytes that `node` would have for new processes if so many were `freed`.
+    pub(super) fn spare_memory(&self, node: NodeId, freed: f64) -> f64 {
+        let settings = Settings::default();
+        let load = self
+            .all
+            .get(&node)
+            .map(|node| &node.offer.load)
+            .filter(|load| !pressed(load, &settings));
+        load.map_or(0.0, |load| {
+            let all = load.memory as f64;
+            ((load.memory_free as f64 + freed).min(all) - all * settings.memory_reserve).max(0.0)
+        })
     }
 
     pub(super) fn has_hosts(&self) -> bool {
@@ -405,10 +429,19 @@ impl Nodes {
                     && (is_prepared(node) || !has_enough)
                     && node.fits(request)
         };
+        // A home without memory is only the last resort.
+        let is_any_free = self
+            .all
+            .iter()
+            .filter(is_open)
+            .any(|(_, node)| node.fits(request));
         let times = self
             .all
             .iter()
             .filter(is_open)
+            .filter(|(id, node)| {
+                !is_any_free || node.fits(request) || **id == request.here && request.is_running
+            })
             .filter_map(|(id, _)| Some((self.time_on(*id, request, true)?, *id)));
         let best = times.min_by(|(a, _), (b, _)| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
         best.map_or(request.here, |(_, id)| id)

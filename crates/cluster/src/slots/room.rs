@@ -1,0 +1,108 @@
+//! Admission: for how much of what `-j` adds the nodes have cores and memory.
+//!
+//! A command waits before it begins, when it holds no lock and has set no timeout. Which programs it will run is unknown then, so
+//! it is taken to need what the job's other commands have needed.
+
+#[cfg(test)]
+mod properties;
+
+use std::time::Duration;
+
+use super::nodes::Counts;
+use super::{Pid, Process, Slots, spare_work};
+
+/// The memory of a command, until one that computes has ended.
+const ASSUMED_BYTES: u64 = 512 << 20;
+/// Time after which a process of a lost host continues without room. Those that fill home may be spinning for its lock.
+const STARVED_AFTER: Duration = Duration::from_secs(60);
+
+impl Process {
+    fn expected_memory(&self) -> u64 {
+        self.usage.memory.max(self.reserved.unsigned_abs())
+    }
+}
+
+impl Slots {
+    /// Sets aside again, after an offer, what processes have yet to grow by.
+    pub(super) fn renew_reservations(&mut self) {
+        for process in self.processes.values_mut() {
+            process.grown = [process.usage.memory, process.grown[0]];
+            // One that sleeps has stopped growing.
+            if process.active.is_none() {
+                process.reserved = process
+                    .reserved
+                    .min(process.usage.memory.try_into().unwrap_or(i64::MAX));
+            }
+            self.nodes.reserve(
+                process.node,
+                process
+                    .reserved
+                    .saturating_sub_unsigned(process.grown[1])
+                    .max(0),
+            );
+        }
+    }
+
+    /// Returns how many commands the nodes have room for, including those that run; `None` without offers. If the user has
+    /// `given` a number, only memory limits it, and only as it was measured.
+    pub fn room(&self, given: Option<u32>, now: Duration) -> Option<u32> {
+        let nodes = &self.nodes;
+        let workers = self
+            .processes
+            .values()
+            .filter(|it| it.is_in_command && (it.reserved > 0 || it.computes()));
+        let living = workers
+            .clone()
+            .map(|it| it.expected_memory() as f64)
+            .sum::<f64>()
+            / workers.clone().count().max(1) as f64;
+        let ended = self
+            .command_bytes
+            .or(given.is_none().then_some(ASSUMED_BYTES));
+        let need = living.max(ended.unwrap_or(0) as f64).max(1.0);
+        let charged = |it: &Process| need.min(it.grown[1].max(it.reserved.unsigned_abs()) as f64);
+        let held = Counts::of(workers.map(|it| (it.node, charged(it))));
+        let room_on = |node| {
+            let cores = nodes.cores(node) as u32;
+            let slots = match node == nodes.home {
+                true if nodes.spares_home && nodes.open(now).count() > 1 => 0,
+                true => given.unwrap_or(cores),
+                false => given.unwrap_or(cores + spare_work(cores)),
+            };
+            slots.min((nodes.spare_memory(node, held.on(node)) / need) as u32)
+        };
+        let all = nodes.open(now).map(room_on).reduce(u32::saturating_add)?;
+        Some(all.min(given.unwrap_or(all)))
+    }
+
+    /// Gives process `pid`, whose host is lost, a slot at home. Returns `false` instead if there is no room, and it `may_wait`.
+    pub fn admit_lost(&mut self, pid: Pid, may_wait: bool, now: Duration) -> bool {
+        let Some(memory) = self.processes.get(&pid).map(Process::expected_memory) else {
+            return true;
+        };
+        if may_wait
+            && !self.has_room_at_home(memory, now)
+            && now < *self.no_room_since.get_or_insert(now) + STARVED_AFTER
+        {
+            return false;
+        }
+        self.no_room_since = None;
+        self.give_slot(pid, self.nodes.home, memory, now);
+        true
+    }
+
+    fn has_room_at_home(&self, memory: u64, now: Duration) -> bool {
+        let (nodes, home, taken) = (
+            &self.nodes,
+            self.nodes.home,
+            self.count_slots(Process::holds_slot),
+        );
+        // Only from a crowded home do processes move on to another host.
+        let is_host_free = nodes
+            .open(now)
+            .any(|node| node != home && taken.on(node) < nodes.cores(node));
+        let slots = nodes.cores(home) * if is_host_free { 2.0 } else { 1.0 };
+        taken.on(home) == 0.0
+            || taken.on(home) < slots && nodes.spare_memory(home, 0.0) >= memory as f64
+    }
+}
