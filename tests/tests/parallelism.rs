@@ -451,7 +451,9 @@ fn a_private_cluster_spares_home() {
 fn a_host_without_memory_adds_no_commands() {
     let script = r"echo 'echo 1 >> marks; sleep 0.3; echo -1 >> marks' > step
         { printf 'rule r\n command = sh step\n'; seq -f 'build t%g: r' 9; } > build.ninja
-        mosexec -j make -s steps N=0; mosexec -j ninja > log";
+        mosexec -j make -s steps N=0; mosexec -j ninja > log
+        { printf 'rule m\n command = migrate $$PPID n2\nbuild moved: m\nrule r\n command = sh step\n'; seq -f 'build t%g: r moved' 9; } > build.ninja
+        mosexec -j --lock ninja > log";
     let peak = run(
         &with_server(32, "memory = \"64M\""),
         &format!("{script}; {PEAK}"),

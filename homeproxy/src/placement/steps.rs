@@ -21,10 +21,19 @@ use crate::tracer::{Core, Program, Start};
 
 const HOME: NodeId = NodeId(HOME_NODE as u64);
 
+/// Returns the host of the guest that has executed `program`, if that must not even wait at home.
+fn bound_to(program: &Program) -> Option<u32> {
+    let deputy = program.deputy()?;
+    // Only a guest's call or exit can report a write that has failed late. At home a guest would get its seccomp filters from the
+    // kernel, and could never leave again.
+    (deputy.write_errors().has_any() || !lock(&deputy.filters).is_empty())
+        .then_some(deputy.host.node)
+}
+
 impl Placement {
     /// Chooses a node for a new program, and starts it unless it has to wait.
     pub(crate) fn place(&mut self, core: &mut Core, program: Program) {
-        let (pid, can_wait) = (program.pid(), program.deputy().is_none());
+        let (pid, can_wait) = (program.pid(), bound_to(&program).is_none());
         match self
             .parallelism
             .as_mut()
@@ -69,18 +78,13 @@ impl Placement {
     fn place_now(&mut self, core: &mut Core, program: Program) {
         let (pid, deputy) = (program.pid(), program.deputy());
         let drives = self.parallelism.as_ref().is_some_and(|all| all.drives(pid));
-        // Only a guest's call or exit can report a write that has failed late.
         let owes_error = deputy.is_some_and(|deputy| deputy.write_errors().has_any());
-        // At home a guest would get its seccomp filters from the kernel, and could never leave again.
-        let has_filters = deputy.is_some_and(|deputy| !lock(&deputy.filters).is_empty());
-        let bound_to = deputy
-            .filter(|_| has_filters || owes_error)
-            .map(|deputy| deputy.host.node);
+        let bound_to = bound_to(&program);
         if let Some(host) = self.claim_for_named_host(core, pid, bound_to) {
             self.start(core, program, Ok(host));
             return self.take_steps(core);
         }
-        let gets_slot = !drives && !has_filters && !owes_error && core.has_started();
+        let gets_slot = !drives && bound_to.is_none() && core.has_started();
         let at = match self.placer.as_mut().filter(|_| gets_slot) {
             Some(placer) => {
                 placer.executed(pid);

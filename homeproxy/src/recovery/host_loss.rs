@@ -47,7 +47,7 @@ struct Loss {
     incomplete: Vec<String>,
     /// Guests that end with the host.
     killed: Vec<i32>,
-    /// Whether a program has started again.
+    /// Whether a program has started again, or waits for room to do so.
     has_rerun: bool,
     is_rerun_told: bool,
     is_told: bool,
@@ -225,6 +225,7 @@ impl Losses {
             is_admitted,
         ) {
             Ok(Progress::NeedsRoom) => {
+                loss.has_rerun = !job.setup.survive;
                 loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
                 let asked_before = self.admitted.insert(pid, false);
                 return Some(asked_before.map_or(BUSY_INTERVAL, |_| STOPPED_INTERVAL));
