@@ -3,10 +3,10 @@
 //! Within a build or a pool no system call gets another answer, so programs count the cores of home for their threads. Each known
 //! tool (`tools.toml`) is told at its execve, by its own variable or option. The budget is a number of tokens:
 //!
-//! * A build takes them from the jobserver if it can. Otherwise its commands wait for one, stopped at their execve.
-//! * The commands of a runner may have time limits, so they never wait. Runners divide the number when they start.
+//! * make takes them from the jobserver. The commands of other builds wait for one, stopped at their execve, but only those beyond
+//!   what the build runs natively.
+//! * The commands of a runner may have timeouts, so they never wait. Nor do those of a tool whose number was typed.
 
-mod budget;
 mod cargo;
 mod command_line;
 mod counters;
@@ -28,6 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::slots::{Budget, Group, Slots};
 use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::{JOBS_MAX, Setup};
@@ -36,7 +37,6 @@ use sys::invocation::Invocation;
 
 use crate::accounting::idle_time::Cause;
 use crate::inbox::Inbox;
-use budget::{Budget, Group};
 use counters::Counters;
 pub(crate) use lineage::Nature;
 use plan::Plan;
@@ -44,8 +44,8 @@ use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
 
-/// Time for which a runner waits for others that are started with it.
-const GATHER_FOR: Duration = Duration::from_millis(150);
+/// Time from the start of the job for which pools wait for hosts that are logging in.
+const LOGINS_WITHIN: Duration = Duration::from_secs(3);
 /// Interval at which waiting programs are checked for signals.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
@@ -56,8 +56,11 @@ pub(crate) struct Parallelism {
     spares_home: bool,
     /// Those of home and of each host, by its number.
     cores: BTreeMap<u32, u32>,
-    /// Those of the hosts that are about to join. Programs count them, but there are no tokens for them yet.
+    /// Those of the hosts that are about to join. Only builds count them, and get no tokens for them yet.
     expected: u32,
+    logins_until: Instant,
+    /// The commands for which the nodes have cores and memory.
+    room: u32,
     /// The cores of home that the job may use.
     affinity: Vec<usize>,
     table: Table,
@@ -69,12 +72,10 @@ pub(crate) struct Parallelism {
     /// The programs that may not start yet, and when they were last checked.
     waiting: BTreeMap<i32, Wait>,
     checked: Instant,
-    /// The runners that have a share of the budget, each with the one above it.
-    runners: HashMap<i32, Option<i32>>,
-    /// A program has been shown the cores.
-    has_counted: bool,
-    /// A tool has been killed, perhaps with tokens in hand.
-    has_lost_tokens: bool,
+    /// The least and the most commands for which each cargo has tokens, by pid.
+    cargos: HashMap<i32, (u32, u32)>,
+    /// The jobservers whose tokens a process may have taken with it at its end.
+    robbed: HashSet<Purpose>,
 }
 
 #[derive(Default)]
@@ -93,18 +94,19 @@ struct Process {
 enum Role {
     /// It takes a token for each command.
     Client,
-    /// Its commands wait for a token.
-    Limited,
+    /// Its commands wait for a token, except for so many.
+    Limited(u32),
     /// Its commands start at once, and are paid for with the next free tokens.
     Counted,
-    /// It takes tokens for its threads.
-    Compiler,
+    /// It takes tokens for its threads on this node.
+    Compiler(u32),
 }
 
 #[derive(Clone, Copy)]
 enum Wait {
+    ForLogins,
     ForToken,
-    Until(Instant),
+    Over,
 }
 
 impl Parallelism {
@@ -122,6 +124,8 @@ impl Parallelism {
             spares_home: setup.spares_home,
             cores: [(HOME_NODE, Cores::alone().home)].into(),
             expected: 0,
+            logins_until: Instant::now() + LOGINS_WITHIN,
+            room: JOBS_MAX,
             affinity: probe::affinity(0),
             table: Table::with(&jobs.tools),
             features: probe::Features::default(),
@@ -134,9 +138,8 @@ impl Parallelism {
             processes: HashMap::new(),
             waiting: BTreeMap::new(),
             checked: Instant::now(),
-            runners: HashMap::new(),
-            has_counted: false,
-            has_lost_tokens: false,
+            cargos: HashMap::new(),
+            robbed: HashSet::new(),
         })
     }
 
@@ -161,26 +164,34 @@ impl Parallelism {
         let [cores, processes] =
             [cores, processes].map(|number| given.unwrap_or(number).clamp(1, JOBS_MAX));
         Numbers {
-            home,
+            home: self.affinity.len().max(1) as u32,
             cores,
             processes,
         }
-    }
-
-    /// Returns the number of runners that divide the budget. One that runs others leaves its share to them.
-    fn shares(&self) -> u32 {
-        let outer = HashSet::<_>::from_iter(self.runners.values().flatten());
-        self.runners
-            .keys()
-            .filter(|pid| !outer.contains(pid))
-            .count()
-            .max(1) as u32
     }
 
     /// Takes in the present cores of each node.
     pub(crate) fn offered(&mut self, cores: BTreeMap<u32, u32>, expected: u32) {
         (self.cores, self.expected) = (cores, expected);
         self.replace_lost_tokens();
+    }
+
+    /// Limits the tokens to what the `slots` have room for.
+    pub(crate) fn fit_into(&mut self, slots: &Slots, now: Duration) {
+        let room = slots.room(self.number, now).unwrap_or(JOBS_MAX).max(1);
+        if std::mem::replace(&mut self.room, room) != room {
+            self.distribute();
+        }
+    }
+
+    /// Whether process `pid` is part of a command that a build runs only because of `-j`.
+    pub(crate) fn is_added(&self, pid: i32) -> bool {
+        let command = self.processes.get(&pid).and_then(|it| it.scope.command);
+        command.is_some_and(|command| self.budget.is_above_floor(command))
+    }
+
+    fn awaits_logins(&self) -> bool {
+        self.expected > 0 && self.number.is_none() && Instant::now() < self.logins_until
     }
 
     /// Returns what keeps the number of workers low at present.
@@ -201,21 +212,28 @@ impl Parallelism {
     }
 
     fn replace_lost_tokens(&mut self) {
-        if std::mem::take(&mut self.has_lost_tokens) {
-            let clients = self
-                .processes
-                .iter()
-                .filter(|(_, process)| process.role == Some(Role::Client));
+        for purpose in std::mem::take(&mut self.robbed) {
+            let clients = self.processes.iter().filter(|(_, process)| {
+                purpose == Purpose::Processes && process.role == Some(Role::Client)
+            });
             // A client runs its first child without a token.
             let held = |pid: &i32| children(pid.cast_unsigned()).len().saturating_sub(1);
-            self.tokens.recount(clients.map(|(pid, _)| held(pid)).sum());
+            self.tokens
+                .recount(purpose, clients.map(|(pid, _)| held(pid)).sum());
         }
         self.distribute();
     }
 
     /// Leaves to the jobserver the tokens that other commands do not need, and ends the waits that the rest pays for.
     pub(crate) fn distribute(&mut self) {
-        let all = self.numbers(self.number, 0).processes as usize - 1;
+        let width = self.numbers(self.number, 0).processes.min(self.room);
+        for (pid, (least, most)) in &self.cargos {
+            self.tokens.resize(
+                Purpose::Cargo(*pid),
+                width.min(*most).max(*least) as usize - 1,
+            );
+        }
+        let all = width as usize - 1;
         loop {
             let issued = self
                 .tokens
@@ -230,30 +248,22 @@ impl Parallelism {
 
     /// Lets process `pid` start, which has its token or needs none.
     fn admit(&mut self, pid: i32) {
-        let mut start = Instant::now();
-        if let Some(Process {
-            scope,
-            plan: Some(plan),
-            ..
-        }) = self.processes.get_mut(&pid)
-        {
-            if plan.drives() {
-                self.budget.run(pid, Group::ToolsIn(scope.command));
-            }
-            if plan.has_share() && scope.runner != Some(pid) {
-                self.runners.insert(pid, scope.runner.replace(pid));
-                if self.processes.len() > 1 {
-                    start += GATHER_FOR;
-                }
-            }
+        if self.drives(pid) {
+            self.budget
+                .run(pid, Group::ToolsIn(self.processes[&pid].scope.command));
         }
-        self.waiting.insert(pid, Wait::Until(start));
+        self.waiting.insert(pid, Wait::Over);
     }
 
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
         if let Some(Process { scope, role, .. }) = self.processes.get(&parent) {
+            match role {
+                Some(Role::Limited(floor)) => self.budget.forked(pid, parent, *floor),
+                Some(Role::Client) => self.budget.forked(pid, parent, 1),
+                _ => {}
+            }
             let forked_by = role
-                .filter(|role| *role != Role::Compiler)
+                .filter(|role| !matches!(role, Role::Compiler(_)))
                 .map(|role| (parent, role));
             let scope = Scope {
                 command: forked_by.map(|_| pid).or(scope.command),
@@ -271,12 +281,19 @@ impl Parallelism {
     /// Process `pid` is stopped at its execve. Returns whether it has to wait until [`take_ready`](Self::take_ready) names it.
     pub(crate) fn executed(&mut self, pid: i32, can_wait: bool) -> bool {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
-        let forked_by = process.forked_by.take();
         (process.role, process.host_cpus) = (None, None);
-        process.plan = self.plan(pid, &mut process.scope);
+        let mut scope = process.scope.clone();
+        let plan = self.plan(pid, &mut scope);
+        if can_wait && self.awaits_logins() && plan.as_ref().is_some_and(Plan::cannot_shrink) {
+            self.processes.insert(pid, process);
+            self.waiting.insert(pid, Wait::ForLogins);
+            return true;
+        }
+        (process.scope, process.plan) = (scope, plan);
+        let forked_by = process.forked_by.take();
         self.processes.insert(pid, process);
         match forked_by {
-            Some((tool, Role::Limited)) => {
+            Some((tool, Role::Limited(_))) => {
                 self.budget.enqueue(pid, Group::CommandsOf(tool));
                 self.waiting.insert(pid, Wait::ForToken);
             }
@@ -295,7 +312,7 @@ impl Parallelism {
     }
 
     fn is_due(&self, pid: i32) -> bool {
-        matches!(self.waiting.get(&pid), Some(Wait::Until(start)) if *start <= Instant::now())
+        matches!(self.waiting.get(&pid), Some(Wait::Over))
     }
 
     fn stop_waiting(&mut self, pid: i32) {
@@ -306,8 +323,8 @@ impl Parallelism {
     /// Returns when [`take_ready`](Self::take_ready) has to be called, if nothing happens before.
     pub(crate) fn until(&self) -> Option<Instant> {
         let due = |wait: &Wait| match wait {
-            Wait::ForToken => self.checked + CHECK_EVERY,
-            Wait::Until(start) => *start,
+            Wait::ForLogins | Wait::ForToken => self.checked + CHECK_EVERY,
+            Wait::Over => self.checked,
         };
         self.waiting.values().map(due).min()
     }
@@ -319,7 +336,15 @@ impl Parallelism {
             self.checked = Instant::now();
         }
         let mut ready = Vec::from_iter(self.waiting.keys().copied());
-        ready.retain(|pid| self.is_due(*pid) || checks && cannot_wait(*pid));
+        ready.retain(|pid| {
+            let must_start = checks && cannot_wait(*pid);
+            match self.waiting.get(pid) {
+                Some(Wait::ForLogins) if must_start || !self.awaits_logins() => {
+                    !self.executed(*pid, !must_start)
+                }
+                _ => must_start || self.is_due(*pid),
+            }
+        });
         ready.iter().for_each(|pid| self.stop_waiting(*pid));
         ready
     }
@@ -353,6 +378,7 @@ impl Parallelism {
     pub(crate) fn starts(&mut self, pid: i32, host: Option<u32>) -> Option<Invocation> {
         let plan = self.processes.get_mut(&pid)?.plan.take()?;
         let mut process = self.processes.remove(&pid)?;
+        self.budget.tool_starts(pid);
         let call = self.tell(pid, &mut process, &plan, host);
         self.processes.insert(pid, process);
         self.replace_lost_tokens();
@@ -362,10 +388,20 @@ impl Parallelism {
     /// Process `pid` has ended, or is not traced any more.
     pub(crate) fn ended(&mut self, pid: i32, was_killed: bool) {
         if let Some(process) = self.processes.remove(&pid) {
-            self.has_lost_tokens |=
-                was_killed && matches!(process.role, Some(Role::Client | Role::Compiler));
+            let is_client = |process: &Process| process.role == Some(Role::Client);
+            // Any program below a make may hold tokens, and may exit without returning them.
+            if was_killed && process.scope.has_flags
+                || is_client(&process) && !self.processes.values().any(is_client)
+            {
+                self.robbed.insert(Purpose::Processes);
+            }
+            if let Some(Role::Compiler(node)) = process.role.filter(|_| was_killed) {
+                self.robbed.insert(Purpose::ThreadsOn(node));
+            }
+            if self.cargos.remove(&pid).is_some() {
+                self.tokens.close(Purpose::Cargo(pid));
+            }
             self.waiting.remove(&pid);
-            self.runners.remove(&pid);
             self.budget.ended(pid);
             self.distribute();
         }
