@@ -16,6 +16,11 @@ fn programs_move_between_machines_that_differ() {
 }
 
 #[test]
+fn a_program_that_starts_on_a_better_processor_runs_on_at_home() {
+    run_scenario(&["better"], &[], &[("CPUS", "SandyBridge max")]);
+}
+
+#[test]
 fn campaign_more_programs_move_between_machines_that_differ() {
     run(&[
         "threads_sync",
