@@ -22,9 +22,6 @@ use crate::transport::frame::PAYLOAD_BYTES_MAX;
 pub(crate) const PACKED: u16 = 1 << 15;
 /// Smaller payloads are not worth it.
 pub(crate) const PAYLOAD_BYTES_MIN: usize = 16 * 1024;
-/// Pages of an image up to this size are always packed. Those of a new program are mostly zeros, and fit into the socket's
-/// buffer, so the time to send them says nothing about the link.
-pub(crate) const START_BYTES_MAX: usize = 128 * 1024;
 /// After a try that did not pay, one in this many frames is tried all the same.
 const FRAMES_BETWEEN_TRIES: u32 = 32;
 /// Time to decompress a byte, as a part of the time to compress it.

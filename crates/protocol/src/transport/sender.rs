@@ -8,7 +8,7 @@ use std::time::Instant;
 use zerocopy::IntoBytes;
 
 use crate::error::LaneError;
-use crate::transport::compression::{PACKED, PAYLOAD_BYTES_MIN, Packer, START_BYTES_MAX};
+use crate::transport::compression::{PACKED, PAYLOAD_BYTES_MIN, Packer};
 use crate::transport::connection::Connection;
 use crate::transport::frame::{
     FrameHeader, Kind, LENGTH_BYTES, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, TAG_BYTES, VERSION,
@@ -131,8 +131,7 @@ impl Sender {
             .take()
             .unwrap_or_else(|| Box::new(Packer::new()));
         let mut number = kind.number();
-        let is_start = kind == Kind::ImagePart && payload_bytes <= START_BYTES_MAX;
-        if (is_start || packer.wants()) && packer.pack(&mut self.buffer, PAYLOAD_START) {
+        if packer.wants() && packer.pack(&mut self.buffer, PAYLOAD_START) {
             number |= PACKED;
         }
         let (begun, bytes) = (Instant::now(), self.buffer.len());
