@@ -114,7 +114,7 @@ fn spawned_workers_open_the_semaphores_of_their_parent_without_coming_home() {
 
 #[test]
 fn no_spawned_worker_migrates() {
-    let script = "/usr/bin/python3 pool.py spawn & says 1 'is placed on'
+    let script = "/usr/bin/python3 pool.py spawn &
         until [ -e 0.works -a -e 1.works -a -e 2.works ]; do sleep 0.05; done; touch end; wait";
     let (output, log) = placed(3, "--apart --lock", script);
     assert_eq!(output, "[0, 1, 4]\n");
