@@ -1,4 +1,4 @@
-//! The process that holds a [template](crate::template) on a host: a child of init with nothing but the windows and that
+//! The process that holds a [`template`] on a host: a child of init with nothing but the windows and that
 //! memory. It is stopped except while it forks a body.
 
 use sys::ptrace;
