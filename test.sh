@@ -106,6 +106,8 @@ if [ -n "$minutes" ]; then
         tests/last-release "$target" || echo 'the upgrade cannot be tested'
         say 'the fuzzer of the decoders'
         tests/decoders/run --build
+        say "Debian's source packages"
+        "$target/release/homenode-bench-real" --prepare debian || echo 'their builds cannot be tested'
         say 'packaging/tarball'
         # tests/tests/archive.rs uses it. Rust's libraries for static programs come from its own server only.
         rm -f "$target"/homenode-*.tar.gz

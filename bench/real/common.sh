@@ -8,6 +8,9 @@
 #   workers                prints the size of a pool that does not follow the number of cores; optional
 #   with_distcc [PREFIX]   does it with distcc; optional
 #   result                 prints what must be the same after each run
+#   variants               prints a line for each job that the script is, beginning with its $VARIANT; optional
+#
+# A job that sets ordinary_user to a uid gets its files as that user, and starts its command by as_ordinary_user.
 set -o pipefail
 work=$STORE/work
 mkdir -p "$work"
@@ -22,7 +25,19 @@ prepare_once() {
 }
 
 # give_to ID: changes only the files of other owners, since a new ctime invalidates a file in the hosts' caches.
-give_to() { find "$work" ../runs ! -uid "$1" -exec chown -h "$1:$1" {} +; }
+give_to() {
+    [ "$1" != 0 ] || set -- "${ordinary_user:-0}"
+    find "$work" ../runs ! -uid "$1" -exec chown -h "$1:$1" {} +
+}
+
+# as_ordinary_user COMMAND...: replaces this shell. That user must be able to execute Homenode's programs.
+as_ordinary_user() {
+    [ "$UID" = 0 ] || exec "$@"
+    chmod a+x "${HOMENODE_SOCKET%/*}"{,/..}
+    export HOMENODE_CACHE=$HOMENODE_CACHE-$ordinary_user
+    install -d -m 700 -o "$ordinary_user" "$HOMENODE_CACHE"
+    exec setpriv --reuid "$ordinary_user" --regid "$ordinary_user" --clear-groups "$@"
+}
 
 workers() { echo 1; }
 toolchain() { :; }

@@ -14,6 +14,7 @@ mod checkpoints;
 mod cluster;
 mod confine;
 mod cpus;
+mod debian;
 mod decoders;
 mod documentation;
 mod early_answers;

@@ -15,36 +15,58 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/real");
 pub(crate) struct Job {
     pub(crate) name: String,
     script: PathBuf,
+    /// Which of the script's variants it is; empty if that has none.
+    variant: String,
     /// Its part of the store.
     directory: PathBuf,
 }
 
 impl Job {
-    /// Finds a job by its name or path, and downloads what `store` lacks of it.
-    pub(crate) fn prepare(name: &str, store: &Path) -> Result<Job> {
-        let script = match name.contains('/') {
-            true => PathBuf::from(name),
-            false => Path::new(SCRIPTS).join(format!("{name}.sh")),
+    /// Finds a job by its name or path, and downloads what `store` lacks of it. A script with variants stands for all of them,
+    /// and `SCRIPT-VARIANT` for one.
+    pub(crate) fn prepare(name: &str, store: &Path) -> Result<Vec<Job>> {
+        let (script, variant) = match name.contains('/') {
+            true => (PathBuf::from(name), ""),
+            false => {
+                let (script, variant) = name.split_once('-').unwrap_or((name, ""));
+                (Path::new(SCRIPTS).join(format!("{script}.sh")), variant)
+            }
         };
         let script = script
             .canonicalize()
             .with_context(|| format!("find the job {name} (--help lists the jobs)"))?;
-        let name = script
-            .file_stem()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        let job = Job::new(&script, variant, store)?;
+        let jobs = match variant.is_empty() && job.defines("variants") {
+            true => {
+                let lines = job.call("variants")?;
+                let names = lines.lines().filter_map(|line| line.split(' ').next());
+                let jobs = names.map(|variant| Job::new(&script, variant, store));
+                jobs.collect::<Result<_>>()?
+            }
+            false => vec![job],
+        };
+        for job in &jobs {
+            job.call("prepare_once")
+                .with_context(|| format!("prepare the job {}", job.name))?;
+        }
+        Ok(jobs)
+    }
+
+    fn new(script: &Path, variant: &str, store: &Path) -> Result<Job> {
+        let stem = script.file_stem().unwrap_or_default().to_string_lossy();
+        let name = match variant {
+            "" => stem.into_owned(),
+            _ => format!("{stem}-{variant}"),
+        };
         let directory = std::path::absolute(store)?.join(&name);
         fs::create_dir_all(directory.join("runs"))
             .with_context(|| format!("make {}", directory.display()))?;
-        let job = Job {
+        Ok(Job {
             name,
-            script,
+            script: script.to_owned(),
+            variant: variant.to_owned(),
             directory,
-        };
-        job.call("prepare_once")
-            .with_context(|| format!("prepare the job {}", job.name))?;
-        Ok(job)
+        })
     }
 
     /// Makes `bash`, a command that ends with that word, run `code` with the job's functions.
@@ -53,13 +75,14 @@ impl Job {
         bash.args(["-ec", &script, SCRIPTS])
             .arg(&self.script)
             .env("STORE", &self.directory)
+            .env("VARIANT", &self.variant)
     }
 
     /// Returns a script that does the same by itself, for a user who cannot read this source tree.
     pub(crate) fn as_one_script(&self, code: &str) -> Result<String> {
         let common = fs::read_to_string(Path::new(SCRIPTS).join("common.sh"))?;
         let (store, own) = (
-            self.call("declare -p STORE")?,
+            self.call("declare -p STORE VARIANT")?,
             fs::read_to_string(&self.script)?,
         );
         Ok(format!("{store}{common}{own}\n{code}\n"))

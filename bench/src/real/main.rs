@@ -35,7 +35,8 @@ use set_up::SetUp;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// Jobs of bench/real, or paths of scripts like those; --server also has the job pool
+    /// Jobs of bench/real, or paths of scripts like those; --server also has the job pool. `debian` is twelve of Debian's packages,
+    /// and `debian-NAME` any one
     #[arg(default_values = ["linux", "leveldb", "ripgrep", "go", "pytest", "search"])]
     #[arg(default_values_if("server", "true", ["linux", "leveldb", "ripgrep", "go", "pytest", "search", "pool"]))]
     jobs: Vec<String>,
@@ -52,7 +53,7 @@ struct Options {
     #[arg(long, value_name = "MS,MBIT", default_value = "0.2,1000")]
     #[arg(default_value_if("server", "true", "10,200"))]
     cable: Shape,
-    /// Runs of each job, in one new cluster. Without `ideal` the stored one counts, if there is one
+    /// Runs of each job, in one new cluster. Without `ideal`, times are relative to `alone`, or else to the stored ideal
     #[arg(
         long,
         value_delimiter = ',',
@@ -131,7 +132,7 @@ fn bench(options: &Options) -> Result<()> {
         .jobs
         .iter()
         .map(|name| Job::prepare(name, &options.store));
-    let jobs = jobs.collect::<Result<Vec<_>>>()?;
+    let jobs = Vec::from_iter(jobs.collect::<Result<Vec<_>>>()?.into_iter().flatten());
     if options.prepare {
         return Ok(());
     }
@@ -156,21 +157,28 @@ fn bench(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Runs a job in each way, and prints the figures. Returns whether all runs under mosexec gave the result of the ideal one.
+/// Runs a job in each way, and prints the figures. Returns whether all runs under mosexec gave the result of the reference.
 fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -> Result<bool> {
+    let is_asked = |way| options.ways.contains(&way);
+    let reference = match is_asked(Way::Alone) && !is_asked(Way::Ideal) {
+        true => Way::Alone,
+        false => Way::Ideal,
+    };
     ensure!(
-        set_up.is_server() || job.defines("ideal"),
-        "the job {} has no function `ideal` to compare a cluster with: run it with --server",
+        reference == Way::Alone || set_up.is_server() || job.defines("ideal"),
+        "the job {} has no function `ideal` to compare a cluster with: run it with --ways alone,first, or with --server",
         job.name
     );
     let rack = set_up.start()?;
     let stored = job.ideal_file(&set_up.describe())?;
-    let ideal = match Ideal::load(&stored).filter(|_| !options.ways.contains(&Way::Ideal)) {
+    let ideal = match Ideal::load(&stored).filter(|_| !is_asked(reference)) {
         Some(ideal) => ideal,
         None => {
-            let run = Run::of(job, set_up, &rack, Way::Ideal, options)?;
+            let run = Run::of(job, set_up, &rack, reference, options)?;
             let ideal = run.as_ideal()?;
-            ideal.save(&stored)?;
+            if reference == Way::Ideal {
+                ideal.save(&stored)?;
+            }
             print!("{}", run.lines(&job.name, &ideal));
             ideal
         }
@@ -190,7 +198,7 @@ fn compare(job: &Job, set_up: SetUp, options: &Options, figures: &mut Figures) -
     };
     // distcc before anything is hidden: its hosts need the compiler.
     for way in others {
-        if way == Way::Alone || way != Way::Ideal && has_distcc {
+        if way != reference && (way == Way::Alone || has_distcc) {
             show(way)?;
         }
     }
