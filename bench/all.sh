@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Measures all figures of docs/performance.md. Needs root, two cores, an idle machine and about two hours.
 #
-#   all.sh [SECTION]...    real server two home guest options moves calls
+#   all.sh [SECTION]...    real alone server two home guest options moves calls
 set -euo pipefail
 cd "$(dirname "$0")/.."
 fail() { printf 'all.sh: %s\n' "$*" >&2; exit 2; }
-sections=(real server two home guest options moves calls)
+sections=(real alone server two home guest options moves calls)
 [ $# -gt 0 ] || set -- "${sections[@]}"
 for section; do
     [[ " ${sections[*]} " = *" $section "* ]] || fail "there is no section $section; sections: ${sections[*]}"
@@ -33,6 +33,10 @@ over() { run homenode-bench-cable "$@"; }
 rack=--cable=0.3,1000 lan=--cable=2,1000 wan=--cable=20,100
 
 section_real() { run homenode-bench-real; }
+section_alone() {
+    run homenode-bench-real --nodes 2 --cable 10,200 --ways alone,first,again
+    run homenode-bench-real debian --nodes 2 --ways alone,first
+}
 section_server() {
     run homenode-bench-real --server --figures "$work/figures.json"
     run simulate --measured "$work/figures.json"

@@ -310,6 +310,12 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             let allowed = node_permissions::nodes(daemon, user, confined, nodes.as_deref());
             Ok(Reply::Cores(placement::cores(daemon, allowed.as_deref())))
         }
+        Request::LogIn => {
+            if let Purpose::SshHome(hosts) = &daemon.purpose {
+                hosts.log_in();
+            }
+            Ok(Reply::Done)
+        }
         Request::Why { pid } => Ok(Reply::Why(
             balancer::explain(daemon, pid).filter(|_| balancer::owner(pid).is_some_and(may_see)),
         )),

@@ -4,6 +4,7 @@ pub(crate) mod body_queries;
 pub(crate) mod body_usage;
 pub(crate) mod host;
 pub(crate) mod log;
+pub(crate) mod logins;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
 pub(crate) mod silence;
@@ -23,6 +24,8 @@ use nodes::Nodes;
 pub(crate) struct Hosts {
     /// The nodes.
     pub(crate) nodes: Nodes,
+    /// Whether the job has needed a host.
+    pub(crate) demand: Arc<logins::Demand>,
     /// Why no host may be started.
     refusal: Option<Reason>,
     known: Mutex<Known>,
@@ -42,6 +45,7 @@ impl Hosts {
     pub(crate) fn of(setup: &Setup, refusal: Option<Reason>) -> Hosts {
         Hosts {
             nodes: Nodes::of(setup),
+            demand: Arc::default(),
             refusal,
             known: Mutex::default(),
         }

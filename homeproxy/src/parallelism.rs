@@ -15,6 +15,7 @@ mod lineage;
 mod make;
 mod plan;
 mod probe;
+mod questions;
 mod scope;
 mod table;
 mod tell;
@@ -36,16 +37,16 @@ use node::supervisor_process::children;
 use sys::invocation::Invocation;
 
 use crate::accounting::idle_time::Cause;
+use crate::hosts::logins::Demand;
 use crate::inbox::Inbox;
 use counters::Counters;
 pub(crate) use lineage::Nature;
 use plan::Plan;
+use questions::Questions;
 use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
 
-/// Time from the start of the job for which pools wait for hosts that are logging in.
-const LOGINS_WITHIN: Duration = Duration::from_secs(3);
 /// Interval at which waiting programs are checked for signals.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
@@ -58,7 +59,8 @@ pub(crate) struct Parallelism {
     cores: BTreeMap<u32, u32>,
     /// Those of the hosts that are about to join. Only builds count them, and get no tokens for them yet.
     expected: u32,
-    logins_until: Instant,
+    demand: Arc<Demand>,
+    questions: Questions,
     /// The commands for which the nodes have cores and memory.
     room: u32,
     /// The cores of home that the job may use.
@@ -115,25 +117,25 @@ impl Parallelism {
         setup: &Setup,
         cache: Option<&Path>,
         inbox: &Arc<Inbox>,
+        demand: &Arc<Demand>,
     ) -> Option<Parallelism> {
         let jobs = setup.jobs.as_ref()?;
         // A confined job may read neither the cache nor `/tmp`.
         let own = setup.confinement.as_ref().map(|job| Path::new(&job.tmp));
+        let pipes = own.unwrap_or(node::token_pipes::DIRECTORY.as_ref());
         Some(Parallelism {
             number: jobs.number,
             spares_home: setup.spares_home,
             cores: [(HOME_NODE, Cores::alone().home)].into(),
             expected: 0,
-            logins_until: Instant::now() + LOGINS_WITHIN,
+            demand: Arc::clone(demand),
+            questions: Questions::new(pipes.into(), inbox),
             room: JOBS_MAX,
             affinity: probe::affinity(0),
             table: Table::with(&jobs.tools),
             features: probe::Features::default(),
             counters: Counters::new(own.or(cache)),
-            tokens: Tokens::new(
-                own.unwrap_or(node::token_pipes::DIRECTORY.as_ref()).into(),
-                inbox,
-            ),
+            tokens: Tokens::new(pipes.into(), inbox),
             budget: Budget::default(),
             processes: HashMap::new(),
             waiting: BTreeMap::new(),
@@ -176,8 +178,11 @@ impl Parallelism {
         self.replace_lost_tokens();
     }
 
-    /// Limits the tokens to what the `slots` have room for.
+    /// Limits the tokens to what the `slots` have room for, and has the job log in when they need hosts.
     pub(crate) fn fit_into(&mut self, slots: &Slots, now: Duration) {
+        if self.expected > 0 && !self.demand.is_raised() && slots.needs_hosts() {
+            self.demand.raise();
+        }
         let room = slots.room(self.number, now).unwrap_or(JOBS_MAX).max(1);
         if std::mem::replace(&mut self.room, room) != room {
             self.distribute();
@@ -190,8 +195,24 @@ impl Parallelism {
         command.is_some_and(|command| self.budget.is_above_floor(command))
     }
 
+    /// Whether a new program of process `pid` waits while home is full. A number of the user is meant to be reached.
+    pub(crate) fn waits_for_room(&self, pid: i32) -> bool {
+        self.number.is_none() && self.is_added(pid)
+    }
+
     fn awaits_logins(&self) -> bool {
-        self.expected > 0 && self.number.is_none() && Instant::now() < self.logins_until
+        let is_early = self.demand.deadline().is_none_or(|at| Instant::now() < at);
+        self.expected > 0 && self.number.is_none() && is_early
+    }
+
+    /// Tells the programs that have asked how many cores there are, once the logins are over.
+    pub(crate) fn answer_questions(&mut self) {
+        if self.questions.are_open() {
+            self.demand.raise();
+            if !self.awaits_logins() {
+                self.questions.answer(self.numbers(None, 0).cores);
+            }
+        }
     }
 
     /// Returns what keeps the number of workers low at present.
@@ -283,11 +304,25 @@ impl Parallelism {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
         (process.role, process.host_cpus) = (None, None);
         let mut scope = process.scope.clone();
-        let plan = self.plan(pid, &mut scope);
-        if can_wait && self.awaits_logins() && plan.as_ref().is_some_and(Plan::cannot_shrink) {
-            self.processes.insert(pid, process);
-            self.waiting.insert(pid, Wait::ForLogins);
-            return true;
+        let mut plan = self.plan(pid, &mut scope);
+        let awaits_logins = self.awaits_logins();
+        if let Some(plan) = plan
+            .as_mut()
+            .filter(|it| awaits_logins && it.cannot_shrink())
+        {
+            if scope.limit.is_none() && plan.can_ask() {
+                plan.questions = self.questions.paths_for(pid);
+            }
+            if plan.questions.is_some() {
+                scope.shown = process.scope.shown;
+            } else {
+                self.demand.raise();
+                if can_wait {
+                    self.processes.insert(pid, process);
+                    self.waiting.insert(pid, Wait::ForLogins);
+                    return true;
+                }
+            }
         }
         (process.scope, process.plan) = (scope, plan);
         let forked_by = process.forked_by.take();
@@ -326,7 +361,8 @@ impl Parallelism {
             Wait::ForLogins | Wait::ForToken => self.checked + CHECK_EVERY,
             Wait::Over => self.checked,
         };
-        self.waiting.values().map(due).min()
+        let answer = self.demand.deadline().filter(|_| self.questions.are_open());
+        self.waiting.values().map(due).chain(answer).min()
     }
 
     /// Returns the waiting programs that start now, among them each that `cannot_wait`.

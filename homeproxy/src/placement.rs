@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use cluster::load::NodeId;
 use cluster::program::Executable;
-use cluster::slots::{Offer, Terms};
+use cluster::slots::{Offer, Terms, Usage};
 use image::capture::peak_memory;
 
 use crate::accounting::idle_time::{Cause, IdleTime};
@@ -64,7 +64,12 @@ impl Placement {
             node: JobNode::new(job),
             named: NamedHost::new(job),
             placer: Placer::of(job),
-            parallelism: Parallelism::of(&job.setup, job.cache.as_deref(), &job.inbox),
+            parallelism: Parallelism::of(
+                &job.setup,
+                job.cache.as_deref(),
+                &job.inbox,
+                &job.hosts.demand,
+            ),
             needs: Needs::new(job.setup.cluster.is_some()),
             waiting: HashMap::new(),
             helpers: HashSet::new(),
@@ -194,12 +199,24 @@ impl Placement {
                 .map(|(file, _)| file.bytes)
                 .sum()))?,
             None if !job.setup.best || self.helpers.contains(&pid) => return None,
-            // An earlier program of the process may have used some of that.
-            None => self.needs.ends_here(
-                &end(mapped_bytes(pid)),
-                cpu_time_us(pid) as f64 / 1e6,
-                peak_memory::of(pid)?,
-            )?,
+            None => {
+                // An earlier program of the process may have used some of that.
+                let cpu = cpu_time_us(pid) as f64 / 1e6
+                    + job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
+                let so_far = Usage {
+                    cpu,
+                    ..Usage::default()
+                };
+                // The rest takes a dozen files of /proc, and decides nothing for a run that is too short for any host.
+                match so_far.may_compute() || pid == core.command() {
+                    true => self.needs.ends_here(
+                        &end(mapped_bytes(pid)),
+                        cpu_time_us(pid) as f64 / 1e6,
+                        peak_memory::of(pid)?,
+                    )?,
+                    false => so_far,
+                }
+            }
         };
         self.placer.as_mut()?.ends(pid, usage, deputy.is_none());
         Some(())
@@ -271,6 +288,9 @@ impl Feature for Placement {
         self.take_steps(core);
         self.move_to_slots(core);
         self.fit_tokens();
+        if let Some(all) = &mut self.parallelism {
+            all.answer_questions();
+        }
         let due = [
             self.send_back.poll(core, &self.node),
             self.placer.as_ref().and_then(Placer::until),

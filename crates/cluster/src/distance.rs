@@ -76,6 +76,11 @@ impl Route {
             + traffic.inbound / self.link.inbound
     }
 
+    /// Seconds for which this traffic fills the busier direction of the link.
+    pub fn transferring(&self, traffic: &Traffic) -> f64 {
+        (traffic.outbound / self.link.outbound).max(traffic.inbound / self.link.inbound)
+    }
+
     /// Seconds that it takes to start a program on the host.
     pub fn starting(&self) -> f64 {
         START + self.sending(START_ROUND_TRIPS, START_BYTES)

@@ -32,13 +32,18 @@ impl Link {
 
     /// Returns the better figures of this measurement and an `earlier` one, unless the link has changed since.
     pub(crate) fn or_better(self, earlier: Link) -> Link {
-        if has_changed(self.round_trip, earlier.round_trip) {
-            return self;
+        match has_changed(self.round_trip, earlier.round_trip) {
+            true => self,
+            false => self.best_of(earlier),
         }
+    }
+
+    /// Returns the better of each figure.
+    pub(crate) fn best_of(self, other: Link) -> Link {
         Link {
-            round_trip: self.round_trip.min(earlier.round_trip),
-            outbound: self.outbound.max(earlier.outbound),
-            inbound: self.inbound.max(earlier.inbound),
+            round_trip: self.round_trip.min(other.round_trip),
+            outbound: self.outbound.max(other.outbound),
+            inbound: self.inbound.max(other.inbound),
         }
     }
 }

@@ -8,6 +8,7 @@ mod budget;
 mod kinds;
 mod nodes;
 mod room;
+mod starts;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +21,7 @@ use crate::load::NodeId;
 use crate::program::{Executable, Program};
 pub use budget::{Budget, Group};
 pub use kinds::Usage;
-use kinds::{Expected, Kinds, LONG_SECONDS, STARTED_SECONDS};
+use kinds::{Expected, Kinds, STARTED_SECONDS};
 use nodes::{Counts, Nodes, Request};
 pub use nodes::{Offer, Terms};
 
@@ -31,8 +32,6 @@ pub type Pid = i32;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
 const PLACING_FOR: Duration = Duration::from_secs(2);
-/// Most waiting processes for which hosts are prepared at once. Each is compared with all nodes at each event.
-const EXAMINED_MAX: usize = 32;
 /// Factor by which a process that has its slot must be faster elsewhere.
 const MOVE_GAIN: f64 = 1.7;
 
@@ -80,7 +79,7 @@ pub enum Step {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Stopped at its execve.
+    /// Stopped at its execve, until a probe has ended, a host is prepared, or a node has room.
     Waiting,
     /// Runs at home, and others of its executable wait for the verdict.
     Probe,
@@ -105,13 +104,17 @@ struct Process {
     usage: Usage,
     /// The part of it from the last few samples.
     recent: Usage,
+    /// Whether it was expected to need a core when it started.
+    is_admitted: bool,
     /// Bytes that were set aside for it.
     reserved: i64,
     /// Its memory at the last offer, and at the one before. Loads travel for a while, so only the latter is surely in that of its node.
     grown: [u64; 2],
-    /// Whether a build or a runner is above it.
-    is_in_command: bool,
+    /// The nearest process above, or this one, that a build or a runner has started.
+    command: Option<Pid>,
     living_children: u32,
+    /// Whether it has forked since its last sample.
+    has_forked: bool,
     /// Its runnable threads by the last two samples.
     runnable: [u32; 2],
     /// When it was last seen to make progress; `None`: it sleeps.
@@ -141,7 +144,7 @@ impl Process {
     fn holds_slot(&self) -> bool {
         self.active.is_some()
             && !self.drives()
-            && (self.state == State::Placed || self.usage.may_compute())
+            && (self.state == State::Placed || self.is_admitted || self.usage.may_compute())
     }
 }
 
@@ -157,9 +160,10 @@ pub struct Slots {
     /// Unplaced processes that have just been seen to compute.
     candidates: BTreeSet<Pid>,
     last_placement: Option<Duration>,
+    has_forked_since_offer: bool,
     /// The memory that computing processes of commands have lately needed; `None`: none has ended yet.
     command_bytes: Option<u64>,
-    /// Since when no process of a lost host has found room.
+    /// Since when processes have waited for room at home, and none has got any.
     no_room_since: Option<Duration>,
 }
 
@@ -174,6 +178,7 @@ impl Slots {
             probes: BTreeSet::new(),
             candidates: BTreeSet::new(),
             last_placement: None,
+            has_forked_since_offer: false,
             command_bytes: None,
             no_room_since: None,
         }
@@ -182,7 +187,11 @@ impl Slots {
     /// Takes in, once a second, what home and the hosts offer, and on which `terms`. Home has spent `served` CPU seconds
     /// on the job besides computing.
     pub fn offer(&mut self, offers: &[Offer], terms: Terms, served: f64) {
-        let active = self.count_slots(|process| process.active.is_some());
+        let mut active = self.count_slots(|process| process.active.is_some());
+        // A script keeps a core busy with processes that end before their first sample. That load is not that of others.
+        if take(&mut self.has_forked_since_offer) && active.on(self.nodes.home) == 0.0 {
+            active.add(self.nodes.home, 1.0);
+        }
         self.nodes.offer(offers, &active);
         self.renew_reservations();
         self.nodes.served_lately = served - self.nodes.served;
@@ -197,7 +206,10 @@ impl Slots {
         node: NodeId,
     ) -> &mut Process {
         let above = parent.and_then(|parent| self.processes.get(&parent));
-        let is_in_command = above.is_some_and(|of| of.is_in_command || of.state == State::Driver);
+        let command = above.and_then(|above| match above.state {
+            State::Driver => Some(pid),
+            _ => above.command,
+        });
         let process = Process {
             parent,
             program,
@@ -206,10 +218,12 @@ impl Slots {
             node,
             usage: Usage::default(),
             recent: Usage::default(),
+            is_admitted: false,
             reserved: 0,
             grown: [0; 2],
-            is_in_command,
+            command,
             living_children: 0,
+            has_forked: false,
             runnable: [1; 2],
             active: None,
         };
@@ -221,7 +235,7 @@ impl Slots {
         self.waiting.retain(|other| *other != pid);
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
-        if process.is_in_command && process.computes() {
+        if process.command.is_some() && process.computes() {
             self.command_bytes = Some(kinds::next_peak(
                 self.command_bytes.unwrap_or(0),
                 process.usage.memory,
@@ -244,7 +258,8 @@ impl Slots {
         };
         process.usage.children += 1.0;
         process.living_children += 1;
-        process.active = None;
+        (process.active, process.has_forked) = (None, true);
+        self.has_forked_since_offer = true;
         let (program, node) = (process.program, process.node);
         self.insert(pid, Some(parent), program, node);
         self.end_probe(parent);
@@ -371,9 +386,15 @@ impl Slots {
         }
         process.recent = process.recent.faded_with(&process.usage, &usage);
         let has_progressed = std::mem::replace(&mut process.usage, usage) != usage;
+        let has_forked = take(&mut process.has_forked);
         process.active = match has_progressed {
-            // It has computed before its fork, and now waits for the child, which needs the slot.
-            true if process.living_children == 1 && usage.may_compute() && !is_runnable() => None,
+            // It has computed before its fork, and now waits for the child, which needs the slot. Just after the fork it is still runnable.
+            true if process.living_children == 1
+                && usage.may_compute()
+                && (has_forked || !is_runnable()) =>
+            {
+                None
+            }
             true => Some(now),
             false => process.active.filter(|at| now < *at + IDLE_AFTER),
         };
@@ -407,7 +428,7 @@ impl Slots {
         {
             process.state = State::Unplaced;
             if !process.computes() {
-                self.kinds.add_failed_probe(process.program);
+                self.kinds.add_failed_probe(process.program, process.usage);
             }
         }
     }
@@ -439,8 +460,10 @@ impl Slots {
             let mostly_waits = self.nodes.waiting(here, &usage) > usage.cpu;
             (mostly_waits || !is_placing && process.state == State::Placed && process.holds_slot())
                 .then_some(())?;
+            // Not the workers that sleep: they may be waiting for this one.
+            let is_awake = |other: &Process| other.state == State::Placed && other.holds_slot();
             let pool = pools.entry(process.pool()).or_insert_with(|| {
-                self.count(|other| other.pool() == process.pool() && other.state == State::Placed)
+                self.count(|other| other.pool() == process.pool() && is_awake(other))
             });
             let request = Request {
                 executable: process.program.executable(),
@@ -474,13 +497,28 @@ impl Slots {
         }
     }
 
-    /// Decides what follows from the events so far.
-    pub fn steps(&mut self, now: Duration) -> Vec<Step> {
+    /// Whether the job would use a host: what computes fills the cores of home, or could not double its memory there.
+    pub fn needs_hosts(&self) -> bool {
+        let home = self.nodes.home;
+        let computing = self
+            .processes
+            .values()
+            .filter(|process| process.node == home && process.holds_slot() && process.computes());
+        let Some(largest) = computing.clone().map(|process| process.usage.memory).max() else {
+            return false;
+        };
+        let threads: f64 = computing.map(Process::threads).sum();
+        threads + self.nodes.others(home) >= self.nodes.cores(home)
+            || self.nodes.spare_memory(home, 0.0) < largest as f64
+    }
+
+    /// Decides what follows from the events so far. A process that `may_wait` does not start on a full home.
+    pub fn steps(&mut self, may_wait: impl Fn(Pid) -> bool, now: Duration) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some(pid) = self.candidates.pop_first() {
             self.place_running(pid, now, &mut steps);
         }
-        self.place_waiting(now, &mut steps);
+        self.place_waiting(may_wait, now, &mut steps);
         steps
     }
 
@@ -547,71 +585,6 @@ impl Slots {
         has_files
     }
 
-    /// Starts the programs that can. One that waits for a host is not bound to it: it takes any slot that is free sooner.
-    fn place_waiting(&mut self, now: Duration, steps: &mut Vec<Step>) {
-        let (home, mut taken, mut pools) = (self.nodes.home, None, HashMap::new());
-        for pid in take(&mut self.waiting) {
-            let pool @ (parent, program) = self.processes[&pid].pool();
-            let executable = program.executable();
-            let start = match self.expect(program) {
-                Expected::Helper => Some(Start::Helper),
-                Expected::Computes(usage) if !self.nodes.has_hosts() => {
-                    self.reserve(pid, home, usage.memory);
-                    Some(Start::NoHost)
-                }
-                _ if !self.nodes.has_hosts() => Some(Start::NoHost),
-                Expected::Unknown => {
-                    let probes = self
-                        .probes
-                        .iter()
-                        .filter(|pid| self.executable(**pid) == Some(executable))
-                        .count();
-                    ((probes as f64) < self.nodes.cores(home)).then_some(Start::Probe)
-                }
-                Expected::Computes(_) if self.waiting.len() >= EXAMINED_MAX => None,
-                Expected::Computes(usage) => {
-                    let taken = taken.get_or_insert_with(|| self.count_slots(Process::holds_slot));
-                    let workers =
-                        || self.count(|other| other.pool() == pool && other.state == State::Placed);
-                    let pool = match parent.is_some() && usage.cpu >= LONG_SECONDS {
-                        true => pools.entry(pool).or_insert_with(workers),
-                        false => &mut Counts::default(),
-                    };
-                    let node = self.nodes.choose(
-                        &Request {
-                            executable,
-                            usage,
-                            here: home,
-                            is_running: false,
-                            threads: 1.0,
-                            taken,
-                            pool,
-                        },
-                        now,
-                    );
-                    taken.add(node, 1.0);
-                    pool.add(node, 1.0);
-                    self.prepare(node, executable, now, steps).then(|| {
-                        self.give_slot(pid, node, usage.memory, now);
-                        Start::Slot(node)
-                    })
-                }
-            };
-            match start {
-                None => self.waiting.push(pid),
-                Some(Start::Probe) => {
-                    self.probes.insert(pid);
-                    self.set_state(pid, State::Probe, Some(now));
-                }
-                Some(Start::Helper | Start::NoHost) => {
-                    self.set_state(pid, State::Unplaced, Some(now))
-                }
-                Some(Start::Slot(_)) => {}
-            }
-            steps.extend(start.map(|start| Step::Start(pid, start)));
-        }
-    }
-
     /// Gives slots to process `pid`, which computes without one, and to the other workers of its pool.
     fn place_running(&mut self, pid: Pid, now: Duration, steps: &mut Vec<Step>) {
         let is_unplaced = |process: &Process| process.state == State::Unplaced && !process.drives();
@@ -623,7 +596,11 @@ impl Slots {
         else {
             return;
         };
-        if first.has_executed && self.expect(first.program) == Expected::Helper {
+        let stays = matches!(
+            self.expect(first.program),
+            Expected::Helper | Expected::MakesCalls(_)
+        );
+        if first.has_executed && stays {
             return;
         }
         let (executable, usage, here) = (first.program.executable(), first.usage, first.node);

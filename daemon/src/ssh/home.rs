@@ -44,6 +44,8 @@ pub(crate) struct Hosts {
     shows_progress: bool,
     last_logins: LastLogins,
     began: Instant,
+    /// When the job has said that it needs the deferred hosts.
+    demanded: OnceLock<Instant>,
     /// Notified when the status of one changes.
     changed: (Mutex<()>, Condvar),
     /// Where their tunnels lead.
@@ -66,6 +68,8 @@ struct Host {
 
 #[derive(Clone, Default)]
 enum Status {
+    /// Its login begins when the job needs a host.
+    Deferred,
     #[default]
     Connecting,
     /// The same, after it has lost its turn.
@@ -142,8 +146,15 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
             host.last.as_ref(),
             has_terminal || has_askpass(),
         );
+        // One that has failed is tried at once, so that the next job knows whether it is back.
+        if awaited == Awaited::Unknown && !host.is_awaited && host.last_failure().is_none() {
+            host.status = Status::Deferred.into();
+        }
     }
-    all.sort_by_key(|host| (!host.is_awaited, host.last_failure().is_some()));
+    all.sort_by_key(|host| {
+        let has_failed = host.last_failure().is_some();
+        (!host.is_awaited, host.is_deferred(), has_failed)
+    });
     let hosts = Hosts {
         all,
         awaited,
@@ -151,6 +162,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         shows_progress: job.shows_progress,
         last_logins,
         began: Instant::now(),
+        demanded: OnceLock::new(),
         changed: Default::default(),
         exit: exit.local_addr()?,
         bundle: OnceLock::new(),
@@ -183,7 +195,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
     hosts.wait(END_TIMEOUT, || {
         hosts
             .statuses()
-            .all(|status| matches!(status, Status::Down(_)))
+            .all(|status| matches!(status, Status::Down(_) | Status::Deferred))
     });
     served
 }
@@ -202,6 +214,11 @@ impl Hosts {
             Some(Status::Up(route)) => route,
             _ => Route::default(),
         }
+    }
+
+    /// Lets the deferred logins begin.
+    pub(crate) fn log_in(&self) {
+        self.demanded.get_or_init(Instant::now);
     }
 
     fn statuses(&self) -> impl Iterator<Item = Status> {
@@ -226,6 +243,10 @@ impl Hosts {
     /// Starts the thread of each host.
     fn connect(&self, daemon: &Arc<Daemon>) {
         for (index, host) in self.all.iter().enumerate() {
+            if host.is_deferred() {
+                self.demanded.wait();
+                self.set(host, Status::Connecting);
+            }
             // Passwords are asked for in the order of the hosts.
             let at_once = if self.has_terminal && host.is_awaited {
                 1

@@ -248,7 +248,8 @@ impl Journal {
             return None;
         }
         // The process may end at any moment: an empty text is replaced by the record of its end.
-        let read = |name: &str| fs::read(format!("/proc/{pid}/{name}")).unwrap_or_default();
+        let read =
+            |name: &str| sys::proc_text::bytes(format!("/proc/{pid}/{name}")).unwrap_or_default();
         let (comm, mut command) = (read("comm"), read("cmdline"));
         command.truncate(COMMAND_BYTES_MAX);
         command.pop_if(|last| *last == 0);

@@ -8,6 +8,8 @@ use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 use sys::thread::lock;
 
+use super::logins;
+
 /// The nodes of a job.
 pub(crate) enum Nodes {
     /// Number of private nodes on this machine, [`HOME_NODE`] included.
@@ -72,10 +74,7 @@ impl Nodes {
         }
         if !lock(others).iter().any(|other| other == name) {
             // The node may have joined since, or be about to.
-            let cores = || Client::connect()?.cores(None, false);
-            while cores().is_ok_and(|cores| cores.logins.expected.contains_key(name)) {
-                std::thread::sleep(std::time::Duration::from_millis(50));
-            }
+            logins::await_while(|logins| logins.expected.contains_key(name));
             let status = Client::connect().and_then(Client::status);
             let status = status.map_err(|error| format!("{error:#}"))?;
             if !status.nodes.iter().any(|node| node.name == name) {

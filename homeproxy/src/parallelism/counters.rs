@@ -10,6 +10,7 @@ use tempfile::{NamedTempFile, TempDir};
 
 use super::command_line::CommandLine;
 use super::probe;
+use super::table::is_named;
 use super::wish::read;
 
 /// Runs the module as code without a file, which tools for coverage leave out.
@@ -75,18 +76,16 @@ impl Counters {
         Some(())
     }
 
-    pub(super) fn python(
+    pub(super) fn add_python_module(
         &self,
         pid: i32,
         call: &mut Invocation,
         line: &CommandLine,
-        cores: u32,
     ) -> Option<()> {
-        call.set_default("PYTHON_CPU_COUNT", cores.to_string());
-        let workers = call.text("PYTHON_CPU_COUNT").parse().unwrap_or(cores);
-        call.set_default("PYTEST_XDIST_AUTO_NUM_WORKERS", workers.to_string());
-        // With these the module would not run, and so not take itself off the path.
-        (!line.has_option(&["-E", "-I", "-S"])).then_some(())?;
+        // It would not take itself off the path.
+        if skips_module(line) {
+            return None;
+        }
         let module = self.file(pid, "sitecustomize.py", SITECUSTOMIZE)?;
         let own =
             Some(module.parent()?.as_os_str().as_bytes()).filter(|path| !path.contains(&b':'))?;
@@ -100,10 +99,7 @@ impl Counters {
     }
 
     pub(super) fn node(&self, pid: i32, call: &mut Invocation, cores: u32) -> Option<()> {
-        let source = format!(
-            "const cores = {cores};\n{}",
-            include_str!("count_cores.cjs")
-        );
+        let source = format!("let cores = {cores};\n{}", include_str!("count_cores.cjs"));
         // Reports of coverage leave out a directory of this name.
         let module = self.file(pid, &format!("node_modules/cores-{cores}.cjs"), &source)?;
         let path = module.to_str().filter(|path| !path.contains(['"', '\\']))?;
@@ -112,6 +108,30 @@ impl Counters {
         call.set("NODE_OPTIONS", options.join(&b' '));
         Some(())
     }
+}
+
+fn skips_module(python: &CommandLine) -> bool {
+    python.has_option(&["-E", "-I", "-S"])
+}
+
+pub(super) fn tell_python(call: &mut Invocation, cores: u32) {
+    call.set_default("PYTHON_CPU_COUNT", cores.to_string());
+    let workers = call.text("PYTHON_CPU_COUNT").parse().unwrap_or(cores);
+    call.set_default("PYTEST_XDIST_AUTO_NUM_WORKERS", workers.to_string());
+}
+
+/// Whether Python can do without those variables. pytest reads its own.
+pub(super) fn python_can_ask(call: &Invocation, line: &CommandLine) -> bool {
+    let is_pytest = |word: &String| is_named(word, "pytest") || is_named(word, "py.test");
+    !skips_module(line)
+        && call.get("PYTHON_CPU_COUNT").is_none()
+        && !call.words().iter().any(is_pytest)
+}
+
+/// Has the module of Python or Node ask through these [`pipes`](super::questions), and keep the answer between `least` and `most`.
+pub(super) fn let_ask(call: &mut Invocation, least: u32, most: u32, pipes: &[String; 2]) {
+    let lines = format!("{least}\n{most}\n{}", pipes.join("\n"));
+    call.set("HOMENODE_CORES", lines);
 }
 
 /// No variable changes what getconf counts. So it is asked for its limit of processes, which is set to `cores`: it starts none.

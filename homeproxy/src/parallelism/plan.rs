@@ -7,7 +7,7 @@ use sys::invocation::Invocation;
 use super::scope::{Numbers, Scope, Treatment};
 use super::table::Found;
 use super::wish::Wish;
-use super::{Parallelism, make, probe};
+use super::{Parallelism, counters, make, probe};
 
 /// A program that has not started.
 pub(super) struct Plan {
@@ -19,6 +19,8 @@ pub(super) struct Plan {
     pub(super) most: u32,
     /// Otherwise a mosexec within the job has given it another number.
     pub(super) is_in_budget: bool,
+    /// The [pipes](super::questions) through which it asks for its number, if logins may still raise that.
+    pub(super) questions: Option<[String; 2]>,
 }
 
 impl Plan {
@@ -28,6 +30,16 @@ impl Plan {
             matches!(found.tool.kind, Kind::Runner | Kind::Counter)
                 && *treatment != Treatment::Native
         })
+    }
+
+    /// Whether it gets its number only by a module of ours, which can ask when the program counts.
+    pub(super) fn can_ask(&self) -> bool {
+        self.tools
+            .iter()
+            .all(|(found, _)| match found.tool.special {
+                Some(Special::Python) => counters::python_can_ask(&self.call, &found.line),
+                special => special == Some(Special::Node),
+            })
     }
 
     pub(super) fn drives(&self) -> bool {
@@ -89,6 +101,7 @@ impl Parallelism {
             numbers,
             most,
             is_in_budget: inner.is_none(),
+            questions: None,
         })
     }
 

@@ -1,5 +1,6 @@
 """Put on PYTHONPATH by mosexec -j: has os and psutil count PYTHON_CPU_COUNT cores, which only Python 3.13 knows, and only in part.
 
+While hosts may still join, HOMENODE_CORES says instead where to ask for the number: see questions.rs.
 An affinity gets that length, but names only real cores, so that any program can be pinned to them.
 counters.rs puts this text between three single quotes, and sets _path to that of the file.
 """
@@ -51,6 +52,33 @@ def _after_import(name, change):
         sys.meta_path.insert(0, Finder())
 
 
+def _asking(least, most, questions, answers):
+    """Returns a function that asks for the number of cores at its first call."""
+    # Tests replace these.
+    open_pipe, write, read, close = os.open, os.write, os.read, os.close
+    known = []
+
+    def through(path, flags, transfer):
+        pipe = open_pipe(path, flags)
+        try:
+            return transfer(pipe)
+        finally:
+            close(pipe)
+
+    def cores():
+        if not known:
+            try:
+                # Without a reader this fails instead of waiting.
+                through(questions, os.O_WRONLY | os.O_NONBLOCK, lambda pipe: write(pipe, b"?"))
+                answer = int(through(answers, os.O_RDONLY, lambda pipe: read(pipe, 8)))
+            except (OSError, ValueError):
+                answer = 0
+            known.append(max(int(least), min(answer, int(most))))
+        return known[0]
+
+    return cores
+
+
 def _count(cores):
     get_real, set_real = os.sched_getaffinity, os.sched_setaffinity
     real = sorted(get_real(0))
@@ -58,7 +86,7 @@ def _count(cores):
     def counted(kind):
         class Counted(kind):
             def __len__(self):
-                return cores if sorted(kind.__iter__(self)) == real else kind.__len__(self)
+                return cores() if sorted(kind.__iter__(self)) == real else kind.__len__(self)
 
             def __repr__(self):
                 return repr(kind(self))
@@ -78,14 +106,14 @@ def _count(cores):
 
     def folded(mask):
         # A pool may pin its workers to range(os.cpu_count()).
-        return [real[cpu % len(real)] if cpu in range(real[-1] + 1, cores) else cpu for cpu in mask]
+        return [real[cpu % len(real)] if cpu not in real and cpu in range(real[-1] + 1, cores()) else cpu for cpu in mask]
 
     def change_psutil(psutil):
         original = getattr(getattr(psutil, "Process", None), "cpu_affinity", None)
         if original:
             _replace(psutil.Process, "cpu_affinity", lambda self, cpus=None: List(original(self)) if cpus is None else original(self, folded(cpus)))
 
-    _replace(os, "cpu_count", lambda: cores)
+    _replace(os, "cpu_count", lambda: cores())
     _replace(os, "sched_getaffinity", lambda pid: Set(get_real(pid)))
     _replace(os, "sched_setaffinity", lambda pid, mask: set_real(pid, folded(mask)))
     _after_import("psutil", change_psutil)
@@ -106,10 +134,19 @@ def _step_aside():
         sys.modules.setdefault(__name__, own)
 
 
-if os.environ.get("PYTHON_CPU_COUNT", "").isdigit() and "cpu_count" not in getattr(sys, "_xoptions", ()):
-    _cores = max(1, int(os.environ["PYTHON_CPU_COUNT"]))
-    if hasattr(os, "sched_getaffinity"):
-        _count(_cores)
-    elif hasattr(os, "cpu_count"):
-        _replace(os, "cpu_count", lambda cores=_cores: cores)
+def _counter():
+    """Returns the function for the number of cores, or None if the user has set that for Python itself."""
+    where, given = os.environ.pop("HOMENODE_CORES", "").split("\n"), os.environ.get("PYTHON_CPU_COUNT", "")
+    if "cpu_count" in getattr(sys, "_xoptions", ()):
+        return None
+    if given.isdigit():
+        return lambda: max(1, int(given))
+    return _asking(*where) if len(where) == 4 else None
+
+
+_cores = _counter()
+if _cores and hasattr(os, "sched_getaffinity"):
+    _count(_cores)
+elif _cores and hasattr(os, "cpu_count"):
+    _replace(os, "cpu_count", _cores)
 _step_aside()

@@ -116,9 +116,18 @@ impl Parallelism {
                 (Some(Special::Getconf), _) => _ = counters::getconf(pid, &mut call, number),
                 (Some(Special::Grep), _) => _ = self.counters.grep(pid, &mut call, line, number),
                 (Some(Special::Python), _) => {
-                    _ = self.counters.python(pid, &mut call, line, number)
+                    match &plan.questions {
+                        Some(pipes) => counters::let_ask(&mut call, number, plan.most, pipes),
+                        None => counters::tell_python(&mut call, number),
+                    }
+                    self.counters.add_python_module(pid, &mut call, line);
                 }
-                (Some(Special::Node), _) => _ = self.counters.node(pid, &mut call, number),
+                (Some(Special::Node), _) => {
+                    if let Some(pipes) = &plan.questions {
+                        counters::let_ask(&mut call, number, plan.most, pipes);
+                    }
+                    self.counters.node(pid, &mut call, number);
+                }
                 (Some(Special::Taskset), _) => {
                     let real = host_cpus.as_ref().unwrap_or(&self.affinity);
                     _ = counters::taskset(&mut call, line, number, real)

@@ -8,6 +8,7 @@ use node::api::daemon::{Client, Reply, Request, StartContext};
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
 
+use crate::hosts::logins;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
 
@@ -24,6 +25,7 @@ pub(crate) fn best(job: &Job, pid: i32) -> u32 {
         // A daemon of this machine knows nothing of private nodes.
         return HOME_NODE;
     }
+    logins::await_while(|logins| !logins.expected.is_empty());
     let (executable, arguments) = program(pid);
     let place = ask(&executable, arguments, &job.setup, None);
     place

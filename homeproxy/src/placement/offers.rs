@@ -14,13 +14,14 @@ use node::resources::memory::Meter;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
+use crate::hosts::logins;
 use crate::inbox::Request;
 use crate::job::Job;
 
 /// Time between two questions, and the longest wait for an answer.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The same while hosts are about to join.
-const LOGIN_INTERVAL: Duration = Duration::from_millis(100);
+const LOGIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks once, and has a thread go on with that. The command has not begun yet.
 pub(crate) fn start(job: &Arc<Job>) {
@@ -38,6 +39,7 @@ pub(crate) fn start(job: &Arc<Job>) {
     let (job, mut warned, mut pace) = (Arc::clone(job), HashSet::new(), Pace::default());
     // Without a thread the offers stay as they are.
     let _ = sys::thread::spawn("offers", SMALL_STACK_BYTES, move || {
+        job.hosts.demand.follow();
         loop {
             logins
                 .failures
@@ -50,11 +52,14 @@ pub(crate) fn start(job: &Arc<Job>) {
             {
                 job.narrator.show(line);
             }
-            std::thread::sleep(if logins.expected.is_empty() {
-                INTERVAL
-            } else {
-                LOGIN_INTERVAL
-            });
+            let is_needed = || logins.are_deferred && job.hosts.demand.is_raised();
+            if !is_needed() {
+                let is_joining = !logins.expected.is_empty() && !logins.are_deferred;
+                std::thread::park_timeout(if is_joining { LOGIN_INTERVAL } else { INTERVAL });
+            }
+            if is_needed() && !logins::begin() {
+                std::thread::sleep(INTERVAL);
+            }
             logins = ask(&job, INTERVAL);
         }
     });

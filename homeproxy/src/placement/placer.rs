@@ -18,11 +18,14 @@ use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
 use crate::migration::to_host::family;
+use crate::parallelism::Parallelism;
 use crate::process::deputy::Deputy;
 
 /// A process is sampled again after a third of its age, but within these bounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(15);
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// CPU time from which the memory of a process is sampled. With less it cannot have touched much.
+const MEASURED_FROM_SECONDS: f64 = 0.04;
 /// Most executables whose files are remembered.
 const EXECUTABLES_MAX: usize = 256;
 /// Home's CPU time for a job, relative to that of its home proxy: deputies and helpers take about as much again.
@@ -101,7 +104,7 @@ impl Placer {
                 Cause::FirstRun
             }
             () if !now.computes => Cause::NothingComputes,
-            () if expected > now.idle_cores => Cause::Logins,
+            () if expected > now.idle_cores && self.job.hosts.demand.is_raised() => Cause::Logins,
             () if now.is_home_full => Cause::HomeIsBusy,
             () => few,
         };
@@ -159,8 +162,8 @@ impl Placer {
     }
 
     /// Returns how the program of process `pid` starts, if that is decided.
-    pub(super) fn take_start(&mut self, pid: i32) -> Option<Start> {
-        self.steps = self.take_steps();
+    pub(super) fn take_start(&mut self, pid: i32, jobs: Option<&Parallelism>) -> Option<Start> {
+        self.steps = self.take_steps(jobs);
         let own = |step: &mut Step| matches!(step, Step::Start(of, _) if *of == pid);
         match self.steps.extract_if(.., own).next()? {
             Step::Start(_, start) => Some(start),
@@ -168,10 +171,11 @@ impl Placer {
         }
     }
 
-    pub(super) fn take_steps(&mut self) -> Vec<Step> {
+    pub(super) fn take_steps(&mut self, jobs: Option<&Parallelism>) -> Vec<Step> {
         if std::mem::take(&mut self.has_changed) {
+            let may_wait = |pid| jobs.is_some_and(|jobs| jobs.waits_for_room(pid));
             self.steps
-                .extend(self.slots.steps(self.job.began.elapsed()));
+                .extend(self.slots.steps(may_wait, self.job.began.elapsed()));
         }
         std::mem::take(&mut self.steps)
     }
@@ -245,7 +249,7 @@ impl Placer {
             .slots
             .usage(pid)
             .is_some_and(|last| usage.cpu != last.cpu);
-        if has_run {
+        if has_run && usage.cpu >= MEASURED_FROM_SECONDS {
             usage.memory = memory::resident(pid.cast_unsigned()).unwrap_or(0);
         }
         let runnable = (has_run && threads.len() > 1).then(|| cpus::runnable_threads(pid));

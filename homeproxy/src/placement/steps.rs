@@ -89,7 +89,7 @@ impl Placement {
             Some(placer) => {
                 placer.executed(pid);
                 placer
-                    .take_start(pid)
+                    .take_start(pid, self.parallelism.as_ref())
                     .and_then(|start| self.place_of(pid, start))
             }
             None => {
@@ -196,7 +196,7 @@ impl Placement {
         while let Some(steps) = self
             .placer
             .as_mut()
-            .map(Placer::take_steps)
+            .map(|placer| placer.take_steps(self.parallelism.as_ref()))
             .filter(|steps| !steps.is_empty())
         {
             for step in steps {

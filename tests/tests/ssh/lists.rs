@@ -43,10 +43,40 @@ fn a_job_starts_before_a_known_host_answers_and_counts_it_only_then() {
 }
 
 #[test]
+fn a_job_that_needs_no_host_does_not_log_in() {
+    prints(
+        "login 'echo >> logins'; : > logins; printf 'all:\\n\\t@python3 -c pass; node -e 0; sleep 0.3' > Makefile
+         mosexec -j make; mosexec -j python3 -c 'import multiprocessing, time; time.sleep(0.3)'; wc -l < logins",
+        "0\n",
+    );
+}
+
+#[test]
+fn a_job_logs_in_when_it_fills_home() {
+    prints(
+        "login ': > logged-in'; printf 'all:\\n\\t@until [ -e logged-in ]; do i=0; while [ $$((i += 1)) -lt 9999 ]; do :; done; done' > Makefile
+         taskset -c 0 mosexec -j make",
+        "",
+    );
+}
+
+#[test]
+fn python_and_node_cause_the_logins_when_they_count() {
+    // A login that takes over three seconds is not waited for.
+    prints(
+        r#"login 'echo >> logins'
+         counts() { until : > logins; [ "$(mosexec -j "$@")" = "0 $((2 * alone)) 0" ]; do :; done; }
+         counts python3 -c 'import os; print(os.path.getsize("logins"), len(os.sched_getaffinity(0)), int("HOMENODE_CORES" in os.environ))'
+         counts node -e 'console.log(fs.statSync("logins").size + "", os.cpus().length + "", +("HOMENODE_CORES" in process.env) + "")'"#,
+        "",
+    );
+}
+
+#[test]
 fn short_jobs_count_a_host_again_when_it_is_back() {
     prints(
         "login 'sleep 0.2; echo No route >&2; exit 255'
-         mosexec -j sh -c 'until grep -q route said; do sleep 0.02; done' 2> said; wc -l < said
+         mosexec -j sh -c 'nproc > /dev/null; until grep -q route said; do sleep 0.02; done' 2> said; wc -l < said
          login \"$held\"; echo $(($(mosexec -j nproc) / alone)); : > go
          until grep -q Ok cache/ssh/login-box.json; do sleep 1; mosexec -j true; done
          echo $(($(mosexec -j sh -c \"while [ \\$(nproc) = $alone ]; do sleep 0.05; done; nproc\" 2>&1) / alone))",
@@ -77,9 +107,9 @@ fn a_host_that_has_asked_for_a_password_is_waited_for() {
 #[test]
 fn a_long_login_is_shown_on_a_terminal_only() {
     prints(
-        "login \"$held\"; export TERM=xterm
-         python3 terminal.py never mosexec -q -j sleep 2.5 & mosexec -j sleep 2.5 2>&1; wait
-         for way in -j '--ssh box'; do python3 terminal.py 'logging in to box' mosexec $way sh -c \"$held\"; echo; rm go; done | grep -c 'logging in to box: '",
+        "login \"$held\"; export TERM=xterm; counts='nproc > /dev/null'
+         python3 terminal.py never mosexec -q -j sh -c \"$counts\" & mosexec -j sh -c \"$counts\" 2>&1; wait
+         for way in -j '--ssh box'; do python3 terminal.py 'logging in to box' mosexec $way sh -c \"$counts; $held\"; echo; rm go; done | grep -c 'logging in to box: '",
         "2\n",
     );
 }

@@ -94,7 +94,7 @@ impl World {
             }
         }
         let (home, now) = (self.builds[index].build.home, self.time());
-        for step in self.builds[index].slots.steps(now) {
+        for step in self.builds[index].slots.steps(|_| false, now) {
             match step {
                 Step::Start(pid, Start::Slot(NodeId(node))) if node != u64::from(home) => {
                     self.builds[index].served += distance::serving(1.0, &Traffic::default());

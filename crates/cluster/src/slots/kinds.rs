@@ -53,7 +53,7 @@ impl Usage {
     }
 
     /// Whether it would [compute](Self::computes) if it had no traffic.
-    pub(super) fn may_compute(&self) -> bool {
+    pub fn may_compute(&self) -> bool {
         let traffic = Traffic::default();
         Usage { traffic, ..*self }.computes()
     }
@@ -68,7 +68,10 @@ pub(super) fn next_peak(expected: u64, used: u64) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Expected {
     Unknown,
+    /// It is short, sleeps, or starts others.
     Helper,
+    /// It needs a core, but mostly for system calls, so it needs one of home.
+    MakesCalls(Usage),
     Computes(Usage),
 }
 
@@ -79,8 +82,8 @@ struct Kind {
     runs: u32,
     /// Those of them on a host.
     remote_runs: u32,
-    /// Whether a probe has slept, forked, or mostly made calls.
-    has_failed_probe: bool,
+    /// What the last probe had used that has slept, forked, or mostly made calls.
+    failed_probe: Option<Usage>,
     /// The last living process that was seen to compute.
     witness: Option<Pid>,
 }
@@ -140,9 +143,9 @@ impl Kinds {
         }
     }
 
-    pub(super) fn add_failed_probe(&mut self, program: Program) {
+    pub(super) fn add_failed_probe(&mut self, program: Program, usage: Usage) {
         let [similar, _] = self.of(program);
-        similar.has_failed_probe = true;
+        similar.failed_probe = Some(usage);
     }
 
     /// Records that process `pid` computes, and has used `cpu` seconds.
@@ -167,10 +170,17 @@ impl Kinds {
                 .and_then(|any| any.computing(usage_of))
                 .map_or(Expected::Unknown, Expected::Computes);
         };
-        match similar.computing(usage_of) {
-            Some(usage) => Expected::Computes(usage),
-            None if similar.runs > 0 || similar.has_failed_probe => Expected::Helper,
+        if let Some(usage) = similar.computing(usage_of) {
+            return Expected::Computes(usage);
+        }
+        let known = match similar.runs {
+            0 => similar.failed_probe,
+            _ => Some(similar.mean),
+        };
+        match known {
             None => Expected::Unknown,
+            Some(usage) if usage.may_compute() => Expected::MakesCalls(usage),
+            Some(_) => Expected::Helper,
         }
     }
 }

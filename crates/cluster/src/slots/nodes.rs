@@ -78,6 +78,10 @@ impl Counts {
         counts
     }
 
+    pub(super) fn all(&self) -> f64 {
+        self.0.values().sum()
+    }
+
     pub(super) fn on(&self, node: NodeId) -> f64 {
         self.0.get(&node).copied().unwrap_or_default()
     }
@@ -139,6 +143,8 @@ pub(super) struct Nodes {
     pub(super) spares_home: bool,
     pub(super) terms: Terms,
     all: BTreeMap<NodeId, Node>,
+    /// The best figures of any host's link.
+    best_link: Option<Link>,
     /// CPU seconds that home has spent on serving, and that guests have computed.
     pub(super) served: f64,
     pub(super) computed: f64,
@@ -155,6 +161,7 @@ impl Nodes {
             home,
             spares_home,
             all: BTreeMap::new(),
+            best_link: None,
             served: 0.0,
             served_lately: 0.0,
             terms: Terms::default(),
@@ -178,7 +185,7 @@ impl Nodes {
             });
             // Each guest may keep a thread at home busy.
             let ours = if load.node == self.home {
-                ours.0.values().sum()
+                ours.all()
             } else {
                 ours.on(load.node)
             };
@@ -197,6 +204,8 @@ impl Nodes {
             };
             self.all.insert(load.node, node);
         }
+        let links = self.hosts().map(|host| self.all[&host].offer.link);
+        self.best_link = links.reduce(Link::best_of);
     }
 
     /// Returns the cores of all hosts, and how many of them are `taken`, or used by others.
@@ -209,6 +218,11 @@ impl Nodes {
             self.hosts().map(|node| self.cores(node)).sum(),
             self.hosts().map(used).sum(),
         )
+    }
+
+    /// Returns the runnable processes of other jobs and users on `node`.
+    pub(super) fn others(&self, node: NodeId) -> f64 {
+        self.all.get(&node).map_or(0.0, Node::others)
     }
 
     /// Returns the threads that have lately wanted a core of home.
@@ -359,6 +373,17 @@ impl Nodes {
             .map_or(0.0, |route| route.waiting(&usage.traffic))
     }
 
+    /// Seconds that the data of a run on host `id` take at its share of the rate, if the job's other guests move as much. Those of
+    /// that host share its link, and all share home's interface, which is taken to be as fast as the best link.
+    fn transferring(&self, id: NodeId, request: &Request<'_>) -> f64 {
+        let (Some(own), Some(best)) = (self.route(id), self.best_link.map(Route::new)) else {
+            return 0.0;
+        };
+        let [alone, at_best] = [own, best].map(|route| route.transferring(&request.usage.traffic));
+        let guests = request.taken.all() - request.taken.on(self.home);
+        (alone * (request.taken.on(id) + 1.0)).max(at_best * (guests + 1.0))
+    }
+
     /// Returns the weighted time that the process takes on node `id`, and the processes for each core there. It `starts` there,
     /// or else has run before.
     pub(super) fn time_on(
@@ -406,10 +431,10 @@ impl Nodes {
             .map(|(_, factor)| factor)
             .product();
         // While a guest waits for home, another one has its core.
-        Some((
-            factor * (cpu * crowding).max(cpu + starting + self.waiting(id, usage)),
-            crowding,
-        ))
+        let seconds = (cpu * crowding)
+            .max(cpu + starting + self.waiting(id, usage))
+            .max(self.transferring(id, request));
+        Some((factor * seconds, crowding))
     }
 
     /// Returns the node on which the process finishes soonest. Among equals it is the emptiest.

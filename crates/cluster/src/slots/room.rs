@@ -1,7 +1,8 @@
 //! Admission: for how much of what `-j` adds the nodes have cores and memory.
 //!
 //! A command waits before it begins, when it holds no lock and has set no timeout. Which programs it will run is unknown then, so
-//! it is taken to need what the job's other commands have needed.
+//! it is taken to need what the job's other commands have needed. Its programs are known at their execve: one that would start on a
+//! full home waits again, by what its kind has used.
 
 #[cfg(test)]
 mod properties;
@@ -13,7 +14,7 @@ use super::{Pid, Process, Slots, spare_work};
 
 /// The memory of a command, until one that computes has ended.
 const ASSUMED_BYTES: u64 = 512 << 20;
-/// Time after which a process of a lost host continues without room. Those that fill home may be spinning for its lock.
+/// Time after which one of the waiting processes starts at home without room. Those that fill home may be spinning for its lock.
 const STARVED_AFTER: Duration = Duration::from_secs(60);
 
 impl Process {
@@ -50,7 +51,7 @@ impl Slots {
         let workers = self
             .processes
             .values()
-            .filter(|it| it.is_in_command && (it.reserved > 0 || it.computes()));
+            .filter(|it| it.command.is_some() && (it.reserved > 0 || it.computes()));
         let living = workers
             .clone()
             .map(|it| it.expected_memory() as f64)
@@ -80,23 +81,37 @@ impl Slots {
         let Some(memory) = self.processes.get(&pid).map(Process::expected_memory) else {
             return true;
         };
-        if may_wait
-            && !self.has_room_at_home(memory, now)
-            && now < *self.no_room_since.get_or_insert(now) + STARVED_AFTER
-        {
-            return false;
+        let held = self.count_slots(Process::holds_slot);
+        let is_admitted = self.admit_at_home(memory, &held, || may_wait, now);
+        if is_admitted {
+            self.give_slot(pid, self.nodes.home, memory, now);
+        }
+        is_admitted
+    }
+
+    /// Decides whether a process that needs a core and so much `memory` starts at home now, beside the slots that are `held`.
+    pub(super) fn admit_at_home(
+        &mut self,
+        memory: u64,
+        held: &Counts,
+        may_wait: impl FnOnce() -> bool,
+        now: Duration,
+    ) -> bool {
+        if !self.has_room_at_home(memory, held, now) {
+            // One that may not wait is no sign that the others will get room.
+            if !may_wait() {
+                return true;
+            }
+            if now < *self.no_room_since.get_or_insert(now) + STARVED_AFTER {
+                return false;
+            }
         }
         self.no_room_since = None;
-        self.give_slot(pid, self.nodes.home, memory, now);
         true
     }
 
-    fn has_room_at_home(&self, memory: u64, now: Duration) -> bool {
-        let (nodes, home, taken) = (
-            &self.nodes,
-            self.nodes.home,
-            self.count_slots(Process::holds_slot),
-        );
+    fn has_room_at_home(&self, memory: u64, taken: &Counts, now: Duration) -> bool {
+        let (nodes, home) = (&self.nodes, self.nodes.home);
         // Only from a crowded home do processes move on to another host.
         let is_host_free = nodes
             .open(now)

@@ -37,7 +37,7 @@ impl Job {
     fn steps(&mut self) -> Vec<Step> {
         let mut others = Vec::new();
         for now in [Duration::ZERO, NOW, NOW] {
-            for step in self.0.steps(now) {
+            for step in self.0.steps(|_| false, now) {
                 others.extend(self.prepare(step));
             }
         }
@@ -149,7 +149,11 @@ fn home_computes_with_what_serving_leaves_and_hosts_get_the_spare_work() {
 #[test]
 fn a_short_job_prepares_one_host_and_does_not_wait_for_it() {
     let mut job = Job::on(8);
-    let steps = job.learn("cc1", compiler()).spawn(2..4, "cc1").0.steps(NOW);
+    let steps = job
+        .learn("cc1", compiler())
+        .spawn(2..4, "cc1")
+        .0
+        .steps(|_| false, NOW);
     assert_eq!(
         steps,
         [
@@ -158,7 +162,10 @@ fn a_short_job_prepares_one_host_and_does_not_wait_for_it() {
         ]
     );
     job.compute(2, 0.3).0.ended(2);
-    assert_eq!(job.0.steps(NOW), [Step::Start(3, Start::Slot(HOME))]);
+    assert_eq!(
+        job.0.steps(|_| false, NOW),
+        [Step::Start(3, Start::Slot(HOME))]
+    );
 }
 
 #[test]
@@ -167,7 +174,7 @@ fn forked_workers_leave_together_and_once() {
     (2..10).for_each(|pid| job.0.forked(pid, DRIVER));
     assert_eq!(job.compute(2, 0.05).steps(), []);
     job.compute(3, 0.2).steps();
-    for step in job.compute(3, 0.25).0.steps(NOW) {
+    for step in job.compute(3, 0.25).0.steps(|_| false, NOW) {
         job.prepare(step);
     }
     assert!(matches!(&job.compute(3, 0.3).steps()[..], [Step::Move(moves)] if moves.len() == 7));
@@ -321,4 +328,150 @@ fn threads_are_worth_a_move_to_more_cores() {
         job.0.better_nodes(NOW + PLACING_FOR),
         [(2, NodeId(1))].into()
     );
+}
+
+/// A run that needs a core mostly for its system calls.
+fn linker() -> Usage {
+    Usage {
+        traffic: Traffic::of_round_trips(20_000.0),
+        ..computed(1.0)
+    }
+}
+
+/// Returns the programs that start if all may wait but those of the `floor`.
+fn starting(job: &mut Job, floor: &[Pid], now: Duration) -> Vec<Pid> {
+    let steps = job.0.steps(|pid| !floor.contains(&pid), now);
+    let started = |step| match step {
+        Step::Start(pid, _) => Some(pid),
+        _ => None,
+    };
+    steps.into_iter().filter_map(started).collect()
+}
+
+#[test]
+fn programs_that_cannot_leave_wait_for_room_at_home_except_the_floor() {
+    let mut job = Job::on(8);
+    job.learn("ld", linker()).spawn(2..10, "ld");
+    assert_eq!(starting(&mut job, &[9], NOW), [2, 3, 9]);
+    job.0.ended(2);
+    assert_eq!(starting(&mut job, &[9], NOW), []);
+    assert_eq!(starting(&mut job, &[8], NOW), [8]);
+    [3, 8].into_iter().for_each(|pid| job.0.ended(pid));
+    assert_eq!(starting(&mut job, &[], NOW), [4]);
+}
+
+#[test]
+fn the_first_probe_shows_that_they_cannot_leave() {
+    let mut job = Job::on(8);
+    assert_eq!(starting(job.spawn(2..10, "ld"), &[], NOW), [2]);
+    job.0.sampled(2, linker(), || true, NOW);
+    assert_eq!(starting(&mut job, &[], NOW), [3]);
+}
+
+#[test]
+fn each_kind_waits_by_its_own_memory() {
+    let mut offers = offers(2, Link::LOOPBACK);
+    offers[0].load.cores = 8;
+    let of = |memory| Usage { memory, ..linker() };
+    let mut job = Job::new(&offers, false);
+    job.learn("ld", of(600 << 20)).learn("tar", of(1 << 20));
+    job.spawn(2..5, "ld").spawn(5..7, "tar");
+    assert_eq!(starting(&mut job, &[], NOW), [2, 5, 6]);
+}
+
+#[test]
+fn nothing_waits_for_room_that_its_own_command_holds_or_that_never_comes() {
+    let mut job = Job::on(1);
+    job.learn("rank", linker()).spawn([2, 3], "mpirun").steps();
+    for (pid, parent) in [(10, 2), (11, 3), (12, 2)] {
+        job.0.forked(pid, parent);
+        job.0.executed(pid, program("rank"));
+    }
+    assert_eq!(starting(&mut job, &[], NOW), [10, 12]);
+    assert_eq!(starting(&mut job, &[], 100 * NOW), [11]);
+}
+
+#[test]
+fn guests_share_the_rate_of_their_link_and_of_home() {
+    // Each run fills the link for half of its CPU time.
+    let usage = Usage {
+        traffic: Traffic {
+            inbound: 12.5e6,
+            ..Traffic::default()
+        },
+        ..computed(1.0)
+    };
+    let leaving = |hosts: u64, cores| {
+        let mut offers = offers(1 + hosts, Link::new(10.0, 200.0));
+        offers[0].load.cores = 8;
+        offers[1..].iter_mut().for_each(|it| it.load.cores = cores);
+        let mut job = Job::new(&offers, false);
+        job.learn("cc1", usage).spawn(2..26, "cc1");
+        24 - job.spread::<1>()[0]
+    };
+    // Six take three seconds for their data, and the other 18 about as long on the cores that home has left.
+    assert_eq!([leaving(1, 64), leaving(4, 16)], [6, 6]);
+}
+
+#[test]
+fn hosts_are_needed_when_computing_fills_the_cores_or_the_memory_of_home() {
+    let mut offers = offers(1, Link::LOOPBACK);
+    offers[0].load.cores = 2;
+    let mut job = Job::new(&offers, false);
+    job.spawn(2..9, "cc1").steps();
+    assert!(!job.compute(2, 1.0).0.needs_hosts());
+    job.0.sampled(3, linker(), || true, NOW);
+    assert!(!job.0.needs_hosts());
+    assert!(job.compute(4, 1.0).0.needs_hosts());
+    job.0.ended(4);
+    let large = Usage {
+        memory: 1 << 30,
+        ..computed(2.0)
+    };
+    job.0.sampled(2, large, || true, NOW);
+    assert!(job.0.needs_hosts());
+}
+
+#[test]
+fn the_child_of_a_parent_that_has_computed_gets_its_core() {
+    let mut job = Job::on(2);
+    job.learn("m4", compiler()).spawn([2], "perl").steps();
+    job.compute(2, 0.3).steps();
+    job.0.forked(3, 2);
+    job.compute(2, 0.4).0.executed(3, program("m4"));
+    assert_eq!(job.steps(), [Step::Start(3, Start::Slot(HOME))]);
+    job.compute(2, 0.5).spawn([4], "m4");
+    assert_eq!(job.spread(), [2, 1]);
+}
+
+#[test]
+fn the_load_of_a_script_does_not_drive_its_next_program_away() {
+    let mut offers = offers(2, Link::LOOPBACK);
+    offers[0].load.runnable = 1.1;
+    let mut job = Job::new(&offers, false);
+    job.learn("cc1", compiler());
+    for pid in 2..5 {
+        job.spawn([pid], "sed").0.ended(pid);
+        job.0.offer(&offers, Terms::default(), 0.0);
+    }
+    assert_eq!(job.spawn([5], "cc1").spread(), [1, 0]);
+}
+
+#[test]
+fn a_worker_that_mostly_waits_for_home_takes_the_core_of_one_that_sleeps_there() {
+    let mut job = Job::new(&offers(2, Link::new(10.0, 200.0)), false);
+    assert_eq!(
+        job.learn("python", computed(9.0))
+            .spawn([2, 3], "python")
+            .spread(),
+        [1, 1]
+    );
+    let waiting = Usage {
+        traffic: Traffic::of_round_trips(200.0),
+        ..computed(1.0)
+    };
+    job.compute(2, 1.0).0.sampled(3, waiting, || true, NOW);
+    assert!(job.0.better_nodes(NOW).is_empty());
+    job.0.sampled(2, computed(1.0), || false, NOW + IDLE_AFTER);
+    assert_eq!(job.0.better_nodes(NOW + IDLE_AFTER), [(3, HOME)].into());
 }

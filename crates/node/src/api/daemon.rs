@@ -83,6 +83,8 @@ pub enum Request {
         /// Whether the job is confined.
         confined: bool,
     },
+    /// The job needs the ssh hosts whose [logins are deferred](Logins::are_deferred).
+    LogIn,
     /// Asks why this process of a job of this node stays where it is, or where it would go.
     Why {
         /// The process.
@@ -237,6 +239,9 @@ pub struct Cores {
 pub struct Logins {
     /// The hosts that are about to join, and the cores that each has had the last time.
     pub expected: BTreeMap<String, u32>,
+    /// Whether some of them wait for [`Request::LogIn`].
+    #[serde(default)]
+    pub are_deferred: bool,
     /// How far they are, in words.
     pub progress: Option<String>,
     /// A line for each that has failed.

@@ -40,6 +40,10 @@ impl Host {
         self.last.as_ref()?.cores.as_ref().err()
     }
 
+    pub(super) fn is_deferred(&self) -> bool {
+        matches!(*lock(&self.status), Status::Deferred)
+    }
+
     fn is_logging_in(&self) -> bool {
         matches!(*lock(&self.status), Status::Connecting | Status::Slow)
     }
@@ -111,10 +115,11 @@ impl Hosts {
     }
 
     pub(crate) fn logins(&self) -> Logins {
-        let expected = self
-            .all
-            .iter()
-            .filter(|host| host.is_logging_in() && host.last_failure().is_none());
+        // In the order of the states, so that a host which passes from one to the next is not missed.
+        let is_expected = |host: &&Host| {
+            host.is_deferred() || host.is_logging_in() && host.last_failure().is_none()
+        };
+        let expected = self.all.iter().filter(is_expected);
         let cores = |host: &Host| {
             host.last
                 .as_ref()
@@ -126,6 +131,7 @@ impl Hosts {
                 .clone()
                 .map(|host| (host.name.clone(), cores(host)))
                 .collect(),
+            are_deferred: self.demanded.get().is_none() && self.all.iter().any(Host::is_deferred),
             progress: self.progress(expected),
             failures: self
                 .all
@@ -139,7 +145,8 @@ impl Hosts {
     /// Describes the logins to these `hosts`; `None`: all are over.
     fn progress<'a>(&self, hosts: impl Iterator<Item = &'a Host>) -> Option<String> {
         let mut open = hosts.filter(|host| host.is_logging_in());
-        let (first, seconds) = (open.next()?, self.began.elapsed().as_secs());
+        let began = self.demanded.get().unwrap_or(&self.began);
+        let (first, seconds) = (open.next()?, began.elapsed().as_secs());
         let names = match open.count() {
             0 => first.name.clone(),
             more => format!("{} and {more} more", first.name),

@@ -1,9 +1,9 @@
-//! Random builds whose compilers grow for seconds, on hosts that come and are lost.
+//! Random builds whose compilers grow for seconds, and may make too many calls to leave, on hosts that come and are lost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::link::Link;
+use crate::link::{Link, Traffic};
 use crate::load::{Load, NodeId};
 use crate::program::Program;
 use crate::random::{Random, below};
@@ -23,6 +23,8 @@ struct Build {
     nodes: Vec<(Load, bool)>,
     /// The memory of a grown compiler.
     peak: u64,
+    /// Its round trips in each second. With many it is better off at home.
+    calls: f64,
     /// The node of each compiler, and its age in seconds.
     running: BTreeMap<Pid, (NodeId, u64)>,
     lost: Vec<Pid>,
@@ -46,6 +48,7 @@ impl Build {
             now: Duration::ZERO,
             nodes: vec![node(0, 4), node(1, 48), node(2, 16)],
             peak: (1 + below(random, 6) as u64) * GIB / 4,
+            calls: [0.0, 0.0, 5e3, 5e4][below(random, 4)],
             running: BTreeMap::new(),
             lost: Vec::new(),
         };
@@ -112,7 +115,8 @@ impl Build {
         // Hosts are prepared at a pace.
         for _ in 0..10 {
             self.now += Duration::from_millis(100);
-            for step in self.slots.steps(self.now) {
+            let may_wait = |pid| self.budget.is_above_floor(pid);
+            for step in self.slots.steps(may_wait, self.now) {
                 match step {
                     Step::Prepare(node, executable) => self.slots.prepared(node, executable),
                     Step::Start(pid, Start::Slot(node)) => _ = self.running.insert(pid, (node, 0)),
@@ -131,6 +135,7 @@ impl Build {
                 // A second run goes on from the CPU time of the first.
                 cpu: self.slots.usage(pid).unwrap().cpu + 1.0,
                 memory: self.memory_at(age + 1),
+                traffic: Traffic::of_round_trips(self.calls * (age + 1) as f64),
                 ..Usage::default()
             };
             self.slots.sampled(pid, usage, || true, self.now);
