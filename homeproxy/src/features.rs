@@ -122,6 +122,7 @@ impl Features {
             }
             Question::Images(all) => _ = self.pass_images(core, all),
             Question::Attached(thread, attached) => self.attachers.admit(core, thread, &attached),
+            Question::Call { pid, thread } => self.losses.check_call(core, pid, thread),
             Question::ThreadEnded(thread) => self.snapshots.end_thread(core, &thread),
             Question::BodyEnded(deputy, end) => self.losses.body_ended(core, &deputy, end),
             Question::Report(status) => self.job.report(status, self.placement.idle_time()),

@@ -247,6 +247,11 @@ impl Inbox {
         self.bell.ring();
     }
 
+    /// Has the tracer poll its features.
+    pub(crate) fn wake(&self) {
+        self.bell.ring();
+    }
+
     /// Asks something of a feature of the tracer.
     pub(crate) fn request(&self, request: Request) {
         self.order(Order::Feature(request));

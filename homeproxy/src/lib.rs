@@ -21,6 +21,7 @@ mod confined;
 mod cpus;
 mod debuggers;
 mod delegations;
+mod errand;
 mod features;
 mod files;
 mod forwarding;

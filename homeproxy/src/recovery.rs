@@ -10,9 +10,11 @@
 mod covered;
 mod effects;
 mod evacuation;
+mod first_run;
 mod held_output;
 mod host_loss;
 mod journal;
+mod observed;
 mod output_writer;
 mod outputs;
 mod pace;
@@ -28,6 +30,7 @@ mod take_snapshots;
 
 use std::collections::HashMap;
 use std::fmt::Display;
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -37,12 +40,14 @@ use sys::process::threads;
 use sys::thread::lock;
 use syscalls::wire::WireCall;
 use vfs::messages::DeputyCall;
+use vfs::observations::Observation;
 
 use crate::process::captured::Captured;
 use crate::recovery::subject::{FindFile, Subject};
 pub(crate) use evacuation::Evacuations;
 pub(crate) use host_loss::Losses;
 use journal::{Journal, Undoable};
+use observed::{Inputs, Observed};
 use output_writer::OutputWriter;
 use pace::Pace;
 use receipts::Expected;
@@ -140,6 +145,16 @@ impl State {
     fn note_printed(&mut self, pid: i32, fd: i32, data: &[u8]) {
         let why = "it has printed over 1 MiB, or after it has written a file";
         self.note(why, |journal| fd > 2 || journal.note_printed(pid, fd, data));
+    }
+
+    /// Prepares for a write or a new file.
+    fn precede_effect(&mut self) {
+        let why = "it has written after it has seen what a second run might not";
+        self.note(why, Journal::precede_effect);
+    }
+
+    fn observed(&mut self) -> Option<&mut Observed> {
+        self.journal.as_mut()?.observed.as_mut()
     }
 
     fn prints_to(&self, fd: i32) -> bool {
@@ -341,6 +356,10 @@ impl Recovery {
         if effect == effects::Effect::None {
             return Admission::Now(None);
         }
+        let journal = state.journal.as_ref();
+        if journal.is_some_and(|journal| journal.is_noticeable(deputy, effect)) {
+            state.precede_effect();
+        }
         if let Some(fd) = held_output::printed_to(request.call).filter(|fd| state.prints_to(*fd)) {
             return Admission::Now(Some(Pending::Prints(fd)));
         }
@@ -400,6 +419,7 @@ impl Recovery {
     ) {
         const WHY: &str = "it wrote over a file's content, or others write that file too";
         if let Some(mut state) = self.unfrozen() {
+            state.precede_effect();
             let prints = at.is_none() && state.prints_to(fd);
             match prints {
                 true => state.note_printed(deputy.pid, fd, data),
@@ -423,6 +443,9 @@ impl Recovery {
         queue: impl FnOnce(DeputyCall) -> T,
     ) -> Option<T> {
         let mut state = self.unfrozen()?;
+        if matches!(call, DeputyCall::Write { fd: 1 | 2, .. }) {
+            state.precede_effect();
+        }
         let why = "its host has answered a call that cannot be undone";
         state.note(why, |journal| journal.defer(deputy, &call));
         Some(queue(call))
@@ -431,6 +454,41 @@ impl Recovery {
     /// Records that the deputy of process `pid` has made a [deferred](Self::defer) write.
     pub(crate) fn note_written(&self, pid: i32, fd: i32, data: &[u8]) {
         lock(&self.state).note_printed(pid, fd, data);
+    }
+
+    /// Records what the host has answered to lookups. `None`: that is not known.
+    pub(crate) fn note_reported(&self, all: Option<Vec<Arc<Observation>>>) {
+        if let Some(observed) = lock(&self.state).observed() {
+            observed.add_reported(all);
+        }
+    }
+
+    /// Records what a forwarded call with this `result` has shown to process `pid`.
+    pub(crate) fn note_seen(&self, pid: i32, call: &WireCall<'_>, result: i64) {
+        if lock(&self.state).observed().is_none() {
+            return;
+        }
+        let is_inherited = |fd| {
+            let journal = &lock(&self.state).journal;
+            fd >= 0 && journal.as_ref().is_some_and(|journal| !journal.owns(fd))
+        };
+        // Without the lock: the tracer must not wait for a file server.
+        if let Some(seen) = observed::of_call(pid, call, result, is_inherited)
+            && let Some(observed) = lock(&self.state).observed()
+        {
+            observed.add(seen);
+        }
+    }
+
+    /// Takes what the effects of a program rest on, and the paths of its outputs. `None`: it does not start again, or has had no effect.
+    fn take_first_run(&self) -> Option<(Inputs, Vec<PathBuf>)> {
+        let mut state = lock(&self.state);
+        let journal = state.journal.as_mut()?;
+        let outputs = journal.outputs.paths();
+        if outputs.is_empty() && journal.printed.as_ref()?.is_empty() {
+            return None;
+        }
+        Some((journal.observed.as_mut()?.take_inputs(), outputs))
     }
 
     /// Keeps a signal that goes to the host, to deliver it again.

@@ -8,6 +8,7 @@ mod fd_table;
 mod forwarded;
 mod log;
 mod lookups;
+mod observations;
 mod polls;
 mod readahead;
 mod reads;
@@ -147,6 +148,7 @@ struct Shared {
     dentries: Dentries,
     blocks: blocks::Blocks,
     log: Log,
+    observations: observations::Numbers,
     /// Tables that have changed since the last tick.
     dirty: HashSet<TableId>,
 }
@@ -186,7 +188,9 @@ impl Client {
         granted: Granted,
         program: Option<u32>,
     ) -> TableId {
+        let may_start_again = self.shared.options.may_expose;
         let table = self.add_table(pid);
+        table.observer = may_start_again.then(Default::default);
         (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
         table.set_descriptors(granted.descriptors);
         table.set_sample(caller, granted.sample);

@@ -14,6 +14,7 @@ pub mod call;
 pub mod client;
 pub mod listing;
 pub mod messages;
+pub mod observations;
 pub mod path;
 pub mod server;
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attrs::Attrs;
 use crate::listing::Listing;
+use crate::observations::Report;
 
 /// Most bytes in one [`Op::Read`], [`Op::Write`] or [`Update::Data`].
 pub const DATA_MAX: u64 = 1 << 20;
@@ -201,6 +202,8 @@ pub enum Op {
     Used { program: u32, paths: Vec<Want> },
     /// The host's time. Home revalidates each delegation with a [term](Delegation::term) before it is next granted.
     Stamp(Duration),
+    /// What the lookups of a process have found.
+    Observed { pid: i32, report: Report },
 }
 
 /// A call that the host has answered already.

@@ -175,6 +175,12 @@ fn apply(
                 std::thread::sleep(BARRIER_INTERVAL);
             }
         }
+        Op::Observed { pid, report } => {
+            let all = lock(&host.observations).resolve(report);
+            if let Some(deputy) = deputy(pid) {
+                deputy.recovery().note_reported(all);
+            }
+        }
         Op::Used { program, paths } => {
             if host.may_resolve.load(SeqCst) {
                 lock(&delegations.state).server.used(host.number, &paths);

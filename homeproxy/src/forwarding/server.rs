@@ -164,6 +164,10 @@ impl Server<'_> {
             Some(result)
         });
         let result = late_error.or(result).unwrap_or(GONE);
+        if has_returned(result) {
+            let deputy = &thread.deputy;
+            deputy.recovery().note_seen(deputy.pid, &call, result);
+        }
         if let Some(pending) = pending {
             self.record((&request, pending), thread, &mut slot, result);
         }

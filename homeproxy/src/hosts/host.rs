@@ -75,6 +75,8 @@ pub(crate) struct Host {
     pub(crate) outbox: Arc<Outbox>,
     /// Whether one of its guests has had the rights of the home proxy, with which paths are resolved.
     pub(crate) may_resolve: AtomicBool,
+    /// What its guests have found at paths.
+    pub(crate) observations: Mutex<vfs::observations::Numbered>,
     /// When its start began.
     pub(crate) began: Instant,
     state: Mutex<State>,
@@ -167,6 +169,7 @@ impl Host {
             bodies: Arc::default(),
             objects: ObjectMessages::default(),
             outbox: Arc::default(),
+            observations: Mutex::default(),
             may_resolve: false.into(),
             began: Instant::now(),
             state: Mutex::new(State::Starting),

@@ -64,11 +64,25 @@ pub(super) fn had_none(nr: u32, result: i64) -> bool {
         || result == 0 && replay(nr) == Replay::Takes
 }
 
+/// Whether a call that names a path follows a symbolic link at its end.
+pub(super) fn follows_link(call: &WireCall<'_>) -> bool {
+    let lacks = |index: usize, flag: i32| call.args[index] as i32 & flag == 0;
+    match i64::from(call.nr) {
+        libc::SYS_lstat | libc::SYS_readlink | libc::SYS_readlinkat => false,
+        libc::SYS_lgetxattr | libc::SYS_llistxattr => false,
+        libc::SYS_newfstatat | libc::SYS_faccessat2 => lacks(3, libc::AT_SYMLINK_NOFOLLOW),
+        libc::SYS_statx => lacks(2, libc::AT_SYMLINK_NOFOLLOW),
+        libc::SYS_open => lacks(1, libc::O_NOFOLLOW),
+        libc::SYS_openat => lacks(2, libc::O_NOFOLLOW),
+        _ => true,
+    }
+}
+
 pub(super) fn of(call: &WireCall<'_>) -> Effect {
     of_call(call.nr, &call.args)
 }
 
-fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
+pub(super) fn of_call(nr: u32, args: &[u64; 6]) -> Effect {
     let Some(row) = syscalls::row(nr) else {
         return Effect::Other;
     };

@@ -17,7 +17,7 @@ use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
 use crate::process::deputy::{Deputy, take_slots};
-use crate::tracer::{Core, Event, Feature, Gone};
+use crate::tracer::{Core, Event, Feature, Gone, HeldThread};
 use crate::user_message;
 
 /// Longest time until the deputy of a covered guest is idle.
@@ -60,7 +60,7 @@ impl Losses {
         Losses {
             job: Arc::clone(job),
             all: Vec::new(),
-            reruns: Reruns::default(),
+            reruns: Reruns::new(&job.inbox),
             admitted: BTreeMap::new(),
         }
     }
@@ -83,6 +83,11 @@ impl Losses {
                 self.advance(core, loss);
             }
         }
+    }
+
+    /// Answers [`Question::Call`](crate::tracer::Question::Call).
+    pub(crate) fn check_call(&mut self, core: &mut Core, pid: i32, thread: HeldThread) {
+        self.reruns.check_call(core, pid, thread);
     }
 
     /// Answers [`Question::BodyEnded`](crate::tracer::Question::BodyEnded).
@@ -235,6 +240,10 @@ impl Losses {
                 loss.has_rerun = !job.setup.survive;
                 return None;
             }
+            Ok(Progress::Examining) => {
+                loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
+                return Some(BUSY_INTERVAL);
+            }
             Ok(Progress::Stopped) => {
                 loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
                 return Some(STOPPED_INTERVAL);
@@ -276,15 +285,13 @@ impl Losses {
 
 impl Feature for Losses {
     fn hear(&mut self, core: &mut Core, event: &Event) {
-        match event {
-            Event::HostLost {
-                host,
-                reason,
-                incomplete,
-            } => self.begin(core, host, None, reason.clone(), incomplete.clone()),
-            // ESRCH: killed meanwhile.
-            Event::Call { pid, tid } => _ = self.reruns.handle_call(core, *pid, *tid),
-            _ => {}
+        if let Event::HostLost {
+            host,
+            reason,
+            incomplete,
+        } = event
+        {
+            self.begin(core, host, None, reason.clone(), incomplete.clone());
         }
     }
 
@@ -296,6 +303,7 @@ impl Feature for Losses {
     }
 
     fn poll(&mut self, core: &mut Core) -> Option<Instant> {
+        self.reruns.poll(core);
         let now = Instant::now();
         for loss in Vec::from_iter(self.all.extract_if(.., |loss| loss.next <= now)) {
             self.advance(core, loss);

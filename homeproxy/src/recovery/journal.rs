@@ -18,6 +18,7 @@ use zerocopy::FromBytes;
 
 use super::effects::Effect;
 use super::held_output::{self, HeldOutput};
+use super::observed::Observed;
 use super::outputs::{self, Before, Outputs};
 use super::printed::Printed;
 pub(crate) use super::receipts::Patches;
@@ -36,10 +37,12 @@ pub(crate) struct Journal {
     /// Descriptors of the snapshot that have been moved, changed or closed, in that order. Each has its former offset, unless
     /// it is only closed: then others may move it.
     touched: Vec<(Former, Option<u64>)>,
-    outputs: Outputs,
+    pub(super) outputs: Outputs,
     pub(super) held: HeldOutput,
     /// What it has written to standard output and error; `None`: such a write is held, or is an effect.
     pub(super) printed: Option<Printed>,
+    /// What it has seen; `None`: it continues from a snapshot, and does not start again.
+    pub(super) observed: Option<Observed>,
     /// It has mapped a shared file.
     shares_memory: bool,
     /// Whether it watches files, and would hear that one is taken back. `None`: not checked since the last receipt.
@@ -77,6 +80,7 @@ impl Journal {
     pub(super) fn for_rerun() -> Journal {
         Journal {
             printed: Some(Printed::default()),
+            observed: Some(Observed::default()),
             ..Journal::default()
         }
     }
@@ -84,6 +88,20 @@ impl Journal {
     /// Whether a write to `fd` is one that a second run would skip.
     pub(super) fn prints_to(&self, fd: i32) -> bool {
         self.printed.is_some() && (1..=2).contains(&fd) && !self.has_touched(fd)
+    }
+
+    /// Whether others can notice a call that has this `effect`, and that need not expose the process.
+    pub(super) fn is_noticeable(&self, deputy: Subject<'_>, effect: Effect) -> bool {
+        match effect {
+            _ if self.observed.is_none() => false,
+            Effect::Writes(fd) => !(self.owns(fd) && outputs::is_anonymous(deputy.pid, fd)),
+            other => matches!(other, Effect::OpensOutput { .. }),
+        }
+    }
+
+    /// Prepares for a write or a new file, which others can notice. Returns whether a second run could be checked against this one.
+    pub(super) fn precede_effect(&mut self) -> bool {
+        self.observed.as_mut().is_none_or(Observed::precede_effect)
     }
 
     fn has_touched(&self, fd: i32) -> bool {
@@ -152,7 +170,7 @@ impl Journal {
     }
 
     /// Whether `fd` is a file that it has opened since the snapshot.
-    fn owns(&self, fd: i32) -> bool {
+    pub(super) fn owns(&self, fd: i32) -> bool {
         self.opened.contains(&fd)
     }
 
@@ -203,6 +221,10 @@ impl Journal {
         self.changes += 1;
         if self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd) {
             return true;
+        }
+        if self.observed.is_some() {
+            // A second run is compared only in what it prints, and in the files that it opens itself.
+            return false;
         }
         let file = self
             .touch(deputy, fd)

@@ -63,11 +63,11 @@ enum Origin {
     Open(Arc<File>, u64, SystemTime),
 }
 
-fn identity(meta: &Metadata) -> (u64, u64) {
+pub(super) fn identity(meta: &Metadata) -> (u64, u64) {
     (meta.dev(), meta.ino())
 }
 
-fn link(pid: i32, fd: i32) -> PathBuf {
+pub(super) fn link(pid: i32, fd: i32) -> PathBuf {
     format!("/proc/{pid}/fd/{fd}").into()
 }
 
@@ -110,6 +110,15 @@ impl Before {
 impl Outputs {
     pub(super) fn len(&self) -> usize {
         self.0.len()
+    }
+
+    /// Paths of the files that the process has opened.
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        let path = |output: &Output| match &output.origin {
+            Origin::Opened(path, _) => Some(path.clone()),
+            Origin::Open(..) => None,
+        };
+        self.0.values().filter_map(path).collect()
     }
 
     /// Whether each file that has content is open as one of the descriptors `fds` of process `pid`.

@@ -28,6 +28,8 @@ pub(super) enum Progress {
     Busy,
     /// A deputy can do nothing until it is continued, its earlier writes are made, or its shared pages are at home.
     Stopped,
+    /// The files of its first run are being examined.
+    Examining,
     /// The guest could continue, but has not been admitted at home.
     NeedsRoom,
 }
@@ -62,6 +64,9 @@ pub(super) fn advance(
     };
     // The last calls may have exposed one.
     covered::group(job, deputy)?;
+    if !reruns.examine(deputy)? {
+        return Ok(Progress::Examining);
+    }
     // The deputy blocks all signals by now.
     let has_signal = || {
         threads
@@ -116,7 +121,7 @@ fn restore(
         news.push((deputy, matches!(snapshot, Snapshot::Execve(_)), lost));
         core.take_back(pid, loss).map_err(step("stop it"))?;
 
-        reruns.begin(core, pid, journal.printed.take().unwrap_or_default());
+        reruns.begin(core, pid, &mut journal);
         let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
         all.push(Returned {
             recall: 0,

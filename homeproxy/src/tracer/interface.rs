@@ -202,7 +202,7 @@ impl Core {
         self.0.curfew = reason;
     }
 
-    /// Keeps a process at home for this reason, and reports its [calls](super::Event::Call) once it resumes; `None` ends that.
+    /// Keeps a process at home for this reason, and reports its [calls](super::Question::Call) once it resumes; `None` ends that.
     pub(crate) fn watch(&mut self, pid: i32, reason: Option<Reason>) {
         if let Some(process) = self.0.processes.get_mut(pid) {
             process.watched_for = reason;
@@ -213,6 +213,13 @@ impl Core {
     pub(crate) fn resume(&mut self, thread: HeldThread) {
         self.0.attempt("resume a thread", |tracer| {
             tracer.resume_call(thread.tid, thread.rest)
+        });
+    }
+
+    /// Resumes a thread of a watched process.
+    pub(crate) fn resume_watched(&mut self, thread: HeldThread) {
+        self.0.attempt("resume a thread", |tracer| {
+            tracer.resume_at_home(thread.tid, thread.rest)
         });
     }
 

@@ -102,11 +102,6 @@ pub(crate) enum Event {
     Ending {
         pid: i32,
     },
-    /// A thread of a [watched](Core::watch) process is stopped before or after a system call.
-    Call {
-        pid: i32,
-        tid: i32,
-    },
     /// A call of a guest is to be interrupted.
     Interrupted {
         deputy: Arc<Deputy>,
@@ -145,6 +140,8 @@ pub(crate) enum Question {
     Images(Vec<Returned>),
     /// A thread at home has mapped memory that guests may use. [`Core::resume`].
     Attached(HeldThread, Attached),
+    /// A thread of the [watched](Core::watch) process `pid` is stopped before or after a system call. [`Core::resume_watched`].
+    Call { pid: i32, thread: HeldThread },
     /// A thread of a body has ended. [`Core::end_thread`], now or later.
     ThreadEnded(Arc<DeputyThread>),
     /// A body has ended with a wait status, or has failed. [`Core::end_guest`] or [`Core::fail_guest`], unless it is recovered.

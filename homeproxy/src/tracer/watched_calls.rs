@@ -6,7 +6,7 @@ use sys::ptrace::{self, Registers, SignalFields, Stop};
 
 use super::table::Phase;
 use super::tracee::{PassingStop, Tracee, Watched};
-use super::{Event, HeldThread, Question, Result, Tracer};
+use super::{HeldThread, Question, Result, Tracer};
 use crate::process::kin;
 use crate::shared_memory::shared_files::attachers::Attached;
 
@@ -101,8 +101,8 @@ impl Tracer {
             return Ok(true);
         }
         if is_reported {
-            self.tell(Event::Call { pid, tid });
-            self.then(move |tracer| tracer.resume_at_home(tid, None));
+            let thread = HeldThread { tid, rest: None };
+            self.ask(Question::Call { pid, thread });
         } else {
             self.resume_at_home(tid, None)?;
         }

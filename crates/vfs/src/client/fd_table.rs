@@ -9,6 +9,7 @@ use foldhash::HashMap;
 
 use super::forwarded::InFlight;
 use super::log::Log;
+use super::observations::Observer;
 use super::readahead::Readahead;
 use super::sample::Sample;
 use super::writes::{Credit, Stream};
@@ -88,6 +89,8 @@ pub(super) struct FdTable {
     pub(super) id: TableId,
     pub(super) pid: i32,
     pub(super) program: Option<u32>,
+    /// `None`: its program cannot start again, so home need not know what it has seen.
+    pub(super) observer: Option<Observer>,
     /// The last [`Granted::seen`](crate::messages::Granted::seen).
     pub(super) seen: u64,
     /// When the process was last [informed](super::validity), and its count of signals then.

@@ -275,6 +275,11 @@ impl Client {
         let (Some(table), shared) = (self.tables.get_mut(&caller.table), &mut self.shared) else {
             return Ticket(0);
         };
+        if matches!(call, Some(Call::OpenAtHome { .. } | Call::Write { .. }))
+            || call.is_none() && matches!(effect, Effect::Opens | Effect::Transfers)
+        {
+            table.report_observations(shared);
+        }
         if effect.shares_all() {
             table.return_files(shared, |_| true);
             for of in table.descriptions.values_mut() {

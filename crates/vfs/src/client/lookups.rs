@@ -4,6 +4,7 @@ use super::fd_table::{FdTable, OpenFile};
 use super::{Answer, Caller, Shared};
 use crate::call::{IdKind, O_LARGEFILE, Query};
 use crate::messages::{Ask, AskFile, Content, Kind, Locks, Need, Op, Want};
+use crate::observations::Found;
 use crate::path::{self, Unresolved};
 
 /// Files in a row that a process may close unused before their content stops coming with the open.
@@ -145,9 +146,20 @@ impl FdTable {
             _ if since > self.seen => return Err(updates),
             // An open allocates its descriptor first: EMFILE precedes other errors.
             _ if need == Need::Open && self.is_full() => return Err(Ask::default()),
-            Err(Unresolved::Errno(errno)) => return Ok(fails(errno)),
+            Err(Unresolved::Errno(errno)) => {
+                self.observe(shared, (&start, text, follows), Found::Nothing);
+                return Ok(fails(errno));
+            }
             Ok(at) => match self.query(shared, &at, query)? {
-                Some(answer) => return Ok(answer),
+                Some(answer) => {
+                    if self.observer.is_some()
+                        && let Some((_, inode)) = shared.dentries.at(&at)
+                    {
+                        let found = Found::of(inode, need == Need::Open);
+                        self.observe(shared, (&start, text, follows), found);
+                    }
+                    return Ok(answer);
+                }
                 None => at,
             },
         };

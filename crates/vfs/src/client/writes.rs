@@ -222,6 +222,7 @@ impl Client {
             return Err(ask);
         }
         table.touch(shared);
+        table.report_observations(shared);
         if let Some(stream) = &mut table.stream
             && stream.fd == fd
             && stream.left >= bytes
