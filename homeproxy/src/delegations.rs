@@ -4,6 +4,7 @@
 //! that a guest can see finds every change of which that message could tell: [`Delegations::recall_changed`].
 
 pub(crate) mod asks;
+mod barrier;
 pub(crate) mod delegable;
 mod file_servers;
 mod files;

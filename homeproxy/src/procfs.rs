@@ -176,6 +176,8 @@ pub(crate) fn execute(
     }
     let open = Open::of(procfs, thread, fd)?;
     let result = match family {
+        // The deputy's own file would describe other memory.
+        Family::Reads | Family::Writes if open.is_host_silent() => -i64::from(libc::EIO),
         Family::Reads => open.read(slot, call)?,
         Family::Writes if open.named.file == BodyFile::Memory => open.write(slot, call)?,
         Family::Moves(_) => -i64::from(libc::EINVAL),
@@ -341,6 +343,12 @@ impl<'a> Open<'a> {
     fn host(&self) -> Option<Arc<Host>> {
         let thread = self.procfs.deputies.thread(self.subject.tid)?;
         Some(Arc::clone(&thread.deputy.host))
+    }
+
+    /// Whether that host is there, and cannot be asked.
+    fn is_host_silent(&self) -> bool {
+        let host = &self.subject.deputy.host;
+        !host.is_lost() && !host.inspector.is_open()
     }
 
     /// Returns the whole text as the guest is to see it.

@@ -60,8 +60,6 @@ const SNAPSHOTS_PER_CALL: usize = 5;
 const OUTPUT_RELEASED: &str = "its output could not wait for a snapshot";
 /// Longest time that the tracer waits for the last output of a process. Mostly that is written at once.
 const LAST_OUTPUT_WAIT: Duration = Duration::from_millis(20);
-/// Longest time that a call waits for threads that have been told to end.
-const ENDING_WAIT: Duration = Duration::from_secs(1);
 
 /// The recovery of one program on one host.
 #[derive(Default)]
@@ -553,10 +551,15 @@ impl Recovery {
         if state.ending.is_empty() || !effects::may_list_threads(call) {
             return;
         }
-        let (ending, since) = (std::mem::take(&mut state.ending), Instant::now());
+        let ending = std::mem::take(&mut state.ending);
         drop(state);
-        let is_listed = || threads(pid).iter().any(|tid| ending.contains(tid));
-        while is_listed() && since.elapsed() < ENDING_WAIT {
+        // A leader that has ended stays listed, as natively.
+        let is_listed = || {
+            threads(pid)
+                .iter()
+                .any(|tid| *tid != pid && ending.contains(tid))
+        };
+        while is_listed() && !self.is_frozen() {
             std::thread::sleep(Duration::from_millis(1));
         }
     }

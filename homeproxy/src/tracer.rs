@@ -15,6 +15,7 @@ mod deferred_signals;
 mod deputy_exit;
 mod detach;
 mod exec;
+mod failures;
 mod host_messages;
 mod interface;
 mod listing;
@@ -99,14 +100,15 @@ type Task = Box<dyn FnOnce(&mut Tracer) -> Result<()>>;
 /// An item of the agenda.
 enum Step {
     Tell(Box<Notice>),
-    Run(Task),
+    /// A task about this thread.
+    Run(i32, Task),
     /// Only ends the wait.
     Nothing,
 }
 
 impl Step {
-    fn of(task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) -> Step {
-        Step::Run(Box::new(task))
+    fn of(tid: i32, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) -> Step {
+        Step::Run(tid, Box::new(task))
     }
 }
 
@@ -157,16 +159,9 @@ impl Tracer {
         self.notify(Notice::Question(question));
     }
 
-    /// Runs `task` when the features have had the notices so far.
-    fn then(&mut self, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) {
-        self.agenda.push(Step::of(task));
-    }
-
-    /// Runs a `task` that fails if its process has been killed meanwhile (ESRCH), whose end is reported next.
-    fn attempt(&mut self, what: &str, task: impl FnOnce(&mut Tracer) -> Result<()>) {
-        if let Err(error) = task(self) {
-            tracing::debug!("{what}: {error}");
-        }
+    /// Runs a `task` about thread `tid` when the features have had the notices so far.
+    fn then(&mut self, tid: i32, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) {
+        self.agenda.push(Step::of(tid, task));
     }
 
     fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
@@ -206,10 +201,7 @@ impl Tracer {
             Stop::Exit => self.exiting(tid),
             Stop::Seccomp => self.stopped_by_filter(tid),
         };
-        if let Err(error) = result {
-            // ESRCH: killed while stopped; its end is reported next.
-            tracing::debug!("thread {tid} at {stop:?}: {error}");
-        }
+        self.check(tid, "handle its stop", result);
         debug_assert!(self.has_matching_phase(tid), "thread {tid} at {stop:?}");
     }
 
@@ -229,7 +221,7 @@ impl Tracer {
         let Some(tracee) = self.remove(tid) else {
             return;
         };
-        self.leaves_children(tid, tracee.thread.as_deref());
+        self.leaves_children(tid, tracee.thread.as_deref(), status);
         if tracee.pid == tid {
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
@@ -254,7 +246,7 @@ impl Tracer {
             // The statistics were written when it was about to end, unless it was killed then.
             self.held = None;
             self.report(status);
-            self.then(|tracer| {
+            self.then(tid, |tracer| {
                 tracer.job.narrator.command_over();
                 Ok(())
             });
@@ -262,7 +254,12 @@ impl Tracer {
         if let Some(thread) = tracee.thread {
             self.job.deputies.remove(tid);
             thread.abandon();
+            if thread.deputy.is_withheld.load(Ordering::SeqCst) {
+                // Calls wait for the signals of all threads to be released, and this one's never will be.
+                self.signals_released(tracee.pid);
+            }
             if tracee.pid == tid {
+                thread.deputy.is_withheld.store(false, Ordering::SeqCst);
                 thread.deputy.host.tell(&ToHost::Kill { pid: tid });
                 if let Some(captured) = lock(&thread.deputy.image).as_ref() {
                     Self::withdraw(&thread.deputy.host, &captured.image);

@@ -279,7 +279,8 @@ impl Process {
     /// pending at home: then waits until a later one has come, or the threads are about to stop
     /// because the process migrates.
     pub(crate) fn await_signals(&self, seq: u64) {
-        const LIMIT: Duration = Duration::from_secs(10);
+        /// Interval at which the wait checks whether the body still exists.
+        const CHECK_INTERVAL: Duration = Duration::from_secs(1);
         if seq == 0 {
             return;
         }
@@ -292,12 +293,10 @@ impl Process {
         loop {
             let waited = self
                 .signals_changed
-                .wait_timeout_while(last, LIMIT, |last| is_behind(last));
+                .wait_timeout_while(last, CHECK_INTERVAL, |last| is_behind(last));
             let (now, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             last = now;
-            // After a timeout: either the control lane is gone, and the guest with it, or the
-            // signal is deferred until all pages of the body have arrived.
-            if !timeout.timed_out() || told == seq || pending::sets(self.outer).is_none() {
+            if !timeout.timed_out() || pending::sets(self.outer).is_none() {
                 if told != seq && *last <= told {
                     self.is_owed_signal.store(true, Ordering::SeqCst);
                 }

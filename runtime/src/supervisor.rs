@@ -4,7 +4,6 @@ use std::fs::File;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 use anyhow::Context;
 use image::process_state::clocks::Clocks;
@@ -40,8 +39,6 @@ use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
 use crate::tracer::inbox::{Arrival, Decision, Inbox, Order};
 
-/// Longest time until the tracer has seen an order.
-const TRACER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Unbound lanes kept ready for the next births.
 const SPARE_LINKS: usize = 4;
 
@@ -346,7 +343,7 @@ impl Supervisor {
         let (done, is_done) = mpsc::channel();
         let outer = thread.outer;
         self.inbox.send(Order::Interrupt { outer, done });
-        is_done.recv_timeout(TRACER_TIMEOUT).is_ok()
+        is_done.recv().is_ok()
     }
 
     /// Asks for the migration home of a process whose call works only there. Returns the decision.

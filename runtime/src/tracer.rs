@@ -4,6 +4,7 @@ mod arrivals;
 mod body;
 mod body_exit;
 mod clone;
+mod failures;
 mod filters;
 mod high_descriptors;
 pub(crate) mod inbox;
@@ -161,9 +162,7 @@ impl Tracer {
             Stop::Exit => self.exiting(outer),
             Stop::Exec => self.resume(outer, Resume::Run),
         };
-        if let Err(error) = result {
-            tracing::debug!("thread {outer} at {stop:?}: {error}");
-        }
+        self.check(outer, "handle its stop", result);
     }
 
     /// A thread is stopped by the filter before a call.

@@ -1,6 +1,7 @@
 //! Races in the life cycle of a guest (`docs/design/life-cycle.md`), each forced by holds.
 
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use homenode_tests::{Case, Holds, Running, Status, Way, guest, migrate};
 use nix::sys::signal::{Signal, kill};
@@ -171,5 +172,48 @@ fn the_number_of_a_call_in_a_register_is_not_taken_for_the_call() {
         }
         guest.signal(Signal::SIGKILL);
         guest.ends(Status::Killed(libc::SIGKILL));
+    }
+}
+
+#[test]
+fn a_call_waits_for_earlier_signals_however_late_its_body_is_reported() {
+    let script = "import itertools, os; print('ready', flush=True)\nfor n in itertools.count(): os.mkdir(str(n))";
+    let guest = Guest::of(Case::script("python3", script));
+    let made = || {
+        std::fs::read_dir(guest.running.work())
+            .expect("its directory")
+            .count()
+    };
+    let pid = guest.running.pid().to_string();
+    let ask = || drop(thread::spawn(move || migrate(&[&pid, "3"])));
+    let held = guest.holds.at(&["home:", "order", "Running"], ask);
+    guest.signal(Signal::SIGTERM);
+    let before = made();
+    // Gives a wait that times out the chance to do so.
+    thread::sleep(Duration::from_millis(2500));
+    assert_eq!(made(), before);
+    drop(held);
+    assert_eq!(guest.running.finish().status, Status::Killed(libc::SIGTERM));
+}
+
+#[test]
+fn an_error_of_a_tracer_ends_its_process_with_a_message() {
+    let cases = [
+        ("trace-home", Way::AtHome, "homenode-homeproxy"),
+        ("trace-home", Way::Elsewhere, "homenode-homeproxy"),
+        ("trace", Way::Elsewhere, "homenode-runtime"),
+    ];
+    for (fault, way, tracer) in cases {
+        let case = Case::script("sh", "(:); echo continued").env("HOMENODE_FAULT", fault);
+        let outcome = Running::start(&case, way).finish();
+        let said = String::from_utf8_lossy(&outcome.stderr);
+        assert!(
+            said.contains(&format!("{tracer} could not ")) && said.contains(": the fault "),
+            "{outcome:?}"
+        );
+        assert_eq!(
+            (outcome.status, outcome.problems),
+            (Status::Killed(libc::SIGKILL), Vec::new())
+        );
     }
 }

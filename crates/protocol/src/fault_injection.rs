@@ -88,6 +88,10 @@ pub const POINTS: &[&str] = &[
     // The lane of a pipe whose content is on a host: the processes that have it open end, with a message.
     "pipe",
     //
+    // A request of the tracer at a fork, at home or at a host: the process ends, with a message.
+    "trace-home",
+    "trace",
+    //
     // A write that has returned already: a later call fails, or the process.
     "write-back",
     //

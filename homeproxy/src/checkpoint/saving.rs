@@ -207,8 +207,9 @@ impl Saving {
             let why = obstacle_to_stop(core, pid).unwrap_or(Reason::DoesNotStop);
             return self.wait_for(core, &pids, self.about(pid, why), STOP_TIMEOUT);
         }
-        if core.has_unknown_child() && self.since.elapsed() <= STOP_TIMEOUT {
-            return Ok(None);
+        if core.has_unknown_child() {
+            let why = "a process has just been forked, and is not known yet".to_owned();
+            return self.wait_for(core, &pids, why, STOP_TIMEOUT);
         }
         if let Some(pid) = pids.iter().filter(|pid| core.shares_tables(**pid)).nth(1) {
             let why = "it shares its descriptors or working directory with another process";

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use protocol::messages::batch;
 use protocol::{Kind, LaneError, Receiver, Sender};
@@ -20,12 +20,8 @@ use vfs::path::PATH_MAX;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::{Deputy, DeputyThread};
+use crate::process::deputy::Deputy;
 use crate::user_message;
-
-/// Longest wait at a barrier, and the interval of its checks.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-const BARRIER_INTERVAL: Duration = Duration::from_micros(100);
 
 /// Serves the lane for the log and the updates of `host`, until it ends.
 pub(crate) fn serve(
@@ -165,16 +161,7 @@ fn apply(
                     .transpose()?;
             }
         }
-        Op::Barrier => {
-            let since = Instant::now();
-            // One that is stopped cannot catch up.
-            let is_behind = |thread: &DeputyThread| {
-                !thread.is_stopped.load(SeqCst) && !thread.deputy.replay().is_empty()
-            };
-            while job.deputies.has_thread_at(host, is_behind) && since.elapsed() < BARRIER_TIMEOUT {
-                std::thread::sleep(BARRIER_INTERVAL);
-            }
-        }
+        Op::Barrier => super::barrier::wait(job, host),
         Op::Observed { pid, report } => {
             let all = lock(&host.observations).resolve(report);
             if let Some(deputy) = deputy(pid) {

@@ -35,8 +35,21 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 pub(crate) fn catch_up(job: &Job, thread: &DeputyThread) {
     let replay = thread.deputy.replay();
     let _making = lock(&replay.making);
+    make_while(job, thread, || true);
+}
+
+/// Has an idle `thread` make those calls up to the first that could block, unless a lane has it make them.
+pub(super) fn make_quick_calls(job: &Job, thread: &DeputyThread) {
+    let replay = thread.deputy.replay();
+    if let Ok(_making) = replay.making.try_lock() {
+        make_while(job, thread, || replay.has_quick_call());
+    }
+}
+
+fn make_while(job: &Job, thread: &DeputyThread, is_wanted: impl Fn() -> bool) {
+    let replay = thread.deputy.replay();
     let next = || lock(&replay.queue).front().cloned();
-    while let Some((call, file)) = next() {
+    while let Some((call, file)) = next().filter(|_| is_wanted()) {
         thread.begins();
         if !has_returned(make(job, thread, call, file.as_deref())) {
             // The thread has ended. Another one goes on.

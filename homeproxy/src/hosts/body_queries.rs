@@ -1,7 +1,7 @@
 //! Questions to a host about its bodies: home's end of the lane on which home asks and the host
 //! answers.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use protocol::messages::control;
@@ -45,6 +45,20 @@ impl Inspector {
         self.changed.notify_all();
     }
 
+    /// Whether questions can be asked. Waits for the lane as a question does.
+    pub(crate) fn is_open(&self) -> bool {
+        let _rank = INSPECTOR.enter();
+        matches!(*self.await_lane(), State::Open(..))
+    }
+
+    fn await_lane(&self) -> MutexGuard<'_, State> {
+        let awaited = |state: &mut State| matches!(state, State::Awaited);
+        let waited = self
+            .changed
+            .wait_timeout_while(lock(&self.lane), OFFER_TIMEOUT, awaited);
+        waited.unwrap_or_else(std::sync::PoisonError::into_inner).0
+    }
+
     /// Asks `question`; `data` are the bytes to write, if any. Returns `None` if the host is lost,
     /// or has no such body.
     pub(crate) fn ask(&self, question: &Question, data: &[u8]) -> Option<(Answer, Vec<u8>)> {
@@ -78,12 +92,7 @@ impl Inspector {
 
     fn exchange(&self, kind: Kind, payload: &[u8], bytes_max: u64) -> Option<(Answer, Vec<u8>)> {
         let _rank = INSPECTOR.enter();
-        let guard = lock(&self.lane);
-        let awaited = |state: &mut State| matches!(state, State::Awaited);
-        let waited = self
-            .changed
-            .wait_timeout_while(guard, OFFER_TIMEOUT, awaited);
-        let (mut state, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut state = self.await_lane();
         let State::Open(lane, request) = &mut *state else {
             return None;
         };

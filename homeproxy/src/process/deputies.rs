@@ -95,18 +95,6 @@ impl Deputies {
         threads.all().filter(leads).cloned().collect()
     }
 
-    /// Whether `is_meant` holds for a thread whose body is on `host`.
-    pub(crate) fn has_thread_at(
-        &self,
-        host: &Arc<Host>,
-        is_meant: impl Fn(&DeputyThread) -> bool,
-    ) -> bool {
-        let threads = lock(&self.threads);
-        threads
-            .all()
-            .any(|thread| thread.deputy.is_at(host) && is_meant(thread))
-    }
-
     /// Whether `thread` has ended, or is no deputy's any more: another one may have its id.
     pub(crate) fn is_gone(&self, thread: &DeputyThread) -> bool {
         let now = self.thread(thread.tid);

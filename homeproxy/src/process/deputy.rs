@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
@@ -33,10 +33,9 @@ pub(crate) const VFORKS_AT_HOME: i64 = i64::MIN + 4;
 /// Result of a fork that was not made, because no more guests can be served: the process makes it at home.
 pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
 
-/// Longest time from a body's first call until the host reports that the body runs.
-const WITHHELD_MAX: Duration = Duration::from_secs(1);
-/// Interval at which that is checked.
+/// First and longest interval at which a call checks whether the signals of its process are still deferred.
 const WITHHELD_LOOK: Duration = Duration::from_micros(50);
+const WITHHELD_LOOK_MAX: Duration = Duration::from_millis(20);
 
 /// Whether a deputy's thread has returned from a call with this result.
 pub(crate) fn has_returned(result: i64) -> bool {
@@ -242,13 +241,17 @@ impl DeputyThread {
     }
 
     /// The body has made a call, so it runs. Waits until its host has received the signals that
-    /// came before the call, but no longer than [`WITHHELD_MAX`].
+    /// came before the call.
     pub(crate) fn begins(&self) {
         let deputy = &self.deputy;
         deputy.has_begun.store(true, Ordering::SeqCst);
-        let since = Instant::now();
-        while deputy.is_withheld.load(Ordering::SeqCst) && since.elapsed() < WITHHELD_MAX {
-            thread::sleep(WITHHELD_LOOK);
+        let mut pause = WITHHELD_LOOK;
+        while deputy.is_withheld.load(Ordering::SeqCst)
+            && !self.is_over.load(Ordering::SeqCst)
+            && !deputy.host.is_lost()
+        {
+            thread::sleep(pause);
+            pause = (pause + pause / 16).min(WITHHELD_LOOK_MAX);
         }
     }
 

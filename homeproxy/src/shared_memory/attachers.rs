@@ -9,16 +9,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use image::process_state::fatal_signals;
 use reasons::Reason;
 
 use super::shared_files::SharedFiles;
 use super::shared_files::attachers::Attached;
+use crate::process::kin;
 use crate::tracer::{Core, Event, Feature, Gone, HeldThread};
+use crate::user_message;
 
-/// Longest time that a thread waits: guests that cannot come home continue with their own copy.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Time after which the user is told of a thread that waits. It never gives up: both sides could then take one mutex.
+const TELL_AFTER: Duration = Duration::from_secs(10);
 /// Interval at which guests are recalled again: a move may be refused, and more of them may map the object.
 const INTERVAL: Duration = Duration::from_millis(10);
+/// The same once the user has been told.
+const LONG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The threads that wait.
 pub(crate) struct Attachers {
@@ -32,7 +37,8 @@ struct Attacher {
     /// Numbers of the objects that it shares with them.
     objects: Vec<u64>,
     next_recall: Instant,
-    until: Instant,
+    /// `None`: the user has been told.
+    tell_at: Option<Instant>,
     _settling: Arc<()>,
 }
 
@@ -57,11 +63,20 @@ impl Attachers {
             thread,
             objects,
             next_recall: now,
-            until: now + WAIT_MAX,
+            tell_at: Some(now + TELL_AFTER),
             _settling: Arc::clone(&self.shared.settling),
         };
         self.waiting.insert(attacher.thread.tid(), attacher);
     }
+}
+
+fn tell_of_wait(tid: i32) {
+    let pid = kin::of_thread(tid);
+    let text = format!(
+        "process {pid} waits: it has mapped shared memory that processes on another node use, and those cannot migrate home yet. \
+         `mosps --why PID` says why; with --home none leaves"
+    );
+    user_message::write(pid, &text);
 }
 
 impl Feature for Attachers {
@@ -79,12 +94,18 @@ impl Feature for Attachers {
         let is_free = |tid: &i32, attacher: &mut Attacher| {
             attacher.objects.retain(|number| shared.is_in_use(*number));
             if attacher.next_recall <= now {
-                attacher.next_recall = now + INTERVAL;
+                if fatal_signals::has_fatal_signal(*tid) {
+                    return true;
+                }
+                if attacher.tell_at.take_if(|at| *at <= now).is_some() {
+                    tell_of_wait(*tid);
+                }
+                attacher.next_recall = now + attacher.tell_at.map_or(LONG_INTERVAL, |_| INTERVAL);
                 for number in &attacher.objects {
                     shared.recall(*number, &Reason::AttachingAtHome(*tid));
                 }
             }
-            attacher.objects.is_empty() || attacher.until <= now
+            attacher.objects.is_empty()
         };
         for (_, attacher) in Vec::from_iter(self.waiting.extract_if(is_free)) {
             core.resume(attacher.thread);

@@ -173,7 +173,7 @@ impl SharedFiles {
         Some(object.filter(|of| of.is_at(host))?.copy.contents().clone())
     }
 
-    /// Waits as long as `waits` holds, but for [`WAIT_MAX`] at most.
+    /// Waits as long as `waits` holds, but for [`WAIT_MAX`] at most. The caller must not rely on the outcome.
     fn wait_while(&self, state: MutexGuard<'_, State>, waits: impl FnMut(&mut State) -> bool) {
         drop(self.released.wait_timeout_while(state, WAIT_MAX, waits));
     }

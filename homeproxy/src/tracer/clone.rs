@@ -29,6 +29,7 @@ impl Tracer {
             self.inherit_tables(parent, child);
             return self.resume(parent, Resume::Run);
         }
+        protocol::fault_injection::point("trace-home")?;
         let thread = self.deputy_thread(parent).cloned();
         match thread {
             Some(thread) if lock(&thread.newborn).is_none() => {

@@ -63,7 +63,7 @@ impl Tracer {
             }
             self.report(status);
         }
-        self.then(move |tracer| tracer.resume(tid, Resume::Run));
+        self.then(tid, move |tracer| tracer.resume(tid, Resume::Run));
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl Tracer {
 
     /// Keeps the killed command stopped, and notifies its body of the signal.
     fn hold(&mut self, tid: i32, status: i32, deputy: &Deputy) -> Result<()> {
-        let give_up = Step::of(|tracer| {
+        let give_up = Step::of(tid, |tracer| {
             tracer.tell_command_over(tracer.command);
             Ok(())
         });
@@ -101,7 +101,7 @@ impl Tracer {
         self.is_command_over |= pid == self.command;
         if let Some(HeldCommand { tid, status, .. }) = self.held.take_if(|_| pid == self.command) {
             self.report(status);
-            self.then(move |tracer| tracer.resume(tid, Resume::Run));
+            self.then(tid, move |tracer| tracer.resume(tid, Resume::Run));
         }
     }
 

@@ -30,10 +30,11 @@ impl Tracer {
     /// Corrects the result of a call that returns CPU time.
     pub(super) fn add_cpu_time(&mut self, tid: i32) -> Result<()> {
         if let Some(pid) = self.tracees.get(&tid).map(|tracee| tracee.pid) {
-            let added = self.job.accounts.add_to_result(pid, tid);
-            added
-                .inspect_err(|error| tracing::debug!("CPU time of thread {tid}: {error}"))
-                .ok();
+            match self.job.accounts.add_to_result(pid, tid) {
+                // The program has passed no buffer, or has taken it away.
+                Err(error) if error.raw_os_error() == Some(libc::EFAULT) => {}
+                added => added?,
+            }
         }
         self.resume(tid, Resume::Run)
     }

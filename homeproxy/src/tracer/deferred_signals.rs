@@ -78,7 +78,7 @@ impl Tracer {
     }
 
     /// Handles that the signals of one more thread are not deferred any more.
-    fn signals_released(&self, pid: i32) {
+    pub(super) fn signals_released(&self, pid: i32) {
         let mut own = self.tracees.values().filter(|t| t.pid == pid);
         let thread = self.deputy_thread(pid);
         if let Some(thread) = thread

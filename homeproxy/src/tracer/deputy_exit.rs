@@ -18,7 +18,7 @@ impl Tracer {
         self.tell(Event::Ending { pid });
         self.tell_command_over(pid);
         if let Some(status) = wait_status {
-            self.then(move |tracer| tracer.end(pid, status));
+            self.then(pid, move |tracer| tracer.end(pid, status));
         }
     }
 

@@ -120,7 +120,7 @@ impl Tracer {
                 self.set_mask(pid, None);
                 self.job.deputies.insert(&thread);
                 // The features before the host: they have to see every call of the program.
-                self.then(move |_| {
+                self.then(pid, move |_| {
                     match caller {
                         Some(caller) => caller.finish(EXECUTED),
                         None => thread.deputy.host.tell(&ToHost::Place {

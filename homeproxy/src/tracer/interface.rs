@@ -110,7 +110,7 @@ impl Core {
         start: Start,
         prepare: impl FnOnce(Option<&Host>) -> (Option<Invocation>, Parts),
     ) {
-        self.0.attempt("start a program", |tracer| {
+        self.0.attempt(program.pid, "start its program", |tracer| {
             tracer.start_program(program, start, prepare)
         });
     }
@@ -211,14 +211,14 @@ impl Core {
 
     /// Resumes a thread at home.
     pub(crate) fn resume(&mut self, thread: HeldThread) {
-        self.0.attempt("resume a thread", |tracer| {
+        self.0.attempt(thread.tid, "resume it", |tracer| {
             tracer.resume_call(thread.tid, thread.rest)
         });
     }
 
     /// Resumes a thread of a watched process.
     pub(crate) fn resume_watched(&mut self, thread: HeldThread) {
-        self.0.attempt("resume a thread", |tracer| {
+        self.0.attempt(thread.tid, "resume it", |tracer| {
             tracer.resume_at_home(thread.tid, thread.rest)
         });
     }
@@ -375,13 +375,13 @@ impl Core {
     /// Restores a guest at home if it [has its image](Self::has_image). Otherwise kills it, and tells its user.
     pub(crate) fn fail_guest(&mut self, pid: i32, reason: &Reason) {
         self.0
-            .attempt("take a guest back", |tracer| tracer.cannot(pid, reason));
+            .attempt(pid, "take it back", |tracer| tracer.cannot(pid, reason));
     }
 
     /// Restores a guest at home whose body has never run.
     pub(crate) fn bring_back(&mut self, pid: i32, reason: &Reason) {
         self.0
-            .attempt("take a guest back", |tracer| tracer.bring_back(pid, reason));
+            .attempt(pid, "take it back", |tracer| tracer.bring_back(pid, reason));
     }
 
     /// Kills a guest of whose body no report is to be expected.

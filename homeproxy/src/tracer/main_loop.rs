@@ -66,7 +66,7 @@ impl Core {
             was_any = true;
             match step {
                 Step::Tell(notice) => features(self, *notice),
-                Step::Run(task) => self.0.attempt("a task", task),
+                Step::Run(tid, task) => self.0.attempt(tid, "continue it", task),
                 Step::Nothing => {}
             }
         }

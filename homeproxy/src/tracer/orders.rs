@@ -1,5 +1,7 @@
 //! Requests of other threads to the tracer.
 
+use protocol::messages::control::ToHome;
+
 use super::{Question, Result, Tracer};
 
 use crate::inbox::Order;
@@ -10,7 +12,19 @@ impl Tracer {
         if !order.is_routine() {
             recorder::event!("obey {order:?}");
         }
-        self.attempt("an order", |tracer| tracer.carry_out(order));
+        let subject = match &order {
+            Order::End { pid, .. }
+            | Order::Said {
+                message: ToHome::StopSelf { pid, .. } | ToHome::Undelivered { pid, .. },
+                ..
+            } => *pid,
+            Order::Said { message, .. } => message.body().map_or(0, |body| body.pid),
+            // The others cannot fail.
+            _ => 0,
+        };
+        self.attempt(subject, "do for it what its host has asked", |tracer| {
+            tracer.carry_out(order)
+        });
     }
 
     fn carry_out(&mut self, order: Order) -> Result<()> {

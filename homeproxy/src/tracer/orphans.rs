@@ -16,10 +16,11 @@ use super::{Result, Step, Tracer};
 use crate::process::deputy::DeputyThread;
 use crate::process::kin;
 use crate::tracer::tracee::Tracee;
+use crate::user_message;
 
 /// Time after which the event of a birth is lost.
 const EVENT_MAX: Duration = Duration::from_millis(100);
-/// Time after which a host makes no body any more for the child of a process that has ended.
+/// Time after which a host makes no body any more for the child of a process that was killed.
 const BODY_MAX: Duration = Duration::from_secs(2);
 /// Flag of memory whose missing pages are still arriving.
 const ARRIVES: &[u8; 2] = b"um";
@@ -28,8 +29,15 @@ const WINDOW: &str = "homenode-window";
 
 impl Tracer {
     /// Looks after the children of thread `tid`, which has ended, that have no bodies yet. `thread`:
-    /// its half of a deputy.
-    pub(super) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>) {
+    /// its half of a deputy. `status`: its wait status.
+    pub(super) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>, status: i32) {
+        // The child of a parent that has exited is most likely alive, and its lane is slow.
+        let has_exited = libc::WIFEXITED(status);
+        let timeout = if has_exited {
+            protocol::SILENCE_MAX
+        } else {
+            BODY_MAX
+        };
         let own = self.tracees.iter().filter(|(_, t)| t.parent == Some(tid));
         let own = own.filter(|(_, tracee)| lacks_body(tracee));
         let own: Vec<i32> = own.map(|(child, _)| *child).collect();
@@ -40,13 +48,19 @@ impl Tracer {
                 end_orphan(child);
                 continue;
             }
-            let end = Step::of(move |tracer| {
+            let end = Step::of(child, move |tracer| {
                 if tracer.is_orphan(child) {
+                    if has_exited {
+                        let text = format!(
+                            "process {child} has ended: its host has not started it after its fork"
+                        );
+                        user_message::write(child, &text);
+                    }
                     end_orphan(child);
                 }
                 Ok(())
             });
-            self.agenda.surely_at(Instant::now() + BODY_MAX, end);
+            self.agenda.surely_at(Instant::now() + timeout, end);
         }
     }
 
@@ -59,7 +73,7 @@ impl Tracer {
 
     /// Leaves a stopped `child` to the event of its parent, but not for ever.
     pub(super) fn await_birth(&mut self, child: i32) {
-        let adopt = Step::of(move |tracer| {
+        let adopt = Step::of(child, move |tracer| {
             // The next time, if it cannot be started yet.
             tracer.await_birth(child);
             tracer.adopt_orphan(child)

@@ -52,14 +52,14 @@ impl Tracer {
                     reason: &Reason::Restarted,
                 },
             );
-            // ESRCH: killed meanwhile.
-            let _ = resend(pid, signals);
+            self.check(pid, "give it its signals", resend(pid, signals));
         }
         let images = || checkpoint.processes.iter().map(|process| &process.image);
         for thread in images().flat_map(|image| &image.threads) {
-            // ESRCH: killed meanwhile.
-            let _ = ptrace::set_options(thread.tid, home_options(&self.job));
-            let _ = self.resume_at_home(thread.tid, thread.unfinished);
+            self.attempt(thread.tid, "resume it", |tracer| {
+                ptrace::set_options(thread.tid, home_options(&tracer.job))?;
+                tracer.resume_at_home(thread.tid, thread.unfinished)
+            });
         }
     }
 }

@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
 
 use image::capture::maps;
 use image::process_state::mapped_files::LocalFiles;
@@ -32,9 +32,6 @@ use crate::guest::HostTid;
 use crate::home::Home;
 use crate::lock_order::OBJECTS;
 use writers::Writers;
-
-/// Longest time that a result waits for a message that home has sent before it.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// All objects of this host.
 pub(crate) struct SharedObjects {
@@ -265,9 +262,7 @@ impl SharedObjects {
     /// Waits until so many messages of home have been processed.
     pub(crate) fn await_changes(&self, count: u64) {
         let behind = |heard: &mut u64| *heard < count;
-        let waited = self
-            .heard_more
-            .wait_timeout_while(lock(&self.heard), WAIT_MAX, behind);
+        let waited = self.heard_more.wait_while(lock(&self.heard), behind);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 

@@ -4,7 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use image::process_state::fatal_signals;
 use libc::{SI_TKILL, SI_USER};
+use sys::proc_text::stat::{self, Field};
 use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
 use syscalls::memory::GuestMemory;
@@ -14,7 +16,7 @@ use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Sent, Thread};
 use crate::signals;
 
-/// Longest time a process may take to die of its own signal.
+/// Time after which a process that has not died of its own signal is taken to have set a handler.
 const DEATH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether the home kernel must handle a signal: it ends or stops the process, or its number is
@@ -109,6 +111,15 @@ pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     send(worker, thread, tid, info)
 }
 
+/// Whether another thread of the caller's process has yet to take a fatal signal, or waits for the tracer with it.
+fn is_due_elsewhere(worker: &Worker, caller: &Thread) -> bool {
+    let is_due =
+        |tid| fatal_signals::has_fatal_signal(tid) || stat::field(tid, Field::State) == Some('t');
+    let threads = worker.supervisor.threads.of(caller.process.pid);
+    let mut others = threads.iter().filter(|other| other.tid != caller.tid);
+    !caller.process.is_leaving() && others.any(|other| is_due(other.outer.raw()))
+}
+
 /// Sends a signal to the caller's own process or a thread of it.
 fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict {
     let process = &thread.process;
@@ -119,7 +130,9 @@ fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict
         // Natively no thread continues after a fatal signal. The wait is limited because another
         // thread may have set a handler.
         let deadline = Instant::now() + DEATH_TIMEOUT;
-        while signals::sets(thread.outer).is_some() && Instant::now() < deadline {
+        while signals::sets(thread.outer).is_some()
+            && (Instant::now() < deadline || is_due_elsewhere(worker, thread))
+        {
             std::thread::sleep(Duration::from_millis(1));
         }
     }

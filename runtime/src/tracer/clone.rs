@@ -187,6 +187,7 @@ impl Tracer {
     /// The body has forked and is stopped. Its child has stopped or is about to.
     pub(crate) fn born(&mut self, parent: HostTid) -> Result<()> {
         let child = HostTid::from_kernel(ptrace::event_message(parent.raw())? as i32);
+        protocol::fault_injection::point("trace")?;
         let (Some(thread), Some(birth)) = (self.thread(parent), self.births.remove(&parent)) else {
             return self.resume(parent, Resume::Run);
         };

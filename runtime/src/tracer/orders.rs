@@ -10,15 +10,23 @@ use super::body::Recall;
 use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::guest::Sent;
+use crate::guest::{HostTid, Sent};
 
 impl Tracer {
     /// Does what another thread has ordered.
     pub(crate) fn obey(&mut self, order: Order) {
         recorder::event!("obey {order:?}");
-        if let Err(error) = self.carry_out(order) {
-            tracing::debug!("order not carried out, its thread is gone: {error}");
-        }
+        let subject = match order {
+            Order::Born { outer, .. }
+            | Order::Checked { outer, .. }
+            | Order::Taken { outer, .. }
+            | Order::Resume { outer }
+            | Order::Respond { outer, .. } => outer,
+            // The others cannot fail.
+            _ => HostTid::from_kernel(self.init.pid),
+        };
+        let result = self.carry_out(order);
+        self.check(subject, "finish its call", result);
     }
 
     fn carry_out(&mut self, order: Order) -> Result<()> {
@@ -135,7 +143,8 @@ impl Tracer {
             ToHost::Freeze { body } => self.freeze(body),
             ToHost::Thaw { body } => {
                 for outer in self.frozen.remove(&body).unwrap_or_default() {
-                    let _ = self.resume(outer, Resume::Run);
+                    let resumed = self.resume(outer, Resume::Run);
+                    self.check(outer, "resume it", resumed);
                 }
             }
             ToHost::CallHome {

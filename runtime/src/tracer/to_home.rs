@@ -283,8 +283,8 @@ impl Tracer {
                     !is_executed_here(call.nr) && interrupted_calls::is_next(outer.raw(), call)
                 });
             }
-            // ESRCH: it has ended.
-            let _ = self.resume_call(outer, wait);
+            let resumed = self.resume_call(outer, wait);
+            self.check(outer, "resume it", resumed);
         }
         for request in departure.requests {
             self.deny(&process, request, refusal);

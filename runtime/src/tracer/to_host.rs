@@ -345,11 +345,11 @@ impl Tracer {
             let filler = body.userfault.map(|u| Filler::new(u, &image, body.pid));
             postcopy::start(&self.supervisor, &process, image.departure, filler);
         }
-        for ((outer, tid), thread) in body.threads.into_iter().zip(&image.threads) {
+        for ((outer, _), thread) in body.threads.into_iter().zip(&image.threads) {
             // Forwarded calls are shortened when they are notified.
-            if let Err(error) = self.resume_call(HostTid::from_kernel(outer), thread.unfinished) {
-                tracing::debug!("start thread {tid} of body {pid}: {error}");
-            }
+            let outer = HostTid::from_kernel(outer);
+            let resumed = self.resume_call(outer, thread.unfinished);
+            self.check(outer, "start it", resumed);
         }
     }
 }

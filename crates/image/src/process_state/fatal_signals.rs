@@ -1,6 +1,7 @@
-//! Signals that end a process with a core file, signal(7).
+//! Signals that end a process, signal(7).
 
 use sys::proc_text::set_field;
+use sys::proc_text::stat::{self, Field};
 
 /// Signals whose default action leaves a core file.
 const DUMPING: [i32; 10] = [
@@ -20,6 +21,33 @@ const DUMPING: [i32; 10] = [
 /// files are written at all.
 pub fn dumps_core(tid: i32, signal: i32) -> bool {
     DUMPING.contains(&signal) && is_unhandled(tid, signal)
+}
+
+/// Whether thread `tid` has been killed or is gone, so that any request about it may fail in any way.
+pub fn is_dying(tid: i32) -> bool {
+    /// `PF_EXITING` and `PF_SIGNALED`, proc_pid_stat(5).
+    const ENDING: u64 = 0x4 | 0x400;
+    // The signal before the flags: the kernel takes it, and then sets one.
+    pending(tid) & 1 << (libc::SIGKILL - 1) != 0
+        || stat::field::<u64>(tid, Field::Flags).is_none_or(|flags| flags & ENDING != 0)
+}
+
+/// Whether stopped thread `tid` ends by a signal as soon as it resumes.
+pub fn has_fatal_signal(tid: i32) -> bool {
+    use libc::{SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
+    let spare = [
+        SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH,
+    ];
+    let pending = pending(tid);
+    let mut due = (1..=64).filter(|signal| pending & 1 << (signal - 1) != 0);
+    due.any(|signal| !spare.contains(&signal) && is_unhandled(tid, signal))
+}
+
+/// Returns the signals that are pending for thread `tid`, and that it does not block.
+fn pending(tid: i32) -> u64 {
+    let status = sys::proc_text::status(tid);
+    let set = |name| set_field(&status, name).unwrap_or(0);
+    (set("SigPnd:") | set("ShdPnd:")) & !set("SigBlk:")
 }
 
 /// Whether a signal gets its default action. The kernel may have reset the disposition itself, for a

@@ -42,8 +42,12 @@ impl Replay {
         self.making.try_lock().is_err()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.queue).is_empty()
+    /// Whether a call waits that cannot block, as a write to a pipe can.
+    pub(crate) fn has_quick_call(&self) -> bool {
+        let queue = lock(&self.queue);
+        queue
+            .front()
+            .is_some_and(|(call, _)| !matches!(call, DeputyCall::Write { .. }))
     }
 }
 

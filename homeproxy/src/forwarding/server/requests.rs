@@ -270,7 +270,8 @@ impl Server<'_> {
         };
         self.requests.finish();
         // The process's clocks must not go back. Mostly those at home are ahead already.
-        std::thread::sleep(Clocks::now().behind(seen).min(BEHIND_MAX));
+        let behind = Clocks::now().behind(seen);
+        std::thread::sleep(behind.min(BEHIND_MAX));
         let (answer, decision) = mpsc::channel();
         let pid = thread.deputy.pid;
         self.job.inbox.order(Order::Return(Box::new(Returned {
@@ -286,6 +287,13 @@ impl Server<'_> {
         })));
         // The tracer ends with the job.
         let decision = decision.recv().unwrap_or(Err(Reason::Ended));
+        if decision.is_ok() && behind > BEHIND_MAX {
+            let text = format!(
+                "the monotonic clock of process {pid} has jumped back by {} s: its host has counted a time in which this machine slept",
+                (behind - BEHIND_MAX).as_secs()
+            );
+            crate::user_message::write(pid, &text);
+        }
         control::encode(&decision, self.sender.begin())?;
         Ok(self.sender.send(Kind::Returned, frame.request)?)
     }

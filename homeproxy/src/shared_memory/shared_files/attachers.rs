@@ -7,7 +7,7 @@ use image::schema::segment_of;
 use sys::thread::lock;
 
 use super::object::Reach;
-use super::{SharedFiles, WAIT_MAX, Wanted};
+use super::{SharedFiles, Wanted};
 use crate::inbox::Order;
 
 /// Memory that a thread at home has just mapped shared.
@@ -75,8 +75,8 @@ impl SharedFiles {
         let attaching = Arc::clone(&self.attaching);
         let (done, is_done) = mpsc::channel();
         self.inbox.order(Order::WatchAttachers { done });
-        // Longer only if the tracer is busy.
-        let _ = is_done.recv_timeout(WAIT_MAX);
+        // Fails if the tracer has ended, and the job with it.
+        let _ = is_done.recv();
         attaching
     }
 }

@@ -183,9 +183,12 @@ impl SharedFiles {
             }
             let is_behind = |state: &mut State| {
                 let object = state.objects.get(&number);
-                object.is_some_and(|object| object.reach == Reach::Asked)
+                let is_there = |object: &Object| object.host().is_some_and(|host| !host.is_lost());
+                object.is_some_and(|object| object.reach == Reach::Asked && is_there(object))
             };
-            self.wait_while(lock(&self.state), is_behind);
+            while is_behind(&mut lock(&self.state)) {
+                self.wait_while(lock(&self.state), is_behind);
+            }
         }
     }
 

@@ -113,7 +113,7 @@ impl Tracer {
     /// Ends a pre-copy when its host has done nothing for too long.
     fn limit_silence(&mut self, copy: &Arc<Precopy>) {
         let watched = Arc::downgrade(copy);
-        let check = Step::of(move |tracer| {
+        let check = Step::of(copy.pid, move |tracer| {
             match watched.upgrade() {
                 Some(copy) if copy.last().elapsed() < SILENCE_MAX => tracer.limit_silence(&copy),
                 Some(copy) => {

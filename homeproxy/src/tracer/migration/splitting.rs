@@ -245,9 +245,9 @@ impl Tracer {
             self.job.mapped.shared.withdraw(*pid);
         }
         for (pid, _) in &departing[..deputies] {
-            if let Err(error) = self.bring_back(*pid, &Reason::GroupChanged) {
-                tracing::debug!("take process {pid} back: {error}");
-            }
+            self.attempt(*pid, "take it back", |tracer| {
+                tracer.bring_back(*pid, &Reason::GroupChanged)
+            });
         }
         self.keep_group(&departing[deputies..], failed);
     }

@@ -167,9 +167,10 @@ impl Tracer {
         unfinished: &HashMap<i32, Unfinished>,
     ) {
         for tid in threads {
-            // ESRCH: killed meanwhile.
-            let _ = ptrace::set_options(*tid, home_options(&self.job));
-            let _ = self.resume_at_home(*tid, unfinished.get(tid).copied());
+            self.attempt(*tid, "resume it", |tracer| {
+                ptrace::set_options(*tid, home_options(&tracer.job))?;
+                tracer.resume_at_home(*tid, unfinished.get(tid).copied())
+            });
         }
     }
 
@@ -203,7 +204,7 @@ impl Tracer {
     }
 
     fn check_stop_at(&mut self, pid: i32, when: Instant) -> Deadline {
-        let check = Step::of(move |tracer| {
+        let check = Step::of(pid, move |tracer| {
             tracer.check_stop(pid);
             Ok(())
         });

@@ -68,9 +68,8 @@ impl Tracer {
             return;
         }
         self.processes.keep_amx(pid, &mut returned.image.settings);
-        if let Err(error) = image::process_state::rlimits::follow_body(pid, &returned.image) {
-            tracing::debug!("limit of CPU time of process {pid}: {error}");
-        }
+        let followed = image::process_state::rlimits::follow_body(pid, &returned.image);
+        self.check(pid, "keep its limit of CPU time", followed);
         let all = self.gather(returned);
         if !all.is_empty() {
             self.ask(Question::Images(all));
@@ -155,7 +154,8 @@ impl Tracer {
 
     /// Handles these images again in a moment.
     fn retry(&mut self, all: Vec<Returned>) {
-        let again = Step::of(|tracer| {
+        let first = all.first().map_or(0, |returned| returned.pid);
+        let again = Step::of(first, |tracer| {
             all.into_iter()
                 .for_each(|returned| tracer.image_arrived(returned));
             Ok(())
@@ -391,12 +391,15 @@ impl Tracer {
             options |= options::EXITKILL;
         }
         for thread in &image.threads {
-            // ESRCH: killed meanwhile.
-            let _ = ptrace::set_options(thread.tid, options);
+            self.check(
+                thread.tid,
+                "trace it",
+                ptrace::set_options(thread.tid, options),
+            );
             self.watch_calls(thread.tid);
             let (tid, rest) = (thread.tid, thread.unfinished);
             if joined.is_empty() {
-                let _ = self.resume_call(tid, rest);
+                self.attempt(tid, "resume it", |tracer| tracer.resume_call(tid, rest));
             } else {
                 let _settling = Arc::clone(&self.job.mapped.shared.settling);
                 let objects = Attached::Objects {

@@ -95,7 +95,7 @@ impl Tracer {
         let slots =
             take_slots(&threads).filter(|_| !threads.iter().any(|thread| thread.is_in_call()));
         if slots.is_none() && since.elapsed() < LET_GO_MAX {
-            let again = Step::of(move |tracer| {
+            let again = Step::of(pid, move |tracer| {
                 tracer.restore_when_idle(deputy, reason, since);
                 Ok(())
             });

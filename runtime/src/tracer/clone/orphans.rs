@@ -23,6 +23,10 @@ impl Tracer {
 
     /// Ends what the kernel has made of them.
     pub(crate) fn end_orphans(&mut self) {
+        if self.births.values().any(|birth| birth.pid != 0) {
+            // The event of a parent that gets no CPU may take any time.
+            return;
+        }
         let is_prepared = |outer: HostTid| {
             self.arrivals
                 .precopy_targets()
