@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use image::checkpoint::processor;
 use image::process_state::mapped_files::Digests;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use reasons::Reason;
@@ -40,6 +41,7 @@ use crate::accounting::cpu_time::Accounts;
 use crate::job::Job;
 use crate::shared_memory::shared_files::SharedFiles;
 use crate::tracer::{Core, Event, Feature, Gone};
+use crate::user_message;
 use origin::Origin;
 pub(crate) use reopen::Restarted;
 pub(crate) use saver::Saver;
@@ -53,6 +55,8 @@ pub(crate) struct Checkpoints {
     restart: Option<Restarted>,
     /// The checkpoint that is being taken.
     saving: Option<Saving>,
+    /// Whether the job was restarted on the word of `--processor`, which its programs may not have kept.
+    trusts_level: bool,
 }
 
 /// All that a checkpoint uses of its job.
@@ -68,6 +72,10 @@ struct Sources {
     survives: bool,
     /// Whether a restarted job has namespaces in which its ids continue.
     keeps_ids: bool,
+    /// Features that the job needs of a processor.
+    needs: Vec<String>,
+    /// The process that has met an instruction which this processor lacks. Its job must not replace the last checkpoint.
+    broken: Option<i32>,
 }
 
 impl Checkpoints {
@@ -78,7 +86,11 @@ impl Checkpoints {
         saver: &Arc<Saver>,
         restart: Option<Restarted>,
     ) -> Checkpoints {
+        let restarted = restart.as_ref().map(|of| of.checkpoint.features.as_slice());
+        let level = job.setup.processor.as_deref();
         let sources = Sources {
+            broken: None,
+            needs: processor::needs(&sys::processor::features(), level, restarted),
             origin: Origin::of(&job.setup, restart.as_ref().map(|of| &of.checkpoint)),
             accounts: Arc::clone(&job.accounts),
             digests: Arc::clone(&job.digests),
@@ -93,8 +105,20 @@ impl Checkpoints {
         Checkpoints {
             sources,
             saver: Arc::clone(saver),
+            trusts_level: restarted.is_some_and(processor::is_level),
             restart,
             saving: None,
+        }
+    }
+
+    /// Tells the user that process `pid` of a restarted job needs more of a processor than its checkpoint has said.
+    fn note_unknown_instruction(&mut self, pid: i32) {
+        if self.trusts_level && self.sources.broken.replace(pid).is_none() {
+            let text = format!(
+                "process {pid} gets SIGILL: it uses an instruction that this processor lacks, beyond the level of --processor. \
+                 Its checkpoint is kept, and no further one is taken: restart it on a processor like the one where the job began"
+            );
+            user_message::write(pid, &text);
         }
     }
 }
@@ -103,6 +127,7 @@ impl Feature for Checkpoints {
     fn hear(&mut self, _: &mut Core, event: &Event) {
         match event {
             Event::ReservedSignal { pid, signal } => self.saver.save_on_signal(*pid, *signal),
+            Event::UnknownInstruction { pid } => self.note_unknown_instruction(*pid),
             Event::Resumed {
                 deputy,
                 reason,

@@ -103,7 +103,7 @@ pub(crate) struct Args {
     allowed: Option<Vec<String>>,
     /// CPU features that programs may use: all, common (those of all nodes), a level such as x86-64-v3, or names
     /// from /proc/cpuinfo
-    #[arg(long, value_name = "WHAT,...", value_parser = Baseline::parse, conflicts_with = "restart")]
+    #[arg(long, value_name = "WHAT,...", value_parser = Baseline::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     processor: Option<Baseline>,
     /// Make every write wait until it has reached home
@@ -368,6 +368,19 @@ impl Args {
         withheld
     }
 
+    /// Features that programs may use if those are `withheld`; `None`: all.
+    pub(crate) fn level(&self, withheld: Features) -> Option<Vec<String>> {
+        match self.restart {
+            Some(_) => self.level_of_restart(),
+            None => level_without(withheld),
+        }
+    }
+
+    /// The same for the programs of a checkpoint, for which neither the configuration nor other nodes can speak.
+    pub(crate) fn level_of_restart(&self) -> Option<Vec<String>> {
+        level_without(self.processor?.withheld(&[]))
+    }
+
     fn private_place(&self) -> anyhow::Result<Place> {
         let node = match self.on.as_ref().map(|name| name.parse::<u32>()) {
             None => HOME_NODE,
@@ -388,6 +401,12 @@ impl Args {
             survive: self.survive,
         })
     }
+}
+
+/// Names the features that are not `withheld`; `None`: none is.
+fn level_without(withheld: Features) -> Option<Vec<String>> {
+    let allowed = baseline::names(Features(!withheld.0)).into_iter();
+    (withheld != Features::default()).then(|| allowed.map(str::to_owned).collect())
 }
 
 /// Node on which the command runs.

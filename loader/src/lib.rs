@@ -22,6 +22,7 @@ use std::process::exit;
 
 use args::Args;
 use clap::Parser;
+use image::checkpoint::processor;
 use node::resources::baseline::{self, Features};
 
 /// Homenode itself failed.
@@ -76,6 +77,8 @@ pub fn main() -> ! {
 /// As [`proxy::start`], for the checkpoint at `path`. Where its ids can be kept, this returns in a new process.
 fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
     let (checkpoint, _) = image::checkpoint::read::read(path).map_err(anyhow::Error::msg)?;
+    check_processor(args, &checkpoint.features)
+        .map_err(|why| anyhow::anyhow!("restart from {}: {why}", path.display()))?;
     args.command = vec![checkpoint.processes[0].program.clone().into()];
     if proxy::is_traced() {
         // To be refused. From a pid namespace the tracer would not show.
@@ -95,6 +98,22 @@ fn restart(args: &mut Args, path: &Path) -> anyhow::Result<Features> {
         );
     }
     proxy::start(args, entered.is_ok(), held)
+}
+
+/// Checks that this processor has the `saved` features of a checkpoint, as far as the user says that they are needed.
+fn check_processor(args: &Args, saved: &[String]) -> Result<(), String> {
+    let here = sys::processor::features();
+    processor::check(
+        &processor::within(saved, args.level_of_restart().as_deref()),
+        &here,
+    )?;
+    if sys::processor::agrees(saved, &here).is_err() {
+        eprintln!(
+            "mosexec: this processor lacks LZCNT or TZCNT, and executes them as other instructions: if the job uses them in spite \
+             of --processor, its results are wrong"
+        );
+    }
+    Ok(())
 }
 
 /// Keeps an error, unless it is that descriptors, processes or memory are used up.

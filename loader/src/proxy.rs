@@ -111,6 +111,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         later_min: args.later_min,
         restart: args.restart.as_deref().map(in_words).transpose()?,
         keeps_ids,
+        processor: args.level(withheld),
         checkpoint: checkpoint.map(|file| Checkpoints {
             file,
             every_s: args.checkpoint_every,

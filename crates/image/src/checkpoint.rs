@@ -4,6 +4,7 @@ mod check;
 pub mod credentials;
 pub mod file;
 mod first_release;
+pub mod processor;
 pub mod read;
 pub mod restart;
 pub mod schema;

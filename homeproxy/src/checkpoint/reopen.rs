@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
+use image::checkpoint::processor;
 use image::checkpoint::read::read;
 use image::checkpoint::schema::{
     Checkpoint, FileLock, LockKind, OpenFile, Owned, Role, Target, shared_file,
@@ -74,6 +75,9 @@ impl Restarted {
 
     fn open(mut checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
         let mosexec = job.setup.target;
+        // mosexec has checked that the processor meets these needs.
+        checkpoint.features =
+            processor::within(&checkpoint.features, job.setup.processor.as_deref());
         let file = sys::file_view::of(file).context("map it")?;
         // First: programs, open files and working directories may be among them.
         let made = temporary::Made::of(&checkpoint.temporary, &file)?;

@@ -171,6 +171,11 @@ impl Saving {
         if !core.has(self.first) {
             return Err(Reason::NoSuchProcess.to_string());
         }
+        if let Some(pid) = sources.broken {
+            return Err(format!(
+                "process {pid} has met an instruction that this processor lacks"
+            ));
+        }
         let pids = self.members(core);
         if let Some(pid) = pids.iter().find(|pid| core.is_stopped(**pid)) {
             return Err(self.about(*pid, Reason::Stopped));

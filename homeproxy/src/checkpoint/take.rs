@@ -134,7 +134,7 @@ pub(super) fn take(
         };
     }
     let mut checkpoint = Checkpoint {
-        features: sys::processor::features(),
+        features: sources.needs.clone(),
         kernel: kernel()?,
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
         monotonic_ns: clocks.monotonic_ns,

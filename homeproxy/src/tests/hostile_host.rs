@@ -82,6 +82,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         later_min: None,
         restart: None,
         keeps_ids: false,
+        processor: None,
         checkpoint: None,
         read_ahead: true,
         path_cache: true,

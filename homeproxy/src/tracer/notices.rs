@@ -102,6 +102,10 @@ pub(crate) enum Event {
     Ending {
         pid: i32,
     },
+    /// A process is about to receive SIGILL for an instruction that no node of the job executes.
+    UnknownInstruction {
+        pid: i32,
+    },
     /// A call of a guest is to be interrupted.
     Interrupted {
         deputy: Arc<Deputy>,

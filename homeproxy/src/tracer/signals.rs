@@ -95,6 +95,11 @@ impl Tracer {
         if signal == libc::SIGTRAP && self.shortenings.stopped(tid)? {
             return self.resume(tid, Resume::Run);
         }
+        self.deliver(tid, signal)
+    }
+
+    /// Lets thread `tid` receive a `signal` that is meant for its program, at home or on its host.
+    pub(super) fn deliver(&mut self, tid: i32, signal: i32) -> Result<()> {
         if self.shortenings.is_not_ended_by(tid, signal) {
             let rest = match self.shortenings.end(tid)? {
                 None => resume::rest_after_ignored(tid, signal)?,

@@ -698,3 +698,66 @@ fn a_restarted_job_belongs_to_the_cluster() {
     );
     drop(home.script(&script).ok());
 }
+
+/// Runs `script` with `lesser COMMAND`, in which `/proc/cpuinfo` lacks AVX, and `save FILE OPTIONS`, which saves a job of mosexec.
+fn passes_on_two_processors(script: &str) {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: mounts need root");
+    }
+    let functions = r#"
+        sed 's/ avx / /' /proc/cpuinfo > cpuinfo
+        printf '#!/bin/sh\nexec unshare --mount sh -c %s sh "$@"\n' "'mount --bind cpuinfo /proc/cpuinfo && exec \"\$@\"'" > lesser
+        chmod +x lesser
+        save() { start "${@:2}"; await "grep -qs ready out && migrate $job checkpoint $1 --kill 2> /dev/null"; wait $job || true; }
+        waits='echo ready; until [ -e over ]; do :; done; echo done'"#;
+    passes(&format!("{functions}\n{script}"));
+}
+
+#[test]
+fn a_job_needs_only_the_level_of_its_processor_option() {
+    passes_on_two_processors(
+        r#"
+        save first mosexec --processor x86-64-v2 -- sh -c "$waits"
+        save second mosexec --restart first
+        touch over
+        for file in first second; do ./lesser mosexec --restart $file | grep -q done; done"#,
+    );
+}
+
+#[test]
+fn the_user_can_name_the_level_of_a_checkpoint() {
+    passes_on_two_processors(
+        r#"
+        save saved mosexec -- sh -c "$waits"
+        touch over
+        fails 125 'may use: avx. .*--processor' ./lesser mosexec --restart saved
+        fails 125 'may use: avx. ' ./lesser mosexec --restart saved --processor x86-64-v3
+        ./lesser mosexec --restart saved --processor x86-64-v2 | grep -q done"#,
+    );
+}
+
+#[test]
+fn a_missing_instruction_is_named_and_leaves_the_checkpoint_whole() {
+    // No processor executes `push %es` in 64-bit mode.
+    passes(
+        r#"
+        echo 'int main(void) { __asm__ volatile(".byte 0x06"); }' | gcc -x c - -o newer
+        ulimit -c 0
+        start mosexec -- sh -c 'echo ready; until [ -e over ]; do :; done; ./newer; echo $?; until [ -e end ]; do :; done'
+        await "grep -qs ready out && migrate $job checkpoint saved --kill"
+        wait $job || true
+        cp saved copy
+        touch over
+        for place in --home '--embedded 2 --on 2'; do
+            rm -f end said
+            mosexec $place --restart saved --processor x86-64 > second 2> told & job=$!
+            await 'grep -qs 132 second'
+            grep -q 'uses an instruction that this processor lacks' told
+            fails 1 'instruction that this processor lacks' migrate $job checkpoint saved
+            touch end
+            wait $job
+            rm second
+        done
+        cmp saved copy"#,
+    );
+}

@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use crate::checkpoint::schema::Checkpoint;
+use crate::process_state::extended_registers;
 
 /// Reads and checks the checkpoint at `path`, which must be the user's own. Returns its file, too.
 ///
@@ -50,13 +51,14 @@ fn checked(path: &Path) -> Result<(Checkpoint, File), String> {
              of that kernel which it calls; this is {kernel}: restart it under that kernel, and take a new checkpoint"
         ));
     }
-    let (here, mut missing) = (sys::processor::features(), checkpoint.features.clone());
-    missing.retain(|name| !here.contains(name));
-    if !missing.is_empty() {
-        let missing = missing.join(", ").replace(char::is_control, "?");
-        return Err(format!(
-            "this processor lacks features that the process may use: {missing}"
-        ));
+    let threads = checkpoint.processes.iter().flat_map(|of| &of.image.threads);
+    for thread in threads {
+        extended_registers::check(&thread.xstate).map_err(|why| {
+            format!(
+                "thread {} has data in registers that do not exist here: {why}",
+                thread.tid
+            )
+        })?;
     }
     Ok((checkpoint, file))
 }

@@ -27,7 +27,7 @@ pub const DEVICES: [&[u8]; 5] = [
 /// A saved job, without the contents of its memory and files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Features of the processor on which the job ran, by the names of `/proc/cpuinfo`.
+    /// Features that the job [needs](super::processor) of a processor, by the names of `/proc/cpuinfo`.
     pub features: Vec<String>,
     /// Release and version of the kernel.
     pub kernel: String,

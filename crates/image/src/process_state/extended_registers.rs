@@ -49,7 +49,10 @@ pub(crate) fn of(tid: i32) -> io::Result<Vec<u8>> {
 pub(crate) fn load(tid: i32, packed: &[u8]) -> io::Result<()> {
     // The kernel accepts only an area of the length that it returns itself.
     let bytes = ptrace::xstate(tid)?.len();
-    let area = unpack(packed, xsave_components(), bytes).map_err(io::Error::other)?;
+    let mut area = unpack(packed, xsave_components(), bytes).map_err(io::Error::other)?;
+    if area.len() != bytes {
+        area = convert(&area, xsave_components(), bytes).map_err(io::Error::other)?;
+    }
     ptrace::set_xstate(tid, &area)
 }
 
@@ -131,6 +134,28 @@ fn unpack(packed: &[u8], components: &[Component], bytes: usize) -> Result<Vec<u
     }
     area[HEADER..HEADER + 8].copy_from_slice(&in_use.to_le_bytes());
     Ok(area)
+}
+
+/// Lays out an `area` of an old checkpoint, which is in the form of an unknown processor. Only AVX has the same place on all.
+fn convert(area: &[u8], components: &[Component], bytes: usize) -> Result<Vec<u8>, String> {
+    const AVX: Component = Component {
+        number: 2,
+        offset: HEADER_END,
+        bytes: 256,
+    };
+    let in_use = word(area, HEADER).ok_or("malformed registers")?;
+    let unplaced = in_use & !(LEGACY | 1 << AVX.number | 1 << PKRU);
+    if unplaced != 0 {
+        let name = name(unplaced.trailing_zeros());
+        return Err(format!(
+            "an earlier release has saved its {name} in the layout of another processor"
+        ));
+    }
+    unpack(
+        &pack(area, &[AVX]).ok_or("malformed registers")?,
+        components,
+        bytes,
+    )
 }
 
 /// Names the processor feature of a component, as in the manuals.
@@ -244,6 +269,16 @@ mod tests {
         let processor = &processors()[1];
         let old = area(processor, 0x2e7);
         assert_eq!(unpack(&old, &processor.0, processor.1), Ok(old.clone()));
+    }
+
+    #[test]
+    fn an_area_of_an_old_checkpoint_fits_another_processor_as_far_as_avx() {
+        let [haswell, skylake, zen] = processors();
+        let converted = convert(&area(&skylake, 0x207), &haswell.0, haswell.1);
+        assert_eq!(converted, Ok(area(&haswell, 0b111)));
+        assert!(
+            convert(&area(&skylake, 0x87), &zen.0, zen.1).is_err_and(|why| why.contains("AVX-512"))
+        );
     }
 
     #[test]

@@ -104,6 +104,9 @@ pub struct Setup {
     /// Whether the job has namespaces in which the ids and clocks of that checkpoint continue.
     #[serde(default)]
     pub keeps_ids: bool,
+    /// The features of processors that its programs may use, by the names of `/proc/cpuinfo`; `None`: all.
+    #[serde(default)]
+    pub processor: Option<Vec<String>>,
     /// Checkpoints that are taken of the command without a tool.
     pub checkpoint: Option<Checkpoints>,
     /// The command and its arguments, for the statistics; no more of them than

@@ -17,12 +17,12 @@ use crate::inbox::Destination;
 use crate::tracer::phases::{Goal, Purpose};
 use crate::tracer::resume::Resume;
 use crate::tracer::table::{Phase, Process};
-use crate::tracer::{Result, Tracer};
+use crate::tracer::{Event, Result, Tracer};
 use crate::user_message;
 
 impl Tracer {
-    /// Handles a thread at home that is about to receive SIGILL, if its process can go to a node that may
-    /// execute the instruction. Returns whether it can.
+    /// Handles a thread at home that is about to receive SIGILL, if the processor does not know its instruction: its process goes
+    /// to a node that may execute it, if there is one. Returns whether the stop is handled.
     pub(in crate::tracer) fn handle_refused_instruction(&mut self, tid: i32) -> Result<bool> {
         let at_home = self.tracees.get(&tid).filter(|t| t.thread.is_none());
         let Some(pid) = at_home.map(|tracee| tracee.pid) else {
@@ -45,7 +45,10 @@ impl Tracer {
             _ => {}
         }
         let Some(Destination::Host(to)) = self.node_for(pid, HOME_NODE, instruction) else {
-            return Ok(false);
+            self.tell(Event::UnknownInstruction { pid });
+            // The features before the signal: its process may end, and take its standard error along.
+            self.then(tid, move |tracer| tracer.deliver(tid, libc::SIGILL));
+            return Ok(true);
         };
         if let Some(process) = self.processes.get_mut(pid) {
             // Ignore how long it should stay, but not what keeps it for good.
@@ -88,6 +91,7 @@ impl Tracer {
             Some(Destination::Host(to)) => Some(to),
             Some(Destination::Home) => None,
             None => {
+                self.tell(Event::UnknownInstruction { pid });
                 host.tell(&ToHost::Remain {
                     body,
                     recall: None,
