@@ -370,14 +370,12 @@ impl<'a> Open<'a> {
             .cpus
             .status(&self.subject, &deputy)
             .unwrap_or(deputy);
-        let at_home = &self.subject.place;
-        let is_executed = at_home.window.is_busy(self.subject.slot_index);
         let circumstances = Circumstances {
             is_reader: self.user.tid == self.subject.tid,
             is_stopped,
             waits_at_home: answer.waits_at_home,
             runs: match answer.waits_at_home {
-                true => !is_executed,
+                true => !sleeps_in_call(&self.subject),
                 // The body has not arrived, or has left.
                 false => answer.errno == libc::ESRCH,
             },
@@ -410,6 +408,19 @@ impl<'a> Open<'a> {
         }
         None
     }
+}
+
+/// Whether a deputy's `thread` sleeps in a call of its guest, and not in its wait for one.
+fn sleeps_in_call(thread: &DeputyThread) -> bool {
+    if !thread.is_in_call() {
+        return false;
+    }
+    // proc_pid_syscall(5): the last word is the instruction pointer, unless the thread is running.
+    let Ok(call) = sys::proc_text::read(format!("/proc/{}/syscall", thread.tid)) else {
+        return true;
+    };
+    let calling = thread.place.address + sys::stub::calling_offset();
+    call.trim_end().ends_with(&format!(" {calling:#x}"))
 }
 
 /// Position of a read or write: in the file, and in the slot's data.

@@ -11,6 +11,7 @@ use protocol::messages::control;
 use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, BodyFile, Doing, PART_BYTES, Question};
 use protocol::{Kind, LaneError, Sender};
 use sys::thread::lock;
+use syscalls::row::Route;
 use syscalls::wire::CALL_BYTES_MAX;
 
 use crate::background::STACK_BYTES;
@@ -91,6 +92,13 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
         Some(thread) => carry_out(supervisor, thread, question, data),
         None => Err(io::Error::from_raw_os_error(libc::ESRCH)),
     };
+    let shows_state = matches!(question.file, BodyFile::Stat | BodyFile::Status);
+    // After the text, which may show a sleep that was only the wait for a worker.
+    let waits_at_home = waits_at_home
+        || shows_state
+            && thread
+                .as_ref()
+                .is_some_and(|thread| !may_sleep_here(thread));
     let is_in_traced_call = supervisor.traces_calls
         && thread.is_some_and(|thread| lock(&thread.state).making.is_some());
     let (errno, bytes, text) = match done {
@@ -107,6 +115,21 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
         bytes,
     };
     (answer, text)
+}
+
+/// Whether a sleep of `thread` on this node is the program's own. In any other call it sleeps only if its deputy does.
+fn may_sleep_here(thread: &Thread) -> bool {
+    use libc::{SYS_clone, SYS_clone3, SYS_rt_sigtimedwait, SYS_vfork};
+    let Ok(call) = sys::proc_text::read(format!("/proc/{}/syscall", thread.outer)) else {
+        return true;
+    };
+    // proc_pid_syscall(5): a number, which is -1 outside of a call, or `running`.
+    let Some(Ok(nr)) = call.split(' ').next().map(str::parse::<i64>) else {
+        return false;
+    };
+    let row = u32::try_from(nr).ok().and_then(syscalls::row);
+    row.is_none_or(|row| row.route == Route::Here)
+        || [SYS_clone, SYS_clone3, SYS_vfork, SYS_rt_sigtimedwait].contains(&nr)
 }
 
 /// Shows a thread that is stopped for a [traced](sys::seccomp::traced) call as one that waits for a notification.

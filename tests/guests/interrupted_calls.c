@@ -430,8 +430,8 @@ static void *run(void *name)
     return NULL;
 }
 
-/* Runs the cases; meanwhile sends each thread `signal`, unless that is 0. */
-static void run_all(char **names, int count, int signal)
+/* Runs the cases; meanwhile sends each thread `signal`, unless that is 0, and with `to_group` the process group too. */
+static void run_all(char **names, int count, int signal, bool to_group)
 {
     pthread_t threads[CASES_MAX];
     CHECK(count > 0 && count <= CASES_MAX);
@@ -442,7 +442,8 @@ static void run_all(char **names, int count, int signal)
         for (int i = 0; i < count; i++)
             pthread_kill(threads[i], signal);
         /* This one reaches a guest by its deputy. */
-        OKAY(killpg(0, signal));
+        if (to_group)
+            OKAY(killpg(0, signal));
     }
     for (int i = 0; i < count; i++)
         ZERO(pthread_join(threads[i], NULL));
@@ -456,7 +457,7 @@ int main(int count, char **arguments)
     is_stopped = strcmp(arguments[1], "stops") == 0;
     pid_t child = CHILD({
         OKAY(setpgid(0, 0));
-        run_all(arguments + 2, count - 2, strcmp(arguments[1], "ignored") == 0 ? SIGWINCH : 0);
+        run_all(arguments + 2, count - 2, strstr(arguments[1], "ignored") ? SIGWINCH : 0, !strstr(arguments[1], "threads"));
     });
     for (int round = 0; is_stopped; round++) {
         siginfo_t changed;

@@ -65,6 +65,7 @@ static int wait_by(enum way way, int fd, int poller, int ms)
 static void disturb(pid_t whom)
 {
     /* When it waits. */
+    await_state(whom, 'S');
     pause_ms(30);
     for (int i = 0; i < WAIT_MS / 10; i++) {
         OKAY(kill(whom, SIGUSR1));

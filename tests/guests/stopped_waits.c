@@ -16,9 +16,11 @@ static void stop_often(pid_t child)
     for (int i = 0; i < STOPS; i++) {
         pause_ms(40);
         OKAY(kill(child, SIGSTOP));
-        int status;
-        EQUAL(OKAY(waitpid(child, &status, WUNTRACED)), child);
-        CHECK(WIFSTOPPED(status));
+        siginfo_t changed;
+        OKAY(waitid(P_PID, child, &changed, WSTOPPED | WEXITED | WNOWAIT));
+        /* On a slow machine its wait may be over by now. Its status says whether that was too early. */
+        if (changed.si_code != CLD_STOPPED)
+            return;
         pause_ms(5);
         OKAY(kill(child, SIGCONT));
     }

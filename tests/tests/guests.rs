@@ -173,6 +173,16 @@ mod interrupted_calls {
     }
 
     #[test]
+    fn ignored_signals_for_each_thread_at_home() {
+        all(Way::AtHome, "ignored-by-threads", false);
+    }
+
+    #[test]
+    fn a_read_is_whole_if_another_thread_takes_the_signal() {
+        check(Way::AtHome, &guest("stolen_signal"));
+    }
+
+    #[test]
     fn ignored_signals_elsewhere() {
         all(Way::Elsewhere, "ignored", false);
     }

@@ -115,3 +115,60 @@ fn a_core_file_is_whole_if_its_process_is_to_migrate_meanwhile() {
     let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
     check(Way::Elsewhere, &case);
 }
+
+/// Whoever waits for a process to fall asleep must not take its wait for Homenode for that.
+#[test]
+fn a_guest_in_a_call_that_does_not_block_is_shown_running() {
+    let script = "import os\n\
+        def await_file(name):\n    \
+            while not os.path.exists(name): pass\n\
+        child = os.fork()\n\
+        if not child: await_file('call'); os.umask(0); os._exit(0)\n\
+        print('ready', flush=True); await_file('look')\n\
+        print('state', open(f'/proc/{child}/stat').read().split()[2], flush=True); os.wait()";
+    for event in [
+        ["node2:", "umask begins"],
+        ["home:", "umask begins"],
+        ["home:", "umask ends"],
+        ["node2:", "umask ends"],
+    ] {
+        let (case, holds) = Holds::of(Case::script("python3", script));
+        let running = Running::start(&case, Way::Elsewhere);
+        let tell = |file| std::fs::write(running.work().join(file), "").expect("a file");
+        running.await_output("ready");
+        let held = holds.at(&event, || tell("call"));
+        tell("look");
+        running.await_output("state");
+        drop(held);
+        assert_eq!(
+            String::from_utf8_lossy(&running.finish().stdout),
+            "ready\nstate R\n",
+            "{event:?}"
+        );
+    }
+}
+
+/// The text before the reader's position gets longer between its two reads, and the process moves.
+#[test]
+fn a_text_of_proc_continues_where_its_reader_was() {
+    let script = r#"
+import ctypes, os, re, subprocess
+libc = ctypes.CDLL(None)
+def migrate(node): subprocess.run([os.environ['MIGRATE'], str(os.getpid()), node], stderr=subprocess.DEVNULL)
+line = rb'[0-9a-f]+-[0-9a-f]+ [-r][-w][-x][ps] [0-9a-f]{8} \w+:\w+ \d+ +.*|[A-Z]\w+: +\d+( kB)?|VmFlags:( [a-z]{2})+ '
+for turn, (first, second) in enumerate([('home', '2'), ('2', 'home')] * 2):
+    migrate(first)
+    file = os.open('/proc/self/smaps', os.O_RDONLY)
+    text = os.read(file, 3000 + 13 * turn)
+    libc.mmap(ctypes.c_long(0x100000 + turn * 0x2000), 4096, turn + 1, 0x32, -1, ctypes.c_long(0))
+    migrate(second)
+    while more := os.read(file, 999): text += more
+    starts = re.findall(rb'^([0-9a-f]+)-', text, re.M)
+    print([one for one in text.splitlines() if not re.fullmatch(line, one)], len(starts) - len(set(starts)), len(starts) - text.count(b'\nSize:'))"#;
+    let program = mosexec().with_file_name("migrate");
+    let case = Case::script("python3", script).env("MIGRATE", &program.to_string_lossy());
+    check(
+        Way::Elsewhere,
+        &case.says("[] 0 0\n[] 0 0\n[] 0 0\n[] 0 0\n"),
+    );
+}

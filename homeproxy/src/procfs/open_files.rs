@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Seek, SeekFrom};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -58,7 +58,7 @@ impl OpenFiles {
                 if !named.file.is_positional()
                     && is_read_in_part(pid, fd)
                     && lock(&own.texts).len() < TEXTS_MAX
-                    && let Ok(text) = fs::read(&*link)
+                    && let Ok(text) = take_text(pid, fd, &link)
                 {
                     lock(&own.texts).push((fd, link.into_owned(), text));
                 }
@@ -97,6 +97,32 @@ fn is_read_in_part(pid: i32, fd: i32) -> bool {
     FdInfo::of(pid, fd).is_ok_and(|info| info.position().is_some_and(|position| position != 0))
 }
 
+/// Returns a text of the file behind `fd` of process `pid`, which that has read in part, and moves its position to where it continues.
+///
+/// The kernel has kept the rest of the last record, and goes on with the next mapping. What lies before that may have another length by now.
+fn take_text(pid: i32, fd: i32, link: &str) -> io::Result<Vec<u8>> {
+    let mut file = File::from(pidfd::getfd(pidfd::open(pid)?.as_fd(), fd)?);
+    let mut rest = Vec::new();
+    file.read_to_end(&mut rest)?;
+    let mut text = fs::read(link)?;
+    text.truncate(place_of_rest(&text, &rest));
+    file.rewind()?;
+    file.seek(SeekFrom::Start(text.len() as u64))?;
+    text.append(&mut rest);
+    Ok(text)
+}
+
+/// Returns the place in `now` of the `rest` of an earlier text.
+fn place_of_rest(now: &[u8], rest: &[u8]) -> usize {
+    // Its first line may be the end of a line.
+    let next = mappings(rest).find(|(place, _)| *place > 0);
+    let same = next.and_then(|(before, start)| {
+        let (place, _) = mappings(now).find(|(_, other)| *other >= start)?;
+        Some(place.saturating_sub(before))
+    });
+    same.unwrap_or(now.len().saturating_sub(rest.len()))
+}
+
 /// Has the kernel read the file behind `fd` of a process up to where the process is in `text`.
 fn reposition(process: BorrowedFd<'_>, fd: i32, link: &str, text: &[u8]) -> io::Result<()> {
     let mut file = File::from(pidfd::getfd(process, fd)?);
@@ -124,10 +150,29 @@ fn same_place(text: &[u8], at: usize, now: &[u8]) -> usize {
         return at.min(now.len());
     };
     match mappings(now).find(|(_, other)| *other >= start) {
-        Some((other, same)) if same == start => (other + at - place).min(now.len()),
+        Some((other, same)) if same == start => {
+            other + same_column(&text[place..], at - place, &now[other..])
+        }
         Some((other, _)) => other,
         None => now.len(),
     }
+}
+
+/// Returns the place in the record `now` of the place `at` in its earlier form `old`: in the same line, which may have got longer or shorter.
+fn same_column(old: &[u8], at: usize, now: &[u8]) -> usize {
+    let lines = |text| <[u8]>::split_inclusive(text, |byte| *byte == b'\n');
+    let (mut column, mut place) = (at, 0);
+    for (old, new) in lines(old).zip(lines(now)) {
+        if column < old.len() {
+            let rest = &old[column..];
+            return match column > 0 && new.ends_with(rest) {
+                true => place + new.len() - rest.len(),
+                false => place + column.min(new.len() - 1),
+            };
+        }
+        (column, place) = (column - old.len(), place + new.len());
+    }
+    place
 }
 
 /// Places of the mappings in a text, with their first addresses.
@@ -228,6 +273,13 @@ mod tests {
         assert_eq!(place(bytes + 3, &text(&[0x800, 0x3000])), bytes);
         assert_eq!(place(3 * bytes, &text(&[0x1000])), bytes);
         assert_eq!(place(2 * bytes, ""), 0);
+        // The line of its flags has got another one.
+        let [old, new] =
+            ["ac", "um ac"].map(|flags| format!("{}VmFlags: rd {flags} \n", line(0x1000)));
+        assert_eq!(
+            same_place(old.as_bytes(), old.len() - 3, new.as_bytes()),
+            new.len() - 3
+        );
         // A text without mappings.
         assert_eq!(
             same_place(b"Name:\ta\nPid:\t1\n", 8, b"Name:\tb\nPid:\t1\n"),

@@ -17,8 +17,8 @@ use crate::interrupted_calls::wait_start::{Seen, stops_of};
 use crate::interrupted_calls::{
     FOREVER, Rest, SYS_IO_PGETEVENTS, Shortened, Unfinished, after_wait, arguments, copies,
     from_its_arguments, is_about_to_call, keep_endless, low_water, memory_of, mmsg, now_ns,
-    of_call, of_socket, receive_all, return_from_call, says_how_long, set_arguments, shorten,
-    stand_before_rest, with_mask,
+    of_call, of_socket, receive_all, return_from_call, says_how_long, set_arguments, short_reads,
+    shorten, stand_before_rest, with_mask,
 };
 
 /// For a call whose wait is limited by its socket: sets that limit to the rest of the wait.
@@ -301,8 +301,33 @@ impl Shortenings {
         }
         let wait = running.unfinished;
         self.end(tid)?;
+        // A rest that has failed, as at the end of the buffer, is not tried again.
+        if regs.rax as i64 > 0 && self.continue_cut_read(tid)? {
+            return Ok(true);
+        }
         let seen = Seen::until_now(tid, wait);
         self.interrupted.extend(seen.map(|seen| (tid, seen)));
+        Ok(true)
+    }
+
+    /// Has thread `tid`, which is stopped behind a read of a device, make the rest if that was cut short. Returns whether it was.
+    ///
+    /// No stop for the signal need follow: another thread may have taken it. One that does follow still [ends](Self::signalled) the call.
+    fn continue_cut_read(&mut self, tid: i32) -> io::Result<bool> {
+        let mut regs = ptrace::registers(tid)?;
+        let (nr, done) = (regs.orig_rax, regs.rax);
+        let args = arguments(&regs);
+        let is_cut = match nr as i64 {
+            libc::SYS_getrandom => done < args[1],
+            nr => short_reads::was_cut(tid, nr, &args, done as i64),
+        };
+        if !is_cut {
+            return Ok(false);
+        }
+        // Without a signal the kernel would not act on a restart code.
+        (regs.rip, regs.rax, regs.orig_rax) = (regs.rip - 2, nr, u64::MAX);
+        ptrace::set_registers(tid, &regs)?;
+        self.prepare(tid, Some(Unfinished::transfer(nr as u32, done)))?;
         Ok(true)
     }
 
