@@ -2,7 +2,7 @@
 //! them: LeakSanitizer, which AddressSanitizer includes. Also programs that ask on which CPU they run.
 
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 
@@ -62,20 +62,27 @@ impl Known {
         self.imports(pid).cpu_number
     }
 
+    /// Whether those answers for process `pid` need no read of its executable.
+    pub(crate) fn knows(&self, pid: i32) -> bool {
+        let metadata = std::fs::metadata(format!("/proc/{pid}/exe")).ok();
+        let identity = metadata.as_ref().and_then(identity);
+        identity.is_none_or(|identity| lock(&self.0).contains_key(&identity))
+    }
+
+    /// Reads that executable, so that they do not.
+    pub(crate) fn learn(&self, pid: i32) {
+        self.imports(pid);
+    }
+
     fn imports(&self, pid: i32) -> Imports {
         let file = File::open(format!("/proc/{pid}/exe"));
         file.map(|file| self.look(file)).unwrap_or_default()
     }
 
     fn look(&self, file: File) -> Imports {
-        let Ok(metadata) = file.metadata() else {
+        let Some(identity) = file.metadata().ok().as_ref().and_then(identity) else {
             return Imports::default();
         };
-        if !metadata.is_file() || metadata.len() > EXECUTABLE_BYTES_MAX {
-            return Imports::default();
-        }
-        let changed = (metadata.ctime(), metadata.ctime_nsec());
-        let identity = (metadata.dev(), metadata.ino(), metadata.len(), changed);
         if let Some(known) = lock(&self.0).get(&identity) {
             return *known;
         }
@@ -87,6 +94,13 @@ impl Known {
         known.insert(identity, imports);
         imports
     }
+}
+
+/// Returns `None` for a file that is not checked.
+fn identity(metadata: &Metadata) -> Option<Identity> {
+    let changed = (metadata.ctime(), metadata.ctime_nsec());
+    let is_checked = metadata.is_file() && metadata.len() <= EXECUTABLE_BYTES_MAX;
+    is_checked.then_some((metadata.dev(), metadata.ino(), metadata.len(), changed))
 }
 
 fn imports_of(file: File) -> Imports {

@@ -21,6 +21,7 @@ mod tell;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod user_files;
 mod wish;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -43,6 +44,7 @@ use plan::Plan;
 use scope::{Numbers, Scope};
 use table::Table;
 use tokens::{Purpose, Tokens};
+use user_files::UserFiles;
 
 /// Time from the start of the job for which pools wait for hosts that are logging in.
 const LOGINS_WITHIN: Duration = Duration::from_secs(3);
@@ -76,6 +78,9 @@ pub(crate) struct Parallelism {
     cargos: HashMap<i32, (u32, u32)>,
     /// The jobservers whose tokens a process may have taken with it at its end.
     robbed: HashSet<Purpose>,
+    inbox: Arc<Inbox>,
+    /// Whether programs are [judged](Self::judge).
+    has_named_host: bool,
 }
 
 #[derive(Default)]
@@ -85,6 +90,7 @@ struct Process {
     /// Until its first execve: the tool that has forked it.
     forked_by: Option<(i32, Role)>,
     plan: Option<Plan>,
+    files: UserFiles,
     /// The CPUs of the named host, if its program starts there and counts them.
     host_cpus: Option<Vec<usize>>,
 }
@@ -104,6 +110,7 @@ enum Role {
 
 #[derive(Clone, Copy)]
 enum Wait {
+    ForFiles,
     ForLogins,
     ForToken,
     Over,
@@ -140,6 +147,8 @@ impl Parallelism {
             checked: Instant::now(),
             cargos: HashMap::new(),
             robbed: HashSet::new(),
+            inbox: Arc::clone(inbox),
+            has_named_host: setup.named_host().is_some(),
         })
     }
 
@@ -283,7 +292,12 @@ impl Parallelism {
         let mut process = self.processes.remove(&pid).unwrap_or_default();
         (process.role, process.host_cpus) = (None, None);
         let mut scope = process.scope.clone();
-        let plan = self.plan(pid, &mut scope);
+        self.note_misses(&mut process, can_wait);
+        let plan = self.plan(pid, &mut scope, &process.files);
+        if self.awaits_files(pid, &mut process) {
+            self.processes.insert(pid, process);
+            return true;
+        }
         if can_wait && self.awaits_logins() && plan.as_ref().is_some_and(Plan::cannot_shrink) {
             self.processes.insert(pid, process);
             self.waiting.insert(pid, Wait::ForLogins);
@@ -323,7 +337,7 @@ impl Parallelism {
     /// Returns when [`take_ready`](Self::take_ready) has to be called, if nothing happens before.
     pub(crate) fn until(&self) -> Option<Instant> {
         let due = |wait: &Wait| match wait {
-            Wait::ForLogins | Wait::ForToken => self.checked + CHECK_EVERY,
+            Wait::ForFiles | Wait::ForLogins | Wait::ForToken => self.checked + CHECK_EVERY,
             Wait::Over => self.checked,
         };
         self.waiting.values().map(due).min()
@@ -339,6 +353,7 @@ impl Parallelism {
         ready.retain(|pid| {
             let must_start = checks && cannot_wait(*pid);
             match self.waiting.get(pid) {
+                Some(Wait::ForFiles) => self.take_files(*pid),
                 Some(Wait::ForLogins) if must_start || !self.awaits_logins() => {
                     !self.executed(*pid, !must_start)
                 }
@@ -359,11 +374,24 @@ impl Parallelism {
 
     /// Judges the program that process `pid` has executed, for a job with a named host. Call this once for each program.
     pub(crate) fn judge(&mut self, pid: i32, is_command: bool) -> Option<Nature> {
-        let lineage = &mut self.processes.get_mut(&pid)?.scope.lineage;
+        let process = self.processes.get(&pid)?;
+        let mut lineage = process.scope.lineage;
+        let nature = self.judge_with(pid, &mut lineage, is_command, &process.files);
+        self.processes.get_mut(&pid)?.scope.lineage = lineage;
+        nature
+    }
+
+    fn judge_with(
+        &self,
+        pid: i32,
+        lineage: &mut lineage::Lineage,
+        is_command: bool,
+        files: &UserFiles,
+    ) -> Option<Nature> {
         (*lineage != lineage::Lineage::BuildOrPool).then_some(())?;
         let mut call = Invocation::arguments_of(pid).ok()?;
         call.read_environment(pid).ok()?;
-        let read = |script: &str| wish::read(&Path::new(&format!("/proc/{pid}/cwd")).join(script));
+        let read = |script: &str| files.read(&Path::new(&format!("/proc/{pid}/cwd")).join(script));
         Some(lineage.enter(&call, &self.table.find(&call.words()), is_command, read))
     }
 
@@ -376,7 +404,9 @@ impl Parallelism {
 
     /// The program of process `pid` starts on `host`, or at home. Returns its invocation, if that may have changed.
     pub(crate) fn starts(&mut self, pid: i32, host: Option<u32>) -> Option<Invocation> {
-        let plan = self.processes.get_mut(&pid)?.plan.take()?;
+        let process = self.processes.get_mut(&pid)?;
+        process.files = UserFiles::default();
+        let plan = process.plan.take()?;
         let mut process = self.processes.remove(&pid)?;
         self.budget.tool_starts(pid);
         let call = self.tell(pid, &mut process, &plan, host);

@@ -25,6 +25,7 @@ mod notices;
 mod orders;
 mod orphans;
 mod phases;
+mod program_files;
 mod restart;
 mod resume;
 mod shared_tables;
@@ -85,6 +86,8 @@ struct Tracer {
     held: Option<HeldCommand>,
     /// Newborn threads that have stopped before the event of their parent, which says whose they are.
     early: HashMap<i32, Deadline>,
+    /// New programs whose files are being read, by pid.
+    readings: HashMap<i32, program_files::Reading>,
     /// Interrupted calls that threads make again with a shorter timeout.
     shortenings: Shortenings,
     /// Why no process may leave home now.
@@ -132,6 +135,7 @@ impl Tracer {
             is_command_over: false,
             held: None,
             early: HashMap::new(),
+            readings: HashMap::new(),
             shortenings: Shortenings::new(|_| true),
             curfew: None,
             reserved_signal: None,
@@ -177,6 +181,7 @@ impl Tracer {
     /// The one way in which a thread leaves [`Tracer::tracees`].
     fn remove(&mut self, tid: i32) -> Option<Tracee> {
         self.notify(Notice::Gone(Gone::Thread(tid)));
+        self.readings.remove(&tid);
         self.tracees.remove(&tid)
     }
 
@@ -191,6 +196,8 @@ impl Tracer {
     }
 
     fn handle(&mut self, tid: i32, stop: Stop) {
+        // Only its end takes a process out of its stop at an execve.
+        self.readings.remove(&tid);
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),

@@ -172,3 +172,36 @@ for turn, (first, second) in enumerate([('home', '2'), ('2', 'home')] * 2):
         &case.says("[] 0 0\n[] 0 0\n[] 0 0\n[] 0 0\n"),
     );
 }
+
+/// The hold stands for a file server that has stalled.
+#[test]
+fn the_job_goes_on_while_a_file_is_read_for_a_new_program() {
+    let script = r#"cp /bin/true new; echo 'all:' > Makefile; /bin/true; echo ready
+        until [ -e act ]; do :; done; $0 > /dev/null &
+        until [ -e held ]; do :; done; /bin/true; echo meanwhile; wait $!"#;
+    let cases = [
+        ("./new", Way::AtHome, "read the program"),
+        ("./new", Way::Elsewhere, "read the program"),
+        ("make", Way::Elsewhere, "read Makefile"),
+    ];
+    for (program, way, event) in cases {
+        let mut case = Case::new(["sh", "-c", script, program]).may_stay();
+        if program == "make" {
+            case = case.option("-j");
+        }
+        let (case, holds) = Holds::of(case);
+        let running = Running::start(&case, way);
+        let tell = |file| std::fs::write(running.work().join(file), "").expect("a file");
+        running.await_output("ready");
+        let held = holds.at(&["home:", event], || tell("act"));
+        tell("held");
+        running.await_output("meanwhile");
+        drop(held);
+        let outcome = running.finish();
+        assert_eq!(
+            (outcome.status, outcome.problems),
+            (Status::Exited(0), Vec::new()),
+            "{program}"
+        );
+    }
+}

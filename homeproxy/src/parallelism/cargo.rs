@@ -8,7 +8,8 @@ use toml::{Table, Value};
 
 use super::command_line::CommandLine;
 use super::make;
-use super::wish::{Wish, paths, read};
+use super::user_files::Read;
+use super::wish::{Wish, paths};
 
 const FILES: [&str; 6] = [
     ".cargo/config",
@@ -21,7 +22,12 @@ const FILES: [&str; 6] = [
 /// Most aliases that are followed from one to the next.
 const ALIASES_MAX: usize = 8;
 
-pub(super) fn wish(tool: &Tool, call: &Invocation, directory: &Path) -> Option<Wish> {
+pub(super) fn wish(
+    tool: &Tool,
+    call: &Invocation,
+    directory: &Path,
+    read: Read<'_>,
+) -> Option<Wish> {
     let mut words = call.words();
     let given = CommandLine::split(tool, &words, 1);
     let given = given

@@ -5,7 +5,8 @@ use std::path::Path;
 use sys::invocation::Invocation;
 
 use super::command_line::CommandLine;
-use super::wish::{Wish, read};
+use super::user_files::Read;
+use super::wish::Wish;
 
 pub(super) const FLAGS: &str = "MAKEFLAGS";
 /// cargo and rustc prefer it to the others.
@@ -14,7 +15,7 @@ const VARIABLES: [&str; 3] = [CARGO_FLAGS, FLAGS, "MFLAGS"];
 const AUTH: &str = "--jobserver-auth=";
 
 /// Returns what the goals or the makefile ask for.
-pub(super) fn wish(line: &CommandLine, directory: &Path) -> Option<Wish> {
+pub(super) fn wish(line: &CommandLine, directory: &Path, read: Read<'_>) -> Option<Wish> {
     let operands = line.operands.iter().map(|word| &word.text);
     let goals = Vec::from_iter(operands.filter(|word| !word.contains('=')));
     // A parallel make begins all its goals at once, also `clean all`. Object files need no order, nor do kbuild's directories of them.
@@ -28,11 +29,10 @@ pub(super) fn wish(line: &CommandLine, directory: &Path) -> Option<Wish> {
     let named = line
         .values(&["-f", "--file", "--makefile"])
         .map(|file| file.text.as_str());
-    let file = named
+    let text = named
         .chain(["GNUmakefile", "makefile", "Makefile"])
-        .map(|name| directory.join(name))
-        .find(|path| path.exists())?;
-    let text = read(&file);
+        .map(|name| read(&directory.join(name)))
+        .find(|text| !text.is_empty())?;
     let mut assignments = text
         .lines()
         .filter(|line| line.trim_start_matches("export ").starts_with(FLAGS));

@@ -6,6 +6,7 @@ use sys::invocation::Invocation;
 
 use super::scope::{Numbers, Scope, Treatment};
 use super::table::Found;
+use super::user_files::UserFiles;
 use super::wish::Wish;
 use super::{Parallelism, make, probe};
 
@@ -37,7 +38,7 @@ impl Plan {
 
 impl Parallelism {
     /// Returns `None` if the program of process `pid` starts as it is. Updates its `scope`.
-    pub(super) fn plan(&mut self, pid: i32, scope: &mut Scope) -> Option<Plan> {
+    pub(super) fn plan(&mut self, pid: i32, scope: &mut Scope, files: &UserFiles) -> Option<Plan> {
         let changes = std::mem::take(&mut scope.changes);
         let mut call = Invocation::arguments_of(pid).ok()?;
         let words = call.words();
@@ -70,8 +71,9 @@ impl Parallelism {
         }
         let mut tools = Vec::new();
         for found in found {
+            self.search_for_jobserver(pid, &found);
             let implied = self.leave_jobserver(&found, &mut call, scope);
-            let wish = match Wish::of(&found, &call, &directory) {
+            let wish = match Wish::of(&found, &call, &directory, &|path| files.read(path)) {
                 None | Some(Wish::Other | Wish::InOrder) if implied.is_some() => implied,
                 None if let Some(text) = &found.tool.needs
                     && !self.features.search_with_library(pid, text) =>

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use image::process_state::mapped_files;
 use node::api::job_setup::JOBS_MAX;
@@ -26,7 +26,22 @@ const LIBRARIES: [&str; 3] = ["../lib", "../lib64", "../lib/x86_64-linux-gnu"];
 
 /// Whether programs have a feature, by the text that comes with it. To ask for their version, the proxy would have to run them.
 #[derive(Default)]
-pub(super) struct Features(HashMap<(FileVersion, Vec<String>), bool>);
+pub(super) struct Features {
+    known: HashMap<(FileVersion, Vec<String>), bool>,
+    /// The searches that are left to [another thread](super::user_files), and count as failed until then. `None`: they are made at once.
+    pub(super) missed: Option<Vec<Search>>,
+}
+
+/// A search of a file for any of some texts.
+pub(super) struct Search(PathBuf, (FileVersion, Vec<String>));
+
+impl Search {
+    pub(super) fn run(self) -> (Search, bool) {
+        let Search(path, (_, texts)) = &self;
+        let is_found = find(path, texts).is_some();
+        (self, is_found)
+    }
+}
 
 /// Device, inode, size, and time of the last change.
 type FileVersion = ([u64; 3], [i64; 2]);
@@ -88,17 +103,34 @@ impl Features {
         let Some(meta) = fs::metadata(path).ok().filter(fs::Metadata::is_file) else {
             return false;
         };
-        if self.0.len() >= RESULTS_MAX {
-            self.0.clear();
-        }
         let version = (
             [meta.dev(), meta.ino(), meta.len()],
             [meta.ctime(), meta.ctime_nsec()],
         );
-        *self
-            .0
-            .entry((version, texts.to_vec()))
-            .or_insert_with(|| find(path, texts).is_some())
+        let key = (version, texts.to_vec());
+        if let Some(is_found) = self.known.get(&key) {
+            return *is_found;
+        }
+        let search = Search(path.to_owned(), key);
+        if let Some(missed) = &mut self.missed {
+            missed.push(search);
+            return false;
+        }
+        let (search, is_found) = search.run();
+        self.learn(vec![(search, is_found)]);
+        is_found
+    }
+
+    /// Remembers the results of searches.
+    pub(super) fn learn(&mut self, results: Vec<(Search, bool)>) {
+        if self.known.len() >= RESULTS_MAX {
+            self.known.clear();
+        }
+        self.known.extend(
+            results
+                .into_iter()
+                .map(|(Search(_, key), is_found)| (key, is_found)),
+        );
     }
 }
 

@@ -17,6 +17,18 @@ const KNOWS_JOBSERVER: &str = "jobserver-auth";
 const MAKE_KNOWS_NAMED_PIPE: &str = "jobserver-style";
 
 impl Parallelism {
+    /// Makes the searches that [`tell`](Self::tell) needs for a tool, while its program can still wait for them.
+    pub(super) fn search_for_jobserver(&mut self, pid: i32, found: &Found) {
+        let texts: &[&str] = match found.tool.special {
+            Some(Special::Make) => &[MAKE_KNOWS_NAMED_PIPE, KNOWS_JOBSERVER],
+            Some(Special::Ninja) => &[KNOWS_JOBSERVER],
+            _ => &[],
+        };
+        for text in texts {
+            self.features.search(pid, text);
+        }
+    }
+
     /// Returns the invocation with which `process` starts on `host`, or at home.
     pub(super) fn tell(
         &mut self,

@@ -27,7 +27,12 @@ fn invocation(command: &str) -> Invocation {
 fn wish(command: &str, directory: &Path) -> Option<Wish> {
     let call = invocation(command);
     let found = Table::with(&[]).find(&call.words());
-    Wish::of(found.first().expect(command), &call, directory)
+    Wish::of(
+        found.first().expect(command),
+        &call,
+        directory,
+        &super::wish::read,
+    )
 }
 
 #[test]

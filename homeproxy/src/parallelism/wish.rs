@@ -11,7 +11,7 @@ use sys::invocation::Invocation;
 
 use super::command_line::{ALL, CommandLine};
 use super::table::Found;
-use super::{cargo, make};
+use super::{cargo, make, user_files};
 
 /// Most bytes that are read of a tool's configuration.
 const CONFIGURATION_BYTES_MAX: u64 = 256 << 10;
@@ -29,10 +29,15 @@ pub(super) enum Wish {
 
 impl Wish {
     /// Returns the wish of a tool that starts in `directory`, if the user has one.
-    pub(super) fn of(found: &Found, call: &Invocation, directory: &Path) -> Option<Wish> {
+    pub(super) fn of(
+        found: &Found,
+        call: &Invocation,
+        directory: &Path,
+        read: user_files::Read<'_>,
+    ) -> Option<Wish> {
         let Found { tool, line, .. } = found;
         let typed = match tool.special {
-            Some(Special::Cargo) => cargo::wish(tool, call, directory),
+            Some(Special::Cargo) => cargo::wish(tool, call, directory, read),
             _ => Wish::in_line(tool, line),
         };
         let in_variable = |name: &String| call.get(name).map(|_| Wish::parse(&call.text(name)));
@@ -54,7 +59,7 @@ impl Wish {
             .or_else(|| tool.option_variables.iter().find_map(in_options))
             .or_else(|| files.find_map(|file| Wish::in_text(&read(&file), &tool.settings)))
             .or_else(|| {
-                (tool.special == Some(Special::Make)).then(|| make::wish(line, directory))?
+                (tool.special == Some(Special::Make)).then(|| make::wish(line, directory, read))?
             })
     }
 
@@ -112,6 +117,7 @@ pub(super) fn paths(file: &str, call: &Invocation, directory: &Path) -> Vec<Path
 pub(super) fn read(path: &Path) -> String {
     let mut bytes = Vec::new();
     if path.is_file() {
+        recorder::event!("read {}", path.file_name().unwrap_or_default().display());
         let _ = mapped_files::open(path)
             .and_then(|file| file.take(CONFIGURATION_BYTES_MAX).read_to_end(&mut bytes));
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use image::ImageError;
 use image::capture::{self, Prologue};
 use image::deputy::{self, Deputised};
+use image::process_state::mapped_files::Pinned;
 use image::process_state::own_filters;
 use image::process_state::resend_signals::resend;
 use node::api::job::HOME_NODE;
@@ -36,10 +37,28 @@ use crate::signals::pending::set::{self, Waiting};
 impl Tracer {
     /// Handles a successful execve.
     pub(super) fn executed(&mut self, pid: i32) -> Result<()> {
+        // A guest's program most likely leaves home, and cannot wait later without becoming one of home's.
+        let leaves = self.deputy(pid).is_some() && !self.has_digest(pid);
+        let needs_file = leaves || !self.job.debuggers.knows(pid);
+        // The kernel never reports the end of another thread that has made the call, so that cannot wait.
+        if needs_file && ptrace::event_message(pid)? as i32 == pid {
+            return self.after_reading(pid, leaves, move |tracer, pinned| {
+                tracer.ask_where(pid, pinned)
+            });
+        }
+        self.ask_where(pid, Vec::new())
+    }
+
+    /// Has the features place the new program of process `pid`.
+    fn ask_where(&mut self, pid: i32, pinned: Vec<Pinned>) -> Result<()> {
         let caller = self.end_former_program(pid)?;
         let was_guest = caller.is_some();
         self.tell(Event::Executed { pid, was_guest });
-        self.ask(Question::Program(Program { pid, caller }));
+        self.ask(Question::Program(Program {
+            pid,
+            caller,
+            pinned,
+        }));
         Ok(())
     }
 
@@ -89,7 +108,11 @@ impl Tracer {
     /// Starts a program: [`Core::start`](super::Core::start).
     pub(super) fn start_program(
         &mut self,
-        Program { pid, mut caller }: Program,
+        Program {
+            pid,
+            mut caller,
+            pinned,
+        }: Program,
         Start { at, stops_at_end }: Start,
         prepare: impl FnOnce(Option<&Host>) -> (Option<Invocation>, Parts),
     ) -> Result<()> {
@@ -109,6 +132,29 @@ impl Tracer {
         self.has_started = true;
         let (told, parts) = prepare(at.as_deref().ok());
         self.complete_invocation(pid, told);
+        match at {
+            Ok(host) if caller.is_none() && pinned.is_empty() && !self.has_digest(pid) => {
+                self.adopt_at_home(pid, None, "its program is read");
+                self.after_reading(pid, true, move |tracer, _pinned| {
+                    let at = match tracer.processes.stopping(pid) {
+                        Some(_) => Err(Reason::StoppedAtExecve),
+                        None => host.check().map(|()| host),
+                    };
+                    tracer.begin_program(pid, None, Start { at, stops_at_end }, parts)
+                })
+            }
+            at => self.begin_program(pid, caller, Start { at, stops_at_end }, parts),
+        }
+    }
+
+    /// Resumes a program at home, or makes a deputy of it.
+    fn begin_program(
+        &mut self,
+        pid: i32,
+        caller: Option<Arc<DeputyThread>>,
+        Start { at, stops_at_end }: Start,
+        parts: Parts,
+    ) -> Result<()> {
         let at = at.map_err(|reason| ImageError::Stays { pid, reason });
         match at.and_then(|host| self.send_away(pid, caller.as_deref(), &host, parts)) {
             Ok(thread) => {

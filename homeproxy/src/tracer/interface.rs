@@ -65,9 +65,10 @@ impl Core {
         self.0.is_in_group_stop(pid)
     }
 
-    /// Whether the process migrates, or is being stopped for any reason.
+    /// Whether the process migrates, is being stopped for any reason, or waits for the files of its new program.
     pub(crate) fn is_busy(&self, pid: i32) -> bool {
         self.0.processes.get(pid).is_some_and(Process::is_busy)
+            || self.0.readings.contains_key(&pid)
     }
 
     /// Whether any process is busy or in transit, or all are [kept at home](Self::keep_all_home).

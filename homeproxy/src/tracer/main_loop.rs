@@ -30,6 +30,9 @@ impl Core {
                 self.finish_step(&mut features);
             }
             self.obey_orders(&mut features);
+            while self.0.finish_reading() {
+                self.finish_step(&mut features);
+            }
             let now = Instant::now();
             while let Some(step) = self.0.agenda.pop_due(now) {
                 self.0.agenda.push(step);

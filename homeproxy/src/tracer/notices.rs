@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
 use image::process_state::cpu_time::CpuTime;
+use image::process_state::mapped_files::Pinned;
 use image::schema::PendingSignal;
 use reasons::Reason;
 
@@ -162,6 +163,8 @@ pub(crate) struct Program {
     pub(super) pid: i32,
     /// The thread that has made the call, if it is a deputy's.
     pub(super) caller: Option<Arc<DeputyThread>>,
+    /// The digests of its files, if they have been read for it.
+    pub(super) pinned: Vec<Pinned>,
 }
 
 impl Program {

@@ -115,6 +115,17 @@ pub struct Digests {
     remembered: Option<Remembered>,
 }
 
+/// Keeps a digest that the metadata of its file do not prove, as long as it lives.
+pub struct Pinned(Arc<Digests>, Option<Version>);
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        if let Some(version) = &self.1 {
+            lock(&self.0.of_job).remove(version);
+        }
+    }
+}
+
 /// Hashes `file`, which has this version.
 fn examine(file: &File, version: &Version) -> io::Result<Known> {
     let digest = match version.bytes > FILE_BYTES_MAX {
@@ -154,6 +165,20 @@ impl Digests {
     pub fn of(&self, file: &File) -> io::Result<([u8; 32], u64)> {
         self.known(file, &|| false)
             .map(|known| (known.digest, known.bytes))
+    }
+
+    /// Reads the `file` of a program that is about to start, so that it is not read again until the result is dropped.
+    ///
+    /// # Errors
+    /// As [`of`](Self::of).
+    pub fn pin(self: &Arc<Self>, file: &File) -> io::Result<Pinned> {
+        let version = Version::of(file)?;
+        let known = self.known(file, &|| false)?;
+        if self.cached(&version).is_some() {
+            return Ok(Pinned(Arc::clone(self), None));
+        }
+        lock(&self.of_job).insert(version, Arc::new(Mutex::new(Some(known))));
+        Ok(Pinned(Arc::clone(self), Some(version)))
     }
 
     /// Whether `file` has the content that `saved` had, perhaps before a reboot. Of a large file only the metadata tell.
