@@ -6,8 +6,8 @@
 #   ./test.sh FILTER...                    only the tests that cargo-nextest finds by these words or options
 #   ./test.sh --long [MINUTES] [FILTER...] the soak: the tests of tests/soak.txt, or those of the filter, for 20 minutes
 #
-# Tests that are flaky or cannot run here are named at the end. With CI=true the latter fail, unless tests/optional.txt
-# lists the reason.
+# No test is retried. Those that cannot run here are named at the end. With CI=true they fail, unless
+# tests/optional.txt lists the reason.
 set -euo pipefail
 cd "$(dirname "$0")"
 

@@ -111,13 +111,12 @@ class Runners(unittest.TestCase):
         self.assertEqual(done.returncode, 7, done.stderr)
         self.assertRegex(done.stdout, r"^/proc/1 /proc/\d+\n$")
 
-    def test_the_gate_names_a_flaky_test_and_keeps_its_failure(self):
+    def test_the_gate_names_the_tests_that_could_not_run(self):
         report = """<s><testcase classname="a" name="steady"/><testcase classname="a" name="b::c">
-            <flakyFailure><system-err>its last events</system-err></flakyFailure></testcase></s>"""
+            <system-err>NOT RUN: it needs a tool</system-err></testcase></s>"""
         with contextlib.redirect_stdout(io.StringIO()) as said:
-            gate.show_flaky(ElementTree.fromstring(report), self.directory)
-        self.assertRegex(said.getvalue(), r"^FLAKY: a b::c\n.*a-b-c.txt\n$")
-        self.assertIn("its last events", (self.directory / "a-b-c.txt").read_text())
+            self.assertFalse(gate.show_skipped(ElementTree.fromstring(report)))
+        self.assertEqual(said.getvalue(), "SKIPPED (required): it needs a tool\n    a b::c\n")
 
 
 if __name__ == "__main__":

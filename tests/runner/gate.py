@@ -3,7 +3,6 @@ import collections
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from xml.etree import ElementTree
@@ -12,7 +11,6 @@ import suites
 
 # nextest keeps it below the workspace, wherever the target directory is.
 RESULTS = suites.ROOT / "target/nextest/gate/junit.xml"
-FLAKY = suites.ROOT / "target/flaky"
 
 
 def output_of(run):
@@ -45,16 +43,6 @@ def show_skipped(cases):
     return not required
 
 
-def show_flaky(cases, directory):
-    """Names the tests that have passed only at the second attempt, and keeps the output of the first."""
-    for case in cases:
-        for failure in case.iter("flakyFailure"):
-            directory.mkdir(parents=True, exist_ok=True)
-            kept = directory / (re.sub(r"\W+", "-", name_of(case)) + ".txt")
-            kept.write_text(output_of(failure))
-            print(f"FLAKY: {name_of(case)}\n    its failure is in {kept}")
-
-
 def main(selection):
     environment = dict(os.environ)
     if not selection:
@@ -62,7 +50,6 @@ def main(selection):
         # The harness then refuses moves by a timer and random faults.
         environment["HOMENODE_GATE"] = "1"
     RESULTS.unlink(missing_ok=True)
-    shutil.rmtree(FLAKY, ignore_errors=True)
     runner = f"target.'cfg(unix)'.runner=[{json.dumps(str(suites.ISOLATED))}]"
     command = ["cargo", "nextest", "run", "--workspace", "--profile=gate", "--config", runner, *selection]
     status = subprocess.run(command, cwd=suites.ROOT, env=environment, check=False).returncode
@@ -70,7 +57,6 @@ def main(selection):
         cases = list(ElementTree.parse(RESULTS).iter("testcase"))
         show_longest(cases)
         are_optional = show_skipped(cases)
-        show_flaky(cases, FLAKY)
         if not are_optional and os.environ.get("CI") == "true":
             return "required tests could not run; provide what they need, or list the reason in tests/optional.txt"
     return status
