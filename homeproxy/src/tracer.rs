@@ -15,6 +15,7 @@ mod deferred_signals;
 mod deputy_exit;
 mod detach;
 mod exec;
+mod failures;
 mod host_messages;
 mod interface;
 mod listing;
@@ -24,6 +25,7 @@ mod notices;
 mod orders;
 mod orphans;
 mod phases;
+mod program_files;
 mod restart;
 mod resume;
 mod shared_tables;
@@ -84,6 +86,8 @@ struct Tracer {
     held: Option<HeldCommand>,
     /// Newborn threads that have stopped before the event of their parent, which says whose they are.
     early: HashMap<i32, Deadline>,
+    /// New programs whose files are being read, by pid.
+    readings: HashMap<i32, program_files::Reading>,
     /// Interrupted calls that threads make again with a shorter timeout.
     shortenings: Shortenings,
     /// Why no process may leave home now.
@@ -99,14 +103,15 @@ type Task = Box<dyn FnOnce(&mut Tracer) -> Result<()>>;
 /// An item of the agenda.
 enum Step {
     Tell(Box<Notice>),
-    Run(Task),
+    /// A task about this thread.
+    Run(i32, Task),
     /// Only ends the wait.
     Nothing,
 }
 
 impl Step {
-    fn of(task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) -> Step {
-        Step::Run(Box::new(task))
+    fn of(tid: i32, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) -> Step {
+        Step::Run(tid, Box::new(task))
     }
 }
 
@@ -130,6 +135,7 @@ impl Tracer {
             is_command_over: false,
             held: None,
             early: HashMap::new(),
+            readings: HashMap::new(),
             shortenings: Shortenings::new(|_| true),
             curfew: None,
             reserved_signal: None,
@@ -157,16 +163,9 @@ impl Tracer {
         self.notify(Notice::Question(question));
     }
 
-    /// Runs `task` when the features have had the notices so far.
-    fn then(&mut self, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) {
-        self.agenda.push(Step::of(task));
-    }
-
-    /// Runs a `task` that fails if its process has been killed meanwhile (ESRCH), whose end is reported next.
-    fn attempt(&mut self, what: &str, task: impl FnOnce(&mut Tracer) -> Result<()>) {
-        if let Err(error) = task(self) {
-            tracing::debug!("{what}: {error}");
-        }
+    /// Runs a `task` about thread `tid` when the features have had the notices so far.
+    fn then(&mut self, tid: i32, task: impl FnOnce(&mut Tracer) -> Result<()> + 'static) {
+        self.agenda.push(Step::of(tid, task));
     }
 
     fn adopt(&mut self, tid: i32, pid: i32, thread: Option<Arc<DeputyThread>>) {
@@ -182,6 +181,7 @@ impl Tracer {
     /// The one way in which a thread leaves [`Tracer::tracees`].
     fn remove(&mut self, tid: i32) -> Option<Tracee> {
         self.notify(Notice::Gone(Gone::Thread(tid)));
+        self.readings.remove(&tid);
         self.tracees.remove(&tid)
     }
 
@@ -196,6 +196,8 @@ impl Tracer {
     }
 
     fn handle(&mut self, tid: i32, stop: Stop) {
+        // Only its end takes a process out of its stop at an execve.
+        self.readings.remove(&tid);
         let result = match stop {
             _ if self.is_detaching(tid) => self.detach(tid, stop),
             Stop::Signal(signal) => self.signal(tid, signal),
@@ -206,10 +208,7 @@ impl Tracer {
             Stop::Exit => self.exiting(tid),
             Stop::Seccomp => self.stopped_by_filter(tid),
         };
-        if let Err(error) = result {
-            // ESRCH: killed while stopped; its end is reported next.
-            tracing::debug!("thread {tid} at {stop:?}: {error}");
-        }
+        self.check(tid, "handle its stop", result);
         debug_assert!(self.has_matching_phase(tid), "thread {tid} at {stop:?}");
     }
 
@@ -229,7 +228,7 @@ impl Tracer {
         let Some(tracee) = self.remove(tid) else {
             return;
         };
-        self.leaves_children(tid, tracee.thread.as_deref());
+        self.leaves_children(tid, tracee.thread.as_deref(), status);
         if tracee.pid == tid {
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
@@ -254,7 +253,7 @@ impl Tracer {
             // The statistics were written when it was about to end, unless it was killed then.
             self.held = None;
             self.report(status);
-            self.then(|tracer| {
+            self.then(tid, |tracer| {
                 tracer.job.narrator.command_over();
                 Ok(())
             });
@@ -262,7 +261,12 @@ impl Tracer {
         if let Some(thread) = tracee.thread {
             self.job.deputies.remove(tid);
             thread.abandon();
+            if thread.deputy.is_withheld.load(Ordering::SeqCst) {
+                // Calls wait for the signals of all threads to be released, and this one's never will be.
+                self.signals_released(tracee.pid);
+            }
             if tracee.pid == tid {
+                thread.deputy.is_withheld.store(false, Ordering::SeqCst);
                 thread.deputy.host.tell(&ToHost::Kill { pid: tid });
                 if let Some(captured) = lock(&thread.deputy.image).as_ref() {
                     Self::withdraw(&thread.deputy.host, &captured.image);

@@ -65,9 +65,10 @@ impl Core {
         self.0.is_in_group_stop(pid)
     }
 
-    /// Whether the process migrates, or is being stopped for any reason.
+    /// Whether the process migrates, is being stopped for any reason, or waits for the files of its new program.
     pub(crate) fn is_busy(&self, pid: i32) -> bool {
         self.0.processes.get(pid).is_some_and(Process::is_busy)
+            || self.0.readings.contains_key(&pid)
     }
 
     /// Whether any process is busy or in transit, or all are [kept at home](Self::keep_all_home).
@@ -110,7 +111,7 @@ impl Core {
         start: Start,
         prepare: impl FnOnce(Option<&Host>) -> (Option<Invocation>, Parts),
     ) {
-        self.0.attempt("start a program", |tracer| {
+        self.0.attempt(program.pid, "start its program", |tracer| {
             tracer.start_program(program, start, prepare)
         });
     }
@@ -202,7 +203,7 @@ impl Core {
         self.0.curfew = reason;
     }
 
-    /// Keeps a process at home for this reason, and reports its [calls](super::Event::Call) once it resumes; `None` ends that.
+    /// Keeps a process at home for this reason, and reports its [calls](super::Question::Call) once it resumes; `None` ends that.
     pub(crate) fn watch(&mut self, pid: i32, reason: Option<Reason>) {
         if let Some(process) = self.0.processes.get_mut(pid) {
             process.watched_for = reason;
@@ -211,8 +212,15 @@ impl Core {
 
     /// Resumes a thread at home.
     pub(crate) fn resume(&mut self, thread: HeldThread) {
-        self.0.attempt("resume a thread", |tracer| {
+        self.0.attempt(thread.tid, "resume it", |tracer| {
             tracer.resume_call(thread.tid, thread.rest)
+        });
+    }
+
+    /// Resumes a thread of a watched process.
+    pub(crate) fn resume_watched(&mut self, thread: HeldThread) {
+        self.0.attempt(thread.tid, "resume it", |tracer| {
+            tracer.resume_at_home(thread.tid, thread.rest)
         });
     }
 
@@ -368,13 +376,13 @@ impl Core {
     /// Restores a guest at home if it [has its image](Self::has_image). Otherwise kills it, and tells its user.
     pub(crate) fn fail_guest(&mut self, pid: i32, reason: &Reason) {
         self.0
-            .attempt("take a guest back", |tracer| tracer.cannot(pid, reason));
+            .attempt(pid, "take it back", |tracer| tracer.cannot(pid, reason));
     }
 
     /// Restores a guest at home whose body has never run.
     pub(crate) fn bring_back(&mut self, pid: i32, reason: &Reason) {
         self.0
-            .attempt("take a guest back", |tracer| tracer.bring_back(pid, reason));
+            .attempt(pid, "take it back", |tracer| tracer.bring_back(pid, reason));
     }
 
     /// Kills a guest of whose body no report is to be expected.

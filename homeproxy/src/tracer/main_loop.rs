@@ -30,6 +30,9 @@ impl Core {
                 self.finish_step(&mut features);
             }
             self.obey_orders(&mut features);
+            while self.0.finish_reading() {
+                self.finish_step(&mut features);
+            }
             let now = Instant::now();
             while let Some(step) = self.0.agenda.pop_due(now) {
                 self.0.agenda.push(step);
@@ -66,7 +69,7 @@ impl Core {
             was_any = true;
             match step {
                 Step::Tell(notice) => features(self, *notice),
-                Step::Run(task) => self.0.attempt("a task", task),
+                Step::Run(tid, task) => self.0.attempt(tid, "continue it", task),
                 Step::Nothing => {}
             }
         }

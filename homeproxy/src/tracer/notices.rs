@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use image::interrupted_calls::Unfinished;
 use image::process_state::cpu_time::CpuTime;
+use image::process_state::mapped_files::Pinned;
 use image::schema::PendingSignal;
 use reasons::Reason;
 
@@ -102,10 +103,9 @@ pub(crate) enum Event {
     Ending {
         pid: i32,
     },
-    /// A thread of a [watched](Core::watch) process is stopped before or after a system call.
-    Call {
+    /// A process is about to receive SIGILL for an instruction that no node of the job executes.
+    UnknownInstruction {
         pid: i32,
-        tid: i32,
     },
     /// A call of a guest is to be interrupted.
     Interrupted {
@@ -145,6 +145,8 @@ pub(crate) enum Question {
     Images(Vec<Returned>),
     /// A thread at home has mapped memory that guests may use. [`Core::resume`].
     Attached(HeldThread, Attached),
+    /// A thread of the [watched](Core::watch) process `pid` is stopped before or after a system call. [`Core::resume_watched`].
+    Call { pid: i32, thread: HeldThread },
     /// A thread of a body has ended. [`Core::end_thread`], now or later.
     ThreadEnded(Arc<DeputyThread>),
     /// A body has ended with a wait status, or has failed. [`Core::end_guest`] or [`Core::fail_guest`], unless it is recovered.
@@ -161,6 +163,8 @@ pub(crate) struct Program {
     pub(super) pid: i32,
     /// The thread that has made the call, if it is a deputy's.
     pub(super) caller: Option<Arc<DeputyThread>>,
+    /// The digests of its files, if they have been read for it.
+    pub(super) pinned: Vec<Pinned>,
 }
 
 impl Program {
