@@ -38,6 +38,7 @@ use sys::pidfd;
 
 use crate::accounting::cpu_time::Accounts;
 use crate::job::Job;
+use crate::process::write_errors::WriteErrors;
 use crate::shared_memory::shared_files::SharedFiles;
 use crate::tracer::{Core, Event, Feature, Gone};
 use origin::Origin;
@@ -62,6 +63,7 @@ struct Sources {
     accounts: Arc<Accounts>,
     digests: Arc<Digests>,
     shared: Arc<SharedFiles>,
+    write_errors: Arc<WriteErrors>,
     /// The signal of `--checkpoint-on`.
     trigger: Option<i32>,
     /// Whether the job has `--survive`.
@@ -83,6 +85,7 @@ impl Checkpoints {
             accounts: Arc::clone(&job.accounts),
             digests: Arc::clone(&job.digests),
             shared: Arc::clone(&job.mapped.shared),
+            write_errors: Arc::clone(&job.write_errors),
             trigger: job.setup.checkpoint.as_ref().and_then(|of| of.signal),
             survives: job.setup.survive,
             keeps_ids: job.setup.keeps_ids,

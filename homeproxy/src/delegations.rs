@@ -21,7 +21,6 @@ pub(crate) mod replay;
 mod reservations;
 mod sample;
 mod view;
-pub(crate) mod write_errors;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};

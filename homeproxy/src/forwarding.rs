@@ -8,5 +8,6 @@ pub(crate) mod high_descriptors;
 pub(crate) mod large_calls;
 mod mappings;
 mod program_mask;
+mod recalling_calls;
 pub(crate) mod request_ids;
 pub(crate) mod server;

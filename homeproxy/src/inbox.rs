@@ -44,6 +44,8 @@ pub(crate) enum Order {
     Said { host: Arc<Host>, message: ToHome },
     /// Another process may write a file that the process may have mapped.
     FileChanges { pid: i32, why: Reason },
+    /// A call waits until the process is at home.
+    Recall { pid: i32, why: Reason },
     /// Move a process, or all of the job.
     Move {
         who: Movers,
@@ -70,8 +72,8 @@ pub(crate) enum Order {
         copy: Arc<Precopy>,
         result: Result<(), String>,
     },
-    /// A guest is about to map shared memory: check whether processes at home do.
-    WatchAttachers { done: Sender<()> },
+    /// Check the calls of processes at home: a guest is about to map shared memory, or a write has failed.
+    WatchCalls { done: Sender<()> },
     /// A host is lost.
     HostLost { host: Arc<Host>, reason: Reason },
     /// The core passes this on to the features.
@@ -228,7 +230,18 @@ pub(crate) struct Seen {
     pub(crate) is_moving: bool,
 }
 
+/// Longest wait for a tracer that is busy.
+const WATCH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
 impl Inbox {
+    /// Waits until the tracer sees the next call of each thread at home.
+    pub(crate) fn watch_calls(&self) {
+        let (done, is_done) = std::sync::mpsc::channel();
+        self.order(Order::WatchCalls { done });
+        // Longer only if the tracer is busy.
+        let _ = is_done.recv_timeout(WATCH_TIMEOUT);
+    }
+
     pub(crate) fn new(bell: Bell) -> Inbox {
         Inbox {
             bell,

@@ -26,8 +26,9 @@ use crate::files::distribution::Distribution;
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::files::mapped_files::Mapped;
 use crate::files::transfer::FilesAhead;
+use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::{Host, Hosts};
-use crate::process::parts::Parts;
+use crate::process::write_errors::WriteErrors;
 use crate::user_message;
 
 use crate::debuggers;
@@ -64,8 +65,9 @@ pub(crate) struct Job {
     pub(crate) accounts: Arc<Accounts>,
     /// System calls that were forwarded.
     pub(crate) calls: AtomicU64,
-    /// What only one module keeps for the job.
-    pub(crate) parts: Parts,
+    pub(crate) counted_moves: CountedMoves,
+    /// Errors of writes that had returned already.
+    pub(crate) write_errors: Arc<WriteErrors>,
     /// Signals that stay pending at home.
     pub(crate) signal_watch: Arc<SignalWatch>,
     /// Files of procfs that describe bodies.
@@ -153,7 +155,11 @@ impl Job {
             journal: Journal::new(&setup),
             narrator: Narrator::of(&setup),
             calls: 0.into(),
-            parts: Parts::default(),
+            counted_moves: CountedMoves::default(),
+            write_errors: Arc::new(WriteErrors::new({
+                let inbox = Arc::clone(&inbox);
+                move || inbox.watch_calls()
+            })),
             procfs: Procfs {
                 cpus: Cpus::new(&setup),
                 deputies: Arc::clone(&deputies),

@@ -3,5 +3,7 @@
 pub(crate) mod captured;
 pub(crate) mod deputies;
 pub(crate) mod deputy;
+pub(crate) mod former_body;
 pub(crate) mod kin;
 pub(crate) mod parts;
+pub(crate) mod write_errors;

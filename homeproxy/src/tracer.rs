@@ -17,6 +17,7 @@ mod detach;
 mod exec;
 mod host_messages;
 mod interface;
+mod late_errors;
 mod listing;
 mod main_loop;
 mod migration;
@@ -188,6 +189,7 @@ impl Tracer {
     /// Removes a thread that is not traced any more.
     fn forget(&mut self, tid: i32) {
         let pid = self.remove(tid).map_or(tid, |tracee| tracee.pid);
+        self.end_if_untold(pid);
         self.processes.detach_thread(pid, tid);
         if pid == tid {
             let was_killed = false;
@@ -233,6 +235,7 @@ impl Tracer {
         if tracee.pid == tid {
             self.job.mapped.release_of(tid);
             self.job.delegations.end_credit(tid);
+            self.job.write_errors.forget(tid);
             self.job.accounts.ended(tid);
             let (pid, was_killed) = (tid, libc::WIFSIGNALED(status));
             self.notify(Notice::Gone(Gone::Process { pid, was_killed }));

@@ -4,6 +4,7 @@ pub(crate) mod cache_writer;
 pub(crate) mod contents;
 pub(crate) mod delegations;
 mod download;
+pub(crate) mod eviction;
 pub(crate) mod large;
 pub(crate) mod peers;
 pub(crate) mod shared_objects;

@@ -168,6 +168,8 @@ pub(crate) struct Process {
     pub(crate) asks_cpu_time: AtomicBool,
     /// Whether it could lock more memory than its limit says when it came.
     pub(crate) lock_right: Right,
+    /// The soft RLIMIT_SIGPENDING of its deputy, once that was needed.
+    pub(crate) queue_limit: Mutex<Option<u64>>,
     /// Locks that it had when it came, if this node cannot hold them.
     pub(crate) unheld_locks: Option<Unheld>,
     /// The process has high descriptors ([`syscalls::descriptors`]), or may soon have some.
@@ -238,6 +240,7 @@ impl Process {
             is_counted: false,
             asks_cpu_time: AtomicBool::new(false),
             lock_right: Right::No,
+            queue_limit: Mutex::default(),
             unheld_locks: None,
             has_high: AtomicBool::new(false),
             is_guarded: AtomicBool::new(false),

@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 
 use protocol::Kind;
 use protocol::messages::control::{MORE_SIGNALS, ToHome};
-use sys::limits;
 use sys::proc_text::set_field;
 use sys::ptrace::SignalFields;
 use sys::ptrace::{self, SignalInfo};
@@ -258,12 +257,9 @@ fn refuse_to_terminal(home: &Home, threads: &[(Arc<Thread>, u64)]) -> bool {
 /// First of the signals that are queued, signal(7): several of one number may be pending.
 const FIRST_QUEUED: i32 = 32;
 
-/// Whether the kernel would refuse a signal with these details for RLIMIT_SIGPENDING. It never refuses kill(2).
-pub(crate) fn is_queue_full(process: &Process, info: &SignalInfo) -> bool {
-    let limit = || limits::get(process.outer.raw(), limits::RLIMIT_SIGPENDING);
-    info.signal() >= FIRST_QUEUED
-        && info.code() != libc::SI_USER
-        && limit().is_ok_and(|limit| lock(&process.incoming).len() as u64 >= limit.soft)
+/// Whether RLIMIT_SIGPENDING limits a signal with this `si_code`. The kernel never refuses kill(2).
+pub(crate) fn is_limited(signal: i32, code: i32) -> bool {
+    signal >= FIRST_QUEUED && code != libc::SI_USER
 }
 
 /// Whether `signal` is pending for this thread, or with `None` for its process.

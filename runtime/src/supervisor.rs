@@ -27,6 +27,7 @@ use crate::cpus::GuestCpus;
 use crate::files::cache_writer::CacheWriter;
 use crate::files::contents::Contents;
 use crate::files::delegations::Delegations;
+use crate::files::eviction::Evictor;
 use crate::files::large::LargeFiles;
 use crate::files::peers::Peers;
 use crate::files::shared_objects::SharedObjects;
@@ -156,6 +157,14 @@ impl Supervisor {
         home.send(&ready)
             .context("report to home that this node is ready")?;
         let threads = Arc::new(Threads::default());
+        let (cache, peers) = (store.map(CacheWriter::new), Peers::of(setup));
+        let evictor = Evictor {
+            files: Arc::clone(&files),
+            cache: cache.clone(),
+            peers: peers.clone(),
+            threads: Arc::clone(&threads),
+            has_thread: Mutex::default(),
+        };
         let supervisor = Supervisor {
             home,
             inbox: Inbox::new(bell),
@@ -186,10 +195,11 @@ impl Supervisor {
             userfaults,
             contents: Contents {
                 delegations: Arc::clone(&delegations),
-                peers: Peers::of(setup),
+                peers,
+                evictor: Arc::new(evictor),
                 locks: Mutex::default(),
                 files: Arc::clone(&files),
-                cache: store.map(CacheWriter::new),
+                cache,
             },
             files,
             large_files: LargeFiles::new(setup, bodies),

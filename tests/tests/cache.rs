@@ -185,3 +185,57 @@ fn a_walk_gets_attributes_ahead_and_sees_later_changes() {
         .expect("a count");
     assert!(round_trips < 700, "{round_trips}");
 }
+
+/// A guest maps and unmaps ten times the limit, while it keeps all descriptors open. Then it waits until its host holds no more
+/// than the limit and the slack of two evictions: in the cache, and in files without a name.
+fn maps_ten_times_the_limit(file_mib: usize) {
+    const LIMIT_MIB: usize = 16;
+    let cluster = Cluster::of(2, &format!("[guests]\ncache_mib = {LIMIT_MIB}"));
+    let cache = cluster.node(2).directory().join("state/cache");
+    let guest = format!(
+        r#"import glob, mmap, os, time
+def held():
+    links = glob.glob("/proc/[0-9]*/fd/*") + glob.glob("{cache}/*/*")
+    files = {{}}
+    for link in links:
+        try:
+            if os.path.realpath(link).startswith(("/memfd:homenode-file", "{cache}")):
+                status = os.stat(link); files[status.st_dev, status.st_ino] = status.st_blocks / 2048
+        except OSError: pass
+    return sum(files.values())
+def mapped(number):
+    fd = os.open(str(number), os.O_RDONLY); memory = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+    assert memory[-8:] == os.pread(fd, 8, len(memory) - 8)
+    return memory
+first, most = mapped(0), 0
+for number in range(1, {count}):
+    mapped(number).close(); most = max(most, held())
+assert {file_mib} <= most <= {LIMIT_MIB} * 1.25 + 3 * {file_mib}, most
+together = [mapped(number) for number in range(1, {count} // 2)]
+del together
+while held() > {LIMIT_MIB} * 1.25 + 2 * {file_mib}: time.sleep(0.1)
+assert os.getcwd() + "/0" in open("/proc/self/maps").read() and first[:8] == open("0", "rb").read(8)"#,
+        cache = cache.display(),
+        count = 10 * LIMIT_MIB / file_mib,
+    );
+    let said = in_work(
+        &cluster,
+        &format!(
+            "umask 077; for n in $(seq 0 {}); do echo $n > $n; truncate -s {file_mib}M $n; done
+            mosexec --on n2 --lock --verbose -- python3 -c '{guest}' 2>&1",
+            10 * LIMIT_MIB / file_mib
+        ),
+    );
+    assert!(!said.contains("moved home"), "{said}");
+}
+
+#[test]
+fn a_long_job_stays_within_the_limit() {
+    maps_ten_times_the_limit(2);
+}
+
+#[test]
+fn copies_in_memory_stay_within_the_limit() {
+    // Too large for an entry.
+    maps_ten_times_the_limit(5);
+}

@@ -1,6 +1,7 @@
 //! Whatever a program could have learned of, by any channel, its next call sees: `guests/apart_causality.c`.
+//! No state is lost when a move, an execve or a lost host hands it to another mechanism: `guests/handovers.c`.
 
-use homenode_tests::{Running, Way, guest, mosexec};
+use homenode_tests::{Case, Running, Status, Way, guest, guest_program, mosexec};
 
 /// Runs so many `histories` from `seed`, among processes that share `memory`. `places` has a node for each of the four,
 /// 1 being home; without it they run where `way` has them.
@@ -59,4 +60,72 @@ arrangements! {
 #[test]
 fn natively() {
     run(Way::Native, ("anonymous", None), &[], 1, 200);
+}
+
+/// Runs the history of `seed` with these `faults`, and compares it with the native run. The job may fail only if it `survives` the
+/// loss of hosts, and says that it has lost one.
+fn hand_over(seed: u32, steps: u32, faults: &str, survives: bool) {
+    let case = || {
+        Case::new([guest_program("handovers")])
+            .env("SEED", &seed.to_string())
+            .env("STEPS", &steps.to_string())
+    };
+    let native = Running::start(&case(), Way::Native).finish();
+    assert_eq!(native.status, Status::Exited(0));
+    let mut case = case()
+        .env(
+            "MIGRATE",
+            &mosexec().with_file_name("migrate").to_string_lossy(),
+        )
+        .env("HOMENODE_FAULT", faults);
+    if survives {
+        case = case.option("--survive");
+    }
+    let outcome = Running::start(&case, Way::AmongThree).finish();
+    let said = String::from_utf8_lossy(&outcome.stderr);
+    let context = format!("SEED={seed} STEPS={steps} HOMENODE_FAULT={faults}: {said}");
+    assert!(
+        outcome.problems.is_empty() && !said.contains("violation"),
+        "{:?} {context}",
+        outcome.problems
+    );
+    if !(survives && outcome.status != Status::Exited(0) && said.contains("is lost")) {
+        assert_eq!(
+            (outcome.status, outcome.stdout),
+            (native.status, native.stdout),
+            "{context}"
+        );
+    }
+}
+
+#[test]
+fn handovers_with_failing_writes() {
+    (1..4).for_each(|seed| hand_over(seed, 120, "write-back", false));
+}
+
+#[test]
+fn handovers_with_a_lost_host() {
+    for (seed, faults) in [
+        (4, "write-back,sent:2"),
+        (5, "fetched:4"),
+        (6, "write-back,result:150"),
+    ] {
+        hand_over(seed, 80, faults, true);
+    }
+}
+
+#[test]
+fn campaign_of_handovers() {
+    let moments = [
+        "fetched", "running", "result", "stopped", "sent", "answered",
+    ];
+    for (seed, moment) in (10..70).zip(moments.iter().cycle()) {
+        hand_over(seed, 300, "write-back", false);
+        let count = if *moment == "result" {
+            7 * seed
+        } else {
+            seed / 6
+        };
+        hand_over(seed, 150, &format!("write-back,{moment}:{count}"), true);
+    }
 }

@@ -112,6 +112,7 @@ fn every_guest_program_is_listed() {
     names.retain(|name| name != "clock_jumps" && !name.starts_with("apart_"));
     names.retain(|name| {
         ![
+            "handovers",
             "interrupted_calls",
             "life_cycle",
             "moved_state",

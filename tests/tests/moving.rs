@@ -619,3 +619,54 @@ in_both_suites! {
     a_process_that_cannot_be_restored_stays_away
     clocks_are_read_by_functions_that_another_kernel_does_not_have
 }
+
+#[test]
+fn a_program_that_gets_its_former_content_again_outlives_its_moves() {
+    let script = r#"for program in dash bash dash bash; do
+        cp /bin/$program program; ./program -c "for node in 3 2 3 1; do $0 \$\$ \$node 2> /dev/null; done; echo $program"
+    done"#;
+    let case = Case::script("sh", script).argument(mosexec().with_file_name("migrate"));
+    check(Way::AmongThree, &case.says("dash\nbash\ndash\nbash\n"));
+}
+
+#[test]
+fn a_process_that_no_node_can_restore_runs_on_at_home() {
+    let script = "$0 $$ 2 2> /dev/null; echo runs";
+    let case = Case::script("sh", script).argument(mosexec().with_file_name("migrate"));
+    let case = case
+        .env("HOMENODE_FAULT", "rebuild,restore")
+        .option("--embedded=2");
+    let outcome = Running::start(&case, Way::AtHome).finish();
+    assert_eq!(
+        (outcome.status.as_shell(), &*outcome.stdout),
+        (0, &b"runs\n"[..]),
+        "{outcome:?}"
+    );
+}
+
+/// The guest has threads, memory that would follow it, a pending signal, a timer and write credit.
+#[test]
+fn a_guest_that_neither_its_next_host_nor_home_can_restore_runs_on() {
+    let mut cluster = testbed::cluster::Cluster::of(2, "");
+    let join = cluster.node(1).invitation();
+    let words: Vec<&str> = join.iter().map(String::as_str).collect();
+    let broken = cluster.prepare("");
+    let _ = broken.mosctl(&[&words[..], &["--no-start"]].concat()).ok();
+    broken.launch(&[], &[("HOMENODE_FAULT", "rebuild")]);
+    cluster.await_up(3);
+    let guest = r#"import ctypes, os, signal, subprocess, threading
+memory, (r, w) = bytes(range(251)) * 40000, os.pipe()
+thread = threading.Thread(target=lambda: print(os.read(r, 1).decode())); thread.start()
+timer = ctypes.c_void_p(); ctypes.CDLL(None).timer_create(1, None, ctypes.byref(timer))
+signal.signal(signal.SIGALRM, lambda *_: os.write(w, b"!"))
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN]); signal.pthread_kill(threading.get_ident(), signal.SIGRTMIN)
+mover = subprocess.Popen(f"for i in 1 2; do read go; migrate {os.getpid()} n3 2> /dev/null; echo $?; done", shell=True, stdin=-1, stdout=-1, bufsize=0)
+out = os.open("out", os.O_WRONLY | os.O_CREAT)
+for _ in 1, 2:
+    os.write(out, b"a"); mover.stdin.write(b"\n"); print(int(mover.stdout.readline())); os.write(out, b"b")
+os.close(out); signal.alarm(1); thread.join()
+queued = iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None)
+print(open("out").read(), len(list(queued)), memory.count(7))"#;
+    let job = format!("HOMENODE_FAULT=restore mosexec --on n2 python3 -c '{guest}'");
+    assert_eq!(cluster.node(1).script(&job).ok(), "1\n1\n!\nabab 1 40000\n");
+}

@@ -1,6 +1,6 @@
 //! Writes that a host answers itself lose no error.
 
-use homenode_tests::{Case, Outcome, Running, Status, Way};
+use homenode_tests::{Case, Outcome, Running, Status, Way, mosexec};
 
 fn run(case: &Case) -> (Outcome, String) {
     let outcome = Running::start(case, Way::Elsewhere).finish();
@@ -38,6 +38,88 @@ fn a_failed_write_that_no_call_reports_fails_the_process() {
         said.contains("could not write") && said.contains("/out"),
         "{said}"
     );
+}
+
+/// Ways in which a process gets from one mechanism to the next, after its write has failed.
+const HANDOVERS: [&str; 5] = [
+    "move(1)",
+    "move(1); move(3)",
+    "move(3)",
+    "import mmap; mmap.mmap(os.open('/dev/zero', os.O_RDONLY), 1, mmap.MAP_PRIVATE, mmap.PROT_READ)",
+    "move(1); import threading; threading.Thread(target=move, args=[1]).start()",
+];
+
+/// Returns status and output of a process whose write fails, and which then does `more`.
+fn after_failure(more: &str, faults: &str) -> (i32, String) {
+    let script = format!(
+        "def move(node): os.system(f'{} {{os.getpid()}} {{node}} 2> /dev/null')
+def errno(call, *arguments):
+    try: call(*arguments)
+    except OSError as error: return error.errno
+{more}",
+        mosexec().with_file_name("migrate").display()
+    );
+    let case = failing(&script).env("HOMENODE_FAULT", faults);
+    let outcome = Running::start(&case, Way::AmongThree).finish();
+    assert_eq!(outcome.problems, Vec::<String>::new());
+    (
+        outcome.status.as_shell(),
+        String::from_utf8_lossy(&outcome.stdout).into_owned(),
+    )
+}
+
+#[test]
+fn a_failed_write_follows_its_process() {
+    for handover in HANDOVERS {
+        let ends = |more: &str| after_failure(&format!("{handover}\n{more}"), "write-back");
+        assert_eq!(ends(""), (74, String::new()), "{handover}");
+        let calls = "print(errno(os.write, fd, b'b'), errno(os.fsync, fd), os.fstat(fd).st_size)";
+        assert_eq!(ends(calls), (0, "5 None 0\n".into()), "{handover}");
+    }
+}
+
+#[test]
+fn a_failed_write_follows_an_execve_that_starts_at_home() {
+    let ends = |more| after_failure(more, "write-back,executed");
+    assert_eq!(ends("os.execlp('true', 'true')").0, 74);
+    assert_eq!(ends("os.execlp('sh', 'sh', '-c', 'exit 3')").0, 3);
+    let closes = "os.set_inheritable(fd, True)
+os.execlp('perl', 'perl', '-MPOSIX', '-e', f'POSIX::close({fd}) or print $! + 0')";
+    assert_eq!(ends(closes), (0, "5".into()));
+}
+
+#[test]
+fn a_failed_write_belongs_to_the_open_file() {
+    for place in ["", "move(1)"] {
+        let ends = |more: &str| after_failure(&format!("{place}\n{more}"), "write-back");
+        let duplicate = "d = os.dup(fd); print(errno(os.fsync, d), errno(os.fsync, fd))";
+        assert_eq!(ends(duplicate), (0, "5 None\n".into()), "{place}");
+        let others = "again = errno(os.close, os.open('out', os.O_WRONLY))
+os.dup2(os.open('other', os.O_WRONLY | os.O_CREAT), fd); print(again, errno(os.close, fd))";
+        assert_eq!(ends(others), (74, "None None\n".into()), "{place}");
+        let child = "if not os.fork(): os._exit(errno(os.fsync, fd) or 0)
+print(os.wait()[1] >> 8, errno(os.fsync, fd))";
+        assert_eq!(ends(child), (0, "5 5\n".into()), "{place}");
+    }
+}
+
+#[test]
+fn a_parent_at_home_learns_of_the_failed_write_of_its_child() {
+    let script = "errno(os.fsync, fd); move(1); written = 0
+if not os.fork():
+    move(2)
+    while os.fstat(fd).st_size == os.lseek(fd, 0, os.SEEK_END) == written:
+        written += os.write(fd, b'b')
+    os._exit(0)
+os.wait(); print(errno(os.fsync, fd))";
+    assert_eq!(after_failure(script, "write-back").1, "5\n");
+}
+
+#[test]
+fn a_file_with_a_failed_write_is_closed_with_its_last_descriptor() {
+    let script = "import fcntl; fcntl.flock(fd, fcntl.LOCK_EX); os.dup2(0, fd)
+print(errno(fcntl.flock, os.open('out', os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB))";
+    assert_eq!(after_failure(script, "write-back"), (74, "None\n".into()));
 }
 
 /// Each write that has returned is in the file when the disk is full, whoever fills it.

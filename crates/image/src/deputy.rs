@@ -19,7 +19,7 @@ use crate::ImageError;
 use crate::inject::ALL_SIGNALS_BUT_TRAP;
 use crate::inject::answers::Answers;
 use crate::inject::batches::Maker;
-use crate::inject::{Injector, Loan};
+use crate::inject::{Injector, Loan, is_sent};
 use crate::process_state::pending_signals::{forgotten, queue_own, take_all};
 use crate::process_state::{cpu_time, cpu_timers, landlock, memory_locks, memory_policy};
 use crate::schema::{
@@ -202,8 +202,9 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
             pid,
             reason: Reason::NoRoomForWindow,
         })?;
-    let _limits = raise_limits(pid)?;
-    let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"))?;
+    let _limits = raise_limits(pid).map_err(|error| error.leaves_whole(pid))?;
+    let lines = crate::capture::maps::read(pid).map_err(step("read the mappings"));
+    let lines = lines.map_err(|error| error.leaves_whole(pid))?;
     let mut injector =
         Injector::begin(pid, Loan::of(pid, &lines)?).map_err(step("take over the main thread"))?;
     if image.has_locks() {
@@ -215,11 +216,16 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
         .map(|index| map_window_by(&mut injector, pid, first + index * WINDOW_STRIDE))
         .collect::<Result<Vec<_>, _>>();
     if windows.is_err() {
+        for index in 0..count as u64 {
+            let unmapped =
+                injector.take_back(first + index * WINDOW_STRIDE, GEOMETRY.bytes() as u64);
+            unmapped.map_err(step("remove the window"))?;
+        }
         let locked = memory_locks::restore_by(&mut injector, image);
         locked.map_err(step("lock its memory"))?;
     }
     injector.end_keeping_signals(pid)?;
-    let windows = windows?;
+    let windows = windows.map_err(|error| error.leaves_whole(pid))?;
     let mut slots = Vec::new();
     for (index, thread) in image.threads.iter().enumerate() {
         let standing = &windows[index / GEOMETRY.slots];
@@ -471,7 +477,7 @@ fn run_to_trap(pid: i32, signals: &mut Vec<i32>) -> Result<Registers, ImageError
     loop {
         ptrace::resume(pid, 0).map_err(step("run"))?;
         match ptrace::await_stop(pid).map_err(step("wait"))? {
-            Stop::Signal(libc::SIGTRAP) => {
+            Stop::Signal(libc::SIGTRAP) if !is_sent(pid).map_err(step("read a signal"))? => {
                 return ptrace::registers(pid).map_err(step("read the registers"));
             }
             Stop::Signal(signal) => signals.push(signal),

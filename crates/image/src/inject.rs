@@ -11,7 +11,7 @@ use std::io;
 
 use reasons::Reason;
 use sys::confinement;
-use sys::ptrace::{self, Registers, Stop};
+use sys::ptrace::{self, Registers, SignalFields, Stop};
 use sys::seccomp::{Listener, NOWHERE};
 use sys::vm;
 use zerocopy::IntoBytes;
@@ -83,6 +83,11 @@ pub(crate) fn syscall_instruction(pid: i32, start: u64, end: u64) -> Option<u64>
         .windows(2)
         .position(|pair| pair == [0x0f, 0x05])?;
     Some(start + at as u64)
+}
+
+/// Whether a process has sent the signal at which thread `tid` is stopped. The SIGTRAP of a step comes from the kernel.
+pub(crate) fn is_sent(tid: i32) -> io::Result<bool> {
+    Ok(ptrace::signal_info(tid)?.code() <= libc::SI_USER)
 }
 
 /// Has the main thread of the stopped process `pid` make the calls of `ask`, and leaves it as it was.
@@ -188,7 +193,7 @@ pub struct Injector {
     /// Former contents of the scratch memory, if it is in use. Other threads may run, so it must
     /// not be written without need.
     scratch: Option<[u8; SCRATCH_BYTES]>,
-    /// Signals that cannot be blocked: SIGSTOP.
+    /// Signals that cannot be blocked: SIGSTOP, and a SIGTRAP that a process has sent.
     taken: Vec<i32>,
 }
 
@@ -274,7 +279,7 @@ impl Injector {
     fn await_stop(&mut self) -> io::Result<bool> {
         let stop = ptrace::await_stop(self.tid)?;
         if let Stop::Signal(signal) = stop
-            && signal != libc::SIGTRAP
+            && (signal != libc::SIGTRAP || is_sent(self.tid)?)
         {
             self.taken.push(signal);
         }

@@ -62,6 +62,13 @@ impl ImageError {
         matches!(self, ImageError::Step { source, .. } if source.raw_os_error() == Some(libc::ESRCH))
     }
 
+    /// Marks an error as harmless: nothing has changed in process `pid`, which resumes where it is unless it has ended.
+    #[must_use]
+    pub fn leaves_whole(self, pid: i32) -> ImageError {
+        let reason = self.reason();
+        ImageError::Stays { pid, reason }
+    }
+
     /// Why the process stays because of this error.
     pub fn reason(&self) -> Reason {
         match self {

@@ -49,6 +49,8 @@ pub struct Store {
     /// Limit for it and the partitions beside it.
     bytes_max: u64,
     added: AtomicU64,
+    /// Bytes of the limit that its user needs for files in memory.
+    left: AtomicU64,
     is_local: OnceLock<bool>,
 }
 
@@ -109,6 +111,7 @@ impl Store {
             directory,
             bytes_max,
             added: 0.into(),
+            left: 0.into(),
             is_local: OnceLock::new(),
         })
     }
@@ -198,20 +201,36 @@ impl Store {
                 AtFlags::AT_SYMLINK_FOLLOW,
             )?,
         }
-        let taken = file.metadata()?.len().next_multiple_of(4096);
+        self.count(file.metadata()?.len().next_multiple_of(4096));
+        Ok(())
+    }
+
+    /// Counts bytes that have been `taken` of the limit, and restores it if that is due.
+    fn count(&self, taken: u64) {
         if self.added.fetch_add(taken, Relaxed) + taken > self.bytes_max / SLACK_PART {
             self.trim();
         }
-        Ok(())
+    }
+
+    /// The limit for this partition and those beside it.
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Leaves so many `bytes` of the limit to files that are kept outside the cache, instead of the last such number.
+    pub fn leave_room(&self, bytes: u64) {
+        let former = self.left.swap(bytes, Relaxed);
+        self.count(bytes.saturating_sub(former));
     }
 
     /// Restores the size limit. A runtime that has given up root sees its own partition only, and its daemon all.
     pub fn trim(&self) {
         self.added.store(0, Relaxed);
         let root = self.directory.join("..");
+        let bytes_max = self.bytes_max.saturating_sub(self.left.load(Relaxed));
         match fs::read_dir(&root) {
-            Ok(_) => trim(&root, self.bytes_max),
-            Err(_) => evict(entries(&self.directory).collect(), self.bytes_max),
+            Ok(_) => trim(&root, bytes_max),
+            Err(_) => evict(entries(&self.directory).collect(), bytes_max),
         }
     }
 }

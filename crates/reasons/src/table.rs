@@ -205,4 +205,8 @@ reasons! {
     Guest(node: String, pid: i32) => Lasting, "guest", "its home is node {node}, as process {pid}";
     Failed(error: String) => Lasting, OTHER, "{error}";
     FailedForNow(error: String) => Momentary, OTHER, "{error}";
+
+    // A call that is right only while the process is at home.
+    Sealing => Lasting, "shared-memory", "a memfd that it has mapped is being sealed";
+    MapFiles => Lasting, OTHER, "a directory /proc/PID/map_files is in use";
 }

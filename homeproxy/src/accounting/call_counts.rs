@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use syscalls::NR_MAX;
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Counts by the number of the call.
 pub(crate) struct CallCounts(Box<[AtomicU64]>);
@@ -38,7 +38,12 @@ impl CallCounts {
     }
 }
 
-impl Part for Arc<CallCounts> {}
+impl Part for Arc<CallCounts> {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Carried(Arc::clone);
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     /// Its forwarded calls by name. The next program of the process continues to count.

@@ -166,6 +166,21 @@ impl Accounts {
         account.tell(image);
     }
 
+    /// Undoes [`passes_on`](Self::passes_on) of an image with this CPU time of process and threads: the same body continues.
+    pub(crate) fn takes_back(&self, pid: i32, (spent, threads): &(CpuTime, Vec<(i32, CpuTime)>)) {
+        let take = |share: &mut Share, spent: &CpuTime| {
+            let CpuTime { user_ns, system_ns } = &mut share.elsewhere;
+            *user_ns = user_ns.saturating_sub(spent.user_ns);
+            *system_ns = system_ns.saturating_sub(spent.system_ns);
+        };
+        let mut of = lock(&self.of);
+        let account = of.entry(pid).or_default();
+        take(&mut account.own, spent);
+        for (tid, spent) in threads {
+            take(account.threads.entry(*tid).or_default(), spent);
+        }
+    }
+
     /// Adds the time used on other nodes to the image of a process, for a checkpoint. Returns that of the children
     /// that it has waited for.
     pub(crate) fn saved(&self, image: &mut Image, is_guest: bool) -> CpuTime {

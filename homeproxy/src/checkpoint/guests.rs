@@ -58,10 +58,6 @@ impl Guest {
             image.filters.is_empty(),
             "it runs under a seccomp filter of its own"
         );
-        ensure!(
-            !leader.deputy.write_errors().has_any(),
-            "one of its writes has failed, and it has not learned that yet"
-        );
         for number in image.shared.iter_mut().filter(|of| **of < FIRST_AT_HOME) {
             let next = FIRST_NUMBER + numbers.0.len() as u64;
             let key = (leader.deputy.host.number, *number);

@@ -10,7 +10,7 @@ use image::checkpoint::schema::Extent;
 use sys::thread::lock;
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// The first part of the contents of a checkpoint.
 pub(crate) struct Spool {
@@ -31,6 +31,11 @@ pub(crate) struct Intake {
 struct Diversion(Mutex<Option<Arc<Intake>>>);
 
 impl Part for Diversion {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+
     fn close(&self) {
         *lock(&self.0) = None;
     }

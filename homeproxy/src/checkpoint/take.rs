@@ -225,6 +225,10 @@ impl Taking<'_> {
             other => other.into(),
         };
         capture::may_leave(pid, self.sources.accounts.counts(pid)).map_err(in_words)?;
+        ensure!(
+            !self.sources.write_errors.is_untold(pid),
+            "one of its writes has failed, and it has not learned that yet"
+        );
         let stopped = &self.members.stopped;
         let (mut image, timers) = match &stopped[&pid] {
             Stopped::Guest(guest) => {

@@ -203,13 +203,12 @@ fn read(job: &Job, host: &Host, (id, file): (DelegationId, &File), offset: u64, 
     });
 }
 
-/// Makes a write of a guest. After an error the descriptor's next write, fsync or close fails, as on NFS.
+/// Makes a write of a guest. After an error a [later call](crate::process::write_errors) fails, as on NFS.
 fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) {
-    // An error means that the process has been killed.
-    let Ok(file) = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from) else {
+    let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
         return;
     };
-    let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
+    let Some(file) = file_of(job, deputy, fd) else {
         return;
     };
     deputy.traffic().add_bytes(0, data.len() as u64);
@@ -236,7 +235,7 @@ fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) 
 fn truncate(job: &Job, deputy: &Deputy, fd: i32, bytes: u64) {
     if let Some(length) = job.delegations.reservations.length((deputy.pid, fd))
         && bytes <= length.most.load(SeqCst)
-        && let Ok(file) = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from)
+        && let Some(file) = file_of(job, deputy, fd)
     {
         length.is_cut.store(true, SeqCst);
         length.least.fetch_min(bytes, SeqCst);
@@ -247,6 +246,18 @@ fn truncate(job: &Job, deputy: &Deputy, fd: i32, bytes: u64) {
     }
 }
 
+/// Returns the open file that a logged operation changes. Without it the operation has failed.
+fn file_of(job: &Job, deputy: &Deputy, fd: i32) -> Option<File> {
+    let file = pidfd::getfd(deputy.pidfd.as_fd(), fd).map(File::from);
+    file.inspect_err(|error| {
+        // The process has been killed.
+        if !matches!(error.raw_os_error(), Some(libc::ESRCH | libc::EBADF)) {
+            fail(job, deputy, fd, error);
+        }
+    })
+    .ok()
+}
+
 /// Whether a call has failed for lack of disk space.
 pub(crate) fn lacks_room(errno: Option<i32>) -> bool {
     matches!(errno, Some(libc::ENOSPC | libc::EDQUOT))
@@ -255,8 +266,8 @@ pub(crate) fn lacks_room(errno: Option<i32>) -> bool {
 fn fail(job: &Job, deputy: &Deputy, fd: i32, error: &io::Error) {
     job.delegations.revoke_credit();
     let errno = error.raw_os_error().unwrap_or(libc::EIO);
-    if deputy.write_errors().add(fd, errno) {
-        let pid = deputy.pid;
+    let (pid, file) = (deputy.pid, pidfd::getfd(deputy.pidfd.as_fd(), fd));
+    if job.write_errors.add(pid, file.ok().map(File::from), errno) {
         let name = std::fs::read_link(format!("/proc/{pid}/fd/{fd}")).unwrap_or_default();
         let text = format!(
             "process {pid} could not write {}: {error}; its write has returned already, so the file is incomplete. \

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
-use sys::proc_text::fdinfo::FdInfo;
-use sys::proc_text::{descriptors, processes, status_field};
+use sys::proc_text::{descriptors, processes};
+
+use crate::process::kin::{expects_descriptors, is_of_job};
 
 /// A regular file that a process has open.
 #[derive(Debug, Clone, Copy)]
@@ -57,17 +57,6 @@ fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
         })
     };
     Ok(descriptors(pid)?.filter_map(open).collect())
-}
-
-fn is_of_job(pid: i32) -> bool {
-    let status = sys::proc_text::status(pid);
-    status_field(&status, "TracerPid:")
-        .is_some_and(|tid| Path::new("/proc/self/task").join(tid).exists())
-}
-
-/// Whether descriptors wait in a socket of process `pid`.
-fn expects_descriptors(pid: i32) -> bool {
-    FdInfo::all(pid).is_ok_and(|mut all| all.any(|info| info.has_queued_descriptors()))
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
         DeputyCall::Close(fd) => {
             let result = plain(thread, libc::SYS_close, [fd]);
             job.mapped.shared.recheck_reach();
+            job.write_errors.close_unused();
             result
         }
         DeputyCall::Seek { fd, offset } => {

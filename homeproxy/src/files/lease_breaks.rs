@@ -82,11 +82,13 @@ fn wait_for_breaks(watch: &Watch, mapped: &Mapped) {
     }
 }
 
-/// Whether `call` fails if we have its file open, or any file of its mount.
+/// Whether `call` fails if we have its file open, or any file of its mount; or begins a watch that would hear us close one.
 pub(crate) fn minds_open_files(call: &WireCall<'_>) -> bool {
     let [_, command, kind, ..] = call.args.map(|arg| arg as i32);
     match i64::from(call.nr) {
         libc::SYS_fcntl => (command, kind) == (libc::F_SETLEASE, libc::F_WRLCK),
+        libc::SYS_inotify_add_watch => kind as u32 & libc::IN_CLOSE_NOWRITE != 0,
+        libc::SYS_fanotify_mark => call.args[2] & libc::FAN_CLOSE_NOWRITE != 0,
         nr => nr == libc::SYS_umount2,
     }
 }

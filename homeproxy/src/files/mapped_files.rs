@@ -32,10 +32,11 @@ use nix::fcntl::{FcntlArg, fcntl};
 use reasons::{HomeCall, Reason};
 use sys::lease;
 use sys::limits;
-use sys::maps::MappedInode;
+use sys::maps::{MappedInode, mapped_inode};
 use sys::thread::lock;
 
 use crate::files::file_systems::is_local;
+use crate::files::memfds;
 use crate::files::writers::{self, Identity};
 use crate::inbox::{Inbox, Order};
 use crate::shared_memory::shared_files::{Mapper, SharedFiles, Wanted};
@@ -185,6 +186,7 @@ impl Mapped {
             sys::executable::try_map(file.as_fd()).map_err(errno)?;
         }
         match kind {
+            libc::S_IFREG if memfds::has_huge_pages(file) => return home("huge pages"),
             libc::S_IFREG => {}
             libc::S_IFCHR | libc::S_IFBLK => return home("a device"),
             // TCP maps what it receives, without a copy.
@@ -256,6 +258,7 @@ impl Mapped {
         }
         let known = kept.get(&inode);
         let hold = match known {
+            _ if memfds::can_change(&file) => Hold::Written,
             Some(known) if known.breaking => Hold::Written,
             Some(known) if known.leased => Hold::Leased,
             _ => watcher.map_or(Hold::Unknown, |watcher| take(&file, watcher)),
@@ -302,12 +305,18 @@ impl Mapped {
     }
 
     /// Retains the files of a program that process `pid` has just executed.
-    pub(crate) fn offer(&self, pid: i32, image: &Image) {
+    ///
+    /// # Errors
+    /// One has been removed or replaced since. Neither a host nor home could restore the process then.
+    pub(crate) fn offer(&self, pid: i32, image: &Image) -> Result<(), Reason> {
         for identity in &image.files {
-            let Ok(file) = mapped_files::open(&identity.path) else {
-                continue;
-            };
-            let Ok(meta) = file.metadata() else { continue };
+            let changed = || Reason::MappedFileChanged(identity.path.clone());
+            let file = mapped_files::open(&identity.path).map_err(|_| changed())?;
+            let meta = file.metadata().map_err(|_| changed())?;
+            let is_mapped = || mapped_inode(file.as_fd()).is_ok_and(|of| of == identity.mapped());
+            if meta.ino() != identity.inode && !is_mapped() {
+                return Err(changed());
+            }
             let mut kept = lock(&self.kept);
             let entry = kept
                 .entry((meta.dev(), meta.ino()))
@@ -321,6 +330,7 @@ impl Mapped {
             entry.identity.clone_from(identity);
             entry.by.insert(pid);
         }
+        Ok(())
     }
 
     /// Retains a file of a running process that is about to migrate.

@@ -7,11 +7,12 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
 use image::capture::maps;
-use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use sys::file_systems::{self, OVERLAYFS};
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
 use sys::proc_text::processes;
+
+use super::memfds;
 
 /// Permissions of a link in `/proc/PID/fd` to a file that is open for reading and writing.
 const READ_AND_WRITE: u32 = 0o600;
@@ -30,8 +31,8 @@ pub(crate) fn is_open_for_writing(file: &File, watcher: i32) -> Option<bool> {
 /// the descriptor that memfd_create(2) returns, and a mapping on overlayfs, which counts for the file in the upper layer.
 /// Processes of other users cannot be checked without privilege.
 pub(crate) fn has_hidden_writer(file: &File) -> bool {
-    if is_changeable_memfd(file) {
-        return Identity::of(file).map_or(true, |file| file.any_writer(|_| false).is_some());
+    if memfds::can_change(file) {
+        return true;
     }
     if file_systems::kind(file).is_ok_and(|kind| kind != OVERLAYFS) {
         return false;
@@ -40,14 +41,6 @@ pub(crate) fn has_hidden_writer(file: &File) -> bool {
         return true;
     };
     mapped_for_writing().any(|written| written == inode)
-}
-
-/// Whether `file` is in memory, has no name, and lacks a seal that keeps its content or length as they are.
-fn is_changeable_memfd(file: &File) -> bool {
-    let fixed = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW;
-    fcntl(file, FcntlArg::F_GET_SEALS)
-        .is_ok_and(|seals| !SealFlag::from_bits_retain(seals).contains(fixed))
-        && file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
 
 /// Returns the inodes of all shared mappings that can be written, or be made so.
@@ -75,6 +68,8 @@ pub(crate) fn may_be_written(pid: i32, addresses: Range<u64>) -> bool {
 pub(crate) struct Identity {
     of_stat: (u64, u64),
     of_maps: MappedInode,
+    /// Every user of a [memfd](memfds) counts as a writer: it can open the file again, or pass it on.
+    is_memfd: bool,
 }
 
 impl Identity {
@@ -85,16 +80,22 @@ impl Identity {
         Ok(Identity {
             of_stat: (meta.dev(), meta.ino()),
             of_maps: mapped_inode(file.as_fd())?,
+            is_memfd: memfds::is_memfd(file),
         })
     }
 
     /// A file in memory, which has the same numbers in both.
-    pub(crate) fn in_memory(of_maps: MappedInode) -> Identity {
+    pub(crate) fn in_memory(of_maps: MappedInode, is_memfd: bool) -> Identity {
         let (major, minor) = of_maps.device;
         Identity {
             of_stat: (libc::makedev(major, minor), of_maps.inode),
             of_maps,
+            is_memfd,
         }
+    }
+
+    pub(crate) fn is_memfd(&self) -> bool {
+        self.is_memfd
     }
 
     /// Device and inode as maps shows them.
@@ -125,6 +126,7 @@ impl Identity {
     }
 
     fn is_used_by(&self, pid: i32, rights: u32) -> bool {
+        let rights = if self.is_memfd { 0 } else { rights };
         let is_open = |link: fs::DirEntry| {
             let mode = link.metadata().map_or(0, |meta| meta.mode());
             // An error means that it has just been closed.
@@ -143,7 +145,8 @@ impl Identity {
         let mut lines = text.lines().filter(|line| line.contains(&inode));
         lines.any(|line| {
             maps::parse_line(line).is_some_and(|line| {
-                line.shared && line.prot & libc::PROT_WRITE != 0 && line.mapped() == self.of_maps
+                let is_written = line.shared && line.prot & libc::PROT_WRITE != 0;
+                (is_written || self.is_memfd) && line.mapped() == self.of_maps
             })
         })
     }

@@ -14,25 +14,18 @@ use crate::api::migrate::migrate;
 use crate::inbox::Movers;
 use crate::job::Job;
 use crate::process::deputy::DeputyThread;
-use crate::process::parts::Part;
 
 /// Interval at which a call checks whether its host has begun the move.
 const LOOK_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Progress of a job through the numbers of `--move-at`.
 #[derive(Default)]
-struct CountedMoves {
+pub(crate) struct CountedMoves {
     calls: AtomicU64,
     /// The highest that count has been.
     reached: AtomicU64,
     /// Held during a move, so that none is refused because of the one before.
     turn: Mutex<()>,
-}
-
-impl Part for CountedMoves {}
-
-fn progress(job: &Job) -> &CountedMoves {
-    job.parts.get()
 }
 
 /// Counts `call`, which has the number `request` on its lane, and moves its process if that is due. Returns whether the call is
@@ -47,8 +40,8 @@ pub(super) fn interrupt(
     if job.setup.move_at.is_empty() || call.is_internal() {
         return false;
     }
-    let count = progress(job).calls.fetch_add(1, SeqCst) + 1;
-    let is_new = progress(job).reached.fetch_max(count, SeqCst) < count;
+    let count = job.counted_moves.calls.fetch_add(1, SeqCst) + 1;
+    let is_new = job.counted_moves.reached.fetch_max(count, SeqCst) < count;
     let mut numbers = job.setup.move_at.iter();
     let Some(step) = numbers.position(|at| is_new && *at == count) else {
         return false;
@@ -56,7 +49,7 @@ pub(super) fn interrupt(
     let stops = stops(step, thread.deputy.host.node, job.setup.nodes);
     let (job, pid) = (Arc::clone(job), thread.deputy.pid);
     let mover = sys::thread::spawn("counted-move", STACK_BYTES, move || {
-        let _turn = lock(&progress(&job).turn);
+        let _turn = lock(&job.counted_moves.turn);
         for node in stops {
             let why = format!("forwarded call {count}");
             let moved = migrate(&job, Movers::with(pid), &node.to_string(), Some(&why));
@@ -76,7 +69,10 @@ pub(super) fn interrupt(
 pub(super) fn note_result(job: &Job, call: &WireCall<'_>, result: i64) {
     if !job.setup.move_at.is_empty() && !call.is_internal() && RESTARTS.contains(&result) {
         let one_less = |count: u64| count.checked_sub(1);
-        let _ = progress(job).calls.fetch_update(SeqCst, SeqCst, one_less);
+        let _ = job
+            .counted_moves
+            .calls
+            .fetch_update(SeqCst, SeqCst, one_less);
     }
 }
 

@@ -12,13 +12,18 @@ use sys::pidfd;
 use syscalls::wire::WireCall;
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// The latest result of getppid; 0: not called yet.
 #[derive(Default)]
 struct LastParent(AtomicI32);
 
-impl Part for LastParent {}
+impl Part for LastParent {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 /// Returns the result of `call` if it is known without the deputy.
 pub(crate) fn answer(deputy: &Deputy, call: &WireCall<'_>) -> Option<i64> {

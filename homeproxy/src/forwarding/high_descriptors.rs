@@ -8,13 +8,19 @@ use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Whether a deputy was seen with high descriptors.
 #[derive(Default)]
 struct HasHigh(AtomicBool);
 
-impl Part for HasHigh {}
+/// Each image makes home [search](find) the descriptors again.
+impl Part for HasHigh {
+    const FORK: Fate<Self> = Fate::Carried(|of| HasHigh(of.0.load(Ordering::SeqCst).into()));
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 /// Another process with the same table may make some unseen.
 fn has_high(deputy: &Deputy) -> bool {

@@ -8,7 +8,7 @@
 //!
 //! | point | features |
 //! |---|---|
-//! | before the call: [`program_mask`], [`Server::before`] | the mask for an execve, pending signals, files that home has open |
+//! | before the call: [`recalling_calls`], [`program_mask`], [`Server::before`] | processes that it needs at home, the mask for an execve, pending signals, files that home has open |
 //! | around it | [`admission`] by the journal of the process's recovery |
 //! | behind it, in the same batch: [`run`] | high descriptors, pending signals |
 //! | instead of the call: [`getppid::answer`], [`procfs::execute`] | getppid, `/proc/PID` of guests, the CPUs of hosts |
@@ -37,7 +37,9 @@ use crate::delegations::{asks, log};
 use crate::files::{lease_breaks, pipes};
 use crate::forwarding::end::End;
 use crate::forwarding::request_ids::Requests;
-use crate::forwarding::{counted_moves, getppid, high_descriptors, large_calls, program_mask};
+use crate::forwarding::{
+    counted_moves, getppid, high_descriptors, large_calls, program_mask, recalling_calls,
+};
 use crate::hosts::host::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -140,6 +142,19 @@ impl Server<'_> {
             return self.answer_call(frame, thread, (&call, None), ERESTARTNOINTR, slot);
         }
         thread.begins();
+        match recalling_calls::wait(self.job, thread, &call, frame.request) {
+            Some(GONE) => return self.answer(frame, GONE, None),
+            Some(result) => {
+                let mut slot = thread.own_slot();
+                // The answer has the call's buffers as they came.
+                if !call.wants_own_mapping() {
+                    let base = thread.place.address + slot.data_offset();
+                    call.place(slot.data(), base);
+                }
+                return self.answer_call(frame, thread, (&call, None), result, slot);
+            }
+            None => {}
+        }
         program_mask::set_by(&call, thread.tid, &self.job.inbox);
         let mut request = Request {
             tid: thread.tid,
@@ -156,8 +171,9 @@ impl Server<'_> {
         };
 
         self.before(&call, thread, &mut slot);
-        let late_error = thread.deputy.write_errors().take(&call);
-        let is_made = late_error.is_none() || i64::from(call.nr) == libc::SYS_close;
+        let (caller, nr) = ((thread.deputy.pid, thread.tid), i64::from(call.nr));
+        let late_error = self.job.write_errors.take(caller, nr, call.args[0] as i32);
+        let is_made = late_error.is_none() || nr == libc::SYS_close;
         let result = procfs::execute(&self.job.procfs, thread, &mut slot, &call).or_else(|| {
             let result = is_made.then(|| self.execute(&call, thread, &mut slot, frame.request))?;
             self.after(&call, thread, &mut slot, result);
@@ -321,6 +337,7 @@ impl Server<'_> {
         getppid::learn(&thread.deputy, call, result);
         procfs::note(&self.job.procfs, thread, call, result, slot);
         self.job.mapped.shared.note(call, thread.deputy.pid);
+        self.job.write_errors.note_call(call.nr.into());
         let (accounts, pid) = (&self.job.accounts, thread.deputy.pid);
         accounts.add_to(pid, call, result, slot.data());
     }

@@ -24,10 +24,8 @@ const HOME: NodeId = NodeId(HOME_NODE as u64);
 /// Returns the host of the guest that has executed `program`, if that must not even wait at home.
 fn bound_to(program: &Program) -> Option<u32> {
     let deputy = program.deputy()?;
-    // Only a guest's call or exit can report a write that has failed late. At home a guest would get its seccomp filters from the
-    // kernel, and could never leave again.
-    (deputy.write_errors().has_any() || !lock(&deputy.filters).is_empty())
-        .then_some(deputy.host.node)
+    // At home a guest would get its seccomp filters from the kernel, and could never leave again.
+    (!lock(&deputy.filters).is_empty()).then_some(deputy.host.node)
 }
 
 impl Placement {
@@ -78,7 +76,6 @@ impl Placement {
     fn place_now(&mut self, core: &mut Core, program: Program) {
         let (pid, deputy) = (program.pid(), program.deputy());
         let drives = self.parallelism.as_ref().is_some_and(|all| all.drives(pid));
-        let owes_error = deputy.is_some_and(|deputy| deputy.write_errors().has_any());
         let bound_to = bound_to(&program);
         if let Some(host) = self.claim_for_named_host(core, pid, bound_to) {
             self.start(core, program, Ok(host));
@@ -95,7 +92,7 @@ impl Placement {
             None => {
                 self.note_program(pid, drives);
                 Some(match deputy {
-                    _ if drives && core.has_started() && !owes_error => Err(Reason::Drives),
+                    _ if drives && core.has_started() => Err(Reason::Drives),
                     Some(deputy) => Ok(Arc::clone(&deputy.host)),
                     None => self.node.host(),
                 })

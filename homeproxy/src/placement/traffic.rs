@@ -9,7 +9,7 @@ use protocol::Kind;
 use sys::thread::lock;
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Requests after which a lane's bytes are counted, which takes a system call. Young lanes are counted each time.
 const COUNT_EVERY: u64 = 16;
@@ -98,7 +98,12 @@ impl LaneCounter {
     }
 }
 
-impl Part for GuestTraffic {}
+impl Part for GuestTraffic {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     /// Traffic of its present program on its present host.

@@ -11,6 +11,7 @@ use reasons::Reason;
 use sys::thread::{Ranked, lock};
 
 use super::deputy::{Deputy, DeputyThread};
+use super::parts::Part;
 use crate::hosts::host::Host;
 use crate::lock_order::SIGNALS;
 use threads::Threads;
@@ -114,13 +115,14 @@ impl Deputies {
             || now.is_none_or(|now| !Arc::ptr_eq(&now.deputy, &thread.deputy))
     }
 
-    /// Drops the image of a `body` that runs on `host`. Returns `false` if its process has another body by now, or none.
+    /// Drops the image and the predecessor of a `body` that runs on `host`. Returns `false` if its process has another body by now, or none.
     pub(crate) fn body_runs(&self, host: &Arc<Host>, body: BodyId) -> bool {
         let thread = self.thread_at(host, body.pid);
         let current = thread.filter(|thread| thread.deputy.body == body);
         match current {
             Some(thread) => {
                 *lock(&thread.deputy.image) = None;
+                thread.deputy.fallback().close();
                 true
             }
             None => false,

@@ -10,11 +10,13 @@ use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
 use image::restore::at_home::{self, Returning};
 use protocol::messages::control::BodyId;
+use reasons::Reason;
 use sys::thread::{Ranked, RankedGuard, lock};
 use sys::window::{Slot, Window};
 
 use super::captured::Captured;
 use super::parts::Parts;
+use super::write_errors::WriteErrors;
 use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
 
@@ -101,6 +103,10 @@ pub(crate) struct Deputy {
     pub(crate) filters: Mutex<Vec<Filter>>,
     /// Calls that its body has forwarded from its present host.
     pub(crate) calls: AtomicU64,
+    /// When and why it has last had to stay on its host, for a reason that lasts.
+    pub(crate) refusal: Mutex<Option<(Instant, Reason)>>,
+    /// Those of its job.
+    pub(crate) write_errors: Arc<WriteErrors>,
     /// What features keep for it.
     pub(crate) parts: Parts,
 }
@@ -150,6 +156,7 @@ impl Deputy {
         host: &Arc<Host>,
         pidfd: OwnedFd,
         places: Vec<Place>,
+        write_errors: &Arc<WriteErrors>,
     ) -> Deputy {
         Deputy {
             pid: body.pid,
@@ -170,6 +177,8 @@ impl Deputy {
             delegable: Delegable::All,
             filters: Mutex::default(),
             calls: 0.into(),
+            refusal: Mutex::default(),
+            write_errors: Arc::clone(write_errors),
             parts: Parts::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! How processes are related, as the kernel tells.
 
+use sys::proc_text::fdinfo::FdInfo;
 use sys::proc_text::status_field;
 use sys::{process, ptrace};
 
@@ -32,4 +33,17 @@ pub(crate) fn twin(pid: i32, others: &[i32]) -> Option<i32> {
         Err(error) => error.raw_os_error() != Some(libc::ESRCH),
     };
     others.iter().find(is_twin).copied()
+}
+
+/// Whether this home proxy traces process `pid`.
+pub(crate) fn is_of_job(pid: i32) -> bool {
+    let tracer = sys::proc_text::status_number(pid, "TracerPid:");
+    tracer.is_some_and(|tid| std::fs::exists(format!("/proc/self/task/{tid}")).unwrap_or(false))
+}
+
+/// Whether descriptors wait in a socket of process `pid`, unix(7).
+pub(crate) fn expects_descriptors(pid: i32) -> bool {
+    let is_socket = |link: &std::path::Path| link.to_string_lossy().starts_with("socket:");
+    let mut sockets = sys::proc_text::links(pid).filter(|(_, link)| is_socket(link));
+    sockets.any(|(fd, _)| FdInfo::of(pid, fd).is_ok_and(|info| info.has_queued_descriptors()))
 }

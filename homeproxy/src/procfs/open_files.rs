@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,7 +15,7 @@ use sys::thread::lock;
 
 use crate::cpus::files::CpuFile;
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Most texts that one process may have read in part.
 pub(super) const TEXTS_MAX: usize = 16;
@@ -35,8 +35,8 @@ pub(crate) struct OpenFiles {
 pub(crate) type Text = (i32, String, Vec<u8>);
 
 impl OpenFiles {
-    /// Returns those of a child, or of the same process after an execve.
-    pub(crate) fn inherit(&self) -> OpenFiles {
+    /// Returns those of a child, or of the same process after an execve or a move.
+    fn inherit(&self) -> OpenFiles {
         let noted = lock(&self.noted).clone();
         OpenFiles {
             any: AtomicBool::new(!noted.is_empty()),
@@ -69,7 +69,7 @@ impl OpenFiles {
 
     /// The process runs at home again, and is still stopped: what it has read in part continues
     /// there. The kernel has computed the place in these files from the memory of the deputy.
-    pub(crate) fn continue_at_home(&self, process: BorrowedFd<'_>) {
+    fn continue_at_home(&self, process: BorrowedFd<'_>) {
         for (fd, link, text) in lock(&self.texts).drain(..) {
             if let Err(error) = reposition(process, fd, &link, &text) {
                 tracing::debug!("continue {link} at descriptor {fd}: {error}");
@@ -169,7 +169,13 @@ impl Named {
     }
 }
 
-impl Part for OpenFiles {}
+impl Part for OpenFiles {
+    const FORK: Fate<Self> = Fate::Carried(OpenFiles::inherit);
+    const EXECVE: Fate<Self> = Fate::Carried(OpenFiles::inherit);
+    const MOVE: Fate<Self> = Fate::Carried(OpenFiles::inherit);
+    const HOME: AtHome<Self> =
+        AtHome::Applied(|files, deputy| files.continue_at_home(deputy.pidfd.as_fd()));
+}
 
 impl Deputy {
     /// Its open descriptors of procfs.

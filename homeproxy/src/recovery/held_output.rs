@@ -99,7 +99,6 @@ fn open(deputy: Subject<'_>, fd: i32) -> Option<(Arc<Stream>, usize)> {
     };
     let stream = Stream {
         pid: deputy.pid,
-        fd,
         file,
         is_file: meta.is_file(),
         errors: Arc::clone(deputy.write_errors),

@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use sys::thread::{SMALL_STACK_BYTES, lock};
 
-use crate::delegations::write_errors::WriteErrors;
+use crate::process::write_errors::WriteErrors;
 use crate::user_message;
 
 /// Time between two attempts to write to a full descriptor that another process has made nonblocking.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// A copy of descriptor `fd` of process `pid`.
+/// A copy of a descriptor of process `pid`.
 pub(super) struct Stream {
     pub(super) pid: i32,
-    pub(super) fd: i32,
     pub(super) file: File,
     pub(super) is_file: bool,
     pub(super) errors: Arc<WriteErrors>,
@@ -94,7 +93,7 @@ impl Piece {
 impl Stream {
     fn fail(&self, error: &std::io::Error) {
         let (pid, errno) = (self.pid, error.raw_os_error().unwrap_or(libc::EIO));
-        if self.is_file && self.errors.add(self.fd, errno) {
+        if self.is_file && self.errors.add(pid, self.file.try_clone().ok(), errno) {
             let text = format!(
                 "process {pid} could not write its output: {error}; its write has returned already, so the file is \
                  incomplete. With --no-write-behind the write itself fails"

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use image::process_state::mapped_files::FileIdentity;
 
 use super::Recovery;
-use crate::delegations::write_errors::WriteErrors;
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
+use crate::process::write_errors::WriteErrors;
 
 /// The deputy whose calls are journaled.
 #[derive(Clone, Copy)]
@@ -24,7 +24,13 @@ pub(crate) struct Subject<'a> {
 /// Finds a file that a snapshot has mapped.
 pub(crate) type FindFile<'a> = &'a dyn Fn(&FileIdentity) -> Option<Arc<File>>;
 
+/// A snapshot shows one program on one host. Held output is written before a handover.
 impl Part for Recovery {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+
     fn close(&self) {
         self.end();
         // Its journal has files open.
@@ -44,7 +50,7 @@ impl Deputy {
             pid: self.pid,
             pidfd: self.pidfd.as_fd(),
             shares_descriptors: self.shares_descriptors,
-            write_errors: self.write_errors(),
+            write_errors: &self.write_errors,
         }
     }
 }

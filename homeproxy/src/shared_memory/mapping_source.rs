@@ -11,12 +11,11 @@ use image::process_state::{mapped_files, shared_memory};
 use reasons::Reason;
 use sys::maps::mapped_inode;
 
+use crate::files::memfds;
 use crate::files::writers::{Identity, may_be_written};
 
 /// Ending of a name in maps that the file does not have any more.
 const NAMELESS: &str = " (deleted)";
-/// Name of memfd_create(2) in maps.
-const MEMORY_FILE: &str = "/memfd:";
 /// Name of System V shared memory in maps.
 const SYSTEM_V: &str = "/SYSV";
 
@@ -55,9 +54,13 @@ pub(crate) fn find(pid: i32, along: &[i32], line: &Line) -> Result<Source, Reaso
     if let Some(file) = processes.find_map(|pid| opened_by(pid, line).filter(is_it)) {
         return Ok(Source::File(file));
     }
-    if line.name.starts_with(MEMORY_FILE) || is_in_memory(line.device) {
+    let is_memfd = memfds::is_name(&line.name);
+    if is_memfd {
+        memfds::check_anonymous(line.has(b"mw")).map_err(Reason::Unshareable)?;
+    }
+    if is_memfd || is_in_memory(line.device) {
         let leaves = |other| other == pid || along.contains(&other);
-        return match Identity::in_memory(line.mapped()).writer(leaves) {
+        return match Identity::in_memory(line.mapped(), is_memfd).writer(leaves) {
             Some(other) => Err(Reason::Unshareable(format!(
                 "process {other} has it open, too"
             ))),

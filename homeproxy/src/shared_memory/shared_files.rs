@@ -166,6 +166,13 @@ impl SharedFiles {
         self.is_used() && lock(&self.state).find(meta).is_some()
     }
 
+    /// Returns the guests that may write the file with this metadata through a mapping.
+    pub(crate) fn writers_of(&self, meta: &Metadata) -> Vec<i32> {
+        let state = lock(&self.state);
+        let written = state.find(meta).filter(|(_, object)| object.is_written);
+        written.map_or_else(Vec::new, |(_, object)| object.by.iter().copied().collect())
+    }
+
     /// Returns the contents of an object of `host`, by its number in an image. To open them again would end its sharing.
     pub(crate) fn contents(&self, host: &Arc<Host>, number: u64) -> Option<Contents> {
         let state = lock(&self.state);

@@ -16,7 +16,7 @@ use crate::inbox::{Destination, Done, Request};
 use crate::job::Job;
 use crate::launch;
 use crate::process::deputy::Deputy;
-use crate::process::parts::{Part, Parts};
+use crate::process::parts::{AtHome, Fate, Part, Parts};
 use crate::tracer::Core;
 
 /// Attempts to move a parent, which may just be forking, and the time between two.
@@ -45,7 +45,13 @@ pub(crate) fn await_parent(job: &Job, worker: &Deputy, file: &File) {
 #[derive(Default)]
 struct SharingParent(Option<i32>);
 
-impl Part for SharingParent {}
+/// Only a program that has just started searches for its parent's memory.
+impl Part for SharingParent {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Given;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     pub(crate) fn sharing_parent(&self) -> Option<i32> {

@@ -116,6 +116,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         &host,
         pidfd,
         vec![place.clone()],
+        &job.write_errors,
     ));
     let bound = Arc::new(DeputyThread::new(BOUND, deputy, place, slot));
     job.deputies.insert(&bound);

@@ -16,8 +16,7 @@ use super::{Event, Result, Tracer};
 use crate::accounting::fact::Fact;
 use crate::process::deputy::{Deputy, DeputyThread};
 use crate::process::kin;
-use crate::process::parts::Parts;
-use crate::signals::pending::set::Waiting;
+use crate::process::parts::{Handover, Parts};
 use node::api::job::HOME_NODE;
 
 impl Tracer {
@@ -79,9 +78,10 @@ impl Tracer {
         } else {
             let places = lock(&parent.deputy.places).clone();
             Arc::new(Deputy {
-                parts: Parts::default()
-                    .with(parent.deputy.proc_files().inherit())
-                    .with(Waiting::new(parent.deputy.waiting().set())),
+                parts: parent
+                    .deputy
+                    .parts
+                    .hand_over(Handover::Fork, Parts::default()),
                 lacks_body: true.into(),
                 delegable: parent.deputy.delegable,
                 ..Deputy::new(
@@ -89,6 +89,7 @@ impl Tracer {
                     &parent.deputy.host,
                     pidfd::open(child)?,
                     places,
+                    &self.job.write_errors,
                 )
             })
         };

@@ -7,9 +7,9 @@ use sys::window::{Call, Slot};
 
 use super::resume::Resume;
 use super::{Event, Result, Tracer};
-use crate::delegations::write_errors;
 use crate::inbox::Order;
 use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::write_errors;
 use crate::tracer::tracee::Ending;
 
 impl Tracer {
@@ -32,7 +32,7 @@ impl Tracer {
         };
         let ending = if libc::WIFSIGNALED(wait_status) {
             Ending::Signal(libc::WTERMSIG(wait_status))
-        } else if wait_status == 0 && thread.deputy.write_errors().has_any() {
+        } else if wait_status == 0 && self.job.write_errors.is_untold(pid) {
             Ending::Code(write_errors::STATUS)
         } else {
             Ending::Code(libc::WEXITSTATUS(wait_status))

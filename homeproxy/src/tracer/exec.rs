@@ -21,7 +21,7 @@ use super::migration::to_host::stays;
 use super::resume::Resume;
 use super::{Event, Program, Question, Result, Start, Tracer, home_options, options_at_home};
 use crate::accounting::fact::Fact;
-use crate::process::parts::Parts;
+use crate::process::parts::{Handover, Parts};
 use crate::user_message;
 
 use crate::hosts::Host;
@@ -51,6 +51,7 @@ impl Tracer {
             ptrace::set_signal_mask(pid, mask)?;
         }
         self.job.mapped.release_of(pid);
+        self.job.write_errors.close_unused();
 
         let recall = self.processes.recall_mut(pid);
         let stops = recall.map(|recall| std::mem::take(&mut recall.stops));
@@ -143,6 +144,7 @@ impl Tracer {
                         reason: &error.reason(),
                     },
                 );
+                self.job.mapped.release_of(pid);
                 self.job.mapped.shared.runs_at_home(pid);
                 if pid == self.job.setup.target && self.job.setup.node != HOME_NODE {
                     let narrator = &self.job.narrator;
@@ -243,7 +245,8 @@ impl Tracer {
         image.placement = self.job.next_placement();
         let mut pages = Vec::with_capacity(image.page_bytes() as usize);
         capture::pages(&image, pid, &mut pages)?;
-        self.job.mapped.offer(pid, &image);
+        let offered = self.job.mapped.offer(pid, &image);
+        offered.map_err(|reason| stays(pid, reason))?;
         let step = |doing| ImageError::step(doing, pid);
         let options = home_options(&self.job) | options::EXITKILL;
         ptrace::set_options(pid, options).map_err(step("set the tracing options"))?;
@@ -267,18 +270,13 @@ impl Tracer {
                 page_bytes: pages.len() as u64,
             },
         );
-        let proc_files = match caller {
-            Some(caller) => caller.deputy.proc_files().inherit(),
-            None => OpenFiles::find(pid),
-        };
         // A guest that executes a program stays where it is.
         let calls = caller.map_or(0, |caller| caller.deputy.calls.load(Ordering::Relaxed));
-        let mut parts = parts.with(proc_files).with(waiting);
-        if let Some(DeputyThread { deputy: old, .. }) = caller {
-            parts = parts
-                .with(Arc::clone(old.write_errors()))
-                .with(Arc::clone(old.call_counts()));
-        }
+        let parts = parts.with(waiting);
+        let parts = match caller {
+            Some(caller) => caller.deputy.parts.hand_over(Handover::Execve, parts),
+            None => parts.with(OpenFiles::find(pid)),
+        };
         let place = Place { window, address };
         let body = BodyId {
             pid,
@@ -296,7 +294,13 @@ impl Tracer {
             delegable,
             calls: calls.into(),
 
-            ..Deputy::new(body, host, pidfd, vec![place.clone()])
+            ..Deputy::new(
+                body,
+                host,
+                pidfd,
+                vec![place.clone()],
+                &self.job.write_errors,
+            )
         });
         for signal in signals {
             // Send it again, so that it stops the deputy and is passed on.

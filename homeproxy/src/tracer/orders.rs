@@ -27,6 +27,7 @@ impl Tracer {
                 self.recall_home(pid, why, false)
             }
             Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
+            Order::Recall { pid, why } => self.recall_home(pid, why, true),
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
             Order::Feature(request) => self.ask(Question::Request(request)),
             Order::HoldSignals { pid } => self.block_signals(pid),
@@ -37,7 +38,7 @@ impl Tracer {
             Order::Return(returned) => self.image_arrived(*returned),
             Order::Arrived { arrival, result } => self.postcopy_in_over(&arrival, &result),
             Order::Preceded { copy, result } => self.precopy_out_over(&copy, result),
-            Order::WatchAttachers { done } => {
+            Order::WatchCalls { done } => {
                 self.watch_attachers();
                 let _ = done.send(());
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use image::interrupted_calls::wait_start::Seen;
 
+use super::late_errors::LateError;
 use crate::process::deputy::DeputyThread;
 
 /// A traced thread.
@@ -41,6 +42,8 @@ pub(super) struct Tracee {
     pub(super) passing_stop: Option<PassingStop>,
     /// System calls of the thread that are still checked for ptrace(2), mmap(2) and shmat(2).
     pub(super) watched: Option<Watched>,
+    /// The failure that its call under way at home reports.
+    pub(super) late_error: Option<LateError>,
     /// Whether it is in a call, at home, that returns CPU time.
     pub(super) asks_cpu_time: bool,
 

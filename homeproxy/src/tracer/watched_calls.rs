@@ -1,4 +1,4 @@
-//! Threads at home whose system calls are checked: for ptrace(2) ([`detach`](super::detach)), for a feature, and for mappings of
+//! Threads at home whose system calls are checked: for ptrace(2) ([`detach`](super::detach)), for a feature, for [failed writes](super::late_errors), and for mappings of
 //! memory that guests use. That last check comes behind the call: a guest that maps the memory later then finds the thread's mapping.
 
 use image::interrupted_calls::{Unfinished, wait_start};
@@ -36,13 +36,17 @@ impl Tracer {
     /// new, or was on a host until now, where all calls are seen.
     pub(super) fn watch_calls(&mut self, tid: i32) {
         let pid = self.process_of(tid);
-        let is_watched = self.job.mapped.shared.can_be_attached()
-            || self.is_watched_by_feature(pid)
-            || self.can_trace(pid);
+        let is_watched =
+            self.watches_all() || self.is_watched_by_feature(pid) || self.can_trace(pid);
         let watched = is_watched.then(Watched::anew);
         if let Some(tracee) = self.tracees.get_mut(&tid) {
             tracee.watched = watched;
         }
+    }
+
+    /// Whether any thread at home could map memory of guests, or has to report a failed write.
+    fn watches_all(&self) -> bool {
+        self.job.mapped.shared.can_be_attached() || self.job.write_errors.has_any()
     }
 
     pub(super) fn is_watched(&self, tid: i32) -> bool {
@@ -83,8 +87,10 @@ impl Tracer {
         }
 
         watched.stops_left -= 1;
-        if watched.stops_left == 0 {
-            let lasts = self.job.mapped.shared.can_be_attached() || is_reported;
+        let is_last = watched.stops_left == 0;
+        let is_failing = self.report_late_error(tid, regs)?;
+        let lasts = is_last && (self.watches_all() || is_reported || is_failing);
+        if is_last && let Some(tracee) = self.tracees.get_mut(&tid) {
             tracee.watched = lasts.then(Watched::anew);
         }
         if is_to_trace {
@@ -115,7 +121,7 @@ impl Tracer {
             .is_some_and(|process| process.watched_for.is_some())
     }
 
-    /// Checks the calls of all threads at home from now on: a guest is about to share memory that they could map.
+    /// Checks the calls of all threads at home from now on, as long as [that is needed](Self::watches_all).
     pub(super) fn watch_attachers(&mut self) {
         for tid in Vec::from_iter(self.tracees.keys().copied()) {
             let Some(tracee) = self
@@ -140,9 +146,9 @@ impl Tracer {
         }
     }
 
-    /// Checks the calls of a new thread, or a new program, if it could map memory of guests.
+    /// Checks the calls of a new thread, or a new program, if those of all are checked.
     pub(super) fn watch_attacher(&mut self, tid: i32) {
-        if self.job.mapped.shared.can_be_attached() {
+        if self.watches_all() {
             self.watch_calls(tid);
         }
     }

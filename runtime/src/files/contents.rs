@@ -19,6 +19,7 @@ use vfs::messages::DATA_MAX;
 use super::cache_writer::CacheWriter;
 use super::delegations::Delegations;
 use super::download::{self, Download};
+use super::eviction::Evictor;
 use super::peers::Peers;
 use crate::forwarding::client::CallLane;
 
@@ -27,6 +28,7 @@ pub(crate) struct Contents {
     pub(crate) cache: Option<Arc<CacheWriter>>,
     pub(crate) delegations: Arc<Delegations>,
     pub(crate) peers: Option<Arc<Peers>>,
+    pub(crate) evictor: Arc<Evictor>,
     /// A lock for each digest, held while that content is searched or fetched.
     pub(crate) locks: Mutex<HashMap<[u8; 32], Arc<Mutex<()>>>>,
 }
@@ -130,7 +132,10 @@ impl Contents {
             .iter()
             .try_for_each(|piece| copy.write_all(piece))
             .ok()?;
-        self.files.adopt(wanted, copy).ok()
+        self.files
+            .adopt(wanted, copy)
+            .inspect(|_| self.evict_if_due())
+            .ok()
     }
 
     /// Returns the content of `wanted` if a guest has written it.
@@ -143,7 +148,15 @@ impl Contents {
     fn in_turn<T>(&self, wanted: &FileIdentity, work: impl FnOnce() -> T) -> T {
         let own = Arc::clone(lock(&self.locks).entry(wanted.digest).or_default());
         let _turn = lock(&own);
-        work()
+        let result = work();
+        self.evict_if_due();
+        result
+    }
+
+    fn evict_if_due(&self) {
+        if self.evictor.evict_if_due() {
+            lock(&self.locks).retain(|_, turn| Arc::strong_count(turn) > 1);
+        }
     }
 
     fn search(&self, wanted: &FileIdentity) -> Option<Arc<File>> {

@@ -1,7 +1,7 @@
 //! Mapped files between the hosts of one job. A host passes on a file while it is still arriving, to whoever has home's
 //! [`Ticket`] for it. The connection comes by the port of the node daemon.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
@@ -47,6 +47,7 @@ pub(crate) struct Peers {
 /// A file that peers may fetch.
 pub(super) struct Offer {
     file: File,
+    digest: [u8; 32],
     bytes: u64,
     secret: Secret,
     arrived: Mutex<u64>,
@@ -125,6 +126,7 @@ impl Peers {
             .then_some(())?;
         let offer = Arc::new(Offer {
             file: File::open(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?,
+            digest: *digest,
             bytes,
             secret: Secret::from_bytes(ticket.secret),
             arrived: 0.into(),
@@ -132,6 +134,12 @@ impl Peers {
         });
         lock(&self.offers).insert(ticket.name, Arc::clone(&offer));
         Some(offer)
+    }
+
+    /// Closes the offered files that are not in transit, and whose digests are not among those `kept`.
+    pub(super) fn withdraw_all_but(&self, kept: &HashSet<[u8; 32]>) {
+        lock(&self.offers)
+            .retain(|_, offer| kept.contains(&offer.digest) || Arc::strong_count(offer) > 1);
     }
 
     fn listen(self: &Arc<Self>, id: &[u8; 32]) -> std::io::Result<()> {

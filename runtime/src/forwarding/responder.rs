@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use sys::seccomp::Listener;
 use sys::thread::lock;
@@ -43,6 +43,17 @@ impl Responder<'_> {
             Responder::Traced(_, thread) => lock(&thread.state).lent = Some(Arc::clone(file)),
         }
         Ok(())
+    }
+
+    /// Replaces the file that an earlier call has found as descriptor `fd`, so that its space can be freed. Nobody but the
+    /// process itself can close a descriptor.
+    pub(crate) fn uninstall(self, fd: i32) {
+        static EMPTY: LazyLock<io::Result<File>> =
+            LazyLock::new(|| sys::memfd::create(c"homenode-empty"));
+        if let (Responder::Notified(listener, id), Ok(empty)) = (self, &*EMPTY) {
+            // After a failure the file stays until its number is used again.
+            let _ = listener.install(id, empty.as_fd(), fd);
+        }
     }
 
     /// See [`Listener::hold`].

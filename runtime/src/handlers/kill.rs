@@ -5,13 +5,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use libc::{SI_TKILL, SI_USER};
+use sys::limits::RLIMIT_SIGPENDING;
 use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
+use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 
-use crate::forwarding::own_calls::USER;
+use crate::forwarding::own_calls::{GET_LIMIT, USER};
 use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
 use crate::guest::{Sent, Thread};
+use crate::guest_memory::{OWN, Scratch};
 use crate::signals;
 
 /// Longest time a process may take to die of its own signal.
@@ -42,6 +45,13 @@ pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         return worker.forward(thread, row, args);
     }
     let threads = worker.supervisor.threads.of(own);
+    let code = if tid == 0 { SI_USER } else { SI_TKILL };
+    if tid != 0 && !threads.iter().any(|t| t.tid == tid) {
+        return worker.forward(thread, row, args);
+    }
+    if let Err(verdict) = check_queue(worker, thread, signal, code) {
+        return verdict;
+    }
     let ids_changed = worker.supervisor.ids_changed.load(Ordering::SeqCst);
     let is_for_self = tid == thread.tid || tid == 0 && threads.len() == 1;
     // One that stays pending may have to go home, with its details.
@@ -53,10 +63,6 @@ pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         // before the call returns.
         return Verdict::Native;
     }
-    if tid != 0 && !threads.iter().any(|t| t.tid == tid) {
-        return worker.forward(thread, row, args);
-    }
-    let code = if tid == 0 { SI_USER } else { SI_TKILL };
     let mut uid = worker.supervisor.uid;
     if ids_changed {
         // The body's own kernel knows only the first user id.
@@ -105,16 +111,48 @@ pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     if !KNOWN.contains(&code) || needs_self && target != thread.tid {
         return worker.forward(thread, row, args);
     }
+    if let Err(verdict) = check_queue(worker, thread, signal, code) {
+        return verdict;
+    }
     info[..4].copy_from_slice(&signal.to_ne_bytes());
     send(worker, thread, tid, info)
+}
+
+/// Checks that RLIMIT_SIGPENDING leaves room for a signal to the caller's own process. The body does not have that limit: it
+/// would lose signals that home has accepted.
+fn check_queue(
+    worker: &mut Worker,
+    thread: &Thread,
+    signal: i32,
+    code: i32,
+) -> Result<(), Verdict> {
+    if !signals::is_limited(signal, code) {
+        return Ok(());
+    }
+    let process = &thread.process;
+    let known = *lock(&process.queue_limit);
+    let limit = match known {
+        Some(limit) => limit,
+        None => {
+            let memory = Scratch::new([0u64; 2]);
+            let args = [0, RLIMIT_SIGPENDING.into(), 0, OWN, 0, 0];
+            match worker.internal_call(thread, &GET_LIMIT, &args, &memory) {
+                Verdict::Answer(0) => {
+                    *lock(&process.queue_limit).get_or_insert(memory.into_inner()[0])
+                }
+                other => return Err(other),
+            }
+        }
+    };
+    match (lock(&process.incoming).len() as u64) < limit {
+        true => Ok(()),
+        false => Err(Verdict::error(libc::EAGAIN)),
+    }
 }
 
 /// Sends a signal to the caller's own process or a thread of it.
 fn send(worker: &Worker, thread: &Thread, tid: i32, info: SignalInfo) -> Verdict {
     let process = &thread.process;
-    if signals::is_queue_full(process, &info) {
-        return Verdict::error(libc::EAGAIN);
-    }
     if signals::inject(&worker.supervisor, process, tid, &Sent::Signal(info)) {
         // Natively no thread continues after a fatal signal. The wait is limited because another
         // thread may have set a handler.

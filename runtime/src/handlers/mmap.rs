@@ -107,6 +107,12 @@ pub(crate) fn map(
     // A library is mapped in four parts, and each install wakes the guest once more.
     let last = lock(&thread.state).installed.take();
     let now = (fd as i32, Arc::downgrade(&file));
+    if let Some((former, _)) = &last
+        && *former != now.0
+        && thread.process.is_alone()
+    {
+        responder.uninstall(*former);
+    }
     let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
         && now.0 < syscalls::descriptors::HIGH as i32
         && thread.process.is_alone();

@@ -4,6 +4,7 @@
 use image::process_state::memory_locks::Right;
 use image::process_state::rlimits;
 use sys::limits::{self, Limit};
+use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 
 use crate::forwarding::own_calls::GET_LIMIT;
@@ -21,6 +22,9 @@ pub(crate) fn limit(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     let sets = new != 0 && (pid == 0 || pid == process.pid) && rlimits::acts_in_body(resource);
     let wanted = sets.then(|| thread.memory().read_words(new));
     let verdict = worker.forward(thread, row, args);
+    if new != 0 && resource == limits::RLIMIT_SIGPENDING {
+        *lock(&process.queue_limit) = None;
+    }
     if let (Some(Ok([soft, hard])), Verdict::Answer(0)) = (wanted, &verdict) {
         if resource == limits::RLIMIT_MEMLOCK && process.lock_right != Right::No {
             set_lockable(worker, thread);

@@ -46,7 +46,11 @@ fn ties(pid: i32) -> Option<Reason> {
     if timers.lines().filter_map(clock).any(is_of_cpu_time) {
         return Some(Reason::CpuTimer);
     }
-    sys::proc_text::links(pid).find_map(|(_, target)| {
+    let open = sys::proc_text::links(pid).map(|(_, target)| target);
+    open.chain(own("cwd")).find_map(|target| {
+        if target.starts_with("/proc") && target.ends_with("map_files") {
+            return Some(Reason::MapFiles);
+        }
         let (_, reason) = ACTING_HERE
             .into_iter()
             .find(|(name, _)| target.as_os_str() == *name)?;

@@ -2,6 +2,7 @@
 //! files, which would take too long to read, are identified by their inode and its times.
 
 mod digest;
+mod local;
 mod remembered;
 mod version;
 
@@ -9,7 +10,7 @@ use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -19,6 +20,7 @@ use sys::maps::{self, MappedInode};
 use sys::thread::lock;
 
 pub use crate::schema::FileIdentity;
+pub use local::LocalFiles;
 use remembered::Remembered;
 use version::{LASTING_BYTES, Version, proves_content};
 
@@ -235,169 +237,6 @@ impl Digests {
     }
 }
 
-/// A file of this node that stands for one at home.
-#[derive(Clone)]
-struct Local {
-    file: Arc<File>,
-    /// Homenode has made it, and nobody changes it. Otherwise it is the node's own, and is checked at each use.
-    is_copy: bool,
-}
-
-/// Open files of this node that stand for files at home. Each file at home has its own, so that a
-/// mapping shows to which one it belongs.
-#[derive(Default)]
-pub struct LocalFiles {
-    digests: Digests,
-    /// Whether only files that everybody may read are used: a job could probe for the content of others.
-    only_public: bool,
-    open: Mutex<HashMap<FileIdentity, Local>>,
-    /// Files at home, by inode and name here.
-    homes: Mutex<HashMap<(u64, String), FileIdentity>>,
-}
-
-impl LocalFiles {
-    /// No files yet.
-    pub fn new(digests: Digests, only_public: bool) -> LocalFiles {
-        LocalFiles {
-            digests,
-            only_public,
-            ..LocalFiles::default()
-        }
-    }
-
-    /// Opens this node's own file at the path of `wanted`, if its length shows that it can be that.
-    pub fn open_own(&self, wanted: &FileIdentity) -> Option<File> {
-        let allows = |path: &Path, others: u32| {
-            // A link could lead through a closed directory.
-            fs::symlink_metadata(path)
-                .is_ok_and(|meta| !meta.is_symlink() && meta.mode() & others == others)
-        };
-        let path = Path::new(&wanted.path);
-        let is_public =
-            || allows(path, 0o044) && path.ancestors().skip(1).all(|above| allows(above, 0o011));
-        let fits =
-            fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() == wanted.bytes);
-        (fits && (!self.only_public || is_public())).then(|| open(path).ok())?
-    }
-
-    /// Whether the content of `wanted` already stands for another file at home.
-    pub fn has_other_name(&self, wanted: &FileIdentity) -> bool {
-        lock(&self.open)
-            .keys()
-            .any(|other| other.digest == wanted.digest && other != wanted)
-    }
-
-    /// Finds a local file with the content of `wanted`: at the path, among the adopted ones, or by
-    /// copying another one.
-    pub fn find(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
-        let known = lock(&self.open).get(wanted).cloned();
-        if let Some(Local { file, is_copy }) = known
-            && (is_copy || self.has(&file, wanted))
-        {
-            return Some(file);
-        }
-        if let Some(file) = self.open_own(wanted)
-            && self.has(&file, wanted)
-        {
-            return self.insert(wanted, file, false).ok();
-        }
-        if wanted.is_large() {
-            return None;
-        }
-        let same = lock(&self.open)
-            .iter()
-            .find(|(identity, _)| identity.digest == wanted.digest)
-            .map(|(_, local)| Arc::clone(&local.file))?;
-        let mut original = File::open(format!("/proc/self/fd/{}", same.as_raw_fd())).ok()?;
-        let mut copy = sys::memfd::create(c"homenode-file").ok()?;
-        io::copy(&mut original, &mut copy).ok()?;
-        self.adopt(wanted, copy).ok()
-    }
-
-    /// Finds the [adopted](Self::adopt) copy of `wanted`.
-    pub fn find_copy(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
-        let open = lock(&self.open);
-        Some(Arc::clone(
-            &open.get(wanted).filter(|local| local.is_copy)?.file,
-        ))
-    }
-
-    /// Whether this node's own file at the path of `wanted` has changed so lately that it would be hashed at each use.
-    pub fn has_new_own(&self, wanted: &FileIdentity) -> bool {
-        fs::metadata(&wanted.path).is_ok_and(|meta| !Version::anywhere(&meta).is_settled())
-    }
-
-    fn has(&self, file: &File, wanted: &FileIdentity) -> bool {
-        let found = self.digests.of(file);
-        found.is_ok_and(|(digest, bytes)| digest == wanted.digest && bytes == wanted.bytes)
-    }
-
-    /// Adopts `file`, which is from home or from a cache, if it has the content of `wanted`.
-    pub fn adopt(&self, wanted: &FileIdentity, file: File) -> io::Result<Arc<File>> {
-        let found = examine(&file, &Version::of(&file)?)?;
-        if (found.digest, found.bytes) != (wanted.digest, wanted.bytes) {
-            return Err(io::Error::other(format!(
-                "{} changed during the transfer",
-                wanted.path
-            )));
-        }
-        // For reading only: otherwise mprotect(2) would let a guest write the copy that all of them map.
-        self.insert(
-            wanted,
-            File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?,
-            true,
-        )
-    }
-
-    fn insert(&self, wanted: &FileIdentity, file: File, is_copy: bool) -> io::Result<Arc<File>> {
-        let name = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        let here = maps::mapped_inode(file.as_fd())?.inode;
-        let here = (here, name.to_string_lossy().into_owned());
-        let file = Arc::new(file);
-        lock(&self.homes).insert(here, wanted.clone());
-        let local = Local {
-            file: Arc::clone(&file),
-            is_copy,
-        };
-        lock(&self.open).insert(wanted.clone(), local);
-        Ok(file)
-    }
-
-    /// Records which file at home `file` stands for, without a look at its content.
-    ///
-    /// # Errors
-    /// The file's name cannot be read.
-    pub fn stands_for(&self, file: &File, at_home: FileIdentity) -> io::Result<()> {
-        let name = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        let here = maps::mapped_inode(file.as_fd())?.inode;
-        lock(&self.homes).insert((here, name.to_string_lossy().into_owned()), at_home);
-        Ok(())
-    }
-
-    /// Whether the file with this inode here stands for content that does not change.
-    pub fn is_copy(&self, inode: u64) -> bool {
-        lock(&self.homes)
-            .iter()
-            .any(|((here, _), home)| *here == inode && home.bytes > 0)
-    }
-
-    /// Forgets what `file` stands for.
-    pub fn forget(&self, file: &File) {
-        if let Ok(here) = maps::mapped_inode(file.as_fd()) {
-            lock(&self.homes).retain(|(inode, _), _| *inode != here.inode);
-        }
-    }
-
-    /// Returns the file at home for a mapping with this inode and name here.
-    pub fn home_of(&self, inode: u64, name: &str) -> Option<FileIdentity> {
-        // Suffix in maps for a file that was deleted after it was mapped.
-        const NAMELESS: &str = " (deleted)";
-        let homes = lock(&self.homes);
-        let of = |name: &str| homes.get(&(inode, name.to_owned())).cloned();
-        of(name).or_else(|| of(name.strip_suffix(NAMELESS)?))
-    }
-}
-
 /// Opens a path from a guest or another machine for reading. The flags ensure that
 /// opening a device or a pipe neither blocks nor has effects.
 ///
@@ -406,34 +245,4 @@ impl LocalFiles {
 pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
     let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
     File::options().read(true).custom_flags(flags).open(path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Write;
-
-    #[test]
-    fn files_of_the_same_content_keep_their_names() {
-        let files = LocalFiles::default();
-        let mut fetched = sys::memfd::create(c"homenode-file").unwrap();
-        fetched.write_all(b"content").unwrap();
-        let (digest, bytes) = Digests::default().of(&fetched).unwrap();
-        let identity = |path: &str, inode| FileIdentity {
-            digest,
-            bytes,
-            path: path.into(),
-            device: (8, 1),
-            inode,
-        };
-        let (a, b) = (identity("/no/a", 1), identity("/no/b", 2));
-        assert!(files.find(&a).is_none());
-        let local_a = files.adopt(&a, fetched).unwrap();
-        let local_b = files.find(&b).unwrap();
-        for (local, wanted) in [(local_a, a), (local_b, b)] {
-            let inode = local.metadata().unwrap().ino();
-            let name = "/memfd:homenode-file (deleted)";
-            assert_eq!(files.home_of(inode, name), Some(wanted));
-        }
-    }
 }

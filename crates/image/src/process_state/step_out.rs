@@ -59,7 +59,7 @@ pub(crate) fn step_out(
         };
         match stop.map_err(step)? {
             // Only this stop ends the loop: after another one it would still come.
-            Stop::Signal(libc::SIGTRAP) => {
+            Stop::Signal(libc::SIGTRAP) if !crate::inject::is_sent(tid).map_err(step)? => {
                 let regs = ptrace::registers(tid).map_err(step)?;
                 if !is_inside(regs.rip) {
                     stepped.is_inside = false;

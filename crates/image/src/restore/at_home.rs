@@ -421,7 +421,11 @@ impl Returning<'_> {
             load_registers(own.tid, thread)
                 .map_err(ImageError::step("load the registers", own.tid))?;
         }
-        own_filters::restore(pid, &image.filters, self.threads.len() == 1, None)?;
+        if !image.filters.is_empty() {
+            // The filters need a mapping for a moment, which the program's own limit may forbid.
+            let _limits = raise_limits(pid);
+            own_filters::restore(pid, &image.filters, self.threads.len() == 1, None)?;
+        }
         Ok(stops)
     }
 }

@@ -43,15 +43,10 @@ pub const OPENED_PIPE: u64 = 1 << 61;
 pub const BELOW_LOW_WATER: u64 = 1 << 60;
 
 /// Signals that may wait at home until the body takes them, bit n-1 for signal n: not those that
-/// cannot be blocked, those that stop and continue a process, and faults, which are the body's.
+/// cannot be blocked, and those that stop and continue a process. A fault of the body itself never goes home.
 pub const HELD_MAX: u64 = {
-    const OTHERS: [i32; 11] = [
-        4,  // SIGILL
-        5,  // SIGTRAP
-        7,  // SIGBUS
-        8,  // SIGFPE
+    const OTHERS: [i32; 6] = [
         9,  // SIGKILL
-        11, // SIGSEGV
         18, // SIGCONT
         19, // SIGSTOP
         20, // SIGTSTP

@@ -40,8 +40,8 @@ const ELSEWHERE_AIO: &str = "brings the process home: the completion ring lies i
      memory and is shared with the kernel";
 const RING: &str = "brings the process home: the rings are memory shared with the home kernel";
 const PROC: &str = "of /proc/PID of a guest, to guests of the same job: cmdline, environ, maps, mem, \
-     pagemap, smaps, smaps_rollup, stat, statm and status show what is on the host, the rest (numa_maps, \
-     map_files, stack, syscall, wchan, sched, clear_refs) and everything to other processes what is at \
+     pagemap, smaps, smaps_rollup, stat, statm and status show what is on the host, map_files brings that guest home; the rest (numa_maps, \
+     stack, syscall, wchan, sched, clear_refs) and everything to other processes what is at \
      home; a text is made when it is read from its start; a descriptor of such a file that comes \
      in a message reads as others see it";
 const MASKED: &str = "the signal mask is in force on the host while the call waits at home; \

@@ -6,12 +6,16 @@
 //! * What a host answers was true at some moment since all that its guests could have learned of.
 //! * A deputy has the guest's descriptors and offsets, and its writes, whenever it executes a call.
 //! * Home keeps no file open in the end.
+//!
+//! `network.rs` has a network file system, and `scratch.rs` truncation, polls and moves.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod disk;
 mod network;
+mod scratch;
 mod world;
 
+use scratch::Neglect;
 use world::{Fault, World};
 
 const STEPS: usize = 1500;
@@ -52,4 +56,27 @@ fn changes_by_other_machines_show_within_the_term_or_when_told() {
         (0..100).any(|seed| network::run(seed, 3000, false).is_err()),
         "the checker finds nothing"
     );
+}
+
+#[test]
+fn truncations_and_polls_hold_across_moves_and_lost_hosts() {
+    let run =
+        |seed| scratch::run(seed, 3000, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let (polls, truncations) = (0..100).map(run).fold((0, 0), |sum, hits| {
+        (sum.0 + hits.polls, sum.1 + hits.truncations)
+    });
+    assert!(
+        polls > 5000 && truncations > 5000,
+        "hosts answered {polls} polls and {truncations} truncations"
+    );
+    for neglect in [
+        Neglect::Truncation,
+        Neglect::RecallOfPipe,
+        Neglect::LogBeforeMove,
+    ] {
+        assert!(
+            (0..100).any(|seed| scratch::run(seed, 3000, Some(neglect)).is_err()),
+            "{neglect:?} is not found"
+        );
+    }
 }

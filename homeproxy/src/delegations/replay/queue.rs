@@ -8,7 +8,7 @@ use sys::thread::lock;
 use vfs::messages::{DeputyCall, PIPE_BUF};
 
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Most calls that wait for one deputy.
 const CALLS_MAX: usize = 16 << 10;
@@ -47,7 +47,13 @@ impl Replay {
     }
 }
 
-impl Part for Replay {}
+/// The queue is empty at each handover: the deputy catches up before any request of its body.
+impl Part for Replay {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     /// Calls that its host has answered, and that it has yet to make.

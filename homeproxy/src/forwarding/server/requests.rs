@@ -25,7 +25,7 @@ use crate::lock_order::BIRTHS;
 use crate::migration::to_home::image_receiver::{Come, Coming};
 use crate::migration::to_host::image_sender;
 use crate::process::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 use crate::recovery::snapshot::Stored;
 use crate::signals::pending::last_signal;
 
@@ -39,11 +39,17 @@ const BEHIND_MAX: Duration = Duration::from_secs(20);
 #[derive(Default)]
 struct VforksAtHome(AtomicBool);
 
-impl Part for VforksAtHome {}
+impl Part for VforksAtHome {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Server<'_> {
     /// Handles one frame.
     pub(super) fn serve(&mut self, frame: &Frame<'_>) -> Result<(), End> {
+        self.follow_body();
         let belongs = self.requests.classify(frame.kind, frame.request);
         if belongs.map_err(End::Malformed)? == Belongs::New {
             if let Some(thread) = &self.thread {
@@ -89,6 +95,19 @@ impl Server<'_> {
         };
         self.drop_memory_if_due(&thread);
         served
+    }
+
+    /// Keeps the lane bound to a body that has resumed after a failed move, and has another deputy for that.
+    fn follow_body(&mut self) {
+        if let Some(old) = &self.thread
+            && old.is_over.load(Ordering::SeqCst)
+            && let Some(new) = self.job.deputies.thread_at(self.host, old.tid)
+            && new.deputy.body == old.deputy.body
+            && !new.is_over.load(Ordering::SeqCst)
+        {
+            self.job.signal_watch.watch(&new, &mut new.own_slot());
+            self.thread = Some(new);
+        }
     }
 
     /// Binds the lane to another thread.
@@ -286,6 +305,10 @@ impl Server<'_> {
         })));
         // The tracer ends with the job.
         let decision = decision.recv().unwrap_or(Err(Reason::Ended));
+        if decision.is_err() {
+            self.follow_body();
+            self.put_after_recalls()?;
+        }
         control::encode(&decision, self.sender.begin())?;
         Ok(self.sender.send(Kind::Returned, frame.request)?)
     }

@@ -12,7 +12,7 @@ use sys::thread::lock;
 
 use crate::migration::to_home::postcopy::Offer;
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Memory that a deputy retains.
 #[derive(Default)]
@@ -143,7 +143,13 @@ impl Kept {
     }
 }
 
-impl Part for Kept {}
+/// A fork waits until the memory is dropped. An execve and a restore at home replace it.
+impl Part for Kept {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Given;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     /// Memory retained until the body has all of it.

@@ -20,7 +20,7 @@ use super::family::{Family, PART_MIN, memory_holder};
 use crate::hosts::Host;
 use crate::job::Job;
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// Time for which a host keeps a template that no guest uses: the next pool may follow.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
@@ -206,6 +206,11 @@ impl Origin {
 }
 
 impl Part for Origin {
+    const FORK: Fate<Self> = Fate::Reset;
+    const EXECVE: Fate<Self> = Fate::Reset;
+    const MOVE: Fate<Self> = Fate::Reset;
+    const HOME: AtHome<Self> = AtHome::Dropped;
+
     fn close(&self) {
         lock(&self.0).take();
     }

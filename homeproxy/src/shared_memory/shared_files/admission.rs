@@ -14,8 +14,8 @@ use sys::thread::lock;
 use super::object::{Keeper, Object, Origin, State};
 use super::{BYTES_MAX, FILES_MAX, Mapper, SharedFiles, Wanted, link_to, open_again, unshareable};
 use crate::files::file_systems::is_local;
-use crate::files::watchers;
 use crate::files::writers::Identity;
+use crate::files::{memfds, watchers};
 use crate::hosts::Host;
 
 impl SharedFiles {
@@ -32,6 +32,9 @@ impl SharedFiles {
         along: &[i32],
     ) -> Result<u64, Reason> {
         let _adding = lock(&self.adding);
+        if let Wanted::File(file) = wanted {
+            memfds::check_sharing(file, is_written).map_err(Reason::Unshareable)?;
+        }
         let mut state = lock(&self.state);
         let known = state.number_of(wanted);
         if let Some(number) = known.filter(|number| is_paged(*number)) {
@@ -122,7 +125,7 @@ impl SharedFiles {
         let identity = Identity::of(&own).map_err(Reason::failed)?;
         // Watch before the check: whoever opens it in between is noticed.
         let watch = match meta.nlink() {
-            0 => None,
+            0 if !identity.is_memfd() => None,
             _ => Some(self.watch(&link_to(file))?),
         };
         let is_guest =
@@ -131,14 +134,13 @@ impl SharedFiles {
             return unshareable(format!("process {other} has it open, too"));
         }
         let path = path.to_string_lossy().into_owned();
-        // A lease does not tell who has such a file open: lease::take_whole.
-        let is_memory_file = path.starts_with("/memfd:");
         let origin = Origin {
             identity,
             inode: Some((meta.dev(), meta.ino())),
             path,
             watch,
-            watcher: by.watcher.filter(|_| !is_memory_file),
+            // A lease does not tell who has a memfd open: lease::take_whole.
+            watcher: by.watcher.filter(|_| !identity.is_memfd()),
         };
         let contents = Contents::File(Arc::new(own));
         Ok((contents, origin))

@@ -1,14 +1,13 @@
 //! What the tracer needs to hold back threads of the job that map at home what guests share
 //! (`shared_memory/attachers.rs`). The kernel reports no mapping, so the tracer sees their calls as long as they could.
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use image::schema::segment_of;
 use sys::thread::lock;
 
 use super::object::Reach;
-use super::{SharedFiles, WAIT_MAX, Wanted};
-use crate::inbox::Order;
+use super::{SharedFiles, Wanted};
 
 /// Memory that a thread at home has just mapped shared.
 pub(crate) enum Attached {
@@ -73,10 +72,7 @@ impl SharedFiles {
     /// that [can be](Self::can_be_attached) memory of guests.
     pub(crate) fn watch_attachers(&self) -> Arc<()> {
         let attaching = Arc::clone(&self.attaching);
-        let (done, is_done) = mpsc::channel();
-        self.inbox.order(Order::WatchAttachers { done });
-        // Longer only if the tracer is busy.
-        let _ = is_done.recv_timeout(WAIT_MAX);
+        self.inbox.watch_calls();
         attaching
     }
 }

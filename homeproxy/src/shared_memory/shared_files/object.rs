@@ -366,6 +366,7 @@ impl Object {
             (false, 0)
                 if meta.len() > BLOCK_BYTES as u64
                     && !self.is_passed_on
+                    && !self.origin.identity.is_memfd()
                     && self.host().is_some() =>
             {
                 self.is_held_at_times = true;

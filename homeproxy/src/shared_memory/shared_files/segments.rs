@@ -50,7 +50,7 @@ impl SharedFiles {
         let lines = maps::read(std::process::id() as i32).map_err(Reason::failed)?;
         let own = lines.iter().find(|line| line.start == segment.address());
         let own = own.ok_or_else(|| Reason::failed("it is not in our list of mappings"))?;
-        let identity = Identity::in_memory(own.mapped());
+        let identity = Identity::in_memory(own.mapped(), false);
         let is_guest =
             |pid| pid == by.pid || along.contains(&pid) || self.is_guest(by.only_host(), pid);
         if segment.count().is_ok_and(|count| count > 1)

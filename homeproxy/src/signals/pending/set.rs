@@ -15,7 +15,7 @@ use syscalls::wire::WireCall;
 
 use crate::lock_order::TOLD;
 use crate::process::deputy::Deputy;
-use crate::process::parts::Part;
+use crate::process::parts::{AtHome, Fate, Part};
 
 /// The signals of one deputy that stay pending at home.
 pub(crate) struct Waiting {
@@ -135,7 +135,13 @@ pub(crate) fn has_due_signal(tid: i32, mask: Option<u64>) -> bool {
     (set("SigPnd:") | set("ShdPnd:")) & !blocked != 0
 }
 
-impl Part for Waiting {}
+/// An execve ends the timers, and may close signalfds. At home the kernel delivers what is pending.
+impl Part for Waiting {
+    const FORK: Fate<Self> = Fate::Carried(|waiting| Waiting::new(waiting.set()));
+    const EXECVE: Fate<Self> = Fate::Given;
+    const MOVE: Fate<Self> = Fate::Carried(|waiting| Waiting::new(waiting.set()));
+    const HOME: AtHome<Self> = AtHome::Dropped;
+}
 
 impl Deputy {
     /// Signals that stay pending at home until the body takes them.

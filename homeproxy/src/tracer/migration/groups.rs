@@ -170,6 +170,7 @@ impl Tracer {
         let mut memory = Group::default();
         let capture = |(pid, stopping): &(i32, Stopping)| {
             capture::may_leave(*pid, self.job.accounts.counts(*pid))
+                .map_err(|error| error.leaves_whole(*pid))
                 .and_then(|()| self.capture(*pid, stopping, Some((group, &mut memory))))
                 .map_err(|error| (*pid, error))
         };

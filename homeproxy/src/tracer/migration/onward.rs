@@ -2,10 +2,11 @@
 //!
 //! 1. The process is recalled as if it came home, and its image arrives.
 //! 2. The deputy stays, with all that it has at home, and belongs to the other host from now on:
-//!    messages of the first one are refused. The first body ends, or stays stopped until the pages
-//!    that follow the image have been sent through home.
-//! 3. The other host is notified of the signals that are pending in the image, and fetches it. If
-//!    it cannot run the process, that resumes at home. Signals that arrive meanwhile are deferred.
+//!    messages of the first one are refused. The first body stays stopped.
+//! 3. The other host is notified of the signals that are pending in the image, and fetches it. Signals that arrive
+//!    meanwhile are deferred.
+//! 4. When the process runs there, the first body ends, or sends the pages that follow the image through home. If the other
+//!    host cannot run the process, that resumes at home; and if home cannot either, the first body resumes.
 
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
@@ -16,6 +17,7 @@ use image::Image;
 use image::process_state::memory_locks::Right;
 use image::process_state::resend_signals::resend;
 use image::process_state::rlimits;
+use image::schema::PendingSignal;
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::thread::{RankedGuard, lock};
@@ -26,8 +28,8 @@ use crate::hosts::Host;
 use crate::inbox::Returned;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, returning};
-use crate::process::parts::Parts;
-use crate::signals::pending::set::Waiting;
+use crate::process::former_body::FormerBody;
+use crate::process::parts::{Handover, Parts};
 use crate::tracer::table::Phase;
 use crate::tracer::tracee::Signals;
 use crate::tracer::{Event, Result, Tracer};
@@ -88,6 +90,13 @@ impl Tracer {
                 used: image.spent,
             },
         );
+        let of_threads = image.threads.iter().map(|of| (of.tid, of.spent));
+        let former = FormerBody {
+            deputy: Arc::clone(&old),
+            answer,
+            signals: came.clone(),
+            spent: (image.spent, of_threads.collect()),
+        };
         self.job.accounts.passes_on(&mut image);
         // They came later than those of the image.
         image.pending.extend(came);
@@ -114,26 +123,38 @@ impl Tracer {
             pid,
             number: departure,
         };
+        let kept = old.kept().passed_on(departure, offer);
         let deputy = Arc::new(Deputy {
             signals: signals.into(),
             image: Mutex::new(Some(Arc::new(Captured {
                 image,
                 contents: Contents::Bytes(pages),
             }))),
-            parts: Parts::default()
-                .with(old.kept().passed_on(departure, offer))
-                .with(old.proc_files().inherit())
-                .with(Waiting::new(held))
-                .with(Arc::clone(old.write_errors())),
+            parts: old
+                .parts
+                .hand_over(Handover::Move, Parts::default().with(kept)),
             is_withheld: true.into(),
 
             shares_descriptors,
             delegable: self.delegable(pid, &tids, is_restricted),
 
-            ..Deputy::new(body, to, pidfd, places)
+            ..Deputy::new(body, to, pidfd, places, &self.job.write_errors)
         });
+        match old.is_at(to) {
+            // One host has one body for a pid.
+            true => former.end(),
+            false => deputy.fallback().keep(former),
+        }
+        self.pass_threads(threads, &old, &deputy);
+        to.tell(&ToHost::Place { body });
+        // ESRCH: killed meanwhile.
+        let _ = resend(pid, &stops);
+    }
+
+    /// Makes the `threads` of deputy `old` those of `new`, which is on another host.
+    fn pass_threads(&mut self, threads: &[Arc<DeputyThread>], old: &Deputy, new: &Arc<Deputy>) {
         for thread in threads {
-            let passed = Arc::new(thread.passed_to(&deputy));
+            let passed = Arc::new(thread.passed_to(new));
             self.job.deputies.insert(&passed);
             if let Some(tracee) = self.tracees.get_mut(&passed.tid) {
                 tracee.thread = Some(passed);
@@ -141,14 +162,77 @@ impl Tracer {
                 tracee.signals = Signals::Leave;
             }
         }
-        if let Some(process) = self.processes.get_mut(pid) {
+        if let Some(process) = self.processes.get_mut(new.pid) {
             process.left = Some(old.host.number);
         }
-        // End the first body before the other host makes the next one.
-        let _ = answer.send(Ok(()));
-        to.tell(&ToHost::Place { body });
-        // ESRCH: killed meanwhile.
-        let _ = resend(pid, &stops);
+    }
+
+    /// Resumes the former body of a process that neither the host of `failed` nor home could restore, because of `reason`.
+    /// `early`: the signals that only that host has got. Returns `None` if there is no such body any more.
+    pub(super) fn resume_former_body(
+        &mut self,
+        failed: &Deputy,
+        threads: &[Arc<DeputyThread>],
+        early: Vec<PendingSignal>,
+        reason: &Reason,
+    ) -> Option<()> {
+        let (pid, pidfd) = (failed.pid, failed.pidfd.try_clone().ok()?);
+        let former = failed.fallback().take()?;
+        let (old, host) = (&former.deputy, &former.deputy.host);
+        if host.is_lost() {
+            return None;
+        }
+        for thread in threads {
+            thread.is_over.store(true, Ordering::SeqCst);
+        }
+        failed.parts.close();
+        let (kept, places) = (
+            failed.kept().passed_on(0, None),
+            lock(&failed.places).clone(),
+        );
+        let deputy = Arc::new(Deputy {
+            parts: failed
+                .parts
+                .hand_over(Handover::Move, Parts::default().with(kept)),
+            first_body: old.first_body,
+            has_begun: true.into(),
+            is_withheld: true.into(),
+            shares_descriptors: old.shares_descriptors,
+            delegable: old.delegable,
+            ..Deputy::new(old.body, host, pidfd, places, &self.job.write_errors)
+        });
+        self.pass_threads(threads, failed, &deputy);
+        for thread in threads {
+            if let Some(tracee) = self.tracees.get_mut(&thread.tid) {
+                tracee.own_mask = Some(deputy.waiting().set());
+            }
+        }
+        for PendingSignal { tid, info } in former.signals.into_iter().chain(early) {
+            let signal = |seq| ToHost::Signal {
+                pid,
+                tid,
+                seq,
+                info,
+            };
+            self.job.deputies.tell_signal(&deputy, signal);
+        }
+        // The body still has the write credit that has ended here, and goes on counting its CPU time.
+        self.job.delegations.revoke_credit();
+        self.job.accounts.takes_back(pid, &former.spent);
+        let (node, since) = (host.node, Instant::now());
+        self.job.announce_move(pid, node, None);
+        self.job.journal.record(
+            pid,
+            Fact::Departs {
+                node,
+                page_bytes: 0,
+                since,
+            },
+        );
+        self.stay_on_host(pid, reason);
+        // Fails if its lane is gone, and the body with it.
+        let _ = former.answer.send(Err(reason.clone()));
+        Some(())
     }
 
     /// Notifies a host of the signals that are pending in an image, before it fetches that. Returns

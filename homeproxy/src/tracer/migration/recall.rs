@@ -11,6 +11,7 @@ use std::time::Instant;
 use image::process_state::resend_signals::resend;
 use protocol::messages::control::{Apart, Before, Follow, ToHost};
 use reasons::Reason;
+use sys::thread::lock;
 
 use crate::inbox::Returned;
 use crate::tracer::phases::{Purpose, Recall};
@@ -180,6 +181,9 @@ impl Tracer {
             return self.recall_to(pid, purpose);
         }
         tracing::info!("process {pid} stays where it is: {reason}");
+        if let Some(deputy) = self.deputy(pid).filter(|_| reason.is_lasting()) {
+            *lock(&deputy.refusal) = Some((Instant::now(), reason.clone()));
+        }
         self.job.mapped.give_up(pid);
         let stops = self.cancel_recall(pid, recall, reason);
         self.stayed(pid, reason.clone());

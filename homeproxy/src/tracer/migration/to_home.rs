@@ -8,7 +8,6 @@
 //! the body.
 
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -288,7 +287,6 @@ impl Tracer {
                 used: image.spent,
             },
         );
-        old.proc_files().continue_at_home(old.pidfd.as_fd());
         self.tell(Event::Left {
             deputy: Arc::clone(old),
             spent: image.spent,
@@ -327,12 +325,11 @@ impl Tracer {
         let Some(recall) = self.processes.end_recall(pid, next, "it is restored") else {
             return;
         };
-        let Some(from) = threads
-            .first()
-            .map(|thread| Arc::clone(&thread.deputy.host))
-        else {
+        let Some(deputy) = threads.first().map(|thread| &thread.deputy) else {
             return;
         };
+        deputy.parts.apply_at_home(deputy);
+        let from = Arc::clone(&deputy.host);
         for thread in threads {
             self.job.deputies.remove(thread.tid);
             if let Some(tracee) = self.tracees.get_mut(&thread.tid) {
@@ -423,18 +420,19 @@ impl Tracer {
                 let device = self.job.arrivals.userfaults.as_ref();
                 let mut files = self.image_files(image)?;
                 files.extend_from_slice(shared);
-                deputy.prepare(image, pages, &files, device, came)?
+                let userfault = deputy.prepare(image, pages, &files, device, came)?;
+                if let Err(fault) = protocol::fault_injection::point("restore") {
+                    drop(userfault);
+                    deputy.undo(image);
+                    return Err(ImageError::step("make the process", pid)(fault));
+                }
+                userfault
             }
             Memory::Kept => {
                 deputy.reclaim(image)?;
                 None
             }
         };
-        if let Err(fault) = protocol::fault_injection::point("restore") {
-            drop(userfault);
-            deputy.undo(image);
-            return Err(ImageError::step("make the process", pid)(fault));
-        }
         if self.job.accounts.is_to_count(image) && !detach::is_to_trace(image, &self.job.debuggers)
         {
             match deputy.count(&seccomp::counting()) {

@@ -140,7 +140,8 @@ impl Tracer {
     ) -> Result<(), ImageError> {
         to.check()
             .map_err(|reason| ImageError::Stays { pid, reason })?;
-        capture::may_leave(pid, self.job.accounts.counts(pid))?;
+        capture::may_leave(pid, self.job.accounts.counts(pid))
+            .map_err(|error| error.leaves_whole(pid))?;
         let mut image = self.capture(pid, stopping, None)?;
         let precopy = stopping.precopy();
         image.departure = match precopy {
@@ -164,7 +165,7 @@ impl Tracer {
         before_bytes: u64,
     ) -> Result<(), ImageError> {
         let pid = image.pid;
-        let untouched = |error| still_whole(pid, error);
+        let untouched = |error: ImageError| error.leaves_whole(pid);
         image.held = set::of_process(pid, true);
         let held = image.held;
         self.processes.keep_amx(pid, &mut image.settings);
@@ -229,7 +230,7 @@ impl Tracer {
 
             shares_descriptors,
             delegable: self.delegable(pid, &tids, is_restricted),
-            ..Deputy::new(body, to, pidfd, places.clone())
+            ..Deputy::new(body, to, pidfd, places.clone(), &self.job.write_errors)
         });
         let mut made = HashMap::new();
         for (tid, (window, slot)) in tids.into_iter().zip(slots) {
@@ -318,7 +319,7 @@ impl Tracer {
             pid,
             reason: Reason::failed(error),
         })?;
-        capture::running(&stopped, &mut surroundings).map_err(|error| still_whole(pid, error))
+        capture::running(&stopped, &mut surroundings).map_err(|error| error.leaves_whole(pid))
     }
 
     /// Returns what is behind a shared mapping of process `pid`, which leaves with the processes
@@ -366,12 +367,6 @@ fn is_program(pid: i32, line: &Line) -> bool {
     let program = File::open(format!("/proc/{pid}/exe"));
     let program = program.and_then(|file| sys::maps::mapped_inode(file.as_fd()));
     program.is_ok_and(|program| program == line.mapped())
-}
-
-/// Marks an error as harmless: nothing has changed in process `pid`, which resumes here unless it
-/// has ended.
-fn still_whole(pid: i32, error: ImageError) -> ImageError {
-    stays(pid, error.reason())
 }
 
 /// Returns the error of a process that is unchanged, and stays at home.

@@ -108,7 +108,9 @@ impl Tracer {
         deputy.host.tell(&ToHost::Kill { pid });
         Self::withdraw(&deputy.host, &captured.image);
         let mut image = captured.image.clone();
-        image.pending.append(&mut lock(&deputy.early_signals));
+        let early = std::mem::take(&mut *lock(&deputy.early_signals));
+        image.pending.extend_from_slice(&early);
+        let is_idle = slots.is_some();
         let (none_came, mut read) = (Came::default(), Vec::new());
         let made = self
             .gather_pages_now(&image, &deputy.host)
@@ -134,7 +136,16 @@ impl Tracer {
                 self.job.mapped.shared.withdraw(pid);
                 self.resume_restored(pid, &image, image.page_bytes(), (&threads, stops), arrival);
             }
-            Err(error) => self.lose(pid, &what, &error),
+            Err(error) => {
+                let may_stay = is_idle && !error.has_ended();
+                if !may_stay
+                    || self
+                        .resume_former_body(&deputy, &threads, early, &reason)
+                        .is_none()
+                {
+                    self.lose(pid, &what, &error);
+                }
+            }
         }
     }
 
