@@ -186,46 +186,46 @@ fn a_walk_gets_attributes_ahead_and_sees_later_changes() {
     assert!(round_trips < 700, "{round_trips}");
 }
 
-/// A guest maps and unmaps ten times the limit, while it keeps all descriptors open. Then it waits until its host holds no more
-/// than the limit and the slack of two evictions: in the cache, and in files without a name.
+/// A guest maps and unmaps ten times the limit, and keeps all descriptors open. Its host may hold the limit, the slack of two
+/// evictions, and the files in use: in the cache, and in files without a name.
 fn maps_ten_times_the_limit(file_mib: usize) {
     const LIMIT_MIB: usize = 16;
     let cluster = Cluster::of(2, &format!("[guests]\ncache_mib = {LIMIT_MIB}"));
     let cache = cluster.node(2).directory().join("state/cache");
-    let guest = format!(
-        r#"import glob, mmap, os, time
+    let (cache, count) = (cache.display(), 10 * LIMIT_MIB / file_mib);
+    let guest = r#"import mmap, os, sys
+def mapped(name):
+    fd = os.open(name, os.O_RDONLY); memory = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+    assert memory[:len(name)] == name.encode()
+    return memory
+first = mapped("0")
+for line in sys.stdin:
+    [mapped(name) for name in line.split()]; print(flush=True)
+assert os.getcwd() + "/0" in open("/proc/self/maps").read() and first[:1] == b"0""#;
+    let driver = format!(
+        r#"import glob, os, subprocess, sys, time
 def held():
-    links = glob.glob("/proc/[0-9]*/fd/*") + glob.glob("{cache}/*/*")
     files = {{}}
-    for link in links:
+    for path in glob.glob("/proc/[0-9]*/fd/*") + glob.glob("{cache}/*/*"):
         try:
-            if os.path.realpath(link).startswith(("/memfd:homenode-file", "{cache}")):
-                status = os.stat(link); files[status.st_dev, status.st_ino] = status.st_blocks / 2048
+            if (os.readlink(path) if os.path.islink(path) else path).startswith(("/memfd:homenode-file", "{cache}")):
+                status = os.stat(path); files[status.st_dev, status.st_ino] = status.st_blocks / 2048
         except OSError: pass
     return sum(files.values())
-def mapped(number):
-    fd = os.open(str(number), os.O_RDONLY); memory = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
-    assert memory[-8:] == os.pread(fd, 8, len(memory) - 8)
-    return memory
-first, most = mapped(0), 0
+guest = subprocess.Popen(sys.argv[1:], stdin=-1, stdout=-1, text=True)
+def have_mapped(numbers): print(*numbers, file=guest.stdin, flush=True); assert guest.stdout.readline()
 for number in range(1, {count}):
-    mapped(number).close(); most = max(most, held())
-assert {file_mib} <= most <= {LIMIT_MIB} * 1.25 + 3 * {file_mib}, most
-together = [mapped(number) for number in range(1, {count} // 2)]
-del together
-while held() > {LIMIT_MIB} * 1.25 + 2 * {file_mib}: time.sleep(0.1)
-assert os.getcwd() + "/0" in open("/proc/self/maps").read() and first[:8] == open("0", "rb").read(8)"#,
-        cache = cache.display(),
-        count = 10 * LIMIT_MIB / file_mib,
+    have_mapped([number])
+    assert {file_mib} <= held() <= {LIMIT_MIB} * 1.125 + 3 * {file_mib}, (number, held())
+have_mapped(range(1, {count} // 3))
+while held() > {LIMIT_MIB} * 1.125 + 2 * {file_mib}: time.sleep(0.1)
+guest.stdin.close(); sys.exit(guest.wait())"#
     );
-    let said = in_work(
-        &cluster,
-        &format!(
-            "umask 077; for n in $(seq 0 {}); do echo $n > $n; truncate -s {file_mib}M $n; done
-            mosexec --on n2 --lock --verbose -- python3 -c '{guest}' 2>&1",
-            10 * LIMIT_MIB / file_mib
-        ),
+    let script = format!(
+        "umask 077; for n in $(seq 0 {count}); do echo $n > $n; truncate -s {file_mib}M $n; done
+        python3 -c '{driver}' mosexec --on n2 --lock --verbose -- python3 -c '{guest}' 2>&1"
     );
+    let said = in_work(&cluster, &script);
     assert!(!said.contains("moved home"), "{said}");
 }
 

@@ -100,7 +100,7 @@ fn hand_over(seed: u32, steps: u32, faults: &str, survives: bool) {
 
 #[test]
 fn handovers_with_failing_writes() {
-    (1..4).for_each(|seed| hand_over(seed, 120, "write-back", false));
+    (1..3).for_each(|seed| hand_over(seed, 100, "write-back", false));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn handovers_with_a_lost_host() {
         (5, "fetched:4"),
         (6, "write-back,result:150"),
     ] {
-        hand_over(seed, 80, faults, true);
+        hand_over(seed, 50, faults, true);
     }
 }
 

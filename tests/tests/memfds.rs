@@ -113,11 +113,11 @@ memory[:4] = b'data'; os.write(w, b'.'); os.wait()"
 #[test]
 fn huge_pages_are_mapped_at_home() {
     let script = "fd = os.memfd_create('test', os.MFD_HUGETLB); os.ftruncate(fd, 2 << 20)
-print(outcome(mmap.mmap, reader(fd), 0, mmap.MAP_PRIVATE, mmap.PROT_READ))";
+print(outcome(mmap.mmap, fd, 0), outcome(mmap.mmap, fd, 4096, mmap.MAP_SHARED, mmap.PROT_READ, 0, 4096))";
     if !std::path::Path::new("/sys/kernel/mm/hugepages/hugepages-2048kB").exists() {
         return eprintln!("NOT RUN: this kernel has no huge pages");
     }
-    as_natively(&[(script, "\n")]);
+    as_natively(&[(script, "EINVAL")]);
 }
 
 #[test]

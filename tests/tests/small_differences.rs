@@ -65,13 +65,12 @@ resource.setrlimit(resource.RLIMIT_SIGPENDING, (hard, hard)); print(send(signal.
 
 #[test]
 fn a_watcher_hears_no_close_of_what_was_cached_before_its_watch() {
-    let script = "os.mkdir('directory'); open('directory/file', 'w').close()
+    let script = "os.makedirs('directory/inner'); import time
 # Only what is older than a second is cached.
-import time; time.sleep(1.1)
-for name in 'directory', 'directory/file', 'directory', 'directory/file':
-    os.close(os.open(name, os.O_RDONLY))
+time.sleep(1.1)
+for _ in range(3): os.listdir('directory/inner')
 events = libc.inotify_init1(os.O_NONBLOCK); libc.inotify_add_watch(events, b'directory', 0xfff)
-os.mkdir('directory/new'); move(3); move(1)
+os.chmod('directory/inner', 0o700); move(3); move(1)
 data = os.read(events, 4096); print(len(data), hex(struct.unpack_from('I', data, 4)[0]))";
-    as_natively(script, "32 0x40000100");
+    as_natively(script, "32 0x40000004");
 }

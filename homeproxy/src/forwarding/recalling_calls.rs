@@ -20,12 +20,14 @@ use syscalls::wire::WireCall;
 use crate::files::memfds;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::deputy::{Deputy, DeputyThread, GONE};
 use crate::user_message;
 
 /// Interval at which the call checks whether it may proceed, and the one at which it repeats its recalls.
 const CHECK_INTERVAL: Duration = Duration::from_micros(500);
 const RECALL_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest wait. The process may be stopped, or wait for the caller in vfork(2).
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a process that could not migrate home is not recalled again.
 const REFUSAL_TERM: Duration = Duration::from_secs(1);
 
@@ -62,7 +64,7 @@ fn recall(
     needed: impl Fn() -> Vec<i32>,
     (why, errno): (Reason, i32),
 ) -> Option<i64> {
-    let mut recalled: Option<Instant> = None;
+    let (since, mut recalled) = (Instant::now(), None::<Instant>);
     loop {
         let guests = Vec::from_iter(
             needed()
@@ -79,8 +81,7 @@ fn recall(
             return Some(GONE);
         }
         for guest in &guests {
-            let refusal = lock(&guest.refusal).clone();
-            if let Some((_, reason)) = refusal.filter(|(at, _)| at.elapsed() < REFUSAL_TERM) {
+            if let Some(reason) = obstacle(job, guest, since) {
                 let (caller, pid) = (thread.deputy.pid, guest.pid);
                 let text = format!(
                     "a call of process {caller} fails: process {pid} has to move home, since {why}, but {reason} \
@@ -98,6 +99,20 @@ fn recall(
             }
         }
         std::thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+/// Returns why a call that has waited `since` then does not wait for `guest` any longer.
+fn obstacle(job: &Job, guest: &Deputy, since: Instant) -> Option<Reason> {
+    let refusal = lock(&guest.refusal).clone();
+    if let Some((_, reason)) = refusal.filter(|(at, _)| at.elapsed() < REFUSAL_TERM) {
+        return Some(reason);
+    }
+    let leader = job.deputies.thread(guest.pid)?;
+    match leader.is_stopped.load(SeqCst) {
+        _ if since.elapsed() < TIMEOUT => None,
+        true => Some(Reason::Stopped),
+        false => Some(Reason::DoesNotStop),
     }
 }
 

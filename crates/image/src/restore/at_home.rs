@@ -164,7 +164,7 @@ impl Returning<'_> {
         }
         let _limits = raise_limits(self.pid())?;
         self.make(image, pages, files, userfaults, came)
-            .inspect_err(|_| self.undo(image))
+            .inspect_err(|_| self.take_down(image))
     }
 
     /// As [`Returning::prepare`], for a deputy that still has its memory.
@@ -323,9 +323,28 @@ impl Returning<'_> {
         self.threads.iter_mut().try_for_each(queue)
     }
 
-    /// Makes the process a deputy again, wherever [`Returning::prepare`] has stopped. Its steps fail only if
-    /// they have nothing to undo, or the process has ended.
+    /// Makes the process a deputy again after a successful [`Returning::prepare`]. That has queued the signals of the image,
+    /// which are still pending in the body.
     pub fn undo(&mut self, image: &Image) {
+        let set = image
+            .pending
+            .iter()
+            .fold(0, |set, own| set | 1 << (own.number().clamp(1, 64) - 1));
+        // An error means that the process has ended.
+        let mut waiting = self.take_signals(set).unwrap_or_default();
+        for own in &image.pending {
+            let is_own = |of: &PendingSignal| (of.tid, of.number()) == (own.tid, own.number());
+            if let Some(at) = waiting.iter().position(is_own) {
+                waiting.remove(at);
+            }
+        }
+        let _ = self.queue_signals(&waiting);
+        self.take_down(image);
+    }
+
+    /// Removes what [`Returning::prepare`] has made, wherever that has stopped. The steps fail only if
+    /// they have nothing to undo, or the process has ended.
+    fn take_down(&mut self, image: &Image) {
         const SIG_IGN: u64 = 1;
         let kept = self.kept();
         for (own, thread) in self.threads.iter_mut().zip(&image.threads) {
