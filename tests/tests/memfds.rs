@@ -113,7 +113,8 @@ memory[:4] = b'data'; os.write(w, b'.'); os.wait()"
 #[test]
 fn huge_pages_are_mapped_at_home() {
     let script = "fd = os.memfd_create('test', os.MFD_HUGETLB); os.ftruncate(fd, 2 << 20)
-print(outcome(mmap.mmap, fd, 0), outcome(mmap.mmap, fd, 4096, mmap.MAP_SHARED, mmap.PROT_READ, 0, 4096))";
+own = reader(fd); os.close(fd)
+print(*(outcome(mmap.mmap, own, 4096, mmap.MAP_PRIVATE, mmap.PROT_READ, 0, offset) for offset in (0, 4096)))";
     if !std::path::Path::new("/sys/kernel/mm/hugepages/hugepages-2048kB").exists() {
         return eprintln!("NOT RUN: this kernel has no huge pages");
     }
