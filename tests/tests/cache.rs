@@ -185,3 +185,57 @@ fn a_walk_gets_attributes_ahead_and_sees_later_changes() {
         .expect("a count");
     assert!(round_trips < 700, "{round_trips}");
 }
+
+/// A guest maps and unmaps ten times the limit, and keeps all descriptors open. Its host may hold the limit, the slack of two
+/// evictions, and the files in use: in the cache, and in files without a name.
+fn maps_ten_times_the_limit(file_mib: usize) {
+    const LIMIT_MIB: usize = 16;
+    let cluster = Cluster::of(2, &format!("[guests]\ncache_mib = {LIMIT_MIB}"));
+    let cache = cluster.node(2).directory().join("state/cache");
+    let (cache, count) = (cache.display(), 10 * LIMIT_MIB / file_mib);
+    let guest = r#"import mmap, os, sys
+def mapped(name):
+    fd = os.open(name, os.O_RDONLY); memory = mmap.mmap(fd, 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+    assert memory[:len(name)] == name.encode()
+    return memory
+first = mapped("0")
+for line in sys.stdin:
+    [mapped(name) for name in line.split()]; print(flush=True)
+assert os.getcwd() + "/0" in open("/proc/self/maps").read() and first[:1] == b"0""#;
+    let driver = format!(
+        r#"import glob, os, subprocess, sys, time
+def held():
+    files = {{}}
+    for path in glob.glob("/proc/[0-9]*/fd/*") + glob.glob("{cache}/*/*"):
+        try:
+            if (os.readlink(path) if os.path.islink(path) else path).startswith(("/memfd:homenode-file", "{cache}")):
+                status = os.stat(path); files[status.st_dev, status.st_ino] = status.st_blocks / 2048
+        except OSError: pass
+    return sum(files.values())
+guest = subprocess.Popen(sys.argv[1:], stdin=-1, stdout=-1, text=True)
+def have_mapped(numbers): print(*numbers, file=guest.stdin, flush=True); assert guest.stdout.readline()
+for number in range(1, {count}):
+    have_mapped([number])
+    assert {file_mib} <= held() <= {LIMIT_MIB} * 1.125 + 3 * {file_mib}, (number, held())
+have_mapped(range(1, {count} // 3))
+while held() > {LIMIT_MIB} * 1.125 + 2 * {file_mib}: time.sleep(0.1)
+guest.stdin.close(); sys.exit(guest.wait())"#
+    );
+    let script = format!(
+        "umask 077; for n in $(seq 0 {count}); do echo $n > $n; truncate -s {file_mib}M $n; done
+        python3 -c '{driver}' mosexec --on n2 --lock --verbose -- python3 -c '{guest}' 2>&1"
+    );
+    let said = in_work(&cluster, &script);
+    assert!(!said.contains("moved home"), "{said}");
+}
+
+#[test]
+fn a_long_job_stays_within_the_limit() {
+    maps_ten_times_the_limit(2);
+}
+
+#[test]
+fn copies_in_memory_stay_within_the_limit() {
+    // Too large for an entry.
+    maps_ten_times_the_limit(5);
+}
