@@ -1,6 +1,8 @@
 //! Writes the man pages and shell completions of all programs, from their command lines.
 #![forbid(unsafe_code)]
 
+mod completions;
+
 use std::fs;
 use std::path::Path;
 
@@ -29,23 +31,25 @@ fn main() -> anyhow::Result<()> {
             .map(|()| path)
     };
     let manuals = folder("man/man1")?;
-    let (bash, zsh) = (
-        folder("bash-completion/completions")?,
-        folder("zsh/vendor-completions")?,
-    );
-    let fish = folder("fish/vendor_completions.d")?;
-    for mut command in COMMANDS.map(|make| make()) {
+    for command in COMMANDS.map(|make| make()) {
+        // clap_mangen has no text for the options that `-h` leaves out.
+        let command = command.mut_args(|option| option.hide_short_help(false));
         let name = command.get_name().to_owned();
         clap_mangen::generate_to(command.clone().display_name(&name), &manuals)?;
-        for (shell, folder) in [
-            (Shell::Bash, &bash),
-            (Shell::Zsh, &zsh),
-            (Shell::Fish, &fish),
+        for (shell, directory, file) in [
+            (Shell::Bash, "bash-completion/completions", name.clone()),
+            (Shell::Zsh, "zsh/vendor-completions", format!("_{name}")),
+            (
+                Shell::Fish,
+                "fish/vendor_completions.d",
+                format!("{name}.fish"),
+            ),
         ] {
-            clap_complete::generate_to(shell, &mut command, &name, folder)?;
+            fs::write(
+                folder(directory)?.join(file),
+                completions::of(shell, command.clone())?,
+            )?;
         }
-        // bash looks for a file with the command's name.
-        fs::rename(bash.join(format!("{name}.bash")), bash.join(&name))?;
     }
     Ok(())
 }
