@@ -34,12 +34,14 @@ needed='gcc:gcc nm:binutils gcc:libc6-dev git:git make:make python3:python3 perl
         chrt:util-linux unshare:util-linux nsenter:util-linux sha256sum:coreutils ip:iproute2 tc:iproute2 nft:nftables sysctl:procps mkfs.btrfs:btrfs-progs debugfs:e2fsprogs
         setpriv:util-linux strip:binutils apparmor_parser:apparmor
         sshd:openssh-server ssh:openssh-client sshfs:sshfs sqlite3:sqlite3 strace:strace systemd-analyze:systemd
-        ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread'
+        ninja:ninja-build node:nodejs python3:python3-psutil go:golang-go python3:python3-numpy python3:libopenblas0-pthread
+        bash:bash-completion'
 [ -z "$minutes" ] || needed="$needed qemu-system-x86_64:qemu-system-x86 cpio:cpio c++:g++ musl-gcc:musl-tools"
 
 is_missing() {
     case $2 in
     libc6-dev) ! [ -e /usr/include/stdio.h ] ;;
+    bash-completion) ! [ -e /usr/share/bash-completion/bash_completion ] ;;
     python3-psutil) ! /usr/bin/python3 -c 'import psutil' 2> /dev/null ;;
     python3-numpy) ! /usr/bin/python3 -c 'import numpy' 2> /dev/null ;;
     libopenblas0-pthread) ! PATH=$tools_path ldconfig -p | grep libopenblas > /dev/null ;;

@@ -17,3 +17,9 @@ pub mod mostop;
 pub mod processes;
 pub mod table;
 pub mod top;
+
+/// Parses the command line of a program with this `version`. Exits after help, or wrong usage.
+fn parse<T: clap::Parser>(version: &'static str) -> T {
+    let matches = T::command().version(version).get_matches();
+    T::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}

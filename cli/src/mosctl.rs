@@ -22,10 +22,10 @@ mod service;
 mod show;
 mod ssh_list;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use clap::Parser;
 use daemon::config::Config;
 use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
@@ -38,9 +38,9 @@ pub fn command() -> clap::Command {
     <Cli as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ExitCode {
+    let cli: Cli = crate::parse(version);
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -74,7 +74,8 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
         Verb::Start => service::start(cli, &config),
         Verb::Stop => service::stop(cli, &config),
         Verb::Status => show::status(cli, &client(cli, &config)?.status()?),
-        Verb::Nodes => show::nodes(cli, &client(cli, &config)?.status()?),
+        Verb::Nodes { names: true } => node_names(cli, &config),
+        Verb::Nodes { .. } => show::nodes(cli, &client(cli, &config)?.status()?),
         Verb::Cores => cores(cli, &config),
         Verb::Cache { clear } => show::cache(cli, &config, *clear, ssh.is_some()),
         Verb::Events { follow, lines, why } => show::events(cli, &config, *follow, *lines, *why),
@@ -104,6 +105,21 @@ fn run(cli: &Cli) -> anyhow::Result<()> {
             Err(_) => State::at(&config.state).remove(),
         },
     }
+}
+
+fn node_names(cli: &Cli, config: &Config) -> anyhow::Result<()> {
+    let mut names = match cli.config {
+        Some(_) => Vec::new(),
+        None => node::ssh_hosts::listed()?,
+    };
+    if names.is_empty() {
+        let nodes = client(cli, config)?.status()?.nodes;
+        names.extend(nodes.into_iter().map(|node| node.name));
+    }
+    if cli.json {
+        return print_json(&names);
+    }
+    Ok(writeln!(std::io::stdout(), "{}", names.join("\n"))?)
 }
 
 fn cores(cli: &Cli, config: &Config) -> anyhow::Result<()> {

@@ -16,7 +16,7 @@ use node::api::job::{self, Client};
                             migrate PID checkpoint FILE [--kill]"
 )]
 #[command(
-    after_help = "Exit status: 0 if it moved; 1 if not, with the reason on standard error;\n2 for wrong usage.\n\nmigrate and mosmigrate are the same command."
+    after_help = "checkpoint saves PID and its descendants to FILE, for mosexec --restart.\nWith --kill they are killed once FILE is on disk.\n\nExit status: 0 if it moved; 1 if not, with the reason on standard error;\n2 for wrong usage.\n\nmigrate and mosmigrate are the same command."
 )]
 struct Args {
     /// Move all processes of the job that PID belongs to
@@ -62,14 +62,14 @@ pub fn command() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ExitCode {
     let is_saving = std::env::args_os()
         .nth(2)
         .is_some_and(|word| word == CHECKPOINT);
     let done = match is_saving {
-        true => save(&Saving::parse()),
-        false => run(&Args::parse()),
+        true => save(&crate::parse(version)),
+        false => run(&crate::parse(version)),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -42,9 +42,9 @@ pub fn command() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
-    let args = Args::parse();
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ExitCode {
+    let args: Args = crate::parse(version);
     let done = match args.why {
         Some(pid) => explain(pid)
             .and_then(|text| print(&(text + "\n")))

@@ -3,8 +3,6 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use crate::top::{self, Options};
 
 /// The command line, for the manual and the completions.
@@ -12,9 +10,9 @@ pub fn command() -> clap::Command {
     <Options as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
-    match top::run(Options::parse()) {
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ExitCode {
+    match top::run(crate::parse(version)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Fails if the terminal is gone: eprintln! would panic.

@@ -366,7 +366,7 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
             let mut guests = guests::list(daemon);
             // They belong to users of other nodes.
             for guest in guests.iter_mut().filter(|_| !sees_all) {
-                guest.command = "[guest]".to_owned();
+                (guest.command, guest.title) = ("[guest]".to_owned(), None);
             }
             Ok(Reply::Guests(guests))
         }
@@ -483,6 +483,7 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
         lanes: daemon.config.listen.ip(),
         processor: daemon.config.processor.clone(),
         survive: daemon.config.survive,
+        spares_home: daemon.spares_home(),
         nodes,
     })
 }

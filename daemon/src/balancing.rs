@@ -3,6 +3,7 @@
 pub(crate) mod balancer;
 pub(crate) mod core_demand;
 pub(crate) mod measure;
+mod moves_of_jobs;
 pub(crate) mod node_permissions;
 pub(crate) mod own_load;
 mod pace;

@@ -124,6 +124,7 @@ struct Daemon {
     asleep: AtomicBool,
     /// Why no guest can run on this machine; `None`: guests can.
     unable: Option<String>,
+    unable_nodes: crate::network::unable_nodes::UnableNodes,
     /// Set when this node leaves its cluster and must not join again.
     leaves: AtomicBool,
     /// Needs of programs, learned from their runs.
@@ -200,6 +201,7 @@ impl Daemon {
                 Purpose::SshHome(_) => None,
                 _ => unable(programs),
             },
+            unable_nodes: Default::default(),
             leaves: AtomicBool::new(false),
             keeper: Mutex::new(Keeper::new(&learned)),
             learned: Mutex::new(learned),
@@ -336,6 +338,11 @@ impl Daemon {
             "this node has joined as host-only: it runs guests, and can neither invite, revoke nor send guests; use another node"
         );
         Ok(())
+    }
+
+    /// Whether this node's jobs must leave its cores alone.
+    fn spares_home(&self) -> bool {
+        matches!(&self.purpose, Purpose::Slurm(job) if !job.is_home_allocated)
     }
 
     /// Whether this node takes no guests.

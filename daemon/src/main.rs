@@ -1,5 +1,5 @@
 //! The program `mosd`.
 
 fn main() -> std::process::ExitCode {
-    daemon::mosd::main()
+    daemon::mosd::main(version::of_build!())
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, ValueEnum};
+use clap::{FromArgMatches, Parser, ValueEnum};
 
 use crate::config::Config;
 use crate::membership::members::check_name;
@@ -68,12 +68,13 @@ pub fn command() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ExitCode {
     if let Some(status) = crate::ssh::assist() {
         return status;
     }
-    let args = Args::parse();
+    let args = Args::from_arg_matches(&command().version(version).get_matches())
+        .unwrap_or_else(|error| error.exit());
     // Of whoever started the daemon: a lock taken with flock(2) would be held as long as it runs.
     sys::process::close_from(3);
     let filter = std::env::var("HOMENODE_LOG").unwrap_or_else(|_| "info".to_owned());

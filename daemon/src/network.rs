@@ -6,4 +6,5 @@ pub(crate) mod gossip;
 pub(crate) mod link_probes;
 pub(crate) mod peers;
 pub(crate) mod port;
+pub(crate) mod unable_nodes;
 pub(crate) mod wire;

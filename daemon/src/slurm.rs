@@ -51,11 +51,13 @@ fn free_port() -> anyhow::Result<(TcpListener, UdpSocket)> {
 }
 
 /// Configuration of a node that listens on this port. No file is read: it would be one for all nodes
-/// where they share the home directories.
+/// where they share the home directories. No cache is kept: it would fill the user's quota there.
 fn config(name: &str, port: u16) -> Config {
-    Config {
+    let mut config = Config {
         name: Some(name.to_owned()),
         listen: (Ipv4Addr::UNSPECIFIED, port).into(),
         ..Config::default()
-    }
+    };
+    config.guests.cache_mib = 0;
+    config
 }

@@ -9,6 +9,7 @@ pub(crate) mod journal;
 pub(crate) mod lane_meter;
 pub(crate) mod life;
 pub(crate) mod narrator;
+pub(crate) mod obstacles;
 pub(crate) mod profile;
 pub(crate) mod progress;
 pub(crate) mod report;

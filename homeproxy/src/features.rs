@@ -106,7 +106,12 @@ impl Features {
                     let pids = self.checkpoints.restart(core, program, restart);
                     self.placement.send_to_job_node(core, &pids);
                 }
-                None => self.placement.place(core, program),
+                None => {
+                    if !self.job.setup.quiet {
+                        crate::setuid::explain(program.pid());
+                    }
+                    self.placement.place(core, program);
+                }
             },
             Question::Pages(deputy) => {
                 let pages = match deputy.intake() {

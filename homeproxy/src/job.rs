@@ -18,6 +18,7 @@ use crate::accounting::fact::Fact;
 use crate::accounting::idle_time::IdleTime;
 use crate::accounting::journal::Journal;
 use crate::accounting::narrator::Narrator;
+use crate::accounting::obstacles::{Obstacle, Obstacles};
 use crate::confined::Confined;
 use crate::cpus::Cpus;
 use crate::delegations::history::History;
@@ -60,6 +61,8 @@ pub(crate) struct Job {
     pub(crate) journal: Journal,
     /// Tells the user where they run.
     pub(crate) narrator: Narrator,
+    /// What has kept it from spreading.
+    pub(crate) obstacles: Obstacles,
     /// CPU time that its processes have used elsewhere.
     pub(crate) accounts: Arc<Accounts>,
     /// System calls that were forwarded.
@@ -147,7 +150,12 @@ impl Job {
         let mapped = Arc::new(Mapped::within_limits(&digests, &inbox, &shared));
         let lease_breaks = Arc::new(LeaseBreaks::new(&mapped));
         delegations.meet(&shared, &lease_breaks);
+        let obstacles = Obstacles::default();
+        if let Some(why) = &refusal {
+            obstacles.add(Obstacle::NoHosts(why.to_string()));
+        }
         Job {
+            obstacles,
             began: Instant::now(),
             hosts: Hosts::of(&setup, refusal),
             journal: Journal::new(&setup),
@@ -201,19 +209,19 @@ impl Job {
         }
     }
 
-    /// Saves the history. Writes the timeline and the report, if they were asked for and have not been written.
+    /// Saves the history. Writes the closing lines, and the timeline and the report if they were asked for. Only the first call writes.
     pub(crate) fn finish_profile(&self, idle: Option<&IdleTime>) {
         self.history.save();
         let name = |node| self.hosts.nodes.name(node);
-        let mut lines = self.journal.finish_profile(
-            self.setup.target,
-            &name,
-            idle.and_then(IdleTime::main_cause).cloned(),
-        );
-        lines.extend(
-            idle.and_then(IdleTime::summary)
-                .filter(|_| self.setup.shows_progress && !self.setup.report),
-        );
+        let (setup, was_parallel) = (&self.setup, idle.is_some_and(|idle| idle.was_parallel));
+        let idle = idle.filter(|_| !self.obstacles.explain_idle_hosts());
+        let mut lines = self.journal.finish_profile(setup.target, &name, idle);
+        if setup.shows_progress && !setup.report {
+            lines.extend(idle.and_then(|idle| idle.summary(&setup.command)));
+        }
+        if setup.names_obstacles() {
+            lines.extend(self.obstacles.take_lines(was_parallel));
+        }
         self.narrator.conclude(lines);
     }
 

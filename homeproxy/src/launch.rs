@@ -15,6 +15,8 @@ use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
+use crate::accounting::fact::Fact;
+use crate::accounting::obstacles::Obstacle;
 use crate::hosts::host::Host;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
@@ -56,8 +58,13 @@ pub(crate) fn near_host(job: &Arc<Job>) -> Result<Arc<Host>, Reason> {
 /// Starts a new host, or marks it as lost. Returns when it takes guests.
 fn begin(job: &Arc<Job>, host: &Arc<Host>) {
     if let Err(error) = start(job, host) {
-        let why = Reason::NodeUnable(host.name.clone(), format!("{error:#}"));
-        tracing::warn!("{why}");
+        let (node, why) = (host.name.clone(), format!("{error:#}"));
+        if !host.is_near() {
+            job.obstacles
+                .add(Obstacle::Refused(node.clone(), why.clone()));
+        }
+        let why = Reason::NodeUnable(node, why);
+        tracing::info!("{why}");
         host.lose(why);
     }
 }
@@ -152,6 +159,10 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         anyhow::bail!("{}", runtime.give_up());
     }
     job.hosts.keep_log(runtime.log());
+    if let Err(Reason::SharesNoPages(_)) = host.check_shares_pages() {
+        job.journal
+            .record(setup.target, Fact::SharesNoPages { node: host.node });
+    }
     if let Some(line) = job.procfs.cpus.remark_on(host) {
         job.narrator.say(|| line);
     }

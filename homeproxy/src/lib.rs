@@ -11,7 +11,7 @@
 //! | services | `delegations`, `files`, `migration` | what hosts may do with files; mapped files and pipes; images and pages on the wire |
 //! | | `signals`, `procfs`, `accounting` | what the kernel knows of a process, for both of its halves |
 //! | | `cpus` | which CPUs guests see |
-//! | | `confined`, `debuggers`, `job` | `--confine`; programs that trace; composes the services |
+//! | | `confined`, `debuggers`, `setuid`, `job` | `--confine`; programs that trace, or need privileges; composes the services |
 //! | data | `process`, `hosts` | deputies; the machines that run guests |
 
 mod accounting;
@@ -36,6 +36,7 @@ mod process;
 mod procfs;
 mod recovery;
 mod rlimits;
+mod setuid;
 mod shared_memory;
 mod signals;
 #[cfg(test)]
@@ -47,7 +48,7 @@ use std::io::Write;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use node::api::job::HOME_NODE;
 use node::api::{job_daemon, job_setup};
 use sys::ready::Bell;
@@ -58,7 +59,7 @@ const DESCRIPTORS: u64 = 16 << 10;
 /// Serves one job from the setup on descriptor [`job_setup::DESCRIPTOR`] to its end.
 ///
 /// # Errors
-/// Before the job has started: told to mosexec too, which reports it.
+/// Before the job has started, unless mosexec could be told and reports it.
 pub fn run() -> anyhow::Result<()> {
     let mut channel = job_setup::Channel::inherited()
         .context("this program is started by mosexec, not by hand")?;
@@ -67,8 +68,7 @@ pub fn run() -> anyhow::Result<()> {
     recorder::start("home");
     sys::thread::prefer_latency();
     if let Err(why) = sys::features::check(sys::features::Where::Home) {
-        let _ = write!(channel.stream, "{}{why}", job_setup::UNABLE);
-        bail!(why);
+        return write!(channel.stream, "{}{why}", job_setup::UNABLE).context(why);
     }
     let own_daemon = setup
         .cluster
@@ -171,8 +171,8 @@ pub fn run() -> anyhow::Result<()> {
             Ok(())
         }
         Err(error) => {
-            let _ = write!(channel.stream, "{error:#}");
-            Err(error)
+            // Only mosexec reports it: with `--stats -` both have the same standard error.
+            write!(channel.stream, "{error:#}").map_err(|_| error)
         }
     }
 }

@@ -42,6 +42,7 @@ pub(crate) use lineage::Nature;
 use plan::Plan;
 use scope::{Numbers, Scope};
 use table::Table;
+pub(crate) use table::is_named;
 use tokens::{Purpose, Tokens};
 
 /// Time from the start of the job for which pools wait for hosts that are logging in.

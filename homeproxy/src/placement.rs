@@ -3,6 +3,7 @@
 pub(crate) mod ask_daemon;
 mod job_node;
 mod named_host;
+mod obstacles;
 pub(crate) mod offers;
 mod placer;
 mod pool_moves;
@@ -54,6 +55,8 @@ pub(crate) struct Placement {
     /// Processes whose program is known to gain nothing on a host, so that nothing is learned from its end.
     helpers: HashSet<i32>,
     pool_moves: PoolMoves,
+    /// Workers that cannot use every node. A move of one would take its whole pool along.
+    hindered: HashSet<i32>,
     send_back: SendBack,
 }
 
@@ -69,6 +72,7 @@ impl Placement {
             waiting: HashMap::new(),
             helpers: HashSet::new(),
             pool_moves: PoolMoves::default(),
+            hindered: HashSet::new(),
             send_back: SendBack::new(job),
         }
     }
@@ -160,7 +164,7 @@ impl Placement {
         let better = placer.slots().better_nodes(self.job.began.elapsed());
         for process in all {
             let usage = placer.slots().usage(process.pid).unwrap_or_default();
-            if !self.named.keeps(process.pid, usage.cpu) {
+            if !self.named.keeps(process.pid, usage.cpu) && !self.hindered.contains(&process.pid) {
                 process.better = better.get(&process.pid).map(|node| node.0 as u32);
             }
         }
@@ -223,6 +227,7 @@ impl Feature for Placement {
             Event::Executed { pid, was_guest } => {
                 self.helpers.remove(&pid);
                 self.pool_moves.forget(pid);
+                self.hindered.remove(&pid);
                 self.needs.executed(pid, was_guest);
             }
             Event::Departs { pid, spent } => self.needs.departs(pid, spent),
@@ -254,6 +259,7 @@ impl Feature for Placement {
             self.waiting.remove(&pid);
             self.helpers.remove(&pid);
             self.pool_moves.forget(pid);
+            self.hindered.remove(&pid);
             self.needs.forget(pid);
             self.send_back.forget(pid);
             self.tell_placer(|placer| placer.ended(pid));

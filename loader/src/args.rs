@@ -54,10 +54,10 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "N", require_equals = true, conflicts_with_all = ["home", "restart"])]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(JOBS_MAX)), help_heading = WHERE)]
     pub(crate) jobs: Option<Option<u32>>,
-    /// Start each program where it finishes soonest
+    /// Start each program on the node where it finishes soonest
     #[arg(long, help_heading = WHERE, hide_short_help = true)]
     best: bool,
-    /// The same, but compute only on other nodes; also with -j
+    /// Like --best, but compute only on other nodes; also with -j
     #[arg(long, conflicts_with_all = ["on", "home"], help_heading = WHERE, hide_short_help = true)]
     pub(crate) spare_home: bool,
     /// Start on this node; with -j, use all its cores
@@ -71,7 +71,7 @@ pub(crate) struct Args {
     pub(crate) slurm: bool,
     /// Use these machines; they need nothing but sshd
     #[arg(long, value_name = "[USER@]HOST,...", value_delimiter = ',', value_parser = node::ssh_hosts::check)]
-    #[arg(conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
+    #[arg(value_hint = clap::ValueHint::Hostname, conflicts_with_all = ["slurm", "embedded"], help_heading = WHERE)]
     pub(crate) ssh: Vec<String>,
     /// Make N private nodes here; node 1 is home
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
@@ -132,7 +132,7 @@ pub(crate) struct Args {
     /// Print placements and moves; -vv adds the figures
     #[arg(short, long, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
-    /// On a terminal, show neither long waits nor why hosts were idle
+    /// Show neither long waits nor why hosts were not used
     #[arg(short, long, help_heading = DIAGNOSIS, hide_short_help = true)]
     quiet: bool,
     /// At exit, print where the time went and what would help
@@ -191,6 +191,7 @@ pub(crate) struct Args {
         required_unless_present = "restart",
         trailing_var_arg = true,
         value_name = "COMMAND",
+        value_hint = clap::ValueHint::CommandWithArguments,
         hide_short_help = true
     )]
     pub(crate) command: Vec<OsString>,
@@ -260,9 +261,12 @@ impl Args {
 
     /// Whether the user is told of long waits and idle hosts.
     pub(crate) fn shows_progress(&self) -> bool {
-        !self.quiet
-            && std::env::var_os("HOMENODE_QUIET").is_none_or(|value| value.is_empty())
-            && std::io::stderr().is_terminal()
+        !self.is_quiet() && std::io::stderr().is_terminal()
+    }
+
+    /// Whether the user wants no hints.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.quiet || std::env::var_os("HOMENODE_QUIET").is_some_and(|value| !value.is_empty())
     }
 
     /// Whether a report or a timeline is wanted.
@@ -342,6 +346,7 @@ impl Args {
             }),
             withheld,
             survive: self.survive || status.survive,
+            spares_home: self.spare_home || status.spares_home && self.best(),
         })
     }
 
@@ -386,6 +391,7 @@ impl Args {
             cluster: None,
             withheld: self.withheld(None),
             survive: self.survive,
+            spares_home: self.spare_home,
         })
     }
 }
@@ -400,6 +406,8 @@ pub(crate) struct Place {
     pub(crate) withheld: Features,
     /// Whether the job keeps snapshots, by its options or the node's configuration.
     pub(crate) survive: bool,
+    /// Whether only other nodes compute, by its options or because home is outside of its Slurm job.
+    pub(crate) spares_home: bool,
 }
 
 /// Parses a signal by which users and batch systems end a job, or warn it.

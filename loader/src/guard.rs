@@ -7,13 +7,17 @@
 use std::fs;
 use std::io::{PipeWriter, Write};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use sys::pidfd;
 use sys::proc_text::stat::{self, Field};
 use sys::process::{self, Side};
 
 /// Descriptor number of the command's standard error in the guard.
 const STDERR: i32 = 3;
+/// Time for the other processes of a cancelled job to end. The pipe of its jobserver is removed only if none has it open.
+const CANCEL_TIME: Duration = Duration::from_secs(1);
 
 /// Starts the proxy of process `command` by `become_proxy`, writes its pid to
 /// `pid_to`, and waits for its end. Returns the exit code of this process.
@@ -27,6 +31,9 @@ pub(crate) fn guard(
         Ok(Side::Child) => return become_proxy(),
         Err(_) => return 1,
     };
+    // A batch system ends a job by a signal to all of its processes, and the caller has files to remove after that.
+    // Blocking a signal cannot fail.
+    let _ = (Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP).thread_block();
     if pid_to.write_all(&proxy.to_ne_bytes()).is_err() {
         return 1;
     }
@@ -34,17 +41,23 @@ pub(crate) fn guard(
     let kept = process::place(std::io::stderr().as_fd(), STDERR).is_ok();
     let detached = process::detach(false).is_ok();
     process::close_from(STDERR as u32 + u32::from(kept && detached));
-    if !command_outlived_by(proxy, command) {
+    let has_outlived = command_outlived_by(proxy, command);
+    if has_outlived {
+        // The proxy serves what the command has left behind.
+        process::close_from(STDERR as u32);
+    }
+    let killed = process::wait_for(proxy)
+        .ok()
+        .filter(|status| libc::WIFSIGNALED(*status));
+    let signal = killed.map(|status| libc::WTERMSIG(status));
+    if let Some(signal) = signal.filter(|_| !has_outlived) {
         // Killed together: the deputies die when their tracer does.
-        match process::wait_for(proxy) {
-            Ok(status) if libc::WIFSIGNALED(status) => say(proxy, libc::WTERMSIG(status)),
-            _ => {}
-        }
-        return 0;
+        say(proxy, signal);
     }
     process::close_from(STDERR as u32);
-    // The proxy serves what the command has left behind.
-    let _ = process::wait_for(proxy);
+    if signal == Some(libc::SIGTERM) {
+        std::thread::sleep(CANCEL_TIME);
+    }
     0
 }
 

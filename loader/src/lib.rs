@@ -21,7 +21,7 @@ use std::path::Path;
 use std::process::exit;
 
 use args::Args;
-use clap::Parser;
+use clap::FromArgMatches;
 use node::resources::baseline::{self, Features};
 
 /// Homenode itself failed.
@@ -36,9 +36,12 @@ pub fn command() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// Runs the program.
-pub fn main() -> ! {
-    let mut args = Args::try_parse_from(jobs::respell(std::env::args_os().collect()))
+/// Runs the program, which has this `version`.
+pub fn main(version: &'static str) -> ! {
+    let mut args = command()
+        .version(version)
+        .try_get_matches_from(jobs::respell(std::env::args_os().collect()))
+        .and_then(|matches| Args::from_arg_matches(&matches))
         .unwrap_or_else(|error| {
             // Help and version are no failure.
             let _ = error.print();

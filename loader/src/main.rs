@@ -1,5 +1,5 @@
 //! The program `mosexec`.
 
 fn main() {
-    loader::main()
+    loader::main(version::of_build!())
 }

@@ -59,9 +59,14 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         cluster,
         withheld,
         survive,
+        spares_home,
     } = args.place(held.as_ref().map(|held| held.name.clone()))?;
     if args.seeks_nodes() && held.is_none() {
         warn_if_alone(args, cluster.as_ref());
+    }
+    let is_sent_away = cluster.is_some() && node != HOME_NODE && !args.best();
+    if std::process::id() == 1 && is_sent_away && !args.is_quiet() {
+        eprintln!("mosexec: {}", node::lacks::PROCESS_ONE);
     }
     let log = std::env::var("HOMENODE_LOG")
         .ok()
@@ -79,10 +84,11 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         nodes: args.nodes(),
         memory_per_node: args.memory_per_node,
         shows_progress: cluster.is_some() && args.shows_progress(),
+        quiet: args.is_quiet(),
         waited_us: began.elapsed().as_micros() as u64,
         cluster,
         best: args.best(),
-        spares_home: args.spare_home,
+        spares_home,
         first_reason: None,
         jobs: args
             .jobs
@@ -179,9 +185,10 @@ fn warn_if_alone(args: &Args, cluster: Option<&Cluster>) {
     let cores = || Client::connect()?.cores(args.allowed(), args.confine);
     let remedy = match cluster {
         Some(cluster) if !cluster.others.is_empty() => match cores() {
-            Ok(cores) if cores.hosts.is_empty() => "see `mosctl nodes`",
+            Ok(cores) if cores.hosts.is_empty() => "see `mosctl doctor`",
             _ => return,
         },
+        _ if node::api::slurm::job().is_some() => "add --slurm for the nodes of this Slurm job",
         _ => "list hosts in HOMENODE_SSH_HOSTS, or make a cluster with `mosctl init`",
     };
     eprintln!("mosexec: no other node can be used, so the command runs here: {remedy}");

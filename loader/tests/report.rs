@@ -45,7 +45,13 @@ fn the_report_names_calls_directories_and_bytes() {
     let said = stderr(&output);
     assert_eq!(
         (output.status.code(), said.lines().count()),
-        (Some(3), 9),
+        (Some(3), 10),
+        "{said}"
+    );
+    assert!(
+        said.lines()
+            .next()
+            .is_some_and(|first| first.contains("(estimate)")),
         "{said}"
     );
     let calls = line(&output, "by call");
@@ -67,8 +73,12 @@ fn the_report_names_calls_directories_and_bytes() {
 #[test]
 fn the_report_of_a_command_at_home() {
     let output = run(mosexec(&["--home", "--report"]).args(["--", "sh", "-c", "true & wait"]));
-    assert!(line(&output, "elapsed").contains("processes: 2,"));
-    assert_eq!(line(&output, "waited for home"), "0 s, round trips: 0");
+    assert!(line(&output, "elapsed").ends_with("all of it at home"));
+    assert!(line(&output, "busy cores").ends_with("processes: 2"));
+    assert_eq!(
+        line(&output, "waited for home"),
+        "0 s summed over threads, round trips: 0"
+    );
     assert_eq!(line(&output, "carried"), "0 B from home, 0 B to home");
 }
 

@@ -14,6 +14,7 @@
 //! | `supervisor.rs` | state that all threads share |
 //! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
 //! | `nobody.rs` | giving up root |
+//! | `oom_kills.rs` | guests that the kernel kills for lack of memory |
 //! | `closing.rs` | the planned end: guests go home first |
 //! | `guest.rs`, `guest_memory.rs` | processes and threads of guests, and their memory |
 //! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
@@ -42,6 +43,7 @@ mod lock_order;
 mod migration;
 mod news;
 mod nobody;
+mod oom_kills;
 mod pipes;
 mod procfs;
 mod signals;
@@ -98,6 +100,7 @@ fn run() -> anyhow::Result<()> {
     if let Some(tunnel) = setup.hosting.as_ref().and_then(|hosting| hosting.tunnel) {
         forwarding::round_trip::TUNNEL.get_or_init(|| tunnel.round_trip);
     }
+    oom_kills::begin();
     let bell = sys::ready::Bell::new().context("prepare to wait for processes")?;
     let inside = Ids {
         uid: setup.uid,

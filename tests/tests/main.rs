@@ -1,5 +1,6 @@
 //! All tests of whole programs, in one binary: each further one would have to be linked.
 
+mod allocations;
 mod apart;
 mod archive;
 mod bad_input;
@@ -15,6 +16,7 @@ mod cluster;
 mod confine;
 mod cpus;
 mod decoders;
+mod dependencies;
 mod documentation;
 mod early_answers;
 mod endings;
@@ -28,11 +30,13 @@ mod hosts;
 mod jobs;
 mod joining;
 mod kubernetes;
+mod lacks;
 mod large_files;
 mod learning;
 mod life_cycle;
 mod limits;
 mod machines;
+mod manuals;
 mod membership;
 mod metrics;
 mod mosps;

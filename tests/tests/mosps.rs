@@ -258,3 +258,15 @@ fn without_jobs_there_is_a_heading_only() {
         "{said}"
     );
 }
+
+#[test]
+fn a_compiler_has_a_title_although_its_file_is_beyond_the_listed_command() {
+    let script = r#"cp /bin/sh cc1plus; mkfifo held
+        mosexec --on n2 ./cc1plus -c 'read word < held' $(seq -f -I/usr/include/%g 50) db/table.cc &
+        until mosps --json | grep '"title"'; do sleep 0.05; done; echo > held; wait"#;
+    let said = testbed::cluster::Cluster::of(2, "")
+        .node(1)
+        .script(script)
+        .ok();
+    assert!(said.contains(r#""title": "cc1plus table.cc""#), "{said}");
+}

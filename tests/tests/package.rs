@@ -42,6 +42,7 @@ XDG_RUNTIME_DIR=/run systemd-analyze --user verify /usr/lib/systemd/user/homenod
 test -L /etc/systemd/system/multi-user.target.wants/homenode.service
 setpriv --reuid 65534 --clear-groups mosexec --version >/dev/null
 migrate --version >/dev/null
+test -e /usr/share/man/man1/migrate.1.gz
 dpkg -S /usr/bin/migrate 2>/dev/null && exit 1
 for program in mosexec mosmigrate mosps mostop mosctl mosd; do
     $program --version >/dev/null
@@ -62,6 +63,7 @@ grep -q '^mosctl join .* ADDRESS:7746$' /tmp/init
 mosctl --json invite | grep -q '"address": null'
 test "$(mosexec --embedded 2 --on 2 -- sh -c 'echo $((6 * 7))')" = 42
 mosctl status
+mosexec -j /usr/bin/python3 -c pass 2>/dev/null
 dpkg --purge homenode >/tmp/removed
 mosctl status 2>/dev/null && exit 1
 # dpkg keeps lists and a log of its own, as for every package.

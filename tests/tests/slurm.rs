@@ -124,7 +124,7 @@ impl Slurm {
         fs::create_dir(path.join("job")).expect("a directory of our own");
         fs::set_permissions(path.join("job"), fs::Permissions::from_mode(0o777))
             .expect("a directory of our own");
-        let groups = format!("homenode-slurm-{}", std::process::id());
+        let groups = path.file_name().expect("a name").display().to_string();
         let slurm = Slurm {
             hosts: Some(hosts),
             directory,
@@ -261,6 +261,77 @@ fn a_job_uses_all_of_its_nodes() {
         "{said}"
     );
     slurm.await_nothing_left();
+}
+
+#[test]
+fn the_login_node_computes_nothing() {
+    let Some(slurm) = Slurm::start() else { return };
+    let said = slurm.run(
+        1,
+        &[
+            "salloc",
+            "--quiet",
+            "--nodelist=n[2-3]",
+            "mosexec",
+            "--slurm",
+            "-j",
+            "mosctl",
+            "cores",
+        ],
+    );
+    assert_eq!(said, "2\n");
+}
+
+#[test]
+fn a_guest_above_the_jobs_memory_is_explained() {
+    let Some(slurm) = Slurm::start() else { return };
+    let script = "mosexec --slurm --on n2 --lock perl -e '$x = 1 x (1 << 30); $y = $x . 1'; true";
+    let _ = slurm.submit(&["--wait", "--mem=200"], script);
+    let said = fs::read_to_string(slurm.job_file("output")).expect("its output");
+    assert!(said.contains("for lack of memory"), "{said}");
+}
+
+#[test]
+fn the_recipe_for_checkpoints_works_as_printed() {
+    let Some(slurm) = Slurm::start() else { return };
+    let page = include_str!("../../docs/sites.md");
+    let recipe = Vec::from_iter(
+        page.lines()
+            .filter(|line| line.starts_with("sbatch") && line.contains("checkpoint")),
+    );
+    let program = "#!/bin/sh\necho begun >> steps; until [ -e end ]; do sleep 0.1; done; echo finished >> steps";
+    fs::write(slurm.job_file("compute"), program).expect("a file of our own");
+    fs::set_permissions(slurm.job_file("compute"), fs::Permissions::from_mode(0o755))
+        .expect("the same");
+    let submit = |line| {
+        let said = slurm.run(
+            1,
+            &[
+                "setpriv",
+                "--reuid",
+                USER,
+                "--regid",
+                USER,
+                "--clear-groups",
+                "sh",
+                "-c",
+                line,
+            ],
+        );
+        said.split_whitespace().last().expect("a job id").to_owned()
+    };
+    let steps = || fs::read_to_string(slurm.job_file("steps")).unwrap_or_default();
+    let outputs = || slurm.run(1, &["sh", "-c", "cat slurm-*.out; squeue"]);
+    let job = submit(recipe[0]);
+    wait_for(|| steps() == "begun\n", outputs);
+    slurm.run(1, &["scancel", "--batch", "--signal=USR1", &job]);
+    wait_for(
+        || slurm.run(1, &["squeue", "--noheader"]).is_empty(),
+        outputs,
+    );
+    fs::write(slurm.job_file("end"), "").expect("a file of our own");
+    submit(recipe[1]);
+    wait_for(|| steps() == "begun\nfinished\n", outputs);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The program `mosctl`.
 
 fn main() -> std::process::ExitCode {
-    cli::mosctl::main()
+    cli::mosctl::main(version::of_build!())
 }

@@ -1,5 +1,5 @@
 //! The program `mosmigrate`.
 
 fn main() -> std::process::ExitCode {
-    cli::mosmigrate::main()
+    cli::mosmigrate::main(version::of_build!())
 }

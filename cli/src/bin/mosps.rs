@@ -1,5 +1,5 @@
 //! The program `mosps`.
 
 fn main() -> std::process::ExitCode {
-    cli::mosps::main()
+    cli::mosps::main(version::of_build!())
 }

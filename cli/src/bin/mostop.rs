@@ -1,5 +1,5 @@
 //! The program `mostop`.
 
 fn main() -> std::process::ExitCode {
-    cli::mostop::main()
+    cli::mostop::main(version::of_build!())
 }

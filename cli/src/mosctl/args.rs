@@ -60,7 +60,11 @@ pub(crate) enum Verb {
     /// Show the state of this node
     Status,
     /// Show all nodes and their load
-    Nodes,
+    Nodes {
+        /// Print only their names, without logging in to ssh hosts
+        #[arg(long)]
+        names: bool,
+    },
     /// Print the number of cores that mosexec -j would use
     Cores,
     /// Show the cache of guests' files on this node

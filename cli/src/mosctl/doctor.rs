@@ -11,6 +11,7 @@ use daemon::membership::shared_secret::SharedSecret;
 use daemon::state::State;
 use node::api::daemon::{Client, Link, NO_PEER_EVENT, Reply, Request, Status};
 use node::api::job_daemon::Held;
+use node::lacks;
 use serde::Serialize;
 
 use super::args::Cli;
@@ -59,6 +60,18 @@ impl Findings {
     fn add_any(&mut self, what: impl Into<String>, tried: anyhow::Result<()>) {
         self.add(what, tried.map_err(|error| format!("{error:#}")));
     }
+
+    /// Adds the outcome of [`try_program`] on `node`.
+    fn add_program(&mut self, what: impl Into<String>, node: &str, tried: anyhow::Result<Host>) {
+        let lacks_pages = tried.as_ref().is_ok_and(|host| !host.shares_pages);
+        self.add_any(what, tried.map(drop));
+        if lacks_pages {
+            self.add_optional(
+                &format!("pools can spread to {node}"),
+                Err(format!("it {}", lacks::SHARED_PAGES)),
+            );
+        }
+    }
 }
 
 /// Tries everything, with the `ssh` hosts if they stand for the cluster.
@@ -72,18 +85,32 @@ pub(crate) fn run(cli: &Cli, config: &Config, ssh: Option<&Held>) -> anyhow::Res
     settings(cli, config, status.as_ref().ok(), &mut findings);
     if let Some(ssh) = ssh {
         // Such a home takes no guests.
-        findings.0[0].is_optional = true;
+        let guests = &mut findings.0[0];
+        guests.is_optional = true;
+        if let Some(why) = &mut guests.failure {
+            *why = format!("so a pool uses either this machine or the hosts, not both: {why}");
+        }
         for warning in &ssh.warnings {
             findings.add("each ssh host can be used", Err(warning.clone()));
         }
         for node in &status?.nodes[1..] {
             let what = format!("a program runs on ssh host {}", node.name);
-            findings.add_any(what, try_program(cli, config, &["--on", &node.name]));
+            findings.add_program(
+                what,
+                &node.name,
+                try_program(cli, config, &["--on", &node.name]),
+            );
         }
         return show(cli, &findings.0);
     }
     let is_running = status.as_ref().map_err(|error| format!("{error:#}"));
-    findings.add("the node daemon runs", is_running.map(|_| ()));
+    if is_running.is_ok() || State::at(&config.state).exists() || !config.peers.is_empty() {
+        findings.add("the node daemon runs", is_running.map(|_| ()));
+    } else {
+        let remedy = "none is: list machines that you can ssh to in HOMENODE_SSH_HOSTS, or make a cluster with `mosctl init` \
+                      and `mosctl join`";
+        findings.add("other nodes are known", Err(remedy.to_owned()));
+    }
     match status {
         Ok(status) => others(cli, config, &status, &mut findings)?,
         Err(_) => {
@@ -119,7 +146,7 @@ fn others(
     };
     for Link { node, .. } in links.iter().filter(is_open).take(TRIED_MAX) {
         let what = format!("a program runs on node {node}");
-        findings.add_any(what, try_program(cli, config, &["--on", node]));
+        findings.add_program(what, node, try_program(cli, config, &["--on", node]));
     }
     Ok(())
 }
@@ -193,10 +220,14 @@ fn show(cli: &Cli, findings: &[Finding]) -> anyhow::Result<()> {
 
 /// Kernel, permissions and file systems, by what needs them.
 fn this_machine(cli: &Cli, config: &Config, status: Option<&Status>, findings: &mut Findings) {
-    findings.add_any(
-        "kernel and permissions let a program run on a second node of this machine",
+    findings.add_program(
+        "this machine can run guests",
+        "this machine",
         try_program(cli, config, &["--embedded", "2", "--on", "2"]),
     );
+    if std::process::id() == 1 {
+        findings.add_optional("a command can migrate", Err(lacks::PROCESS_ONE.to_owned()));
+    }
     let opened = File::options()
         .read(true)
         .write(true)
@@ -206,11 +237,11 @@ fn this_machine(cli: &Cli, config: &Config, status: Option<&Status>, findings: &
         opened.map(drop).map_err(|error| no_userfaultfd(&error)),
     );
     let state = State::at(&config.state);
-    if !state.exists() && status.is_some() {
-        // Another user's daemon serves this one.
+    if !state.exists() && (status.is_some() || !config.state.exists()) {
+        // Another user's daemon serves this one, or this machine is no node yet.
         return;
     }
-    let what = format!("the state in {} is whole, and ours", config.state.display());
+    let what = format!("the state in {} can be read", config.state.display());
     findings.add_any(what, state.load().map(drop));
     if config.state.exists() {
         findings.add_any("its file system takes changes", state.has_room());
@@ -293,8 +324,13 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
     }
 }
 
+/// What a node that has run a program can do.
+struct Host {
+    shares_pages: bool,
+}
+
 /// Runs a program that does nothing with these options of mosexec.
-fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<()> {
+fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<Host> {
     let own = std::env::current_exe().context("find our own program")?;
     let mut mosexec = Command::new(own.with_file_name("mosexec"));
     mosexec.args(options).args(["--stats", "-", "--", "true"]);
@@ -311,7 +347,9 @@ fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<(
     if let Some(why) = statistics["processes"][0]["stays"].as_str() {
         bail!("it has run at home: {why}");
     }
-    Ok(())
+    Ok(Host {
+        shares_pages: statistics["without_shared_pages"].is_null(),
+    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::args::{Cli, Verb};
 pub(super) fn connect(cli: &Cli) -> anyhow::Result<Option<Held>> {
     let is_about_nodes = matches!(
         cli.command,
-        Verb::Nodes | Verb::Cores | Verb::Cache { .. } | Verb::Doctor
+        Verb::Nodes { names: false } | Verb::Cores | Verb::Cache { .. } | Verb::Doctor
     );
     let hosts = if is_about_nodes && cli.config.is_none() {
         node::ssh_hosts::listed()?

@@ -59,7 +59,10 @@ impl Filter {
         };
         is_of(&self.user, &row.user)
             && is_of(&self.host, &row.process.host)
-            && (words.is_empty() || has(&row.process.command) || has(&row.user))
+            && (words.is_empty()
+                || has(&row.process.command)
+                || row.process.title.as_ref().is_some_and(|title| has(title))
+                || has(&row.user))
     }
 
     fn words(&self) -> Vec<String> {

@@ -254,6 +254,7 @@ fn entry(guest: Guest, here: &str, names: &mut Names) -> Entry {
         parent: guest.parent,
         uid: guest.uid,
         command: guest.command,
+        title: guest.title,
         began: guest.began,
         node: HOME_NODE,
         host: here.to_owned(),

@@ -61,6 +61,10 @@ pub struct Occupancy {
     pub host_cores: f64,
     /// Those that nobody uses.
     pub idle_cores: f64,
+    /// Those that others use.
+    pub cores_of_others: f64,
+    /// Whether several of its processes compute.
+    pub is_parallel: bool,
     /// Whether its processes at home wait for a core.
     pub is_home_full: bool,
     /// Whether any of its processes needs a core.
@@ -461,13 +465,16 @@ impl Slots {
     /// Returns how the job uses the nodes at this moment.
     pub fn occupancy(&self) -> Occupancy {
         let (home, nodes) = (self.nodes.home, &self.nodes);
-        let (host_cores, used) = nodes.host_cores(&self.count_slots(Process::holds_slot));
+        let taken = self.count_slots(Process::holds_slot);
+        let (host_cores, used) = nodes.host_cores(&taken);
         let at_home = self
             .count(|process| process.active.is_some() && process.living_children == 0)
             .on(home);
         Occupancy {
             host_cores,
             idle_cores: host_cores - used,
+            cores_of_others: used - nodes.taken_host_cores(&taken),
+            is_parallel: self.processes.values().filter(|of| of.holds_slot()).count() > 1,
             is_home_full: at_home > nodes.cores(home) && nodes.home_load() >= nodes.cores(home),
             computes: self.processes.values().any(Process::holds_slot)
                 || at_home > 0.0 && nodes.home_load() > 0.0,

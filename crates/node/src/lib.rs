@@ -11,6 +11,8 @@
 //! | `api/paths.rs` | directories and sockets |
 //! | `config_file.rs` | reading the configuration, and its allowances for confined jobs |
 //! | `ssh_hosts.rs` | the user's list of ssh hosts |
+//! | `lacks.rs` | what a node can lack, with the remedy |
+//! | `compilers.rs` | which file a compiler works on |
 //! | `listen.rs` | listening to other nodes |
 //! | `release.rs` | what to upgrade where releases of Homenode differ |
 //! | `supervisor_process.rs` | starting a runtime |
@@ -23,7 +25,9 @@
 pub mod api;
 pub mod at_once;
 pub mod cache;
+pub mod compilers;
 pub mod config_file;
+pub mod lacks;
 pub mod listen;
 pub mod progress;
 pub mod release;

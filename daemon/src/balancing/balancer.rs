@@ -29,6 +29,7 @@ use rand::seq::SliceRandom;
 use sys::thread::lock;
 
 use super::core_demand::Demand;
+use super::moves_of_jobs::MovesOfJobs;
 use super::node_permissions;
 use super::pace::Pace;
 use super::placement;
@@ -82,6 +83,7 @@ struct Mover {
     began: Duration,
     /// By pid.
     flights: HashMap<i32, Flight>,
+    moves_of_jobs: MovesOfJobs,
     /// When processes have left home, as long as its load may not show it.
     left: Vec<Duration>,
     /// Jobs that are not asked before then, by home proxy.
@@ -105,6 +107,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         prints: Footprints::default(),
         began: Duration::ZERO,
         flights: HashMap::new(),
+        moves_of_jobs: MovesOfJobs::default(),
         left: Vec::new(),
         passed_over: HashMap::new(),
         answered: HashSet::new(),
@@ -160,6 +163,8 @@ struct Surroundings {
     links: SharedLinks,
     nodes: usize,
     now: Duration,
+    /// Whether guests return only when they must.
+    spares_home: bool,
 }
 
 impl Surroundings {
@@ -177,6 +182,7 @@ impl Surroundings {
             links,
             nodes: view.alive.len() + 1,
             now: daemon.began.elapsed(),
+            spares_home: daemon.spares_home(),
         })
     }
 
@@ -226,7 +232,7 @@ impl Surroundings {
             moves: looked.moves,
             is_placed: looked.is_placed,
             better: looked.better,
-            home_load: (!at_home).then_some(Known {
+            home_load: (!at_home && !self.spares_home).then_some(Known {
                 load: self.own,
                 taken: self.now,
             }),
@@ -253,6 +259,7 @@ impl Mover {
             self.looks.tried(pid, has_moved, now);
             if !has_moved {
                 self.prints.stays(number(pid));
+                self.moves_of_jobs.set_ordered(pid, None);
             }
         }
         self.left.retain(|at| now < *at + LOAD_AGE);
@@ -263,6 +270,7 @@ impl Mover {
         self.looks.retain(|pid| looked.contains_key(&pid));
         let lives = |process| i32::try_from(process).is_ok_and(|pid| looked.contains_key(&pid));
         self.prints.looked(lives, now);
+        self.moves_of_jobs.record(&self.daemon, &looked);
         lock(&self.daemon.looked).clone_from(&looked);
         for (pid, process) in &looked {
             // Processes in transit count on their new node.
@@ -546,6 +554,7 @@ impl Mover {
             return;
         };
         self.record_demand(pid, process, to, true, surroundings);
+        self.moves_of_jobs.set_ordered(pid, Some(to));
         self.prints
             .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;

@@ -118,6 +118,8 @@ pub(crate) fn cores(daemon: &Daemon, allowed: Option<&[NodeId]>) -> Cores {
             .collect(),
         offers,
         logins,
+        unable: daemon.unable_nodes.by_name(daemon, allowed),
+        spares_home: daemon.spares_home(),
         terms: Terms {
             may_move: daemon.config.balance.migrate,
             leave_above: daemon.config.balance.leave_above,

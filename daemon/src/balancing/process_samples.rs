@@ -159,7 +159,7 @@ impl Looks {
             process.sharing.is_some() || process.moves > 0 || process.node != job::HOME_NODE;
         Looked {
             proxy,
-            name: name(&process.command),
+            name: name(process),
             here: look.here.node,
             need: Need {
                 cpu: if wants { expected.cpu } else { 0.0 },
@@ -312,10 +312,14 @@ pub(crate) fn seconds(told: f64) -> Duration {
     Duration::from_secs_f64(sane(told))
 }
 
-/// The first word of a command, without characters that could control a terminal.
-fn name(command: &str) -> String {
+/// The title of a compiler or the first word of another command, without characters that could control a terminal.
+fn name(process: &Process) -> String {
     const LETTERS_MAX: usize = 64;
-    let letters = job::program_name(command).chars().take(LETTERS_MAX);
+    let name = process
+        .title
+        .as_deref()
+        .unwrap_or(job::program_name(&process.command));
+    let letters = name.chars().take(LETTERS_MAX);
     job::shown(&String::from_iter(letters))
 }
 

@@ -39,12 +39,14 @@ fn read(pid: u32, home: &str) -> Option<Guest> {
     let directory = format!("/proc/{pid}");
     let text = |name: &str| proc_text::read(format!("{directory}/{name}")).ok();
     let (stat, status) = (text("stat")?, text("status")?);
+    let words = fs::read(format!("{directory}/cmdline")).ok()?;
     let guest = Guest {
         home: home.to_owned(),
         pid: pid.cast_signed(),
         home_pid: home_pid(&status)?,
         uid: fs::metadata(&directory).ok()?.uid(),
-        command: command(&fs::read(format!("{directory}/cmdline")).ok()?, &stat),
+        command: command(&words, &stat),
+        title: node::compilers::title(&words),
         ..Guest::default()
     };
     with_usage(guest, &stat)

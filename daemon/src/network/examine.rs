@@ -94,6 +94,7 @@ pub(crate) fn who(daemon: &Daemon, asked_from: IpAddr) -> Who {
         clock_ms: unix_milliseconds(),
         version: version(),
         asked_from: Some(asked_from),
+        unable: daemon.unable.clone(),
     }
 }
 

@@ -30,6 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     loop {
         std::thread::sleep(INTERVAL);
+        daemon.unable_nodes.update(daemon);
         let (mut used, alive) = (used(daemon), lock(&daemon.view).alive.clone());
         let runtimes = lock(&daemon.runtimes).clone();
         used.extend(runtimes.iter().filter_map(|of| daemon.id_of(&of.home)));

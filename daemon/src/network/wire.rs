@@ -79,6 +79,9 @@ pub(crate) struct Who {
     /// Address from which the question came.
     #[serde(default)]
     pub(crate) asked_from: Option<IpAddr>,
+    /// Why no guest can run on the sender's machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unable: Option<String>,
 }
 
 /// Answers to [`Question`].

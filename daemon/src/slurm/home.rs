@@ -26,6 +26,8 @@ pub(crate) struct JobCluster {
     others: Vec<String>,
     /// Their daemons; `None`: there are no other nodes.
     step: Option<Step>,
+    /// Whether home is one of the job's nodes. The login node of salloc is not.
+    pub(crate) is_home_allocated: bool,
 }
 
 /// Runs the daemon until nobody holds it any more. Closes its standard error once it can be connected to.
@@ -52,7 +54,8 @@ pub fn run() -> anyhow::Result<()> {
     let mut config = config(home.as_deref().unwrap_or_default(), number);
     // A machine outside of the allocation, where salloc was called, has its own name.
     config.name = home.clone();
-    let identity = State::founder(&config, &config.own_name()?, None)?;
+    let name = Some(config.own_name()?).filter(|own| !others.contains(own));
+    let identity = State::founder(&config, name.as_deref().unwrap_or("this-machine"), None)?;
     let line = format!("{number} {digits}");
     let start = || Step::start(&job.id, home.as_deref(), others.len(), &line);
     let step = (!others.is_empty()).then(start).transpose()?;
@@ -64,7 +67,11 @@ pub fn run() -> anyhow::Result<()> {
         shared: Some(secret),
         port,
         local,
-        purpose: Purpose::Slurm(JobCluster { others, step }),
+        purpose: Purpose::Slurm(JobCluster {
+            others,
+            step,
+            is_home_allocated: home.is_some(),
+        }),
         needed: Some(Box::new(|daemon| {
             daemon.holders.await_none();
             if let Purpose::Slurm(JobCluster {

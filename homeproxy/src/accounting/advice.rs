@@ -34,16 +34,32 @@ pub(crate) fn advice(figures: &Figures) -> Option<String> {
         }
         cause => cause.as_ref(),
     };
-    for_waits(figures).or_else(|| cause.map(Cause::explain))
+    let cause = match cause {
+        None | Some(Cause::FirstRun | Cause::HomeIsBusy) if waits_for_calls(figures) => {
+            figures.distance.as_ref().or(cause)
+        }
+        cause => cause,
+    };
+    for_waits(figures).or_else(|| cause.map(|cause| cause.explain(&figures.command)))
+}
+
+/// Whether guests have waited long for round trips, and longer than for the copies that a second run is spared.
+fn waits_for_calls(figures: &Figures) -> bool {
+    let copies = figures.calls.iter().find(|(call, _)| *call == FILE_COPY);
+    let copies_us = copies.map_or(0, |(_, cost)| cost.distance_us);
+    figures.waited().distance_us.saturating_sub(copies_us) > notable_us(figures).max(copies_us)
+}
+
+fn notable_us(figures: &Figures) -> u64 {
+    figures.away_us().max(figures.elapsed_us) / NOTABLE_SHARE
 }
 
 /// Advises a job whose guests have lost much by waiting for home.
 fn for_waits(figures: &Figures) -> Option<String> {
-    let notable_us = figures.away_us().max(figures.elapsed_us) / NOTABLE_SHARE;
     let (call, _) = figures
         .calls
         .first()
-        .filter(|_| figures.waited().distance_us > notable_us)?;
+        .filter(|_| figures.waited().distance_us > notable_us(figures))?;
     let (options, is_lookup) = (figures.options, LOOKUPS.contains(call));
     let turned_off = [
         (
@@ -58,7 +74,9 @@ fn for_waits(figures: &Figures) -> Option<String> {
     ];
     match turned_off.iter().find(|(_, matters)| *matters) {
         Some((option, _)) => Some(format!("{call} waited longest: leave out {option}")),
-        None if options.is_sent_away && *call == FILE_COPY => Some(Cause::FirstRun.explain()),
+        None if options.is_sent_away && *call == FILE_COPY => {
+            Some(Cause::FirstRun.explain(&figures.command))
+        }
         None if options.is_sent_away && figures.waited().distance_us > figures.away_us() => Some(
             "the command waited for home longer than it computed: run it with --home".to_owned(),
         ),
@@ -113,6 +131,17 @@ mod tests {
             with("read", 0, |f| f.idle_cause = Some(Cause::NothingComputes)),
             ""
         );
+    }
+
+    #[test]
+    fn a_job_that_waits_for_far_hosts_is_not_advised_to_run_again() {
+        let far = |call| {
+            with(call, 20, |f| {
+                (f.idle_cause, f.distance) = (Some(Cause::FirstRun), Some(Cause::Distance(10)))
+            })
+        };
+        assert!(far("openat").starts_with("a round trip to the hosts takes 10 ms"));
+        assert!(far(FILE_COPY).starts_with("first run"));
     }
 
     #[test]

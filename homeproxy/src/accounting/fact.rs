@@ -61,6 +61,8 @@ pub(crate) enum Fact<'a> {
     Computed { node: u32, used: CpuTime },
     /// The CPU time so far. Once the process has ended, less may be known than before.
     Used(CpuUse),
+    /// The guests of the host on `node` cannot share memory with those of other hosts. The process does not matter.
+    SharesNoPages { node: u32 },
     /// A private node has `used` of its `limit` of memory, in bytes. The process does not matter.
     Memory { node: u32, limit: u64, used: u64 },
 }

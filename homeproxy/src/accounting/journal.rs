@@ -181,7 +181,7 @@ impl Journal {
         &self,
         command: i32,
         node_name: &dyn Fn(u32) -> String,
-        idle_cause: Option<super::idle_time::Cause>,
+        idle: Option<&super::idle_time::IdleTime>,
     ) -> Vec<String> {
         let mut consumers = lock(&self.consumers);
         let Some(mut profile) = consumers.profile.take() else {
@@ -207,7 +207,7 @@ impl Journal {
             .as_ref()
             .map(|all| all.totals(command));
         let totals = totals.unwrap_or_default();
-        profile.finish(totals, &self.traffic, node_name, now_us, idle_cause)
+        profile.finish(totals, &self.traffic, node_name, now_us, idle)
     }
 
     /// Records the end of the command and writes the statistics; processes that have not ended are

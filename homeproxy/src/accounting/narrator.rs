@@ -55,6 +55,7 @@ impl Narrator {
         if !setup.verbose
             && !setup.is_profiled()
             && !setup.shows_progress
+            && !setup.names_obstacles()
             && setup.cluster.as_ref().is_none_or(|of| of.daemon.is_none())
         {
             return Narrator(None);
@@ -183,11 +184,13 @@ fn write(stderr: File, command: i32, words: &Receiver<Word>) {
     let is_watched = || progress::takes_lines(&stderr) && is_in_foreground(command);
     loop {
         match words.recv() {
-            Ok(Word::Line(line, _writing)) if say(&line) => {}
             // The next line finds out if the reader is gone.
-            Ok(Word::Progress(line) | Word::Warning(line)) if is_watched() => {
+            Ok(Word::Line(line, _) | Word::Progress(line) | Word::Warning(line))
+                if is_watched() =>
+            {
                 _ = progress::insert(&stderr, &line)
             }
+            Ok(Word::Line(line, _writing)) if say(&line) => {}
             Ok(Word::Warning(line)) => _ = say(&line),
             Ok(Word::Progress(_)) => {}
             Ok(Word::Last(lines)) => {

@@ -7,13 +7,15 @@ use std::os::fd::AsFd;
 
 use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
+use node::api::daemon::Cores;
 use node::api::job::HOME_NODE;
 use node::api::job_setup::Setup;
+use node::resources::cpu_quota::Quota;
 use protocol::Traffic;
 use sys::pidfd;
 
 use crate::accounting::fact::{Entry, Fact};
-use crate::accounting::idle_time::Cause;
+use crate::accounting::idle_time::IdleTime;
 use crate::accounting::report::{Figures, Options};
 use crate::accounting::stats::Totals;
 use crate::accounting::timeline::Timeline;
@@ -26,6 +28,7 @@ pub(crate) struct Profile {
     pub(super) timeline: Option<Timeline>,
     /// The file for the timeline.
     file: Option<io::Result<File>>,
+    command: Vec<String>,
     waits: Waits,
     moves: u64,
     /// Time before the command, in which mosexec has logged in to hosts.
@@ -51,6 +54,7 @@ impl Profile {
             report: setup.report.then_some(options),
             timeline: setup.timeline.map(|_| Timeline::default()),
             file: setup.timeline.map(take),
+            command: setup.command.clone(),
             waits: Waits::default(),
             moves: 0,
             waited_us: setup.waited_us,
@@ -81,7 +85,7 @@ impl Profile {
         traffic: &Traffic,
         node_name: &dyn Fn(u32) -> String,
         elapsed_us: u64,
-        idle_cause: Option<Cause>,
+        idle: Option<&IdleTime>,
     ) -> Vec<String> {
         let cpu_proxy_us = cpu_time_us(std::process::id() as i32);
         let mut lines = Vec::new();
@@ -101,12 +105,15 @@ impl Profile {
         cpu_away_us.sort_by_key(|(_, us)| std::cmp::Reverse(*us));
         let figures = Figures {
             elapsed_us: elapsed_us + self.waited_us,
+            command: self.command,
             home: node_name(HOME_NODE),
+            home_cores: home_cores(),
             cpu_away_us,
             cpu_proxy_us,
             totals,
             moves: self.moves,
-            idle_cause,
+            idle_cause: idle.and_then(IdleTime::main_cause),
+            distance: idle.and_then(IdleTime::distance),
             calls: self.waits.by_call(),
             targets: self.waits.by_target(),
             sent_bytes: traffic.sent_bytes(),
@@ -116,6 +123,13 @@ impl Profile {
         lines.extend(figures.report());
         lines
     }
+}
+
+/// Returns the cores that the job may use at home.
+fn home_cores() -> f64 {
+    let cores = f64::from(Cores::alone().home);
+    let allowed = node::resources::cpus::affinity(0).len().max(1) as f64;
+    Quota::own().map_or(cores, |quota| quota.cores.min(allowed))
 }
 
 /// Returns the CPU time of process `pid` on this node; 0 if it is gone. In ticks, as /proc has it, most

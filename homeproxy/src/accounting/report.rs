@@ -7,13 +7,18 @@ use crate::accounting::waits::{CallCost, Target};
 
 /// Most entries of a list in one line.
 const LISTED_MAX: usize = 4;
+/// Least speed-up that is shown as one.
+const GAIN_MIN: f64 = 1.05;
 
 /// The figures of a job that has ended.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Figures {
     pub(crate) elapsed_us: u64,
+    pub(crate) command: Vec<String>,
     /// Name of the home node.
     pub(crate) home: String,
+    /// The cores that the job may use there. A cgroup may allow a fraction.
+    pub(crate) home_cores: f64,
     /// CPU time by the name of each other node that was used, the most first.
     pub(crate) cpu_away_us: Vec<(String, u64)>,
     /// CPU time of the home proxy.
@@ -23,6 +28,8 @@ pub(crate) struct Figures {
     pub(crate) moves: u64,
     /// Why hosts were idle, if that has cost much.
     pub(crate) idle_cause: Option<Cause>,
+    /// [`Cause::Distance`], if the hosts are far.
+    pub(crate) distance: Option<Cause>,
     /// Cost of the distance by call, the costliest first.
     pub(crate) calls: Vec<(&'static str, CallCost)>,
     /// The same by directory.
@@ -51,10 +58,27 @@ impl Figures {
         times.fold(0, u64::saturating_add)
     }
 
+    fn cpu_us(&self) -> f64 {
+        self.away_us().saturating_add(self.totals.cpu_home_us) as f64
+    }
+
     /// Returns how many cores were busy on average.
     pub(crate) fn cores(&self) -> f64 {
-        let cpu_us = self.away_us().saturating_add(self.totals.cpu_home_us);
-        cpu_us as f64 / self.elapsed_us.max(1) as f64
+        self.cpu_us() / self.elapsed_us.max(1) as f64
+    }
+
+    /// Compares the elapsed time with the least that home would need for the job's CPU time, if all cores were equally fast.
+    fn answer(&self) -> String {
+        let elapsed = time(self.elapsed_us);
+        if self.away_us() == 0 {
+            return format!("{elapsed}, all of it at home");
+        }
+        let alone = time((self.cpu_us() / self.home_cores) as u64);
+        let gain = match self.cores() / self.home_cores {
+            gain @ GAIN_MIN.. => format!("a speed-up of {gain:.1}"),
+            _ => "no evident gain".to_owned(),
+        };
+        format!("{elapsed}; home alone would need at least {alone} (estimate): {gain}")
     }
 
     /// Returns the sums of all calls.
@@ -69,14 +93,14 @@ impl Figures {
     /// Returns the lines of the report.
     pub(crate) fn report(&self) -> Vec<String> {
         let (totals, waited) = (&self.totals, self.waited());
-        let mut elapsed = format!(
-            "{}, processes: {}, busy cores: {:.1}",
-            time(self.elapsed_us),
-            totals.processes,
-            self.cores()
+        let mut cores = format!(
+            "{:.1} on average, home has {}; processes: {}",
+            self.cores(),
+            (self.home_cores * 100.0).round() / 100.0,
+            totals.processes
         );
         if totals.unfinished > 0 {
-            elapsed += &format!(" ({} not counted in full)", totals.unfinished);
+            cores += &format!(" ({} not counted in full)", totals.unfinished);
         }
         let home = format!("{} on node {} (home)", time(totals.cpu_home_us), self.home);
         let away = self.cpu_away_us.iter();
@@ -92,17 +116,24 @@ impl Figures {
         let (distance, proxy) = (time(waited.distance_us), time(self.cpu_proxy_us));
         let (start, downtime) = (time(totals.start_us), time(totals.downtime_us));
         let lines = [
-            ("elapsed", elapsed),
+            ("elapsed", self.answer()),
+            ("busy cores", cores),
             ("CPU time", format!("{cpu}; home proxy {proxy}")),
             (
                 "waited for home",
-                format!("{distance}, round trips: {}", waited.round_trips),
+                format!(
+                    "{distance} summed over threads, round trips: {}",
+                    waited.round_trips
+                ),
             ),
             ("  by call", list(calls)),
             ("  by directory", list(targets)),
             ("carried", format!("{sent} from home, {received} to home")),
-            ("remote starts", format!("{starts}, which took {start}")),
-            ("moves", format!("{moves}, stopped for {downtime}")),
+            (
+                "remote starts",
+                format!("{starts}, which took {start} in sum"),
+            ),
+            ("moves", format!("{moves}, stopped for {downtime} in sum")),
         ];
         let line = |(label, text): (&str, String)| format!("{label:<16} {}", printable(&text));
         lines
@@ -173,7 +204,10 @@ mod tests {
         let calls = ["openat", "read", "write", "close", "mmap", "wait4"];
         let figures = Figures {
             elapsed_us: 5_000_000,
+            command: Vec::new(),
             home: "near".into(),
+            home_cores: 1.0,
+            distance: None,
             cpu_away_us: vec![("far".into(), 3_500_000)],
             cpu_proxy_us: 250_000,
             moves: 1,
@@ -197,24 +231,31 @@ mod tests {
             options: Options::default(),
         };
         let expected = [
-            "elapsed          5.0 s, processes: 104, busy cores: 1.6",
+            "elapsed          5.0 s; home alone would need at least 8.0 s (estimate): a speed-up of 1.6",
+            "busy cores       1.6 on average, home has 1; processes: 104",
             "CPU time         4.5 s on node near (home), 3.5 s on node far; home proxy 250 ms",
-            "waited for home  1.2 s, round trips: 600",
+            "waited for home  1.2 s summed over threads, round trips: 600",
             "  by call        openat 200 ms (100), read 200 ms (100), write 200 ms (100), close 200 ms (100), 2 more",
             "  by directory   /src/?[2J? 700 ms, pipes 1.00 ms",
             "carried          1.5 MiB from home, 900 B to home",
-            "remote starts    12, which took 90 ms",
-            "moves            1, stopped for 8.50 ms",
+            "remote starts    12, which took 90 ms in sum",
+            "moves            1, stopped for 8.50 ms in sum",
         ];
         let report = figures.report();
-        assert_eq!(report[..8], expected);
-        assert!(report[8].starts_with("would help most  too few") && !report[8].contains('\x1b'));
+        assert_eq!(report[..9], expected);
+        assert!(report[9].starts_with("would help most  too few") && !report[9].contains('\x1b'));
+        let large_home = Figures {
+            home_cores: 8.0,
+            ..figures
+        };
+        assert!(large_home.report()[0].ends_with("at least 1.0 s (estimate): no evident gain"));
     }
 
     #[test]
     fn a_job_that_did_nothing_has_all_figures_and_no_advice() {
         let report = Figures::default().report();
-        assert_eq!(report.len(), 8);
-        assert_eq!(report[3], "  by call        none");
+        assert_eq!(report.len(), 9);
+        assert_eq!(report[0], "elapsed          0 s, all of it at home");
+        assert_eq!(report[4], "  by call        none");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Pure: times come in as microseconds since the start of the job.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use node::api::job::HOME_NODE;
@@ -32,6 +32,9 @@ pub(crate) struct Statistics {
     /// Of private nodes with a limit.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     memory: Vec<Memory>,
+    /// Nodes whose guests cannot share memory with those of other nodes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    without_shared_pages: BTreeSet<u32>,
     /// Indices of processes by pid; the latest of a pid.
     #[serde(skip)]
     index: HashMap<i32, usize>,
@@ -152,6 +155,7 @@ impl Statistics {
     pub(super) fn apply(&mut self, entry: &Entry<'_>) {
         match entry.event {
             Fact::Memory { node, limit, used } => self.memory(node, limit, used),
+            Fact::SharesNoPages { node } => _ = self.without_shared_pages.insert(node),
             Fact::Born { parent, node } => self.born(entry.pid, parent, node, entry.now_us()),
             Fact::Ended { status, .. } => self.end(entry.pid, status, entry.now_us()),
             _ => {

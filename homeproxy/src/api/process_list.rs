@@ -140,11 +140,13 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
     let calls = deputy.map_or(0, |deputy| deputy.calls.load(Ordering::Relaxed));
     let left = job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
     let abroad = there.filter(|_| seen.deputy.is_some());
+    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     Some(Process {
         pid,
         parent: home.parent,
         uid,
-        command: command(pid),
+        command: command(pid, &words),
+        title: node::compilers::title(&words),
         began: home.began,
         age: (uptime - home.began as f64 / TICKS_PER_SECOND).max(0.0),
         node,
@@ -206,11 +208,10 @@ fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
     }
 }
 
-/// Returns the arguments of process `pid`, or its name if it has none. Bytes that are no text are
+/// Returns the arguments of process `pid`, which are these `words`, or its name if it has none. Bytes that are no text are
 /// replaced.
-fn command(pid: i32) -> String {
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let words = words.strip_suffix(&[0]).unwrap_or(&words);
+fn command(pid: i32, words: &[u8]) -> String {
+    let words = words.strip_suffix(&[0]).unwrap_or(words);
     if words.is_empty() {
         let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
         return format!("[{}]", String::from_utf8_lossy(name.trim_ascii_end()));
@@ -246,7 +247,10 @@ mod tests {
         let long = format!("a{}", "ä".repeat(TEXT_BYTES_MAX));
         assert_eq!(cut(&long).len(), TEXT_BYTES_MAX - 1);
         assert_eq!(cut("short"), "short");
-        let own = command(std::process::id() as i32);
+        let own = command(
+            std::process::id() as i32,
+            &fs::read("/proc/self/cmdline").unwrap(),
+        );
         assert!(!own.is_empty() && own.len() <= TEXT_BYTES_MAX, "{own:?}");
         assert!(uptime() > 0.0);
     }

@@ -32,7 +32,7 @@ pub(crate) fn send(
         return sender.send(Kind::FilePart, frame.request);
     }
     let part = Part::decode(frame.payload)?;
-    distribution.copies.add_part(part.bytes);
+    distribution.copies.add_part(&file, part.bytes);
     part.send(&file, sender, frame.request)
 }
 

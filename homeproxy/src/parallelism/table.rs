@@ -22,7 +22,7 @@ pub(super) struct Found {
 }
 
 /// Whether the file at `path` has this `name`, perhaps followed by a version.
-pub(super) fn is_named(path: &str, name: &str) -> bool {
+pub(crate) fn is_named(path: &str, name: &str) -> bool {
     let version = path
         .rsplit('/')
         .next()

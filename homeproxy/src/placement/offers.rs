@@ -14,6 +14,7 @@ use node::resources::memory::Meter;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon::ANSWER_TIMEOUT;
+use crate::accounting::obstacles::Obstacle;
 use crate::inbox::Request;
 use crate::job::Job;
 
@@ -103,6 +104,9 @@ fn ask(job: &Job, timeout: Duration) -> Logins {
         })
         .ok();
     if let Some(cores) = &cores {
+        for (node, why) in cores.unable.clone() {
+            job.obstacles.add(Obstacle::Unable(node, why));
+        }
         let numbered = |(name, offer): (&String, &Offer)| {
             let mut offer = *offer;
             offer.load.node = NodeId(job.hosts.nodes.find(name).ok()?.into());

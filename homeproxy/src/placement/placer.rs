@@ -10,6 +10,7 @@ use cluster::slots::{Offer, Slots, Start, Step, Terms, Usage};
 use node::api::job::HOME_NODE;
 use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
 use node::resources::{cpus, io_calls, memory};
+use reasons::Reason;
 use sys::proc_text::stat::{self, Field};
 
 use super::ask_daemon;
@@ -41,6 +42,8 @@ pub(crate) struct Placer {
     steps: Vec<Step>,
     has_changed: bool,
     idle: IdleTime,
+    /// The latest offers, to explain decisions.
+    offers: Vec<Offer>,
 }
 
 struct Watched {
@@ -50,6 +53,8 @@ struct Watched {
     due: Instant,
     /// Bytes that one of its children has inherited, and until when that counts for all of them.
     bequeathed: (u64, Instant),
+    /// Why it is at home although it has got a slot on a host.
+    stays: Option<Cause>,
 }
 
 impl Placer {
@@ -69,6 +74,7 @@ impl Placer {
             steps: Vec::new(),
             has_changed: false,
             idle: IdleTime::default(),
+            offers: Vec::new(),
         })
     }
 
@@ -85,29 +91,63 @@ impl Placer {
     pub(crate) fn offered(&mut self, offers: &[Offer], terms: Terms) {
         let served = SERVED_OF_PROXY * cpu_time_us(std::process::id().cast_signed()) as f64 / 1e6;
         self.report(|slots, _| slots.offer(offers, terms, served));
+        self.offers = offers.to_vec();
+        let hosts = offers
+            .iter()
+            .filter(|offer| offer.load.node.0 != u64::from(HOME_NODE));
+        let nearest = hosts
+            .filter_map(|offer| Duration::try_from_secs_f64(offer.link.round_trip).ok())
+            .min();
+        self.idle.round_trip = nearest.unwrap_or_default();
+    }
+
+    /// Returns why a process gets a slot on `node`, with the figures of that node.
+    pub(super) fn reason(&self, node: NodeId) -> String {
+        let clause = Reason::HasSlot.to_string();
+        let Some(Offer { load, link }) = self.offers.iter().find(|offer| offer.load.node == node)
+        else {
+            return clause;
+        };
+        let figures = format!(
+            "load {:.1} on {} cores, speed {:.2}, {} MiB free, RTT {:.2} ms",
+            load.runnable,
+            load.cores,
+            load.speed,
+            load.memory_free >> 20,
+            link.round_trip * 1e3
+        );
+        node::api::reason::join(&clause, &figures)
+    }
+
+    /// Notes why process `pid` is at home although it has got a slot on a host.
+    pub(super) fn note_stay(&mut self, pid: i32) {
+        if let Some(watched) = self.watched.get_mut(&pid) {
+            watched.stays = super::obstacles::why_at_home(&self.job, pid);
+        }
     }
 
     /// Notes why hosts are idle now. So many cores are `expected` to join; `few` is why the job would have too few workers.
     pub(crate) fn sample_idle_time(&mut self, expected: u32, few: Cause) {
         let (now, expected) = (self.slots.occupancy(), f64::from(expected));
+        self.idle.was_parallel |= now.is_parallel;
+        let missed = if now.is_home_full {
+            now.cores_of_others
+        } else {
+            0.0
+        };
+        let stays = self.watched.values().find_map(|of| of.stays.clone());
         let cause = match () {
-            () if self
-                .job
-                .distribution
-                .copies
-                .progress()
-                .is_some_and(|(lasted, _)| lasted > INTERVAL_MAX) =>
-            {
-                Cause::FirstRun
-            }
+            () if self.job.distribution.copies.fill_caches(INTERVAL_MAX) => Cause::FirstRun,
             () if !now.computes => Cause::NothingComputes,
             () if expected > now.idle_cores => Cause::Logins,
+            () if let Some(stays) = stays => stays,
+            () if missed > now.idle_cores => Cause::HostsAreBusy,
             () if now.is_home_full => Cause::HomeIsBusy,
             () => few,
         };
         self.idle.add(
             self.job.began.elapsed(),
-            (now.idle_cores + expected) / (now.host_cores + expected).max(1.0),
+            (now.idle_cores + missed + expected) / (now.host_cores + expected).max(1.0),
             cause,
         );
     }
@@ -187,6 +227,7 @@ impl Placer {
                 cpu_before,
                 due,
                 bequeathed: (0, since),
+                stays: None,
             },
         );
         self.due.insert((due, pid));

@@ -154,6 +154,12 @@ impl Placement {
         }
     }
 
+    fn reason_for(&self, node: NodeId) -> String {
+        self.placer
+            .as_ref()
+            .map_or_else(String::new, |placer| placer.reason(node))
+    }
+
     fn parent(&self, pid: i32) -> Option<i32> {
         self.placer.as_ref()?.slots().parent(pid)
     }
@@ -167,7 +173,7 @@ impl Placement {
             slots::Start::Slot(node) => match self.destination(node) {
                 Some(Destination::Home) => Reason::HasSlot,
                 Some(Destination::Host(host)) => {
-                    let line = || format!("is placed on {}: {}", host.name, Reason::HasSlot);
+                    let line = || format!("is placed on {}: {}", host.name, self.reason_for(node));
                     self.job.narrator.say_of(pid, line);
                     return Some(Ok(host));
                 }
@@ -209,7 +215,10 @@ impl Placement {
                     Step::Prepare(node, executable) => {
                         self.tell_placer(|placer| placer.prepare(node.0 as u32, executable))
                     }
-                    Step::Move(moves) => self.pool_moves.prepare(&self.job, moves),
+                    Step::Move(moves) => {
+                        let moves = self.avoid_obstacles(core, moves);
+                        self.pool_moves.prepare(&self.job, moves);
+                    }
                 }
             }
         }
@@ -230,7 +239,7 @@ impl Placement {
             Ok(()) => self
                 .job
                 .narrator
-                .set_reason(Some(pid), Some(&Reason::HasSlot.to_string())),
+                .set_reason(Some(pid), Some(&self.reason_for(node))),
             Err(why) => self.job.journal.record(pid, Fact::Refused { reason: &why }),
         }
     }
@@ -256,6 +265,9 @@ impl Placement {
                 let node = deputy.map_or(HOME, |deputy| NodeId(deputy.host.node.into()));
                 if placer.slots().node(pid) != Some(node) {
                     placer.report(|slots, _| slots.settle(pid, node));
+                    if deputy.is_none() {
+                        placer.note_stay(pid);
+                    }
                 }
                 match deputy {
                     Some(deputy) => placer.sample_guest(deputy),

@@ -8,8 +8,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use node::api::job::Sharers;
+use reasons::Reason;
 
 use super::mapping_source::shares_with_strangers;
+use crate::accounting::obstacles::Obstacle;
 use crate::files::writers::Identity;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Done, Request};
@@ -55,13 +57,22 @@ impl Deputy {
 
 /// Returns the parts of the deputy of a program that a child of `parent` starts on `host`.
 pub(crate) fn first_parts(job: &Job, parent: Option<i32>, host: Option<&Host>) -> Parts {
-    let may_split = job.setup.sharers != Some(Sharers::Together)
-        && host.is_some_and(|host| host.check_shares_pages().is_ok());
+    let host = host.filter(|_| job.setup.sharers != Some(Sharers::Together));
     let shares = |parent: &i32| match job.deputies.deputy(*parent) {
         Some(_) => job.mapped.shared.is_apart(*parent),
         None => shares_with_strangers(*parent),
     };
-    Parts::default().with(SharingParent(parent.filter(|_| may_split).filter(shares)))
+    let may_split =
+        |_: &i32| host.is_some_and(|host| unless_lacking(job, host.check_shares_pages()).is_some());
+    let parent = parent.filter(|_| host.is_some()).filter(shares);
+    Parts::default().with(SharingParent(parent.filter(may_split)))
+}
+
+/// Notes what a node lacks for a part of a pool, if that is why a check has failed.
+fn unless_lacking<T>(job: &Job, checked: Result<T, Reason>) -> Option<T> {
+    checked
+        .map_err(|why| Obstacle::of_pool(why).map(|obstacle| job.obstacles.add(obstacle)))
+        .ok()
 }
 
 /// Returns the near host if a worker's `parent` runs apart. By mapping its memory at home, the worker would fetch the pool.
@@ -72,9 +83,12 @@ pub(crate) fn near_host(job: &Arc<Job>, parent: Option<i32>) -> Option<Arc<Host>
 
 /// Moves those `members` of a pool that run at home to the near host.
 pub(crate) fn split(core: &mut Core, job: &Arc<Job>, members: &[i32], done: &Done) {
-    let Ok(near) = launch::near_host(job).map(Destination::Host) else {
+    let Some(near) = unless_lacking(job, launch::near_host(job)).map(Destination::Host) else {
         return;
     };
+    if members.contains(&1) {
+        job.obstacles.add(Obstacle::ProcessOne);
+    }
     for pid in members.iter().copied() {
         if core.deputy(pid).is_none() {
             // Fails if another worker has asked first.

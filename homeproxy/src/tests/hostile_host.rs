@@ -88,6 +88,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         write_behind: true,
         survive: false,
         shows_progress: false,
+        quiet: false,
         waited_us: 0,
         sharers: None,
         command: Vec::new(),

@@ -114,7 +114,14 @@ impl Tracer {
         if let Some(arrival) = successor {
             self.admit(arrival);
         } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
-            let body = process.body;
+            let (body, pid) = (process.body, process.pid);
+            if wait_status == libc::SIGKILL && !self.supervisor.survive && crate::oom_kills::claim()
+            {
+                let text = format!(
+                    "process {pid} was killed on its host, probably for lack of memory there (under Slurm: --mem)"
+                );
+                self.tell(&ToHome::Say { pid, text });
+            }
             match has_written {
                 true => self.report_after_writes(thread, wait_status),
                 false => self.tell(&ToHome::BodyExited { body, wait_status }),

@@ -58,7 +58,8 @@ const NOT_RUN: &[(&str, &str)] = &[
 /// Options in the text that belong to programs of others, or to `./test.sh`.
 const OPTIONS_OF_OTHERS: &[&str] = &[
     "--init",
-    "--signal",
+    "--exclusive",
+    "--cpus-per-task",
     "--long",
     "--timer",
     "--git",

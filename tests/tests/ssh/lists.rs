@@ -97,7 +97,7 @@ fn a_long_job_with_idle_hosts_says_why() {
     prints(
         "printf 'all:\\n\\t@-timeout 12 nice sh -c \"while :; do :; done\"' > Makefile
          python3 terminal.py never mosexec --lock -j make -sj1 | grep -o 'too few.*:'",
-        "too few workers, as make was given a number:\n",
+        "too few workers, as make was given a worker count:\n",
     );
 }
 

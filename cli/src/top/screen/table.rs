@@ -80,9 +80,14 @@ pub(super) fn draw(buffer: &mut Buffer, area: Rect, state: &State, look: Look, d
                     width: left,
                     ..own
                 };
-                let name = node::api::job::shown(&entry.row.process.name);
-                let name = Some(name.as_str()).filter(|_| state.settings.names);
-                draw_command(buffer, room, (name, &text), state, look);
+                let process = &entry.row.process;
+                let name = Some(&process.name).filter(|_| state.settings.names);
+                let name = process
+                    .title
+                    .as_ref()
+                    .or(name)
+                    .map(|name| node::api::job::shown(name));
+                draw_command(buffer, room, (name.as_deref(), &text), state, look);
                 if Some(*at) == place {
                     drawn.command_cells = left;
                 }
@@ -201,8 +206,8 @@ fn news(entry: &Entry, state: &State) -> Option<Color> {
     (since < state.settings.changes.into()).then_some(colour)
 }
 
-/// The program's name stands out from its path and arguments. Before it is the name that the process has
-/// itself, if that is another one.
+/// The program's name stands out from its path and arguments. Before it is a compiler's title, or the name that the
+/// process has itself if that is another one.
 fn draw_command(
     buffer: &mut Buffer,
     area: Rect,

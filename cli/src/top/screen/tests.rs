@@ -293,6 +293,15 @@ fn a_page_takes_the_place_of_the_table() {
 }
 
 #[test]
+fn a_compiler_is_shown_by_its_name_and_file() {
+    let mut entry = own(7, 3, 1);
+    entry.row.process.command = "/usr/lib/gcc/x86_64-linux-gnu/12/cc1plus -quiet".to_owned();
+    entry.row.process.title = Some("cc1plus db.cc".to_owned());
+    let all = shown(&mut state(vec![entry], 1), 80, 20).join("\n");
+    assert!(all.contains(" cc1plus db.cc│"), "{all}");
+}
+
+#[test]
 fn names_and_columns_of_the_user_are_shown() {
     let mut entry = own(7, 3, 4711);
     entry.row.process.name = "worker".to_owned();

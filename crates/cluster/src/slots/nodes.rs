@@ -211,6 +211,13 @@ impl Nodes {
         )
     }
 
+    /// Returns the cores of hosts that the `taken` slots get, beside the processes of others.
+    pub(super) fn taken_host_cores(&self, taken: &Counts) -> f64 {
+        let share =
+            |node| (self.cores(node) / (taken.on(node) + self.all[&node].others())).min(1.0);
+        self.hosts().map(|node| taken.on(node) * share(node)).sum()
+    }
+
     /// Returns the threads that have lately wanted a core of home.
     pub(super) fn home_load(&self) -> f64 {
         self.all

@@ -230,6 +230,12 @@ pub struct Cores {
     /// The ssh hosts that are not among those.
     #[serde(default)]
     pub logins: Logins,
+    /// What each member lacks that cannot run guests, by name.
+    #[serde(default)]
+    pub unable: BTreeMap<String, String>,
+    /// See [`Status::spares_home`].
+    #[serde(default)]
+    pub spares_home: bool,
 }
 
 /// The logins that a job has not waited for.
@@ -253,12 +259,11 @@ impl Cores {
         }
     }
 
-    /// Returns their sum.
+    /// Returns the sum of those that compute.
     pub fn total(&self) -> u32 {
-        self.hosts
-            .values()
-            .copied()
-            .fold(self.home, u32::saturating_add)
+        let is_spared = self.spares_home && !self.hosts.is_empty();
+        let home = if is_spared { 0 } else { self.home };
+        self.hosts.values().copied().fold(home, u32::saturating_add)
     }
 }
 
@@ -286,6 +291,9 @@ pub struct Guest {
     pub uid: u32,
     /// Arguments, or the name in brackets if there are none.
     pub command: String,
+    /// See [`compilers::title`](crate::compilers::title).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
     /// Start time on this node, in clock ticks since the kernel's start.
     pub began: u64,
     /// CPU time on this node, in seconds.
@@ -317,6 +325,9 @@ pub struct Status {
     /// Whether jobs of this node run as with `--survive`, by its configuration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub survive: bool,
+    /// Whether they run as with `--spare-home`: this node is outside of the allocation of their Slurm job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_home: bool,
     /// All members, this node first.
     pub nodes: Vec<Node>,
 }

@@ -250,6 +250,9 @@ pub struct Process {
     pub uid: u32,
     /// Arguments, or the name in brackets if there are none; cut to [`TEXT_BYTES_MAX`].
     pub command: String,
+    /// See [`compilers::title`](crate::compilers::title).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
     /// Start time, in clock ticks since the kernel's start: with the pid, it identifies the
     /// process.
     pub began: u64,
@@ -326,6 +329,7 @@ mod tests {
             parent: i32::MAX,
             uid: u32::MAX,
             command: text.clone(),
+            title: Some(text[..crate::compilers::TITLE_BYTES_MAX].to_owned()),
             began: u64::MAX,
             age: f64::MAX,
             node: u32::MAX,

@@ -68,6 +68,9 @@ pub struct Setup {
     /// Whether standard error is a terminal on which long waits and idle hosts are shown.
     #[serde(default)]
     pub shows_progress: bool,
+    /// Whether the user wants no hints (`--quiet`).
+    #[serde(default)]
+    pub quiet: bool,
     /// Time for which mosexec has waited for the nodes.
     #[serde(default)]
     pub waited_us: u64,
@@ -191,6 +194,11 @@ impl Setup {
     /// The host for threaded programs, if the job has one.
     pub fn named_host(&self) -> Option<&NamedHost> {
         self.jobs.as_ref()?.host.as_ref()
+    }
+
+    /// Whether the job ends by naming what has kept it from spreading.
+    pub fn names_obstacles(&self) -> bool {
+        self.best && self.cluster.is_some() && !self.quiet
     }
 
     /// Whether a report or a timeline is wanted.

@@ -9,7 +9,12 @@ const FIGURES: &str = " [figures: ";
 
 /// Returns the reason of a decision about a process on node `here`, with its figures.
 pub fn of(decision: &Decision, here: &str) -> String {
-    format!("{}{FIGURES}{}]", decision.reason(here), decision.figures)
+    join(&decision.reason(here), &decision.figures)
+}
+
+/// Joins a clause and its figures.
+pub fn join(clause: &str, figures: &impl std::fmt::Display) -> String {
+    format!("{clause}{FIGURES}{figures}]")
 }
 
 /// Splits a text that ends with a reason into what precedes the figures, and the figures if it has any.

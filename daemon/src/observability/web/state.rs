@@ -112,7 +112,9 @@ fn of_node(node: &Node) -> NodeState {
 fn of_guest(guest: node::api::daemon::Guest) -> Guest {
     Guest {
         pid: guest.home_pid,
-        name: node::api::job::program_name(&guest.command).to_owned(),
+        name: guest
+            .title
+            .unwrap_or_else(|| node::api::job::program_name(&guest.command).to_owned()),
         home: guest.home,
         memory: guest.memory,
     }

@@ -51,7 +51,7 @@ impl Host {
             Status::Up(_) => None,
             _ => self
                 .last_failure()
-                .map(|why| format!("{name} is tried again; the last time: {why}")),
+                .map(|_| format!("{name} failed last time: see `mosctl doctor`")),
         }
     }
 }

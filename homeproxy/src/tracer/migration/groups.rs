@@ -71,7 +71,7 @@ impl Tracer {
         let is_apart = self.is_to_split(pid, &group);
         for other in &group {
             let along = match is_apart {
-                true => self.host_when_apart(*other),
+                true => self.host_when_apart(*other, pid, &group),
                 false => Ok(Arc::clone(&to)),
             };
             if let Err(why) = along.and_then(|to| self.migrate_out_along(*other, &to)) {

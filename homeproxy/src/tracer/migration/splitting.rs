@@ -2,7 +2,7 @@
 //!
 //! They split at home, while all of them are stopped: their shared memory becomes paged objects, and each
 //! leaves for a host of its own. Those that are to stay on the home node become guests of the near host,
-//! because only a guest's faults and futex calls can be served. From then on each moves by itself.
+//! because only a guest's faults and futex calls can be served. Where home cannot run guests, they go to one of the hosts. From then on each moves by itself.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -92,19 +92,47 @@ impl Tracer {
             .chain([&pid])
             .filter_map(|pid| Some(&self.processes.get(*pid)?.split));
         let asks = |sharers| all.clone().any(|split| split.sharers == sharers);
-        let may_try =
-            || all.clone().all(Split::allows_trial) && launch::near_host(&self.job).is_ok();
+        let may_try = || {
+            all.clone().all(Split::allows_trial)
+                && (self.spans_hosts(pid, others) || launch::near_host(&self.job).is_ok())
+        };
         asks(Sharers::Apart) || asks(Sharers::Trial) && may_try()
     }
 
-    /// Returns where a process at home goes when its group splits.
-    pub(in crate::tracer) fn host_when_apart(&self, pid: i32) -> Result<Arc<Host>, Reason> {
-        let own = self
-            .processes
-            .stopping(pid)
-            .and_then(Stopping::host)
-            .cloned();
-        own.map_or_else(|| launch::near_host(&self.job), Ok)
+    /// Whether process `pid` and the `others` will be on several hosts, even without the near host.
+    fn spans_hosts(&self, pid: i32, others: &[i32]) -> bool {
+        let host = |pid| self.processes.stopping(pid).and_then(Stopping::host);
+        match (self.processes.recall(pid), host(pid)) {
+            (Some(recall), _) => recall.purpose.to.is_some(),
+            (None, Some(own)) => others
+                .iter()
+                .filter_map(|other| host(*other))
+                .any(|other| !Arc::ptr_eq(other, own)),
+            (None, None) => false,
+        }
+    }
+
+    /// Returns where process `pid` at home goes when the `others` of the group of process `first` split.
+    pub(in crate::tracer) fn host_when_apart(
+        &self,
+        pid: i32,
+        first: i32,
+        others: &[i32],
+    ) -> Result<Arc<Host>, Reason> {
+        let host = |pid| {
+            self.processes
+                .stopping(pid)
+                .and_then(Stopping::host)
+                .cloned()
+        };
+        match host(pid) {
+            Some(own) => Ok(own),
+            None => launch::near_host(&self.job).or_else(|why| {
+                host(first)
+                    .filter(|_| self.spans_hosts(first, others))
+                    .ok_or(why)
+            }),
+        }
     }
 
     /// Recalled guest `pid` shares memory with others on its host. If it is to leave them, returns that host: all

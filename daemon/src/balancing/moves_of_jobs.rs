@@ -1,0 +1,46 @@
+//! Events for the moves that the balancer has not ordered: those of a pool under `-j`, of `migrate`, and home for a system call.
+
+use std::collections::HashMap;
+
+use cluster::load::NodeId;
+
+use super::balancer::owner;
+use super::process_samples::Looked;
+use crate::Daemon;
+
+/// Finds those moves by comparing samples.
+#[derive(Default)]
+pub(super) struct MovesOfJobs {
+    /// The node of each process at its last sample, and the number of its moves then.
+    last: HashMap<i32, (NodeId, u32)>,
+    /// Where the balancer has sent processes. Those moves have events of their own.
+    ordered: HashMap<i32, NodeId>,
+}
+
+impl MovesOfJobs {
+    /// The balancer sends process `pid` to a node; `None`: that has failed.
+    pub(super) fn set_ordered(&mut self, pid: i32, to: Option<NodeId>) {
+        match to {
+            Some(to) => self.ordered.insert(pid, to),
+            None => self.ordered.remove(&pid),
+        };
+    }
+
+    /// Records an event for each process that has moved since the last sample.
+    pub(super) fn record(&mut self, daemon: &Daemon, looked: &HashMap<i32, Looked>) {
+        self.last.retain(|pid, _| looked.contains_key(pid));
+        self.ordered.retain(|pid, _| looked.contains_key(pid));
+        for (pid, process) in looked {
+            let last = self.last.insert(*pid, (process.here, process.moves));
+            let (from, moves) = last.unwrap_or((daemon.me.node_id(), 0));
+            if process.moves > moves
+                && process.here != from
+                && self.ordered.remove(pid) != Some(process.here)
+                && let (Some(from), Some(to)) = (daemon.name_of(from), daemon.name_of(process.here))
+            {
+                let what = format!("{}[{pid}] moved {from} → {to}", process.name);
+                daemon.event_of(Some(owner(*pid).unwrap_or(0)), &what);
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! A traced process gains no privileges from a setuid file, execve(2). sudo and its like then blame the file system.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+use sys::proc_text::{self, status_field};
+
+use crate::user_message;
+
+/// Setuid programs whose usual use needs no privileges.
+const WORK_WITHOUT: [&str; 3] = ["mount", "ping", "ping6"];
+
+/// Tells the user if the program that process `pid` has just executed would have privileges outside the job, and has none.
+pub(crate) fn explain(pid: i32) {
+    if let Some(name) = denied_program(pid) {
+        let text = format!(
+            "{name} is setuid, but gains no privileges within a job, which is traced: run it outside of mosexec"
+        );
+        user_message::write(pid, &node::api::job::shown(&text));
+    }
+}
+
+fn denied_program(pid: i32) -> Option<String> {
+    let program = format!("/proc/{pid}/exe");
+    let file = fs::metadata(&program)
+        .ok()
+        .filter(|file| file.mode() & libc::S_ISUID != 0)?;
+    let status = proc_text::status(pid);
+    let effective: u32 = status_field(&status, "Uid:")?
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()?;
+    let name = status_field(&status, "Name:")?;
+    let is_denied_natively = status_field(&status, "NoNewPrivs:")? != "0"
+        || statvfs(&*program)
+            .ok()?
+            .flags()
+            .contains(FsFlags::ST_NOSUID);
+    (effective != file.uid() && !is_denied_natively && !WORK_WITHOUT.contains(&name))
+        .then(|| name.to_owned())
+}
