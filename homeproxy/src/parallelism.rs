@@ -46,6 +46,7 @@ use plan::Plan;
 use questions::Questions;
 use scope::{Numbers, Scope};
 use table::Table;
+pub(crate) use table::is_named;
 use tokens::{Purpose, Tokens};
 use user_files::UserFiles;
 

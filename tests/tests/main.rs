@@ -1,5 +1,6 @@
 //! All tests of whole programs, in one binary: each further one would have to be linked.
 
+mod allocations;
 mod apart;
 mod archive;
 mod bad_input;
@@ -16,6 +17,7 @@ mod confine;
 mod cpus;
 mod debian;
 mod decoders;
+mod dependencies;
 mod documentation;
 mod early_answers;
 mod endings;
@@ -29,11 +31,13 @@ mod hosts;
 mod jobs;
 mod joining;
 mod kubernetes;
+mod lacks;
 mod large_files;
 mod learning;
 mod life_cycle;
 mod limits;
 mod machines;
+mod manuals;
 mod membership;
 mod memfds;
 mod metrics;
