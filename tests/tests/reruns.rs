@@ -242,7 +242,7 @@ os.close(os.open('ready', os.O_WRONLY | os.O_CREAT | os.O_EXCL))
 while not os.path.exists('over'): pass";
     let script = r#"cat sub/one sub/two 2> /dev/null; exec python3 -IBS -c "$0""#;
     for (change, status) in [(":", 0), (": > sub/two", 137), ("echo next > sub/one", 137)] {
-        let case = Case::new(["sh", "-c", script, &program]);
+        let case = Case::new(["sh", "-c", script, program]);
         let case = case.around(r#"mkdir sub; : > sub/one; sleep 1.1; exec "$@""#);
         let outcome = lose_host_after(case, |running| shell(running, change));
         assert_eq!(outcome.status.as_shell(), status, "{change}: {outcome:?}");
