@@ -140,7 +140,7 @@ impl Identity {
     }
 
     fn is_mapped_by(&self, pid: i32) -> bool {
-        let text = sys::proc_text::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+        let text = maps::text(pid).unwrap_or_default();
         let inode = format!(" {} ", self.of_maps.inode);
         let mut lines = text.lines().filter(|line| line.contains(&inode));
         lines.any(|line| {

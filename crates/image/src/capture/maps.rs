@@ -133,10 +133,20 @@ fn write_line(out: &mut Vec<u8>, line: &Line, file: &FileIdentity) {
     out.extend_from_slice(format!("{shown:73}{}\n", file.path).as_bytes());
 }
 
+/// The text of the mappings of `pid`. Once its leader has exited, only its other threads show them: proc_pid_task(5).
+pub fn text(pid: i32) -> io::Result<String> {
+    let text = proc_string(pid, "maps")?;
+    if !text.is_empty() {
+        return Ok(text);
+    }
+    let threads = sys::process::threads(pid).into_iter();
+    let mut texts = threads.filter_map(|tid| proc_string(tid, "maps").ok());
+    Ok(texts.find(|text| !text.is_empty()).unwrap_or_default())
+}
+
 /// All mappings of `pid`, by address.
 pub fn read(pid: i32) -> io::Result<Vec<Line>> {
-    let text = proc_string(pid, "maps")?;
-    Ok(text.lines().filter_map(parse_line).collect())
+    Ok(text(pid)?.lines().filter_map(parse_line).collect())
 }
 
 /// Whether process `pid` has the shared memory of `line` mapped too.
@@ -243,5 +253,25 @@ mod tests {
             there.split_whitespace().collect::<Vec<_>>(),
             wanted.split_whitespace().collect::<Vec<_>>()
         );
+    }
+
+    /// A host took a shared file for unmapped when a leader exited between the list of processes and this read.
+    #[test]
+    fn a_process_whose_leader_has_exited_has_its_mappings() -> io::Result<()> {
+        let script = "import ctypes, os, threading
+threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start()
+ctypes.CDLL(None).pthread_exit(0)";
+        let mut child = std::process::Command::new("/usr/bin/python3")
+            .args(["-c", script])
+            .stdin(std::process::Stdio::piped())
+            .spawn()?;
+        let pid = child.id().cast_signed();
+        while !sys::process::has_lost_leader(pid) {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        let lines = read(pid);
+        child.wait()?;
+        assert!(lines?.iter().any(|line| line.name.contains("python")));
+        Ok(())
     }
 }
