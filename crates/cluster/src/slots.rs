@@ -32,6 +32,8 @@ pub type Pid = i32;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
 const PLACING_FOR: Duration = Duration::from_secs(2);
+/// CPU seconds that a job computes before it logs in to hosts. A login takes home nearly as many.
+const LOGIN_SECONDS: f64 = 0.5;
 /// Factor by which a process that has its slot must be faster elsewhere.
 const MOVE_GAIN: f64 = 1.7;
 
@@ -165,6 +167,8 @@ pub struct Slots {
     candidates: BTreeSet<Pid>,
     last_placement: Option<Duration>,
     has_forked_since_offer: bool,
+    /// CPU seconds of the computing runs that have ended.
+    ended_cpu: f64,
     /// The memory that computing processes of commands have lately needed; `None`: none has ended yet.
     command_bytes: Option<u64>,
     /// Since when processes have waited for room at home, and none has got any.
@@ -183,6 +187,7 @@ impl Slots {
             candidates: BTreeSet::new(),
             last_placement: None,
             has_forked_since_offer: false,
+            ended_cpu: 0.0,
             command_bytes: None,
             no_room_since: None,
         }
@@ -239,6 +244,9 @@ impl Slots {
         self.waiting.retain(|other| *other != pid);
         let process = self.processes.remove(&pid)?;
         self.nodes.reserve(process.node, -process.reserved);
+        if process.computes() {
+            self.ended_cpu += process.usage.cpu;
+        }
         if process.command.is_some() && process.computes() {
             self.command_bytes = Some(kinds::next_peak(
                 self.command_bytes.unwrap_or(0),
@@ -504,7 +512,8 @@ impl Slots {
         }
     }
 
-    /// Whether the job would use a host: what computes fills the cores of home, or could not double its memory there.
+    /// Whether the job is worth logging in to hosts: it has computed for a while, and that fills the cores of home, or could not
+    /// double its memory there.
     pub fn needs_hosts(&self) -> bool {
         let home = self.nodes.home;
         let computing = self
@@ -514,6 +523,10 @@ impl Slots {
         let Some(largest) = computing.clone().map(|process| process.usage.memory).max() else {
             return false;
         };
+        let cpu: f64 = computing.clone().map(|process| process.usage.cpu).sum();
+        if self.ended_cpu + cpu < LOGIN_SECONDS {
+            return false;
+        }
         let threads: f64 = computing.map(Process::threads).sum();
         threads + self.nodes.others(home) >= self.nodes.cores(home)
             || self.nodes.spare_memory(home, 0.0) < largest as f64

@@ -52,7 +52,7 @@ impl Usage {
         }
     }
 
-    /// Whether it would [compute](Self::computes) if it had no traffic.
+    /// Whether it would be worth a host if it had no traffic.
     pub fn may_compute(&self) -> bool {
         let traffic = Traffic::default();
         Usage { traffic, ..*self }.computes()

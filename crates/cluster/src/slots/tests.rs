@@ -419,6 +419,8 @@ fn hosts_are_needed_when_computing_fills_the_cores_or_the_memory_of_home() {
     offers[0].load.cores = 2;
     let mut job = Job::new(&offers, false);
     job.spawn(2..9, "cc1").steps();
+    assert!(!job.compute(7, 0.1).compute(8, 0.1).0.needs_hosts());
+    [7, 8].into_iter().for_each(|pid| job.0.ended(pid));
     assert!(!job.compute(2, 1.0).0.needs_hosts());
     job.0.sampled(3, linker(), || true, NOW);
     assert!(!job.0.needs_hosts());
