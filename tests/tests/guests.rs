@@ -116,6 +116,7 @@ fn every_guest_program_is_listed() {
             "interrupted_calls",
             "life_cycle",
             "moved_state",
+            "stolen_signal",
             "moved_wait",
             "outgrown",
             "survive_chain",

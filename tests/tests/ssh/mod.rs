@@ -326,7 +326,7 @@ fn listed_hosts_serve_a_job_and_it_can_do_without_them() {
         "HOMENODE_SSH='sleep 999 #' HOMENODE_SSH_HOSTS=off mosexec --best true",
     );
     assert!(
-        said.status == 0 && said.stderr.contains("off is tried again"),
+        said.status == 0 && said.stderr.contains("off failed last time"),
         "{said:?}"
     );
     site.await_nothing_left(&[1, 2]);
