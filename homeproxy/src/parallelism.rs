@@ -289,7 +289,13 @@ impl Parallelism {
     pub(crate) fn forked(&mut self, pid: i32, parent: i32) {
         if let Some(Process { scope, role, .. }) = self.processes.get(&parent) {
             match role {
-                Some(Role::Limited(floor)) => self.budget.forked(pid, parent, *floor),
+                Some(Role::Limited(floor)) => {
+                    self.budget.forked(pid, parent, *floor);
+                    // It will not wait. A later command may be placed first, and must not get its token.
+                    if !self.budget.is_above_floor(pid) {
+                        self.budget.run(pid, Group::CommandsOf(parent));
+                    }
+                }
                 Some(Role::Client) => self.budget.forked(pid, parent, 1),
                 _ => {}
             }
