@@ -32,7 +32,7 @@ pub type Pid = i32;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// Time after a placement in which further ones are expected. Those even out the load more cheaply than moves.
 const PLACING_FOR: Duration = Duration::from_secs(2);
-/// CPU seconds that a job computes before it logs in to hosts. A login takes home nearly as many.
+/// CPU seconds that a job computes before it logs in to hosts. A shorter one would be over before they have joined.
 const LOGIN_SECONDS: f64 = 0.5;
 /// Factor by which a process that has its slot must be faster elsewhere.
 const MOVE_GAIN: f64 = 1.7;

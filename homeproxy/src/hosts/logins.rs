@@ -1,4 +1,4 @@
-//! A job logs in to its usual ssh hosts only when it needs them: a login takes home a good part of a second of CPU time.
+//! A job logs in to its usual ssh hosts only when it needs them: each login takes CPU time of home.
 
 use std::sync::OnceLock;
 use std::thread::Thread;
