@@ -280,6 +280,27 @@ os.chdir('..')";
     );
 }
 
+/// Whoever sees the new file may rely on what its creator has done before, such as reading an input.
+#[test]
+fn a_new_file_is_not_taken_back() {
+    for create in [
+        "os.close(os.open('flag', os.O_WRONLY | os.O_CREAT | os.O_EXCL))",
+        "flag = open('flag', 'w')",
+    ] {
+        let program = format!(
+            "import os, time\ninput = open('full').read()\n{create}\n\
+             while not os.path.exists('over'): time.sleep(0.01)\nprint(input)"
+        );
+        let case = surviving(["python3", "-BS", "-c", &program])
+            .around(&format!("ln -s flag ready; {WITH_FULL}"));
+        let output = continued(&case, |running, lose| {
+            fs::write(running.work().join("full"), "changed").expect("a file of our own");
+            lose();
+        });
+        assert_eq!(output, "0123456789\n", "{create}");
+    }
+}
+
 #[test]
 fn memory_is_as_in_the_last_of_many_snapshots() {
     let before = "\

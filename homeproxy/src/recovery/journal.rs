@@ -151,6 +151,8 @@ impl Journal {
                         .is_some_and(|flags| (flags & libc::O_CLOEXEC != 0) == is_set)
             }
             Effect::Writes(fd) => self.owns(fd) && self.outputs.is_untouched(deputy.pid, fd),
+            // Others may act on a new file, and only a program that starts again is compared with its first run.
+            Effect::OpensOutput { .. } if self.observed.is_none() => false,
             Effect::OpensOutput { path } => {
                 let is_watcher = *self
                     .is_watcher
