@@ -135,6 +135,20 @@ pub fn has_lost_leader(pid: i32) -> bool {
     stat::field(pid, Field::State) == Some('Z')
 }
 
+/// Returns a thread by which `/proc` shows the descriptors of process `pid`. A leader that has exited shows none.
+pub fn living_thread(pid: i32) -> i32 {
+    let has_descriptors = |tid: &i32| {
+        std::fs::read_dir(format!("/proc/{tid}/fd")).map_or(true, |mut all| all.next().is_some())
+    };
+    if has_descriptors(&pid) {
+        return pid;
+    }
+    threads(pid)
+        .into_iter()
+        .find(has_descriptors)
+        .unwrap_or(pid)
+}
+
 /// Ends the process at once, without running destructors or flushing.
 pub fn exit_now(code: i32) -> ! {
     // SAFETY: ends the process; nothing runs after it.

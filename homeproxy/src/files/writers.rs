@@ -11,6 +11,7 @@ use sys::file_systems::{self, OVERLAYFS};
 use sys::lease;
 use sys::maps::{MappedInode, mapped_inode};
 use sys::proc_text::processes;
+use sys::process::living_thread;
 
 use super::memfds;
 
@@ -134,7 +135,7 @@ impl Identity {
                 && fs::metadata(link.path())
                     .is_ok_and(|meta| (meta.dev(), meta.ino()) == self.of_stat)
         };
-        let links = fs::read_dir(format!("/proc/{pid}/fd"));
+        let links = fs::read_dir(format!("/proc/{}/fd", living_thread(pid)));
         let mut links = links.into_iter().flatten().flatten();
         links.any(is_open) || self.is_mapped_by(pid)
     }
@@ -177,5 +178,24 @@ mod tests {
             child.kill().unwrap();
             child.wait().unwrap();
         }
+    }
+
+    #[test]
+    fn a_writer_whose_leader_has_exited_is_found() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let script = "import ctypes, os, sys, threading
+file = open(sys.argv[1], 'r+b')
+threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start()
+ctypes.CDLL(None).pthread_exit(0)";
+        let mut command = Command::new("/usr/bin/python3");
+        command.args(["-c", script]).arg(file.path());
+        let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
+        let pid = child.id() as i32;
+        while !sys::process::has_lost_leader(pid) {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        let is_found = Identity::of(file.as_file()).unwrap().is_written_by(pid);
+        child.wait().unwrap();
+        assert!(is_found);
     }
 }

@@ -47,10 +47,11 @@ fn digest(path: &Path, length: u64) -> io::Result<blake3::Hash> {
 fn openers(files: &[(u64, u64)], paths: &[PathBuf]) -> Vec<(i32, usize)> {
     let mut all = Vec::new();
     for pid in sys::proc_text::processes() {
-        for (fd, name) in sys::proc_text::links(pid) {
+        let tid = sys::process::living_thread(pid);
+        for (fd, name) in sys::proc_text::links(tid) {
             // The name first: a stat of any other file could wait for its server.
             if let Some(index) = paths.iter().position(|path| *path == name)
-                && fs::metadata(link(pid, fd)).is_ok_and(|meta| files[index] == identity(&meta))
+                && fs::metadata(link(tid, fd)).is_ok_and(|meta| files[index] == identity(&meta))
             {
                 all.push((pid, index));
             }
