@@ -198,6 +198,7 @@ fn read(job: &Job, host: &Host, (id, file): (DelegationId, &File), offset: u64, 
 
 /// Makes a write of a guest. After an error a [later call](crate::process::write_errors) fails, as on NFS.
 fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) {
+    // Credit ends behind the last write in the log, unless the process is killed first.
     let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
         return;
     };

@@ -290,7 +290,9 @@ impl Server<'_> {
         self.requests.finish();
         // The process's clocks must not go back. Mostly those at home are ahead already.
         let behind = Clocks::now().behind(seen);
-        std::thread::sleep(behind.min(BEHIND_MAX));
+        if behind <= BEHIND_MAX {
+            std::thread::sleep(behind);
+        }
         let (answer, decision) = mpsc::channel();
         let pid = thread.deputy.pid;
         self.job.inbox.order(Order::Return(Box::new(Returned {
@@ -309,7 +311,7 @@ impl Server<'_> {
         if decision.is_ok() && behind > BEHIND_MAX {
             let text = format!(
                 "the monotonic clock of process {pid} has jumped back by {} s: its host has counted a time in which this machine slept",
-                (behind - BEHIND_MAX).as_secs()
+                behind.as_secs()
             );
             crate::user_message::write(pid, &text);
         }
