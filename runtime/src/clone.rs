@@ -14,9 +14,9 @@ use syscalls::marshal::Marshalled;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
-use crate::forwarding::latency::Outcome;
+use crate::call::latency::Outcome;
+use crate::call::trace;
 use crate::forwarding::own_calls::CLONE;
-use crate::forwarding::trace;
 use crate::guest::Thread;
 use crate::guest_memory::BodyMemory;
 
@@ -47,9 +47,6 @@ const THREAD: u64 = libc::CLONE_THREAD as u64;
 /// Nobody may trace the child.
 const UNTRACED: u64 = libc::CLONE_UNTRACED as u64;
 const SIGNAL: u64 = 0xff;
-
-/// Answer of home to a fork that it has not made, because no more guests can be served.
-pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
 
 /// A call of the clone family under way in a body's thread.
 #[derive(Debug, Clone, Copy)]

@@ -1,13 +1,242 @@
 //! Files of guests on this host: delegations, mapped files and shared objects.
 
-pub(crate) mod cache_writer;
+pub(crate) mod answers;
+mod cache_writer;
 pub(crate) mod contents;
 pub(crate) mod delegations;
 mod download;
-pub(crate) mod eviction;
+mod eviction;
 pub(crate) mod large;
-pub(crate) mod peers;
+pub(crate) mod mapping;
+pub(crate) mod news;
+mod peers;
+pub(crate) mod process;
 pub(crate) mod shared_objects;
 pub(crate) mod threads;
 pub(crate) mod transfer;
-pub(crate) mod unmapped;
+mod unmapped;
+
+use std::fs::File;
+use std::sync::{Arc, Mutex};
+
+use image::process_state::mapped_files::{Digests, FileIdentity, LocalFiles};
+use node::cache::{self, Store};
+use protocol::LaneError;
+use protocol::messages::supervisor_setup::RuntimeSetup;
+use sys::process::Ids;
+use sys::thread::lock;
+use syscalls::GuestMemory;
+use vfs::Client;
+use vfs::call::{Call, Command};
+use vfs::client::{Answer, Caller, Isolation, SignalCount, TableId};
+
+use crate::forwarding::client::CallLane;
+use crate::forwarding::round_trip;
+use crate::guest::{Thread, Threads};
+use cache_writer::CacheWriter;
+use contents::Contents;
+use delegations::Delegations;
+use eviction::Evictor;
+use large::LargeFiles;
+use peers::Peers;
+
+/// All that this host has and knows of the job's files.
+pub(crate) struct Files {
+    /// The files here that stand for mapped files of home.
+    pub(crate) local: Arc<LocalFiles>,
+    /// Content, by its digest.
+    pub(crate) contents: Contents,
+    /// Rights over files, by which calls are answered here.
+    pub(crate) delegations: Arc<Delegations>,
+    large: LargeFiles,
+    threads: Arc<Threads>,
+}
+
+impl Files {
+    /// `bodies`: the ids that bodies have here.
+    pub(crate) fn new(setup: &RuntimeSetup, bodies: Ids, threads: &Arc<Threads>) -> Files {
+        let storage = &setup.storage;
+        let directory = storage.directory.clone().and_then(cache::private_directory);
+        let digests = Digests::kept_in(directory.as_deref());
+        let local = Arc::new(LocalFiles::new(digests, storage.only_public));
+        let store = directory.and_then(|directory| Store::open(directory, storage.bytes_max));
+        let (cache, peers) = (store.map(CacheWriter::new), Peers::of(setup));
+        let delegations = Arc::new(Delegations::new(vfs::client::Options {
+            is_on: setup.read_ahead,
+            resolves_paths: setup.resolves_paths,
+            writes_back: setup.write_behind,
+            may_expose: !setup.survive,
+        }));
+        let evictor = Evictor {
+            files: Arc::clone(&local),
+            cache: cache.clone(),
+            peers: peers.clone(),
+            threads: Arc::clone(threads),
+            has_thread: Mutex::default(),
+        };
+        Files {
+            contents: Contents {
+                files: Arc::clone(&local),
+                cache,
+                delegations: Arc::clone(&delegations),
+                peers,
+                evictor: Arc::new(evictor),
+                locks: Mutex::default(),
+            },
+            local,
+            delegations,
+            large: LargeFiles::new(setup, bodies),
+            threads: Arc::clone(threads),
+        }
+    }
+
+    /// Returns a local file with the content of `wanted`: one that exists on this node, else one that is fetched from home.
+    ///
+    /// # Errors
+    /// [`LaneError::Io`] where this node cannot have the file; otherwise the lane has failed.
+    pub(crate) fn copy_of(
+        &self,
+        link: &mut CallLane,
+        wanted: &FileIdentity,
+    ) -> Result<Arc<File>, LaneError> {
+        if !wanted.is_large() {
+            return self.contents.find_or_fetch(wanted, link);
+        }
+        if let Some(file) = self.contents.find(wanted) {
+            return Ok(file);
+        }
+        let opened = self.large.open(wanted).and_then(|file| {
+            self.local.stands_for(&file, wanted.clone())?;
+            Ok(Arc::new(file))
+        });
+        let doing = "map a file over 1 GiB";
+        opened.map_err(|source| LaneError::Io { doing, source })
+    }
+
+    /// Describes `thread` to the [`Client`].
+    pub(crate) fn caller(&self, thread: &Thread) -> Caller {
+        let process = &thread.process;
+        let (memory, signals) = (&process.memory, SignalCount(process.signals.arrivals()));
+        let isolation = match memory.is_shared(thread.outer, &self.local) {
+            true if memory.apart().is_some() => Isolation::SharedAnywhere,
+            true => Isolation::SharedHere(news::count()),
+            false if !memory.is_own() => Isolation::Vfork(signals),
+            false if process.has_threads() => Isolation::Threads(signals),
+            false => Isolation::Alone(signals),
+        };
+        Caller {
+            table: process.files.table(),
+            now: self.delegations.now(),
+            rtt: round_trip::time(),
+            // Through paged memory the process could tell another host of a write that is still in the log.
+            may_write: memory.apart().is_none(),
+            isolation,
+        }
+    }
+
+    /// Records that a call which was not answered from the cache may have told `thread` something. `call`: what it is, if it is
+    /// about files.
+    pub(crate) fn inform(&self, thread: &Thread, call: Option<&Call>) {
+        let caller = self.caller(thread);
+        if self.delegations.with(|client| client.inform(&caller, call)) {
+            news::add();
+        }
+    }
+
+    /// Defers telling home that `thread` takes the name at address `at`. That of the leader names the process, even as a zombie.
+    pub(crate) fn defer_name(&self, thread: &Thread, at: u64) -> bool {
+        let (caller, mut name) = (self.caller(thread), [0; 16]);
+        thread.tid != thread.process.pid
+            && caller.isolation.if_private().is_some()
+            && thread.memory().read(at, &mut name).is_ok()
+            && self
+                .delegations
+                .with(|client| client.name_thread(caller.table, thread.tid, name))
+    }
+
+    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
+    pub(crate) fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
+        let table = thread.process.files.table();
+        self.delegations.with(|client| client.stream(table))
+    }
+
+    /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
+    pub(crate) fn end_transient(&self, thread: &Thread) {
+        let table = thread.process.files.table();
+        match self.stream(thread) {
+            // The thread's next call reports a lost connection.
+            Some((_, true)) => drop(lock(&thread.link).as_mut().map(CallLane::barrier)),
+            _ => self.delegations.with(|client| client.end_transient(table)),
+        }
+    }
+
+    /// Prepares for `thread` to read or write the memory of `other`, as process_vm_readv(2) does. From then on either process can tell
+    /// of a write between any two instructions, so its writes to pipes and terminals are not deferred.
+    pub(crate) fn share_memory(&self, thread: &Thread, other: &Thread) {
+        if other.process.pid == thread.process.pid {
+            return;
+        }
+        for process in [&thread.process, &other.process] {
+            process.memory.share();
+            if process.memory.apart().is_some() {
+                // The process can tell another host of writes that are still in the log.
+                self.delegations.with(Client::turn_off);
+            }
+        }
+        self.end_transient(thread);
+        if self.stream(other).is_some() {
+            self.catch_up_all();
+            let table = other.process.files.table();
+            self.delegations.with(|client| client.end_transient(table));
+        }
+    }
+
+    /// Answers a call about a descriptor that is known not to be open.
+    pub(crate) fn answer_closed(&self, thread: &Thread, fd: i32) -> Option<i64> {
+        let (caller, call) = (self.caller(thread), Call::Descriptor(fd, Command::GetFlags));
+        match self
+            .delegations
+            .with(|client| client.answer(&caller, &call))
+        {
+            Ok(Answer::Value(errno @ ..0)) => Some(errno),
+            _ => None,
+        }
+    }
+
+    /// Logs the files that are no longer [mapped](unmapped), before a call of `thread`.
+    pub(crate) fn report_unmapped(&self, thread: &Thread) {
+        // Another thread may be about to map the file again.
+        if !thread.process.is_alone() {
+            return;
+        }
+        let table = thread.process.files.table();
+        for file in thread.mapping.take_unmapped(&self.local, thread.outer) {
+            self.delegations
+                .with(|client| client.unmap(table, file.device, file.inode));
+        }
+    }
+
+    /// Has the deputies of all tables that lag make the calls that were answered here. Does not wait for them.
+    fn catch_up(&self) {
+        let mut lagging: Vec<TableId> = self.delegations.with(Client::lagging);
+        if lagging.is_empty() {
+            return;
+        }
+        lagging.sort_unstable();
+        for thread in self.threads.all() {
+            if let Ok(at) = lagging.binary_search(&thread.process.files.table())
+                && let Some(mut link) = thread.link.try_lock()
+                && let Some(link) = link.as_mut()
+            {
+                link.catch_up();
+                lagging.remove(at);
+            }
+        }
+    }
+
+    /// Lets the next request of any guest see the calls of all others.
+    fn catch_up_all(&self) {
+        self.catch_up();
+        self.delegations.with(Client::barrier);
+    }
+}

@@ -1,22 +1,23 @@
-//! A guest's system call, from the seccomp notification to the answer.
+//! A call's way to home and back.
+//!
+//! | file | holds |
+//! |---|---|
+//! | [`forward`] | the loop that sends a call, again or in pieces, until it is over |
+//! | [`continuation`] | what decides each step of that loop. Pure |
+//! | [`resumed`] | calls that a move interrupts: their rest on the next node |
+//! | [`worker`] | one round trip |
+//! | [`client`], [`lanes`] | the connection of a thread |
 
 pub(crate) mod client;
-pub(crate) mod delegated;
-pub(crate) mod fences;
+mod continuation;
+mod fences;
 mod forward;
-pub(crate) mod interrupted;
-pub(crate) mod latency;
+pub(crate) mod lanes;
 mod long_writes;
-mod low_water;
 pub(crate) mod own_calls;
-pub(crate) mod piped;
 pub(crate) mod queries;
-mod receive_all;
-pub(crate) mod remote_call;
-pub(crate) mod responder;
+pub(crate) mod resumed;
 pub(crate) mod round_trip;
-pub(crate) mod sharing;
 mod socket_timeout;
 pub(crate) mod terminal_signals;
-pub(crate) mod trace;
-pub(crate) mod workers;
+pub(crate) mod worker;

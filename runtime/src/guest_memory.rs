@@ -4,6 +4,7 @@
 //! with a program's own calls: they do not let a stack grow, and do not read write-only memory. So
 //! accesses that they refuse are checked again.
 
+pub(crate) mod process;
 mod sharing;
 
 use std::cell::RefCell;
@@ -11,21 +12,18 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{OnceLock, PoisonError};
 
 use protocol::messages::coherence::Spot;
 use sys::PAGE_BYTES;
 use sys::maps::{self, Area};
-use sys::thread::lock;
 use sys::vm;
 use syscalls::memory::GuestMemory;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-use crate::coherence::Coherence;
 use crate::coherence::spaces::Apart;
 use crate::guest::HostTid;
-use sharing::Sharing;
+use process::AddressSpace;
 
 /// Files under `/proc` for a process's memory, opened when first needed.
 #[derive(Default)]
@@ -34,64 +32,12 @@ pub(crate) struct MemoryFiles {
     content: OnceLock<Option<File>>,
 }
 
-/// State that is shared by processes with the same memory.
-#[derive(Default)]
-pub(crate) struct Common {
-    pub(crate) sharing: Sharing,
-    /// Locked, as a reader, while the runtime writes into their memory. The kernel looks up the
-    /// pages before it writes: dirty tracking counts them as written at that moment, which is too
-    /// early.
-    writing: RwLock<()>,
-    /// Some of the memory may have a memory policy.
-    pub(crate) has_policies: AtomicBool,
-    /// The program may have protection keys.
-    pub(crate) has_keys: AtomicBool,
-    /// The memory may have paged objects.
-    pub(crate) apart: Option<Apart>,
-}
-
-impl Common {
-    /// State of new memory, which with `coherence` may have paged objects.
-    pub(crate) fn new(coherence: Option<&Arc<Coherence>>) -> Common {
-        Common {
-            apart: coherence.map(Apart::new),
-            ..Common::default()
-        }
-    }
-
-    /// Records that another process can access the memory from now on.
-    pub(crate) fn share(&self) {
-        self.sharing.set();
-    }
-
-    /// Records a fork. Returns the state for the child, which gets a copy of the memory.
-    pub(crate) fn copied(&self) -> Common {
-        self.sharing.count_fork();
-        let common = Common::new(self.apart.as_ref().map(|apart| &apart.coherence));
-        if let (Some(own), Some(copy)) = (&self.apart, &common.apart) {
-            *lock(&copy.read_only) = lock(&own.read_only).clone();
-        }
-        for (own, copy) in [
-            (&self.has_policies, &common.has_policies),
-            (&self.has_keys, &common.has_keys),
-        ] {
-            copy.store(own.load(Ordering::SeqCst), Ordering::SeqCst);
-        }
-        common
-    }
-
-    /// Waits until all writes that have begun are complete.
-    pub(crate) fn settle(&self) {
-        drop(self.writing.write());
-    }
-}
-
 /// Memory of a body, accessed through one of its threads.
 #[derive(Clone, Copy)]
 pub(crate) struct BodyMemory<'a> {
-    pub(crate) outer: HostTid,
-    pub(crate) files: &'a MemoryFiles,
-    pub(crate) common: &'a Common,
+    outer: HostTid,
+    files: &'a MemoryFiles,
+    space: &'a AddressSpace,
 }
 
 impl BodyMemory<'_> {
@@ -157,7 +103,7 @@ impl BodyMemory<'_> {
         bytes: usize,
         mut copy: impl FnMut(u64, Option<(&Apart, Spot)>, Range<usize>) -> bool,
     ) -> Option<usize> {
-        let apart = self.common.apart.as_ref()?;
+        let apart = self.space.apart.as_ref()?;
         let areas = apart.areas(self.outer, at, bytes as u64);
         areas.first()?;
         let mut done = 0;
@@ -199,7 +145,7 @@ impl BodyMemory<'_> {
         if from.is_empty() {
             return 0;
         }
-        let writing = &self.common.writing;
+        let writing = &self.space.writing;
         let _writes = writing.read().unwrap_or_else(PoisonError::into_inner);
         let wrote = vm::write(self.outer.raw(), at, from).unwrap_or(0);
         let hole = at.saturating_add(wrote as u64);

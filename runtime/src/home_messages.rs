@@ -10,9 +10,10 @@ use reasons::Reason;
 
 use crate::background::STACK_BYTES;
 use crate::files::transfer;
+use crate::migration::arrival::Arrival;
 use crate::migration::{precopy, templates};
 use crate::supervisor::Supervisor;
-use crate::tracer::inbox::{Arrival, Order};
+use crate::tracer::inbox::Order;
 
 /// Starts the thread that receives them, until home is lost.
 pub(crate) fn start(supervisor: &Arc<Supervisor>, receiver: Receiver) -> std::io::Result<()> {
@@ -26,7 +27,7 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, receiver: Receiver) -> std::io
 fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
     loop {
         let message = receiver.recv().and_then(|frame| {
-            supervisor.delegations.await_updates(frame.request);
+            supervisor.files.delegations.await_updates(frame.request);
             control::decode::<ToHost>(frame.payload)
         });
         match message {
@@ -35,9 +36,12 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
             Ok(ToHost::Template { number }) => templates::start(supervisor, number),
             Ok(ToHost::Files { number }) => transfer::start(supervisor, number),
             Ok(ToHost::Object { object, news }) => {
-                let (files, home) = (&supervisor.files, &supervisor.home);
-                crate::news::add();
-                supervisor.objects.hear(object, news, files, home);
+                let (files, home) = (&supervisor.files.local, &supervisor.home);
+                crate::files::news::add();
+                supervisor
+                    .shared_memory
+                    .objects
+                    .hear(object, news, files, home);
             }
             Ok(ToHost::Heartbeat) => {}
             Ok(message) => supervisor.inbox.send(Order::Home(message)),
@@ -57,12 +61,14 @@ const CLOCKS_MAX: Duration = Duration::from_millis(2);
 fn place(supervisor: &Arc<Supervisor>, body: BodyId) {
     let own = Arc::clone(supervisor);
     let fetch = move || {
-        let takes_later = own.userfaults.is_some() && cpu_quota::allows_post_copy();
-        let compared = own.compare_clocks(body.pid, CLOCKS_MAX, &|link| {
-            link.ask_for_image(takes_later)
-        });
+        let takes_later = own.settings.userfaults.is_some() && cpu_quota::allows_post_copy();
+        let compared = own
+            .clocks
+            .compare(&own.lanes, body.pid, CLOCKS_MAX, &|link| {
+                link.ask_for_image(takes_later)
+            });
         let arrived = compared.and_then(|(link, seen)| {
-            let arrival = own.arrival(link)?;
+            let arrival = Arrival::receive(&own, link)?;
             Ok(Arrival { seen, ..arrival })
         });
         match arrived {

@@ -1,32 +1,34 @@
 //! The runtime: the process on a host that supervises the guests of one job, under
 //! `seccomp_unotify(2)` and `ptrace(2)`.
 //!
+//! Begin with `dispatch.rs`: it has the path of a system call, from its notification to its answer.
+//!
 //! | folder or file | concept |
 //! |---|---|
-//! | `forwarding/` | a guest's system call, from the notification to the answer |
+//! | `dispatch.rs`, `call.rs` | the stages of a call; its types, and its trace |
+//! | `files/` | calls that are answered from the cache; delegations, contents, mapped files |
+//! | `pipes/` | calls that are answered from the buffer of a pipe between guests |
 //! | `handlers/` | calls with a handler of their own |
-//! | `files/` | delegations, the cache of contents, mapped files |
-//! | `coherence/` | memory that guests share with guests of other hosts |
-//! | `pipes/` | pipes between guests of this host |
-//! | `migration/` | pages on the wire, both directions |
-//! | `tracer/` | the one thread that traces all bodies |
+//! | `forwarding/` | a call's way to home and back, and how it continues if that is interrupted |
+//! | `guest.rs` | processes and threads of guests. They consist of parts, which belong to the next three and to `files/` |
 //! | `signals/` | signals from home into bodies |
-//! | `supervisor.rs` | state that all threads share |
+//! | `guest_memory/` | reading and writing a guest's memory |
+//! | `migration/` | images and pages on the wire, in both directions |
+//! | `tracer/` | the one thread that traces all bodies |
+//! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
+//! | `shared_memory.rs`, `coherence/` | memory that guests share; with guests of other hosts |
+//! | `supervisor.rs`, `settings.rs` | the parts that all threads share; the job's options and this kernel's features |
 //! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
+//! | `procfs.rs` | home's questions for `/proc/PID` |
+//! | `cpus.rs` | the CPUs on which guests run |
 //! | `nobody.rs` | giving up root |
 //! | `oom_kills.rs` | guests that the kernel kills for lack of memory |
 //! | `closing.rs` | the planned end: guests go home first |
-//! | `guest.rs`, `guest_memory.rs` | processes and threads of guests, and their memory |
-//! | `clone.rs` | fork, vfork, clone and clone3, as a body makes them |
-//! | `procfs.rs` | home's questions for `/proc/PID` |
-//! | `cpus.rs` | the CPUs on which guests run |
 //! | `lock_order.rs` | order of the locks that nest |
 //! | `background.rs` | threads that wait for home on behalf of the tracer |
-//!
-//! A file imports only files below it: `tracer` and `handlers` stand on top, then `forwarding`,
-//! `supervisor`, `guest` and `home`.
 
 mod background;
+mod call;
 mod clone;
 mod closing;
 mod coherence;
@@ -41,11 +43,12 @@ mod home;
 mod home_messages;
 mod lock_order;
 mod migration;
-mod news;
 mod nobody;
 mod oom_kills;
 mod pipes;
 mod procfs;
+mod settings;
+mod shared_memory;
 mod signals;
 mod supervisor;
 mod tracer;
@@ -127,7 +130,7 @@ fn run() -> anyhow::Result<()> {
     closing::watch(&supervisor)?;
     procfs::start(&supervisor)?;
     files::threads::start(&supervisor)?;
-    let cache = supervisor.contents.cache.clone();
+    let cache = supervisor.files.contents.cache.clone();
     tracer::Tracer::new(supervisor, init).run();
     cache.inspect(|cache| cache.finish());
     Ok(())

@@ -4,10 +4,11 @@
 //! buffer here. Anything else that could show this ends the shortcut first: the content goes back, and home's kernel
 //! makes the call. So end of file, SIGPIPE, poll and interrupted calls are never imitated.
 
-pub(crate) mod keeper;
-pub(crate) mod reads;
-pub(crate) mod shortcut;
-pub(crate) mod transfer;
+pub(crate) mod calls;
+mod keeper;
+mod reads;
+mod shortcut;
+mod transfer;
 
 use std::sync::{Arc, Mutex};
 

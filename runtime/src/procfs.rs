@@ -10,7 +10,6 @@ use image::capture::maps;
 use protocol::messages::control;
 use protocol::messages::procfs::{ANSWER_BYTES_MAX, Answer, BodyFile, Doing, PART_BYTES, Question};
 use protocol::{Kind, LaneError, Sender};
-use sys::thread::lock;
 use syscalls::row::Route;
 use syscalls::wire::CALL_BYTES_MAX;
 
@@ -85,8 +84,7 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
     let waits_at_home = thread.as_ref().is_some_and(|thread| {
         // A thread that waits in a shortcut is shown asleep, as its deputy is.
         let has_shortcut = !thread.process.shortcuts.all().is_empty();
-        let state = lock(&thread.state);
-        state.request.is_some() || has_shortcut && state.making.is_some()
+        thread.call.request().is_some() || has_shortcut && thread.pipes.is_in_call()
     });
     let done = match &thread {
         Some(thread) => carry_out(supervisor, thread, question, data),
@@ -99,8 +97,8 @@ fn answer(supervisor: &Supervisor, question: &Question, data: &[u8]) -> (Answer,
             && thread
                 .as_ref()
                 .is_some_and(|thread| !may_sleep_here(thread));
-    let is_in_traced_call = supervisor.traces_calls
-        && thread.is_some_and(|thread| lock(&thread.state).making.is_some());
+    let is_in_traced_call =
+        supervisor.settings.traces_calls && thread.is_some_and(|thread| thread.pipes.is_in_call());
     let (errno, bytes, text) = match done {
         Ok(Done::Read(text)) if is_in_traced_call => {
             (0, text.len() as u64, shown_asleep(question.file, text))
@@ -171,10 +169,12 @@ fn carry_out(
         Doing::Text => {
             let mut text = fs::read(path)?;
             if matches!(question.file, BodyFile::Maps | BodyFile::Smaps) {
-                text = maps::at_home(&text, |inode, name| supervisor.files.home_of(inode, name));
+                text = maps::at_home(&text, |inode, name| {
+                    supervisor.files.local.home_of(inode, name)
+                });
             }
             if question.file == BodyFile::Status {
-                let own = lock(&thread.process.filters).len();
+                let own = thread.process.filters.count();
                 text = with_filters(&text, own + 1);
             }
             text.truncate(ANSWER_BYTES_MAX as usize);
@@ -193,7 +193,7 @@ fn carry_out(
             Ok(Done::Read(bytes))
         }
         Doing::Write => {
-            thread.process.memory_shared.share();
+            thread.process.memory.share();
             await_pages(thread, question.position, &mut vec![0; data.len()]);
             let file = File::options().write(true).open(path)?;
             file.write_at(data, question.position).map(Done::Wrote)

@@ -1,4 +1,6 @@
-//! The tracer: the one thread on the host that traces init and all bodies.
+//! The tracer: the one thread on the host that traces init and all bodies. It never sleeps, and leaves every wait for home to a helper.
+//!
+//! Each field of [`Tracer`] keeps its state to itself. The files of this folder take one kind of stop or [order](inbox) through them.
 
 mod arrivals;
 mod body;
@@ -6,10 +8,11 @@ mod body_exit;
 mod clone;
 mod failures;
 mod filters;
+mod frozen;
 mod high_descriptors;
 pub(crate) mod inbox;
 mod injection;
-pub(crate) mod memory_policy;
+mod memory_policy;
 mod orders;
 mod own_filter;
 mod paged_memory;
@@ -18,38 +21,38 @@ mod robust_futexes;
 mod segments;
 mod signal_delivery;
 mod stopped_call;
-pub(crate) mod tasks;
-pub(crate) mod to_home;
-pub(crate) mod to_host;
+mod tasks;
+mod to_home;
+mod to_host;
 mod traced_calls;
 mod write_watch;
 mod zygotes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use image::interrupted_calls::resume::Shortenings;
 use image::process_state::cpu_time::{self, Elsewhere};
 use image::restore::init::Init;
-use protocol::messages::control::{BodyId, ToHome, ToHost};
+use protocol::messages::control::{ToHome, ToHost};
 use sys::limits::{self, UNLIMITED};
 use sys::ptrace::{self, Change, Stop};
-use sys::thread::lock;
 use syscalls::row::Route;
 use syscalls::{filter, row};
 
-use crate::clone::Birth;
-use crate::forwarding::client::CallLane;
-use crate::guest::{HostTid, Process, Sent, Task, Thread};
+use crate::guest::{HostTid, Process, Task, Thread};
+use crate::handlers;
 use crate::handlers::paged_memory::{points_into, reason};
 use crate::supervisor::Supervisor;
 use crate::tracer::inbox::Order;
 use arrivals::Arrivals;
 use body::Body;
+use clone::births::Births;
 use filters::Filters;
+use frozen::Frozen;
 use resume::Resume;
+use signal_delivery::from_home::FromHome;
+use signal_delivery::suspension::Suspensions;
 use zygotes::Zygotes;
 
 type Result<T, E = std::io::Error> = std::result::Result<T, E>;
@@ -64,26 +67,14 @@ pub(crate) struct Tracer {
     filters: Filters,
     /// Most memory that a body may lock here, in bytes.
     lockable_bytes: u64,
-    /// Calls of the clone family under way, by the parent.
-    births: HashMap<HostTid, Birth>,
-    /// Lanes for their children, likewise.
-    child_lanes: HashMap<HostTid, CallLane>,
-    /// Newborn children that have not stopped yet, with their parent's call.
-    newborn: HashMap<HostTid, Birth>,
-    /// Newborn children that have stopped before their parent's event, and since when.
-    early: HashMap<HostTid, Instant>,
+    births: Births,
     arrivals: Arrivals,
     zygotes: Zygotes,
-    /// Signals for programs (pid at home) that are about to run here.
-    waiting: HashMap<i32, Vec<(i32, Sent)>>,
-    /// Number of the last signal that home has sent for a process (pid at home).
-    sent: HashMap<i32, u64>,
-    /// Bodies whose processes are stopped at home, and their threads that have stopped so far. A body may still be in transit.
-    frozen: HashMap<BodyId, Vec<HostTid>>,
+    from_home: FromHome,
+    frozen: Frozen,
     /// Bodies by pid at home, until their leaders are reaped.
     bodies: HashMap<i32, Body>,
-    /// Threads that may wait for a signal under a temporary mask.
-    suspended: HashMap<HostTid, signal_delivery::suspension::Suspended>,
+    suspensions: Suspensions,
     /// Threads that repeat an interrupted call.
     shortenings: Shortenings,
 }
@@ -101,17 +92,13 @@ impl Tracer {
             lockable_bytes: limits::raise(0, limits::RLIMIT_MEMLOCK, UNLIMITED)
                 .and_then(|_| limits::get(0, limits::RLIMIT_MEMLOCK))
                 .map_or(0, |limit| limit.hard),
-            births: HashMap::new(),
-            child_lanes: HashMap::new(),
-            newborn: HashMap::new(),
-            early: HashMap::new(),
+            births: Births::default(),
             arrivals: Arrivals::default(),
             zygotes: Zygotes::default(),
-            waiting: HashMap::new(),
-            sent: HashMap::new(),
-            frozen: HashMap::new(),
+            from_home: FromHome::default(),
+            frozen: Frozen::default(),
             bodies: HashMap::new(),
-            suspended: HashMap::new(),
+            suspensions: Suspensions::default(),
             shortenings: Shortenings::new(is_executed_here),
         }
     }
@@ -146,10 +133,19 @@ impl Tracer {
                 }
                 self.obey(order);
             }
-            self.supervisor.inbox.wait(self.timeout());
+            let timeouts = [
+                self.stopping_timeout(),
+                self.births.timeout(),
+                self.suspensions.timeout(),
+            ];
+            self.supervisor
+                .inbox
+                .wait(timeouts.into_iter().flatten().min());
             self.give_up_leaving();
             self.end_orphans();
-            self.wake_suspended();
+            for outer in self.suspensions.find_asleep() {
+                self.request_stop(outer);
+            }
         }
     }
 
@@ -170,7 +166,7 @@ impl Tracer {
         let regs = outer.registers()?;
         match self.thread(outer) {
             Some(thread)
-                if self.supervisor.traces_calls
+                if self.supervisor.settings.traces_calls
                     && let Some(call) = sys::seccomp::traced::call(
                         outer.raw(),
                         ptrace::event_message(outer.raw())?,
@@ -189,7 +185,7 @@ impl Tracer {
                 }
             }
             Some(thread) if filter::POLICY_CALLS.contains(&(regs.orig_rax as u32)) => {
-                self.ask_home(&thread, memory_policy::check)
+                self.ask_home(&thread, handlers::memory_policy::check)
             }
             Some(thread) if high_descriptors::is_about_them(regs.orig_rax) => {
                 self.asked_about_descriptor(&thread)
@@ -200,9 +196,9 @@ impl Tracer {
 
     /// A thread is about to read its CPU time.
     fn read_cpu_time(&mut self, thread: &Thread) -> Result<()> {
-        thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
+        thread.process.cpu_time.note_asked();
         let elsewhere = Elsewhere {
-            process: thread.process.spent,
+            process: thread.process.cpu_time.spent(),
             thread: thread.spent,
             ..Elsewhere::default()
         };
@@ -232,29 +228,28 @@ impl Tracer {
     fn stop(&mut self, outer: HostTid, signal: i32) -> Result<()> {
         let Some(thread) = self.thread(outer) else {
             if outer.raw() != self.init.pid {
-                self.early.insert(outer, Instant::now());
+                self.births.add_early(outer);
                 return Ok(());
             }
             return self.resume(outer, Resume::Run);
         };
-        if self.newborn.contains_key(&outer) {
+        if self.births.is_newborn(outer) {
             return self.start_newborn(outer);
         }
         // Before all else: others wait for these, and the thread may stay stopped.
-        let mappings = thread.take_tasks(Task::is_mapping);
+        let mappings = thread.tasks.take(Task::is_mapping);
         let has_remapped = !mappings.is_empty();
         if !self.run_tasks(&thread, mappings, None)? {
             return Ok(());
         }
-        if let Some(held) = self.frozen.get_mut(&thread.process.body) {
-            held.push(outer);
+        if self.frozen.hold(thread.process.body, outer) {
             return Ok(());
         }
         if signal != libc::SIGTRAP {
             return self.resume(outer, Resume::Listen);
         }
-        let had_tasks = has_remapped || !lock(&thread.state).tasks.is_empty();
-        let tasks = thread.take_tasks(|task| !matches!(task, Task::Suspend(_)));
+        let had_tasks = has_remapped || !thread.tasks.is_empty();
+        let tasks = thread.tasks.take(|task| !matches!(task, Task::Suspend(_)));
         let mut wait = self.shortenings.end(outer.raw())?;
         if !had_tasks && self.hold(&thread, wait)? {
             return Ok(());
@@ -262,10 +257,10 @@ impl Tracer {
         if !self.run_tasks(&thread, tasks, wait)? {
             return Ok(());
         }
-        wait = self.mind_suspension(&thread, wait)?;
+        wait = self.suspensions.check(&thread, wait)?;
         self.shortenings.prepare(outer.raw(), wait)?;
         // After any stop within that wait, too: the program may have a filter that refuses the call.
-        if lock(&thread.state).suspended.is_some() {
+        if self.suspensions.has(outer) {
             self.shortenings.call_from_nowhere(outer.raw());
         }
         self.resume(

@@ -9,6 +9,7 @@ use std::time::Duration;
 use image::postcopy::fault_handler::{FaultEvent, Filled, Filler, Missed};
 use image::postcopy::page_batch;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use protocol::Fixed;
 use protocol::messages::pages::Wanted;
 use protocol::{Kind, LaneError, Receiver};
 use sys::thread::lock;

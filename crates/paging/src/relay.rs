@@ -1,6 +1,7 @@
 //! Pages that pass through home, from one host to another.
 
 use image::postcopy::page_batch;
+use protocol::Fixed;
 use protocol::messages::pages::Wanted;
 use protocol::{Kind, Receiver, Sender};
 

@@ -2,6 +2,7 @@
 
 use image::postcopy::source::Source;
 use image::schema::{PAGE_BYTES, PageRun};
+use protocol::Fixed;
 use protocol::messages::pages::Wanted;
 use protocol::{Kind, LaneError, Receiver, Sender};
 

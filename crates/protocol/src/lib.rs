@@ -37,6 +37,7 @@ pub mod messages;
 pub mod transport;
 
 pub use error::LaneError;
+pub use messages::fixed::Fixed;
 pub use transport::connection::Again;
 pub use transport::frame::{
     Frame, FrameHeader, Kind, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, VERSION,
@@ -48,11 +49,3 @@ pub use transport::receiver::Receiver;
 pub use transport::secret::Secret;
 pub use transport::sender::Sender;
 pub use transport::traffic::Traffic;
-
-/// Number of an internal call that no kernel has: home notes a seccomp filter of the process.
-pub const NOTES_FILTER: u32 = 0x3fff_0001;
-
-/// Flag of [`Kind::DescribeFile`]: the number is not a descriptor, but the identifier of a System V segment.
-pub const DESCRIBES_SEGMENT: u8 = 16;
-/// Flag of [`Kind::DescribeFile`]: the guest can map [paged objects](messages::coherence).
-pub const DESCRIBES_APART: u8 = 32;

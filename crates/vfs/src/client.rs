@@ -1,6 +1,7 @@
 //! A host's side: its delegations, the descriptor tables of its guests, and its log.
 
 mod blocks;
+mod caller;
 mod dentries;
 mod descriptors;
 mod duplicates;
@@ -19,7 +20,6 @@ mod written;
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
-use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 
@@ -28,6 +28,7 @@ use crate::messages::{
     Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Update,
 };
 pub use blocks::Piece;
+pub use caller::{Caller, Isolation, NewsCount, SignalCount};
 use dentries::Dentries;
 use fd_table::FdTable;
 pub use forwarded::{Forwarded, Ticket};
@@ -47,25 +48,6 @@ pub struct Options {
     pub writes_back: bool,
     /// Calls that home cannot undo when the host is lost.
     pub may_expose: bool,
-}
-
-/// The circumstances of a call.
-#[derive(Debug, Clone, Copy)]
-pub struct Caller {
-    /// The table of its process.
-    pub table: TableId,
-    /// Time since any fixed moment.
-    pub now: Duration,
-    /// Round-trip time to home.
-    pub rtt: Duration,
-    /// Whether its writes to files may be deferred.
-    pub may_write: bool,
-    /// A number that changes with each signal, if the process has one thread and no shared memory: then it learns and
-    /// tells nothing but by its calls. For a sample it may have several threads.
-    pub epoch: Option<u64>,
-    /// A number that changes with all that the process may learn other than by its calls: by signals, and through shared memory.
-    /// `None`: that cannot be counted.
-    pub signals: Option<u64>,
 }
 
 /// A client's answer to a call.

@@ -9,8 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use protocol::messages::calls::MapRequest;
 use protocol::messages::waited::Waited;
-use protocol::{Frame, Kind};
+use protocol::{Fixed, Frame, Kind};
 use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
@@ -56,9 +57,9 @@ impl<'a> LaneMeter<'a> {
             return;
         }
         self.arrived = Instant::now();
-        match (frame.kind, frame.payload.first_chunk()) {
-            (Kind::DescribeFile, Some(fd)) => {
-                self.count(tid, "mmap", of_descriptor(tid, i32::from_le_bytes(*fd)));
+        match (frame.kind, MapRequest::decode(frame.payload)) {
+            (Kind::DescribeFile, Ok(request)) => {
+                self.count(tid, "mmap", of_descriptor(tid, request.source.get()));
             }
             (Kind::FetchFile, _) => self.count(tid, FILE_COPY, Target::None),
             (Kind::Fork, _) => self.count(tid, "clone", Target::None),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::errno::RESTARTS;
 use sys::limits::{RLIMIT_NOFILE, Raised};
@@ -24,7 +25,7 @@ use vfs::messages::DeputyCall;
 
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::{DeputyThread, GONE, has_returned};
+use crate::process::deputy::{DeputyThread, has_returned};
 use crate::user_message;
 
 /// Time between two attempts to write to a full descriptor that another process has made nonblocking, or to open a

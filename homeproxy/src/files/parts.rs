@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::sync::Arc;
 
+use protocol::Fixed;
 use protocol::messages::control;
 use protocol::messages::file_parts::Part;
 use protocol::{Frame, Kind, LaneError, Receiver, Sender};

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use protocol::messages::control::HIGH_DESCRIPTORS;
 use sys::window::Call;
 use syscalls::descriptors::{NEARLY_HIGH, may_make};
 
@@ -23,7 +22,7 @@ impl Part for HasHigh {
 }
 
 /// Another process with the same table may make some unseen.
-fn has_high(deputy: &Deputy) -> bool {
+pub(crate) fn has_high(deputy: &Deputy) -> bool {
     deputy.shares_descriptors || deputy.parts.get::<HasHigh>().0.load(Ordering::SeqCst)
 }
 
@@ -49,12 +48,4 @@ pub(crate) fn find(deputy: &Deputy) {
     let has_any = sys::proc_text::descriptors(deputy.pid).map_or(true, |mut all| all.any(is_high));
     let HasHigh(has_high) = deputy.parts.get();
     has_high.fetch_or(has_any, Ordering::SeqCst);
-}
-
-/// The flag for the signal number of an answer or an image.
-pub(crate) fn flag(deputy: &Deputy) -> u64 {
-    match has_high(deputy) {
-        true => HIGH_DESCRIPTORS,
-        false => 0,
-    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use image::process_state::mapped_files::Mappable;
-use protocol::{DESCRIBES_APART, DESCRIBES_SEGMENT};
+use protocol::messages::calls::{MapFlags, MapRequest};
 use sys::pidfd;
 use sys::thread::lock;
 use sys::window::Call;
@@ -17,36 +17,35 @@ use crate::process::deputy::DeputyThread;
 use crate::shared_memory::shared_files::{Mapper, Wanted};
 use crate::shared_memory::spawned_pools;
 
-/// Decides what a mapping of descriptor or segment `fd` becomes. `flags`: those of [`Wish`] from bit 0 on,
-/// [`DESCRIBES_SEGMENT`] and [`DESCRIBES_APART`].
+/// Decides what the mapping of a `request` becomes.
 ///
 /// # Errors
 /// The errno of the guest's call.
 pub(super) fn describe(
     job: &Arc<Job>,
     thread: &DeputyThread,
-    fd: i32,
-    flags: u8,
+    request: MapRequest,
 ) -> Result<Mappable, i32> {
+    let (fd, has) = (request.source.get(), |flag| request.flags.contains(flag));
     let by = Mapper {
         pid: thread.deputy.pid,
         tid: thread.tid,
         host: &thread.deputy.host,
         watcher: job.lease_breaks.watcher(),
-        is_apart: flags & DESCRIBES_APART != 0,
+        is_apart: has(MapFlags::APART),
     };
-    if flags & DESCRIBES_SEGMENT != 0 {
-        let is_read_only = flags & 2 == 0;
+    if has(MapFlags::SEGMENT) {
+        let is_read_only = !has(MapFlags::WRITTEN);
         attach_once(job, thread, fd, is_read_only)?;
         return Ok(job.mapped.share(&by, Wanted::Segment(fd), is_read_only));
     }
     let file = pidfd::getfd(thread.deputy.pidfd.as_fd(), fd)
         .map_err(|error| error.raw_os_error().unwrap_or(libc::ENODEV))?;
     let wish = Wish {
-        shared: flags & 1 != 0,
-        written: flags & 2 != 0,
-        anyway: flags & 4 != 0,
-        executed: flags & 8 != 0,
+        shared: has(MapFlags::SHARED),
+        written: has(MapFlags::WRITTEN),
+        anyway: has(MapFlags::ANYWAY),
+        executed: has(MapFlags::EXECUTED),
     };
     let file = File::from(file);
     if wish.shared {

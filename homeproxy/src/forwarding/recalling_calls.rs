@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
@@ -20,7 +21,7 @@ use syscalls::wire::WireCall;
 use crate::files::memfds;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::{Deputy, DeputyThread, GONE};
+use crate::process::deputy::{Deputy, DeputyThread};
 use crate::user_message;
 
 /// Interval at which the call checks whether it may proceed, and the one at which it repeats its recalls.

@@ -22,8 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use image::deputy::GEOMETRY;
-use protocol::messages::control::{BELOW_LOW_WATER, OPENED_PIPE};
-use protocol::{Frame, Kind, LaneError, NOTES_FILTER, Receiver, Sender};
+use protocol::messages::calls::{Binding, NOTES_FILTER, ResultFlags, ResultHeader};
+use protocol::messages::calls::{EXECUTED, GONE};
+use protocol::messages::fixed::Number;
+use protocol::{Fixed, Frame, Kind, LaneError, Receiver, Sender};
 use smallvec::{SmallVec, smallvec};
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS, RESTARTS};
 use sys::patience::{PERHAPS, Patience};
@@ -45,7 +47,7 @@ use crate::inbox::Order;
 use crate::job::Job;
 use crate::migration::to_home::image_receiver::Coming;
 use crate::placement::traffic::LaneCounter;
-use crate::process::deputy::{DeputyThread, EXECUTED, GONE, has_returned};
+use crate::process::deputy::{DeputyThread, has_returned};
 use crate::procfs;
 use crate::recovery::Request;
 use crate::signals::pending::{self, last_signal, set};
@@ -201,7 +203,7 @@ impl Server<'_> {
     }
 
     /// Puts `call` into the slot and has the deputy execute it. Returns its result, or one of the
-    /// marks of `deputy.rs` if it did not return.
+    /// marks of [`calls`](protocol::messages::calls) if it did not return.
     fn execute(
         &mut self,
         call: &WireCall<'_>,
@@ -267,15 +269,15 @@ impl Server<'_> {
         }
         self.meter.executed();
         self.put_after_changes()?;
-        let signals = last_signal(&self.job.deputies, thread);
-        let mut signals = signals | high_descriptors::flag(&thread.deputy);
-        if is_pipe {
-            signals |= OPENED_PIPE;
-        }
-        if thread.is_below_low_water.swap(false, Ordering::SeqCst) {
-            signals |= BELOW_LOW_WATER;
-        }
-        let out = begin_answer(&mut self.sender, result, signals);
+        let mut header = result_header(self.job, Some(thread), result);
+        let is_below_low_water = thread.is_below_low_water.swap(false, Ordering::SeqCst);
+        let has_high = high_descriptors::has_high(&thread.deputy);
+        let flags = &mut header.flags;
+        flags.set(ResultFlags::HIGH_DESCRIPTORS, has_high);
+        flags.set(ResultFlags::OPENED_PIPE, is_pipe);
+        flags.set(ResultFlags::BELOW_LOW_WATER, is_below_low_water);
+        let out = self.sender.begin();
+        header.encode(out);
         if !call.wants_own_mapping() {
             call.collect(result, slot.data(), out);
         }
@@ -295,8 +297,7 @@ impl Server<'_> {
         self.job.mapped.shared.revise_paged();
         let told = self.job.mapped.shared.tell_changes(self.host);
         if told != std::mem::replace(&mut self.objects_told, told) {
-            let out = self.sender.begin();
-            out.extend_from_slice(&told.to_le_bytes());
+            Number::new(told).encode(self.sender.begin());
             self.sender.queue(Kind::Objects, 0)?;
         }
         self.job.delegations.mind_shared(&self.job.mapped.shared);
@@ -397,13 +398,15 @@ fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, requ
     result
 }
 
-/// Begins the answer to a request with its result and the last signal that the host was notified
-/// of.
-fn begin_answer(sender: &mut Sender, result: i64, signals: u64) -> &mut Vec<u8> {
-    let out = sender.begin();
-    out.extend_from_slice(&result.to_le_bytes());
-    out.extend_from_slice(&signals.to_le_bytes());
-    out
+/// Returns the start of an answer, with the signals that the `result` must not overtake.
+fn result_header(job: &Job, thread: Option<&DeputyThread>, result: i64) -> ResultHeader {
+    let none = (0, ResultFlags::empty());
+    let (last, flags) = thread.map_or(none, |thread| last_signal(&job.deputies, thread));
+    ResultHeader {
+        result: result.into(),
+        last_signal: last.into(),
+        flags,
+    }
 }
 
 /// Joins the parts of a request with the payload of its last frame.
@@ -423,10 +426,11 @@ fn bind(job: &Job, host: &Arc<Host>, tid: i32) -> Option<Arc<DeputyThread>> {
 
 /// Returns the thread id in a Bind frame; 0: none.
 pub(crate) fn bound_thread(frame: &Frame<'_>) -> i32 {
-    let tid = frame.payload.first_chunk::<4>();
-    tid.map_or(0, |bytes| i32::from_le_bytes(*bytes))
+    Binding::decode(frame.payload).map_or(0, |binding| binding.tid.get())
 }
 
 // A parsed call fits into the data area, and its results fit into a frame.
 const _: () = assert!(GEOMETRY.data_bytes >= syscalls::wire::SPACE_BYTES_MAX);
-const _: () = assert!(protocol::PAYLOAD_BYTES_MAX >= syscalls::wire::RESPONSE_BYTES_MAX + 16);
+const _: () = assert!(
+    protocol::PAYLOAD_BYTES_MAX >= syscalls::wire::RESPONSE_BYTES_MAX + size_of::<ResultHeader>()
+);

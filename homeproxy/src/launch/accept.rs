@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 
 use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
+use protocol::messages::fixed::Number;
 use protocol::messages::pages::Opening;
-use protocol::{Kind, Lane, LaneError, Receiver, Sender};
+use protocol::{Fixed, Kind, Lane, LaneError, Receiver, Sender};
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
@@ -126,10 +127,10 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             Err(error) => return tracing::warn!("connection closed: {error}"),
         },
         Ok(frame) if frame.kind == Kind::Files => {
-            let Some(number) = frame.payload.first_chunk() else {
+            let Ok(number) = Number::decode(frame.payload) else {
                 return tracing::warn!("connection closed: files without their number");
             };
-            let (number, request) = (u64::from_le_bytes(*number), frame.request);
+            let (number, request) = (number.get(), frame.request);
             let lane = (sender, receiver);
             if let Err(error) = job.files_ahead.serve(asker, number, request, lane) {
                 tracing::warn!("connection closed: {error}");
@@ -156,8 +157,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             return tracing::debug!("the log of node {} has ended: {end:?}", host.name);
         }
         Ok(frame) if frame.kind == Kind::Pipe => {
-            let inode = frame.payload.first_chunk().copied();
-            let inode = inode.map_or(0, u64::from_le_bytes);
+            let inode = Number::decode(frame.payload).map_or(0, Number::get);
             host.note_buffered(inode);
             let end = pipes::serve(inode, (sender, receiver), is_guest);
             return tracing::debug!("the lane for pipe {inode} has ended: {end:?}");

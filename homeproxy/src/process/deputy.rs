@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use image::interrupted_calls::Shortened;
 use image::process_state::own_filters::{FILTERS_MAX, Filter};
 use image::restore::at_home::{self, Returning};
+use protocol::messages::calls::GONE;
 use protocol::messages::control::BodyId;
 use reasons::Reason;
 use sys::thread::{Ranked, RankedGuard, lock};
@@ -20,20 +21,8 @@ use super::write_errors::WriteErrors;
 use crate::hosts::host::Host;
 use crate::lock_order::{PLACES, SLOT};
 
-/// Lowest result of a call that has returned: -MAX_ERRNO. The marks below are lower.
+/// Lowest result of a call that has returned: -MAX_ERRNO. Marks such as [`GONE`] are lower.
 const LOWEST_RESULT: i64 = -4095;
-/// Result of a call that did not return: the process has executed another program, whose image
-/// follows.
-pub(crate) const EXECUTED: i64 = i64::MIN + 1;
-/// Result of a call that did not return: the deputy's thread is gone.
-pub(crate) const GONE: i64 = i64::MIN + 2;
-/// Result of a call that did not return: the process has executed another program, which runs at
-/// home.
-pub(crate) const STAYS: i64 = i64::MIN + 3;
-/// Result of a vfork that was not made: if the process can migrate home it makes the call there.
-pub(crate) const VFORKS_AT_HOME: i64 = i64::MIN + 4;
-/// Result of a fork that was not made, because no more guests can be served: the process makes it at home.
-pub(crate) const FORKS_AT_HOME: i64 = i64::MIN + 16;
 
 /// First and longest interval at which a call checks whether the signals of its process are still deferred.
 const WITHHELD_LOOK: Duration = Duration::from_micros(50);

@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use image::deputy::{GEOMETRY, raise_limits};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::signal::{SigSet, Signal, raise};
-use protocol::messages::control::MORE_SIGNALS;
+use protocol::messages::calls::ResultFlags;
 use protocol::messages::control::ToHost;
 use sys::pidfd;
 use sys::proc_text::status_field;
@@ -244,14 +244,15 @@ fn empty(waiting: &Waiting) {
 }
 
 /// Returns the number of the last signal that the host of `thread` was notified of, for an answer to that host; with
-/// [`MORE_SIGNALS`] if another one is pending here that natively would be taken before the call returns.
-pub(crate) fn last_signal(deputies: &Deputies, thread: &DeputyThread) -> u64 {
+/// [`ResultFlags::MORE_SIGNALS`] if another one is pending here that natively would be taken before the call returns.
+pub(crate) fn last_signal(deputies: &Deputies, thread: &DeputyThread) -> (u64, ResultFlags) {
     if thread.deputy.tells_later() {
         // Read the number before the check: a signal that is sent to any host from here on has a higher one.
         let told = deputies.last_signal();
         if set::has_due_signal(thread.tid, Some(thread.deputy.waiting().set())) {
-            return told | MORE_SIGNALS;
+            return (told, ResultFlags::MORE_SIGNALS);
         }
     }
-    thread.deputy.signals.load(Ordering::SeqCst)
+    let told = thread.deputy.signals.load(Ordering::SeqCst);
+    (told, ResultFlags::empty())
 }

@@ -12,6 +12,7 @@ use image::deputy::GEOMETRY;
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use node::api::job_setup::Setup;
 use protocol::messages::batch;
+use protocol::messages::calls::GONE;
 use protocol::messages::control::BodyId;
 use protocol::messages::control::{ToHome, ToHost};
 use protocol::{Kind, Lane, LaneError};
@@ -25,7 +26,7 @@ use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
 use crate::launch::accept::{LANES_MAX, accept};
-use crate::process::deputy::{Deputy, DeputyThread, GONE, Place};
+use crate::process::deputy::{Deputy, DeputyThread, Place};
 
 /// A thread with a window, which no deputy serves: what is refused, is refused
 /// before it gets there.
@@ -442,11 +443,7 @@ fn describe(lane: &mut Lane, request: u64, fd: i32) -> Result<Mappable, i32> {
     send_as(lane, Kind::DescribeFile, request, &payload).expect("a request");
     let answer = lane.recv().expect("an answer");
     assert_eq!(answer.kind, Kind::FileDescribed);
-    let (errno, rest) = answer.payload.split_first_chunk().expect("an errno");
-    match i32::from_le_bytes(*errno) {
-        0 => Ok(protocol::messages::control::decode(rest).expect("what is to be done")),
-        errno => Err(errno),
-    }
+    protocol::messages::control::decode(answer.payload).expect("what is to be done")
 }
 
 #[test]

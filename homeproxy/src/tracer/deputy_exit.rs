@@ -1,5 +1,6 @@
 //! The end of a body: its deputy ends in the same way.
 
+use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::ptrace;
 use sys::stub;
@@ -8,7 +9,7 @@ use sys::window::{Call, Slot};
 use super::resume::Resume;
 use super::{Event, Result, Tracer};
 use crate::inbox::Order;
-use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::deputy::DeputyThread;
 use crate::process::write_errors;
 use crate::tracer::tracee::Ending;
 

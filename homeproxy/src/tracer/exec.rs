@@ -11,6 +11,7 @@ use image::process_state::mapped_files::Pinned;
 use image::process_state::own_filters;
 use image::process_state::resend_signals::resend;
 use node::api::job::HOME_NODE;
+use protocol::messages::calls::{EXECUTED, STAYS};
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::invocation::Invocation;
@@ -28,7 +29,7 @@ use crate::user_message;
 use crate::hosts::Host;
 
 use crate::process::captured::{Captured, Contents};
-use crate::process::deputy::{Deputy, DeputyThread, EXECUTED, Place, STAYS};
+use crate::process::deputy::{Deputy, DeputyThread, Place};
 use crate::procfs::open_files::OpenFiles;
 use crate::tracer::table::Phase;
 

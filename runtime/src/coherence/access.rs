@@ -96,7 +96,11 @@ impl Coherence {
             Then::Ask(question) => {
                 let waiter = Arc::downgrade(process);
                 let asked = state.ask(question, &[], move || {
-                    drop(waiter.upgrade().inspect(|process| process.wake()))
+                    drop(
+                        waiter
+                            .upgrade()
+                            .inspect(|process| process.signals.wakeups.wake()),
+                    )
                 });
                 // The guest has had its turn with the page.
                 if let Some(object) = state.objects.get_mut(&word.object) {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use node::api::lanes::Taker;
 use node::api::server::{Serving, serve_each};
+use protocol::Fixed;
 use protocol::fault_injection;
 use protocol::messages::file_parts::{Part, Ticket};
 use protocol::messages::hello::Id;

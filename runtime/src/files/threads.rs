@@ -7,7 +7,6 @@ use std::sync::{Arc, mpsc};
 use protocol::messages::batch;
 use protocol::{Kind, LaneError};
 use sys::thread::spawn;
-use vfs::Client;
 use vfs::client::Source;
 
 use crate::background::STACK_BYTES;
@@ -42,37 +41,32 @@ fn receive(
 ) -> Result<std::convert::Infallible, LaneError> {
     let (mut sender, mut receiver) = supervisor.home.lane()?.split()?;
     sender.send(Kind::Log, 0)?;
-    supervisor.delegations.connect(sender);
+    supervisor.files.delegations.connect(sender);
     let mut updates = Vec::new();
     loop {
         let frame = receiver.recv()?;
         updates.append(&mut batch::decode(frame.payload)?);
         if frame.request != 0 {
             let chores = supervisor
+                .files
                 .delegations
                 .apply(frame.request, std::mem::take(&mut updates));
             if !chores.wanted.is_empty() {
                 let _ = prefetches.try_send(chores.wanted);
             }
             for pieces in chores.arrived {
-                supervisor.contents.keep(pieces);
+                supervisor.files.contents.keep(pieces);
             }
         }
     }
 }
 
 fn keep_flushing(supervisor: &Supervisor) {
-    let delegations = &supervisor.delegations;
+    let delegations = &supervisor.files.delegations;
     loop {
         let is_tick = delegations.await_alarm();
-        let mut lagging = if is_tick {
-            delegations.with(Client::lagging)
-        } else {
-            Vec::new()
-        };
-        if !lagging.is_empty() {
-            lagging.sort_unstable();
-            supervisor.catch_up(&lagging);
+        if is_tick {
+            supervisor.files.catch_up();
         }
         delegations.flush();
         if is_tick {
@@ -82,9 +76,9 @@ fn keep_flushing(supervisor: &Supervisor) {
 }
 
 fn prefetch(supervisor: &Supervisor, wanted: Vec<Source>) {
-    let delegations = &supervisor.delegations;
+    let delegations = &supervisor.files.delegations;
     for source in wanted {
-        match supervisor.contents.read(&source, 0..source.size) {
+        match supervisor.files.contents.read(&source, 0..source.size) {
             Some(content) => delegations.with(|client| client.supply(source.id, 0, content)),
             None => delegations.with(|client| client.prefetch(&source)),
         }

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use protocol::LaneError;
 
-use crate::forwarding::client::CallLane;
-use crate::forwarding::fences::Fences;
 use crate::supervisor::Supervisor;
 
 /// Starts to bring the files that home has given this number.
@@ -22,10 +20,9 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, number: u64) {
 
 fn take(supervisor: &Supervisor, number: u64) -> Result<(), LaneError> {
     // The end of the lane tells home that all files are here.
-    let fences = Fences::new(&supervisor.objects, &supervisor.delegations);
-    let mut link = CallLane::over(supervisor.home.lane()?, fences)?;
+    let mut link = supervisor.lanes.open()?;
     for wanted in link.files_ahead(number)? {
-        supervisor.file(&mut link, &wanted)?;
+        supervisor.files.copy_of(&mut link, &wanted)?;
     }
     Ok(())
 }

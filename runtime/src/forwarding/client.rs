@@ -3,70 +3,51 @@
 mod files;
 mod images;
 
+use std::time::Duration;
+
 use image::process_state::clocks::Clocks;
+use protocol::messages::calls::{Binding, ResultFlags, ResultHeader};
 use protocol::messages::control;
-use protocol::{Frame, Kind, Lane, LaneError, Receiver, Sender};
+use protocol::{Fixed, Frame, Kind, Lane, LaneError, Receiver, Sender};
 use sys::patience::{Patience, UNDER_WAY};
 use syscalls::CALL_BYTES_MAX;
 use syscalls::marshal::Marshalled;
+use vfs::client::TableId;
 use vfs::messages::{Ask, Granted};
 
+use crate::call::latency::Stopwatch;
 use crate::forwarding::fences::Fences;
-use crate::forwarding::latency::Stopwatch;
 use crate::forwarding::round_trip;
 use crate::migration::home_clocks::RoundTrip;
+pub(crate) use files::Described;
 
 /// One lane.
 pub(crate) struct CallLane {
-    pub(crate) sender: Sender,
+    sender: Sender,
     receiver: Receiver,
     request: u64,
     patience: Patience,
-    pub(crate) fences: Fences,
+    fences: Fences,
     /// Delegations that have come with the last answer.
-    pub(crate) granted: Option<Granted>,
+    granted: Option<Granted>,
     /// Times the waits for home.
-    pub(crate) stopwatch: Stopwatch,
+    stopwatch: Stopwatch,
 }
 
 /// Answer to a call.
 pub(crate) struct Answer<'a> {
-    /// The result, or one of the marks below -4095.
+    /// The result, or a mark such as [`GONE`](protocol::messages::calls::GONE).
     pub(crate) result: i64,
-    /// Number of the last signal sent to the process before the result, and flags:
-    /// [`apply_signal_number`](crate::guest::Process::apply_signal_number).
-    pub(crate) signals: u64,
+    /// For [`Process::follow_answer`](crate::guest::Process::follow_answer).
+    pub(crate) last_signal: u64,
+    pub(crate) flags: ResultFlags,
     /// Data that the call has written.
     pub(crate) data: &'a [u8],
 }
 
-/// The process has executed another program, whose image follows.
-pub(crate) const EXECUTED: i64 = i64::MIN + 1;
-/// The deputy's thread is gone.
-pub(crate) const GONE: i64 = i64::MIN + 2;
-/// The process has executed another program, which runs at home.
-pub(crate) const STAYS: i64 = i64::MIN + 3;
-/// The deputy did not execute the vfork: the process repeats it at home if it can migrate there.
-pub(crate) const VFORKS_AT_HOME: i64 = i64::MIN + 4;
-
-/// Splits an answer into the result, the number of the last signal, and the rest.
-fn result_of(payload: &[u8]) -> Result<(i64, u64, &[u8]), LaneError> {
-    let (result, rest) = payload
-        .split_first_chunk::<8>()
-        .ok_or(LaneError::Refused("no result"))?;
-    let (signals, rest) = rest
-        .split_first_chunk::<8>()
-        .ok_or(LaneError::Refused("no signal count"))?;
-    Ok((
-        i64::from_le_bytes(*result),
-        u64::from_le_bytes(*signals),
-        rest,
-    ))
-}
-
 impl CallLane {
     /// Wraps the host's end of a lane that is bound to no thread yet.
-    pub(crate) fn over(lane: Lane, fences: Fences) -> Result<CallLane, LaneError> {
+    pub(super) fn over(lane: Lane, fences: Fences) -> Result<CallLane, LaneError> {
         let (sender, receiver) = lane.split()?;
         round_trip::measure(sender.stream());
         Ok(CallLane {
@@ -83,9 +64,32 @@ impl CallLane {
     /// Binds the lane to thread `tid`, whose calls it carries from now on.
     pub(crate) fn bind(&mut self, tid: i32) -> Result<(), LaneError> {
         self.fences.bind();
-        let sender = &mut self.sender;
-        sender.begin().extend_from_slice(&tid.to_le_bytes());
-        sender.send(Kind::Bind, 0)
+        Binding { tid: tid.into() }.encode(self.sender.begin());
+        self.sender.send(Kind::Bind, 0)
+    }
+
+    /// Names the descriptor table of that thread.
+    pub(crate) fn set_table(&mut self, table: TableId) {
+        self.fences.table = table;
+    }
+
+    /// Sets whether home is told how long the thread has waited.
+    pub(super) fn time_waits(&mut self, is_on: bool) {
+        self.stopwatch.is_on = is_on;
+    }
+
+    /// Notes that a read of `fd` has waited for content.
+    pub(crate) fn record_stall(&mut self, fd: i32, stalled: Duration) {
+        self.stopwatch.record_stall(fd, stalled, &mut self.sender);
+    }
+
+    pub(crate) fn round_trip_time(&self) -> Duration {
+        round_trip::of(self.sender.stream())
+    }
+
+    /// Takes the delegations that have come with the last answer.
+    pub(crate) fn take_granted(&mut self) -> Option<Granted> {
+        self.granted.take()
     }
 
     /// Asks home for the time of its clocks. `behind` may send another request before the answer is there.
@@ -188,22 +192,17 @@ impl CallLane {
         self.receive().map(drop)
     }
 
-    /// The same, and returns the answer.
-    pub(crate) fn receive_answer(&mut self) -> Result<Answer<'_>, LaneError> {
-        self.await_answer()?;
-        self.answer()
-    }
-
     /// The answer that has arrived.
     pub(crate) fn answer(&self) -> Result<Answer<'_>, LaneError> {
         let frame = self.receiver.last().ok_or(LaneError::Closed)?;
         if frame.kind != Kind::Result || frame.request != self.request {
             return Err(LaneError::Refused("an answer to another request"));
         }
-        let (result, signals, data) = result_of(frame.payload)?;
+        let (header, data) = ResultHeader::decode_front(frame.payload)?;
         Ok(Answer {
-            result,
-            signals,
+            result: header.result.get(),
+            last_signal: header.last_signal.get(),
+            flags: header.flags,
             data,
         })
     }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use protocol::{Frame, Kind, LaneError, Sender};
+use protocol::messages::fixed::Number;
+use protocol::{Fixed, Frame, Kind, LaneError, Sender};
 use vfs::client::TableId;
 
 use crate::files::delegations::Delegations;
@@ -63,16 +64,17 @@ impl Fences {
         if told == std::mem::replace(&mut self.objects_told, told) {
             return Ok(());
         }
-        sender.begin().extend_from_slice(&told.to_le_bytes());
+        Number::new(told).encode(sender.begin());
         sender.queue(Kind::Objects, 0)
     }
 
     /// Waits for what `fence`, a frame of home, puts before the next answer.
     pub(crate) fn wait(&self, fence: &Frame<'_>) -> Result<(), LaneError> {
-        match (fence.kind, fence.payload.first_chunk()) {
-            (Kind::After, _) => self.delegations.await_updates(fence.request),
-            (_, Some(count)) => self.objects.await_changes(u64::from_le_bytes(*count)),
-            (_, None) => return Err(LaneError::Refused("no count of changes")),
+        match fence.kind {
+            Kind::After => self.delegations.await_updates(fence.request),
+            _ => self
+                .objects
+                .await_changes(Number::decode(fence.payload)?.get()),
         }
         Ok(())
     }

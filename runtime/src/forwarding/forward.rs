@@ -1,246 +1,231 @@
-//! Forwards a guest's call: the round trip ([`remote_call`](super::remote_call)), the rest of a call that was interrupted
-//! by nothing that the guest sees, and further pieces of a large read or write.
+//! Sends a call home, again or in pieces, until its [`Continuation`] says that it is over.
 
-use image::interrupted_calls;
-use protocol::Kind;
-use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, RESTARTS};
-use sys::thread::lock;
+use image::interrupted_calls::{self, Unfinished, receive_all};
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
-use syscalls::wire::CALL_BYTES_MAX;
 use syscalls::{Pieces, pieces};
 
-use crate::forwarding::own_calls::SEEK;
-use crate::forwarding::receive_all;
-use crate::forwarding::remote_call::{REPEAT, Verdict, Worker};
-use crate::forwarding::socket_timeout;
-use crate::forwarding::terminal_signals;
-use crate::guest::{TemporaryMask, Thread};
-use crate::signals;
-
-/// A call that is to be repeated.
-struct Repeated<'a> {
-    kind: Kind,
-    row: &'a Row,
-    args: &'a [u64; 6],
-    temporary: Option<TemporaryMask>,
-    began_ns: u64,
-}
+use super::continuation::{Continuation, Facts, Reply, Step, Transfer};
+use super::socket_timeout::{self, Limited};
+use super::terminal_signals;
+use super::worker::{Request, Worker};
+use crate::call::Verdict;
+use crate::guest::Thread;
+use crate::{pipes, signals};
 
 impl Worker {
     /// Forwards a call as the table describes it.
     pub(crate) fn forward(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
-        let forward = |worker: &mut Worker| worker.forward_in_pieces(thread, row, args);
-        let verdict = self.keep_whole(thread, (row, args), forward);
+        let verdict = self.keep_whole(thread, (row, args), |worker| {
+            let memory = thread.memory();
+            let continuation = Continuation::new(row.nr, transfer_of(thread, row, args));
+            Sending::new(worker, thread, Request::new(row, args, &memory))
+                .run(continuation, Step::Send)
+        });
         if let Verdict::Answer(result) = verdict {
-            self.learn_pipe(thread, row, args, result);
+            pipes::calls::count_read(self, thread, (row, args), result);
         }
         verdict
     }
 
-    /// Forwards a call in pieces if it is a large read or write.
-    fn forward_in_pieces(&mut self, thread: &Thread, row: &Row, args: &[u64; 6]) -> Verdict {
-        let memory = thread.memory();
-        let read = interrupted_calls::memory_of(thread.outer.raw());
-        let waits_for_all = receive_all::waits(thread, row.nr, args);
-        let began_ns = match waits_for_all {
-            true => interrupted_calls::now_ns(),
-            false => 0,
-        };
-        let first = self.forward_once(thread, Kind::Call, row, args, &memory, None);
-        let Verdict::Answer(bytes) = first else {
-            return first;
-        };
-        let full = self.call.was_cut() && bytes.max(0) as usize >= CALL_BYTES_MAX;
-        if waits_for_all {
-            let is_short = interrupted_calls::of_transfer(row.nr, args, bytes, &read).is_some();
-            return match is_short && self.may_continue(thread) {
-                true => self.receive_rest(thread, row, args, (bytes as u64, began_ns)),
-                false => first,
-            };
-        }
-        if full && pieces(row.nr) != Pieces::None {
-            return self.more_pieces(thread, row, args, bytes as u64);
-        }
-        let short = pieces(row.nr) == Pieces::Write
-            && interrupted_calls::of_transfer(row.nr, args, bytes, &read).is_some();
-        if short && self.continues_write(thread, args) {
-            return self.more_pieces(thread, row, args, bytes as u64);
-        }
-        first
+    /// Forwards a call that is not continued if it comes back short.
+    pub(crate) fn forward_once(&mut self, thread: &Thread, request: Request<'_>) -> Verdict {
+        let continuation = Continuation::new(request.row.nr, Transfer::None);
+        Sending::new(self, thread, request).run(continuation, Step::Send)
     }
 
-    /// Forwards a call whose pointers refer to `memory`; `temporary` is the signal mask in force
-    /// while it waits.
-    pub(crate) fn forward_once(
+    /// Forwards the rest of a call of which `done` bytes are complete.
+    pub(crate) fn forward_rest(
         &mut self,
         thread: &Thread,
-        kind: Kind,
+        row: &Row,
+        args: &[u64; 6],
+        done: u64,
+    ) -> Verdict {
+        let memory = thread.memory();
+        let mut continuation = Continuation::new(row.nr, transfer_of(thread, row, args));
+        let mut sending = Sending::new(self, thread, Request::new(row, args, &memory));
+        let first = continuation.begin_rest(done, &mut sending);
+        sending.run(continuation, first)
+    }
+
+    /// Makes an internal call, which the guest does not see. It must not wait for anything.
+    pub(crate) fn internal_call(
+        &mut self,
+        thread: &Thread,
         row: &Row,
         args: &[u64; 6],
         memory: &dyn GuestMemory,
-        temporary: Option<TemporaryMask>,
     ) -> Verdict {
-        if let Err(verdict) = self.marshal(thread, row, args, memory) {
-            return verdict;
-        }
-        let began_ns = interrupted_calls::now_ns();
-        self.has_waited = false;
-        let mut verdict = self.round_trip(thread, kind, memory, temporary, true);
-        if let Verdict::Answer(REPEAT) = verdict {
-            let call = Repeated {
-                kind,
-                row,
-                args,
-                temporary,
-                began_ns,
-            };
-            verdict = self.repeat(thread, memory, &call);
-        }
-        match verdict {
-            // The call has begun, so a handler that runs before it is repeated ends it.
-            Verdict::Answer(ERESTARTNOINTR) if self.has_waited => Verdict::Answer(ERESTARTNOHAND),
-            verdict => verdict,
+        self.without_ask(|worker| worker.internal_call_with_ask(thread, row, args, memory))
+    }
+
+    /// As [`internal_call`](Self::internal_call), and the reply brings the delegations that were [asked](Self::ask) for.
+    pub(crate) fn internal_call_with_ask(
+        &mut self,
+        thread: &Thread,
+        row: &Row,
+        args: &[u64; 6],
+        memory: &dyn GuestMemory,
+    ) -> Verdict {
+        let sending = Sending::new(self, thread, Request::new(row, args, memory));
+        sending.run(Continuation::internal(row.nr), Step::Send)
+    }
+}
+
+/// Whether a call waits for all of its bytes.
+pub(super) fn receives_all(thread: &Thread, nr: u32, args: &[u64; 6]) -> bool {
+    let read = interrupted_calls::memory_of(thread.outer.raw());
+    receive_all::wanted(nr, args, &read).is_some()
+}
+
+fn transfer_of(thread: &Thread, row: &Row, args: &[u64; 6]) -> Transfer {
+    let is_at_offset = matches!(i64::from(row.nr), libc::SYS_pwrite64 | libc::SYS_pwritev);
+    match pieces(row.nr) {
+        _ if receives_all(thread, row.nr, args) => Transfer::ReceiveAll,
+        Pieces::None => Transfer::None,
+        Pieces::Read => Transfer::Read,
+        Pieces::Write if is_at_offset => Transfer::WriteAt,
+        Pieces::Write => Transfer::Write,
+    }
+}
+
+/// One call on its way, and what has been changed at home for it.
+struct Sending<'a> {
+    worker: &'a mut Worker,
+    thread: &'a Thread,
+    request: Request<'a>,
+    began_ns: u64,
+    /// When the call's wait ends, once that was needed. The inner `None`: never.
+    deadline: Option<Option<Unfinished>>,
+    /// The socket whose timeout is set to the rest of that wait.
+    limited: Option<Limited>,
+    /// The deputy's thread blocks the signals of terminals.
+    blocks_terminal: bool,
+}
+
+impl<'a> Sending<'a> {
+    fn new(worker: &'a mut Worker, thread: &'a Thread, request: Request<'a>) -> Sending<'a> {
+        Sending {
+            worker,
+            thread,
+            request,
+            began_ns: interrupted_calls::now_ns(),
+            deadline: None,
+            limited: None,
+            blocks_terminal: false,
         }
     }
 
-    /// Repeats a call that was interrupted by nothing that the guest sees. If it waits for a time,
-    /// it waits for the rest of it.
-    fn repeat(
-        &mut self,
-        thread: &Thread,
-        memory: &dyn GuestMemory,
-        call: &Repeated<'_>,
-    ) -> Verdict {
-        let (row, args) = (call.row, call.args);
-        let wait = interrupted_calls::of_call(thread.outer.raw(), row.nr, args, call.began_ns)
-            .or_else(|| socket_timeout::wait(self, thread, row.nr, args, call.began_ns));
-        let read = interrupted_calls::memory_of(thread.outer.raw());
-        let mut limited = None;
-        let mut blocks_terminal = false;
+    fn run(mut self, mut continuation: Continuation, mut step: Step) -> Verdict {
         let verdict = loop {
-            if !blocks_terminal && lock(&thread.state).minds_terminal {
-                blocks_terminal = true;
-                terminal_signals::mask(self, thread, libc::SIG_BLOCK);
-            }
-            let mut rest = *args;
-            if let Some(wait) = &wait {
-                let now_limited = socket_timeout::shorten(self, thread, args, wait);
-                limited = limited.or(now_limited);
-                let stack = interrupted_calls::stack_pointer(thread.outer.raw()).unwrap_or(0);
-                let now_ns = interrupted_calls::now_ns();
-                let shortened = interrupted_calls::shorten(wait, args, stack, now_ns, &read);
-                if let Some(shortened) = shortened.filter(|rest| rest.put(thread.outer.raw())) {
-                    rest = shortened.args;
-                }
-            }
-            if self.call.marshal(row, &rest, memory).is_err() {
+            let is_marshalled = match step {
+                Step::Return(result) => break Verdict::Answer(result),
+                Step::Send => match self.worker.marshal(self.thread, &self.request) {
+                    Ok(()) => true,
+                    Err(verdict) => break verdict,
+                },
+                Step::Repeat => self.marshal_repeated(),
+                Step::SendRest(done) => self.marshal_rest(continuation.transfer(), done),
+            };
+            let is_interruptible = continuation.is_interruptible();
+            let reply = match is_marshalled {
+                true => self
+                    .worker
+                    .round_trip(self.thread, &self.request, is_interruptible),
                 // Another thread has unmapped the memory meanwhile.
-                break Verdict::error(libc::EFAULT);
-            }
-            match self.round_trip(thread, call.kind, memory, call.temporary, true) {
-                Verdict::Answer(REPEAT) => {}
-                Verdict::Answer(result) => {
-                    break Verdict::Answer(interrupted_calls::after_wait(row.nr, result));
-                }
-                verdict => break verdict,
-            }
-        };
-        if let Some(limited) = &limited {
-            socket_timeout::restore(self, thread, limited);
-        }
-        if blocks_terminal {
-            terminal_signals::mask(self, thread, libc::SIG_UNBLOCK);
-        }
-        verdict
-    }
-
-    /// Makes the rest of a call of which `done` bytes are complete. A read continues only where the
-    /// kernel would not have returned early: on files with a position, and if it waits for all.
-    pub(crate) fn more_pieces(
-        &mut self,
-        thread: &Thread,
-        row: &Row,
-        args: &[u64; 6],
-        mut done: u64,
-    ) -> Verdict {
-        let memory = thread.memory();
-        let waits_for_all = receive_all::waits(thread, row.nr, args);
-        if waits_for_all {
-            if !receive_all::goes_on(self, thread, row.nr, args) {
-                return Verdict::Answer(done as i64);
-            }
-        } else if pieces(row.nr) == Pieces::Read {
-            match self.position(thread, args) {
-                Verdict::Answer(position) if position >= 0 => {}
-                Verdict::Answer(_) => return Verdict::Answer(done as i64),
-                other => return other,
-            }
-        }
-        // Files with a position never wait: nothing interrupts the rest.
-        let mut waits = waits_for_all
-            || pieces(row.nr) == Pieces::Write
-                && !matches!(i64::from(row.nr), libc::SYS_pwrite64 | libc::SYS_pwritev);
-        loop {
-            if self.call.marshal_rest(row, args, &memory, done).is_err() {
-                return Verdict::Answer(done as i64);
-            }
-            let cut = self.call.was_cut();
-            signals::check_again(thread);
-            let Verdict::Answer(bytes) = self.round_trip(thread, Kind::Call, &memory, None, waits)
-            else {
+                false => Some(Reply::Returned(-i64::from(libc::EFAULT))),
+            };
+            let Some(reply) = reply else {
                 return Verdict::Gone;
             };
-            if bytes == REPEAT {
-                continue;
-            }
-            if waits
-                && RESTARTS.contains(&bytes)
-                && matches!(self.position(thread, args), Verdict::Answer(0..))
-            {
-                waits = false;
-                continue;
-            }
-            if bytes <= 0 {
-                return Verdict::Answer(done as i64);
-            }
-            done += bytes as u64;
-            let read = interrupted_calls::memory_of(thread.outer.raw());
-            let short = interrupted_calls::of_transfer(row.nr, args, done as i64, &read).is_some();
-            let full = cut && bytes as usize >= CALL_BYTES_MAX;
-            let goes_on = match (short, waits_for_all) {
-                _ if full => true,
-                (false, _) => false,
-                (true, false) => self.continues_write(thread, args),
-                (true, true) => {
-                    self.may_continue(thread) && receive_all::goes_on(self, thread, row.nr, args)
-                }
-            };
-            if goes_on {
-                continue;
-            }
-            return Verdict::Answer(done as i64);
+            step = continuation.next(reply, &mut self);
+        };
+        if let Some(limited) = &self.limited {
+            socket_timeout::restore(self.worker, self.thread, limited);
         }
+        if self.blocks_terminal {
+            terminal_signals::mask(self.worker, self.thread, libc::SIG_UNBLOCK);
+        }
+        verdict
     }
 
-    /// Whether a write that came back short continues: home may have been stopped for something
-    /// that the guest does not see. If there was no room, the rest fails. A write to a file with a
-    /// position is never interrupted: it ended at the end of the disk or at a limit, which the next
-    /// write must find.
-    fn continues_write(&mut self, thread: &Thread, args: &[u64; 6]) -> bool {
-        self.may_continue(thread)
-            && matches!(self.position(thread, args), Verdict::Answer(errno) if errno < 0)
+    /// Marshals the call again, with the rest of its time.
+    fn marshal_repeated(&mut self) -> bool {
+        if !self.blocks_terminal && self.thread.call.minds_terminal() {
+            self.blocks_terminal = true;
+            terminal_signals::mask(self.worker, self.thread, libc::SIG_BLOCK);
+        }
+        let Request {
+            row, args, memory, ..
+        } = self.request;
+        let outer = self.thread.outer.raw();
+        let shortened = self.limit_socket().and_then(|wait| {
+            let stack = interrupted_calls::stack_pointer(outer).unwrap_or(0);
+            let (now_ns, read) = (
+                interrupted_calls::now_ns(),
+                interrupted_calls::memory_of(outer),
+            );
+            interrupted_calls::shorten(&wait, args, stack, now_ns, &read)
+        });
+        let rest = shortened.filter(|rest| rest.put(outer));
+        let args = rest.map_or(*args, |rest| rest.args);
+        self.worker.marshalled().marshal(row, &args, memory).is_ok()
     }
 
-    /// Position of the descriptor that is a call's first argument, or the errno of a descriptor
-    /// without one.
-    pub(crate) fn position(&mut self, thread: &Thread, args: &[u64; 6]) -> Verdict {
-        let args = [args[0], 0, libc::SEEK_CUR as u64, 0, 0, 0];
-        self.internal_call(thread, &SEEK, &args, &thread.memory())
+    /// Marshals what follows `done` bytes.
+    fn marshal_rest(&mut self, transfer: Transfer, done: u64) -> bool {
+        if transfer == Transfer::ReceiveAll {
+            self.limit_socket();
+        }
+        // The last piece may have ended before its interruption.
+        self.thread.call.check_signals_again();
+        let Request {
+            row, args, memory, ..
+        } = self.request;
+        let marshalled = self.worker.marshalled();
+        marshalled.marshal_rest(row, args, memory, done).is_ok()
     }
 
-    /// Whether neither a migration nor a signal ends a call that has come back early.
-    pub(crate) fn may_continue(&self, thread: &Thread) -> bool {
-        !thread.process.is_leaving() && !signals::is_due(thread, None)
+    /// Returns the call's wait, if that has an end. If it is the timeout of a socket, sets that to the time that is left.
+    fn limit_socket(&mut self) -> Option<Unfinished> {
+        let (thread, nr, args) = (self.thread, self.request.row.nr, self.request.args);
+        let wait = (*self.deadline.get_or_insert_with(|| {
+            interrupted_calls::of_call(thread.outer.raw(), nr, args, self.began_ns)
+                .or_else(|| socket_timeout::wait(self.worker, thread, nr, args, self.began_ns))
+        }))?;
+        let limited = socket_timeout::limit_to_rest(self.worker, thread, args, &wait);
+        // The first one has the program's own timeout.
+        self.limited = self.limited.take().or(limited);
+        Some(wait)
+    }
+}
+
+impl Facts for Sending<'_> {
+    fn is_leaving(&mut self) -> bool {
+        self.thread.process.is_leaving()
+    }
+
+    fn has_signal(&mut self) -> bool {
+        signals::is_due(self.thread, None)
+    }
+
+    fn minds_terminal(&mut self) -> bool {
+        self.thread.call.minds_terminal()
+    }
+
+    fn is_short(&mut self, done: u64) -> bool {
+        let read = interrupted_calls::memory_of(self.thread.outer.raw());
+        let Request { row, args, .. } = self.request;
+        interrupted_calls::of_transfer(row.nr, args, done as i64, &read).is_some()
+    }
+
+    fn has_position(&mut self) -> bool {
+        self.worker.has_position(self.thread, self.request.args[0])
+    }
+
+    fn can_receive_more(&mut self) -> bool {
+        let Request { row, args, .. } = self.request;
+        self.worker.can_receive_more(self.thread, row.nr, args)
     }
 }

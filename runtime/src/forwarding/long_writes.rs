@@ -8,8 +8,9 @@ use syscalls::row::Row;
 use syscalls::wire::{CALL_BYTES_MAX, WHOLE_BYTES_MAX};
 use zerocopy::IntoBytes;
 
+use crate::call::Verdict;
 use crate::forwarding::own_calls::FLAGS;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::tracer::inbox::Decision;
 
@@ -29,16 +30,14 @@ fn length(row: &Row, args: &[u64; 6], memory: &dyn GuestMemory) -> Option<u64> {
 
 impl Worker {
     /// Has `forward` make a call. If that is a long write to a file, it travels whole, or its process migrates home for it.
-    pub(crate) fn keep_whole(
+    pub(super) fn keep_whole(
         &mut self,
         thread: &Thread,
         (row, args): (&Row, &[u64; 6]),
         forward: impl FnOnce(&mut Worker) -> Verdict,
     ) -> Verdict {
         let bytes = length(row, args, &thread.memory()).unwrap_or(0);
-        if bytes <= CALL_BYTES_MAX as u64
-            || !matches!(self.position(thread, args), Verdict::Answer(0..))
-        {
+        if bytes <= CALL_BYTES_MAX as u64 || !self.has_position(thread, args[0]) {
             return forward(self);
         }
         if bytes > WHOLE_BYTES_MAX as u64 && self.appends(thread, row, args) {
@@ -48,14 +47,14 @@ impl Worker {
                 WHOLE_BYTES_MAX >> 20
             );
             let call = HomeCall::described(row.name, what);
-            if let Decision::Leaves = self.supervisor.migrate_home(&thread.process, call) {
+            if let Decision::Leaves = self.supervisor.inbox.migrate_home(&thread.process, call) {
                 return Verdict::Answer(sys::errno::ERESTARTNOINTR);
             }
         }
-        self.call.set_whole();
+        self.marshalled().set_whole();
         let verdict = forward(self);
         // That also frees the buffer.
-        self.call = Marshalled::new();
+        *self.marshalled() = Marshalled::new();
         verdict
     }
 

@@ -1,6 +1,6 @@
 //! Internal calls, which the runtime makes at home, as rows of the system-call table.
 
-use protocol::NOTES_FILTER;
+use protocol::messages::calls::NOTES_FILTER;
 use protocol::messages::map_query::Asked;
 use syscalls::row::Arg::{self, Fd, In, InOut, Int, Int32, IovOut, Out, Unknown};
 use syscalls::row::Size::{self, Bytes, Nodes, Times};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use image::interrupted_calls::socket_timeout::{Direction, as_limit};
 use image::interrupted_calls::{self, Rest, Unfinished};
 
-use crate::forwarding::own_calls::{GET_OPTION, SET_OPTION};
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::own_calls::SET_OPTION;
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
 
@@ -19,17 +19,6 @@ pub(crate) struct Limited {
     fd: u64,
     direction: Direction,
     own: Duration,
-}
-
-/// Returns an option of a socket at level SOL_SOCKET. If its value is shorter than two words, the rest is
-/// not defined.
-pub(crate) fn option(worker: &mut Worker, thread: &Thread, fd: u64, name: i32) -> Option<[u64; 2]> {
-    let memory = Scratch::new([0, 0, VALUE_BYTES]);
-    let level = libc::SOL_SOCKET as u64;
-    let args = [fd, level, name as u64, OWN, OWN + VALUE_BYTES, 0];
-    let verdict = worker.internal_call(thread, &GET_OPTION, &args, &memory);
-    let [value @ .., _length] = memory.into_inner();
-    matches!(verdict, Verdict::Answer(0)).then_some(value)
 }
 
 /// Returns the socket of a call with the timeout that it has, if it has one.
@@ -46,7 +35,7 @@ fn timeout(
     fd: u64,
     direction: Direction,
 ) -> Option<Duration> {
-    let [seconds, micros] = option(worker, thread, fd, direction.option())?;
+    let [seconds, micros] = worker.socket_option(thread, fd, direction.option())?;
     let limit = Duration::new(seconds, (micros as u32).checked_mul(1000)?);
     (!limit.is_zero()).then_some(limit)
 }
@@ -71,7 +60,7 @@ pub(crate) fn wait(
 }
 
 /// Sets the timeout of a call's socket to the rest of the wait.
-pub(crate) fn shorten(
+pub(crate) fn limit_to_rest(
     worker: &mut Worker,
     thread: &Thread,
     args: &[u64; 6],

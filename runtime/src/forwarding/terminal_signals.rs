@@ -1,7 +1,8 @@
 //! Signals by which a terminal stops background processes, masked at home during a call.
 
+use crate::call::Verdict;
 use crate::forwarding::own_calls::SET_MASK;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
 

@@ -1,26 +1,27 @@
 //! getrusage(2), times(2): home knows the children and the ticks, this node knows what the body
 //! uses.
 
-use std::sync::atomic::Ordering;
-
 use image::process_state::cpu_time::CpuTime;
 use syscalls::memory::GuestMemory;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 
 /// Lowest result that is an error.
 const ERRORS: std::ops::Range<i64> = -4095..0;
 
-pub(crate) fn usage(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
-    thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
+pub(super) fn usage(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    thread.process.cpu_time.note_asked();
     match args[0] as i32 {
         libc::RUSAGE_CHILDREN => worker.forward(thread, row, args),
         _ => Verdict::Native,
     }
 }
 
-pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
-    thread.process.asks_cpu_time.store(true, Ordering::SeqCst);
+pub(super) fn times(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    thread.process.cpu_time.note_asked();
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(result) = verdict else {
         return verdict;
@@ -33,9 +34,17 @@ pub(crate) fn times(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
         return Verdict::Gone;
     };
     let mut own = [0; 16];
-    here.plus(process.spent).add_to_ticks(&mut own);
+    here.plus(process.cpu_time.spent()).add_to_ticks(&mut own);
     match thread.memory().write(args[0], &own) {
         Ok(()) => verdict,
         Err(_) => Verdict::error(libc::EFAULT),
+    }
+}
+
+/// setitimer(2), getitimer(2): timers of CPU time run here, the one of real time at home.
+pub(super) fn interval_timer(worker: &mut Worker, call: Syscall) -> Verdict {
+    match call.args[0] {
+        0 => worker.forward(call.thread, call.row, call.args),
+        _ => Verdict::Native,
     }
 }

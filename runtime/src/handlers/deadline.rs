@@ -6,12 +6,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use protocol::Kind;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::CLOCK;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::worker::{Request, Worker};
 use crate::guest::Thread;
 use crate::guest_memory::{BodyMemory, OWN, Scratch};
 
@@ -19,7 +19,8 @@ use crate::guest_memory::{BodyMemory, OWN, Scratch};
 /// other clock gets that far: those count from boot.
 const TIME_OF_DAY_MIN: Duration = Duration::from_secs(1_000_000_000);
 
-pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn wait(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let at = match i64::from(row.nr) {
         libc::SYS_mq_timedsend | libc::SYS_mq_timedreceive => args[4],
         // `it_value` of struct itimerspec. TFD_TIMER_ABSTIME is the same flag.
@@ -33,7 +34,7 @@ pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
                 at,
                 deadline,
             };
-            worker.forward_once(thread, Kind::Call, row, args, &memory, None)
+            worker.forward_once(thread, Request::new(row, args, &memory))
         }
         None => worker.forward(thread, row, args),
     }

@@ -2,49 +2,45 @@
 //! permissions and the auxiliary vector. Home then sends the new image, or the program
 //! stays there.
 
-use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
 use protocol::Kind;
+use protocol::messages::calls::{EXECUTED, STAYS};
 use reasons::Reason;
 use sys::thread::lock;
 use zerocopy::IntoBytes;
 
-use crate::forwarding::client::{EXECUTED, STAYS};
-use crate::forwarding::latency::{self, Outcome};
+use crate::call::latency::Outcome;
+use crate::call::trace;
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::{PUSH_MASK, QUEUE_SIGNAL, TAKE_SIGNAL};
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::forwarding::trace;
-use crate::guest::{Incoming, Thread};
+use crate::forwarding::worker::{Request, Worker};
+use crate::guest::Thread;
 use crate::guest_memory::{ByPages, Literal, OWN};
 use crate::handlers::seccomp;
-use crate::signals;
+use crate::migration::arrival::Arrival;
+use crate::signals::{self, Incoming};
 use crate::tracer::inbox::Order;
 
-pub(crate) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
+pub(super) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, process) = (call.thread, &call.thread.process);
     // The new program inherits the signal mask, which the deputy does not have yet. From then on blocked signals
     // stay pending at home, and all earlier ones are in the body: so none overtakes another.
     let mask = signals::blocked(thread.outer);
-    let held = process.held.load(Ordering::SeqCst);
+    let held = process.signals.held();
     if mask != held && !push_mask(worker, thread, Some(mask)) {
         return Verdict::Gone;
     }
-    lock(&process.executing).threads += 1;
+    process.signals.begin_execve();
     let mut verdict = execute_at_home(worker, call, mask & !held);
-    if process.silent.load(Ordering::SeqCst) {
+    if process.migration.is_superseded() {
         // The deferred signals are for the new program.
         return verdict;
     }
     if mask != held && !matches!(verdict, Verdict::Gone) && !push_mask(worker, thread, None) {
         verdict = Verdict::Gone;
     }
-    let is_awaited = {
-        let mut executing = lock(&process.executing);
-        executing.threads -= 1;
-        executing.threads == 0 && std::mem::take(&mut executing.is_awaited)
-    };
-    if is_awaited {
+    if process.signals.end_execve() {
         let (done, delivered) = mpsc::channel();
         let body = process.body;
         worker.supervisor.inbox.send(Order::Deliver { body, done });
@@ -56,21 +52,28 @@ pub(crate) fn execute(worker: &mut Worker, call: Syscall) -> Verdict {
 
 /// The new program inherits those signals of the set `blocked` that are pending in the body.
 fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict {
-    let Syscall { thread, row, args } = call;
-    let pending = signals::take_pending(worker.supervisor.uid, thread, blocked);
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    let pending = signals::take_pending(worker.supervisor.sender_uid.first(), thread, blocked);
     for incoming in &pending {
         // Ignore the error: a full queue loses signals natively, too.
         push_signal(worker, thread, incoming);
     }
     // Report before the call: if it succeeds, home may see the program's end before another report.
-    latency::report(&worker.supervisor.home, &thread.process);
+    thread
+        .process
+        .reports
+        .send_statistics(&worker.supervisor.home);
     // A program that was written through a mapping cannot be executed while home has it open.
-    worker.supervisor.tell_unused_objects();
+    worker.supervisor.shared_memory.tell_unused();
     if !seccomp::note(worker, thread) {
         return Verdict::Gone;
     }
     let memory = ByPages::new(thread.memory());
-    let verdict = worker.forward_once(thread, Kind::Exec, row, args, &memory, None);
+    let request = Request {
+        kind: Kind::Exec,
+        ..Request::new(row, args, &memory)
+    };
+    let verdict = worker.forward_once(thread, request);
     let process = &thread.process;
     if matches!(verdict, Verdict::Answer(EXECUTED | STAYS)) {
         let outcome = Outcome::Result(0);
@@ -78,13 +81,13 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
     }
     match verdict {
         Verdict::Answer(EXECUTED) => {
-            process.silent.store(true, Ordering::SeqCst);
+            process.migration.supersede();
             let Some(link) = lock(&thread.link).take() else {
                 return Verdict::Gone;
             };
-            match worker.supervisor.arrival(link) {
+            match Arrival::receive(&worker.supervisor, link) {
                 Ok(mut arrival) => {
-                    arrival.is_apart |= process.apart().is_some();
+                    arrival.is_apart |= process.memory.apart().is_some();
                     worker
                         .supervisor
                         .inbox
@@ -98,7 +101,7 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
             Verdict::Gone
         }
         Verdict::Answer(STAYS) => {
-            process.silent.store(true, Ordering::SeqCst);
+            process.migration.supersede();
             worker
                 .supervisor
                 .inbox
@@ -110,7 +113,7 @@ fn execute_at_home(worker: &mut Worker, call: Syscall, blocked: u64) -> Verdict 
             for _ in &pending {
                 pull_signal(worker, thread, blocked);
             }
-            signals::give_back(thread, pending);
+            process.signals.keep_details(pending);
             failed
         }
     }

@@ -3,11 +3,12 @@
 use sys::errno::ERESTARTNOINTR;
 
 use super::paged_memory;
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::signals;
 
-pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
+pub(super) fn exit(worker: &mut Worker, call: Syscall) -> Verdict {
+    let thread = call.thread;
     let (supervisor, process) = (&worker.supervisor, &thread.process);
     let loses_leader = thread.tid == process.pid && supervisor.threads.of(process.pid).len() > 1;
     let what = "exit in its main thread";
@@ -18,7 +19,10 @@ pub(crate) fn exit(worker: &Worker, thread: &Thread) -> Verdict {
     }
     if loses_leader {
         // Home reaches the descriptors of a process through its leader.
-        supervisor.delegations.with(vfs::Client::revoke_credit);
+        supervisor
+            .files
+            .delegations
+            .with(vfs::Client::revoke_credit);
     }
     Verdict::Native
 }

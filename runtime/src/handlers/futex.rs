@@ -12,14 +12,14 @@ use nix::time::{ClockId, clock_gettime};
 use protocol::messages::coherence::{Access, Question, Spot};
 use reasons::HomeCall;
 use sys::errno::{ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS};
-use sys::thread::lock;
 use syscalls::GuestMemory;
 
+use crate::call::Verdict;
 use crate::coherence::access::{Absent, Then};
 use crate::coherence::spaces::Apart;
 use crate::coherence::{Asked, Coherence};
 use crate::forwarding::own_calls::TRY_LOCK;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
 use crate::signals;
@@ -198,7 +198,8 @@ impl Call<'_> {
     /// Sleeps until home answers or the time is over. Returns `false` if a signal or a move comes first.
     fn sleep(&self, asked: &Asked, deadline: Option<Instant>) -> bool {
         let process = &self.thread.process;
-        let mut seen = process.changes();
+        let wakeups = &process.signals.wakeups;
+        let mut seen = wakeups.disturbances();
         let mut may_be_due = signals::poll_arrivals(self.thread, None);
         loop {
             let left = deadline.map_or(SIGNALS_LOOK, |end| {
@@ -210,16 +211,16 @@ impl Call<'_> {
             if process.is_leaving() || may_be_due && signals::is_due(self.thread, None) {
                 return false;
             }
-            process.await_that(left.min(SIGNALS_LOOK), || {
-                asked.result().is_some() || process.changes() != seen
+            wakeups.wait(left.min(SIGNALS_LOOK), || {
+                asked.result().is_some() || wakeups.disturbances() != seen
             });
-            (seen, may_be_due) = (process.changes(), true);
+            (seen, may_be_due) = (wakeups.disturbances(), true);
         }
     }
 
     /// Waits for the answer to a wait. `interrupted` is the result if a signal or a move ends it.
     fn await_wake(&self, asked: &Asked, deadline: Option<Instant>, interrupted: i64) -> Outcome {
-        lock(&self.thread.state).futex = Some(asked.id);
+        self.thread.call.note_futex_wait(asked.id);
         let is_over = self.sleep(asked, deadline);
         if asked.result().is_none() {
             // A wake-up may be on its way, which must not be lost.

@@ -1,17 +1,17 @@
 //! ioctl(2), also with an unknown command, whose argument may be a pointer to anything. Only a
 //! device can interpret such a command; other files return an error without following the pointer.
 
-use protocol::Kind;
 use protocol::messages::map_query::PROCMAP_QUERY;
 use syscalls::row::Route;
 
 use super::{map_query, terminal};
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::UNKNOWN_CONTROL;
 use crate::forwarding::queries::FileStatus;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker, with_gap};
+use crate::forwarding::worker::{Request, Worker, with_gap};
 
-pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
-    let Syscall { thread, row, args } = call;
+pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     if args[1] as u32 == PROCMAP_QUERY {
         return map_query::find(worker, thread, args);
     }
@@ -28,7 +28,7 @@ pub(crate) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
         }
         Ok(_) => {
             let memory = thread.memory();
-            worker.forward_once(thread, Kind::Call, &UNKNOWN_CONTROL, args, &memory, None)
+            worker.forward_once(thread, Request::new(&UNKNOWN_CONTROL, args, &memory))
         }
         Err(verdict) => verdict,
     }

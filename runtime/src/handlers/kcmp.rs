@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 
 const KCMP_VM: i32 = 1;
 const KCMP_SIGHAND: i32 = 4;
 
-pub(crate) fn compare(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn compare(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     // Home checks the arguments and the permission.
     let verdict = worker.forward(thread, row, args);
     let kind = args[2] as i32;
@@ -34,7 +36,7 @@ fn first_sharer(worker: &Worker, tid: i32, kind: i32) -> Option<i32> {
     let threads = &worker.supervisor.threads;
     let own = threads.at_home(tid)?;
     let shares = |other: &Arc<Thread>| {
-        Arc::ptr_eq(&other.process.memory_shared, &own.process.memory_shared)
+        other.process.memory.is_same_as(&own.process.memory)
             && (kind == KCMP_VM
                 || sys::process::have_same_handlers(own.outer.raw(), other.outer.raw()))
     };

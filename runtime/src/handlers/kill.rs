@@ -1,7 +1,6 @@
 //! kill(2), tkill(2), tgkill(2): executed here for a thread of the caller's own process, else at
 //! home, where the kernel resolves the target and checks permissions.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use image::process_state::fatal_signals;
@@ -10,14 +9,14 @@ use sys::limits::RLIMIT_SIGPENDING;
 use sys::proc_text::stat::{self, Field};
 use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::{GET_LIMIT, USER};
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest::{Sent, Thread};
+use crate::forwarding::worker::Worker;
+use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
-use crate::signals;
+use crate::signals::{self, Sent};
 
 /// Time after which a process that has not died of its own signal is taken to have set a handler.
 const DEATH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -36,14 +35,15 @@ fn is_decided_at_home(signal: i32) -> bool {
     !(1..=64).contains(&signal) || ENDING_AND_STOPPING.contains(&signal)
 }
 
-pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn kill(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let own = thread.process.pid;
     let (pid, tid, signal) = match i64::from(row.nr) {
         libc::SYS_kill => (args[0] as i32, 0, args[1] as i32),
         libc::SYS_tkill => (own, args[0] as i32, args[1] as i32),
         _ => (args[0] as i32, args[1] as i32, args[2] as i32),
     };
-    if pid != own || is_decided_at_home(signal) || thread.process.holds(signal) {
+    if pid != own || is_decided_at_home(signal) || thread.process.signals.holds(signal) {
         return worker.forward(thread, row, args);
     }
     let threads = worker.supervisor.threads.of(own);
@@ -54,10 +54,10 @@ pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
     if let Err(verdict) = check_queue(worker, thread, signal, code) {
         return verdict;
     }
-    let ids_changed = worker.supervisor.ids_changed.load(Ordering::SeqCst);
+    let known_uid = worker.supervisor.sender_uid.current();
     let is_for_self = tid == thread.tid || tid == 0 && threads.len() == 1;
-    // One that stays pending may have to go home, with its details.
-    if !ids_changed
+    // A signal that stays pending may have to go home, with its details.
+    if known_uid.is_some()
         && is_for_self
         && signals::blocked(thread.outer) & signals::pending::bit(signal) == 0
     {
@@ -65,15 +65,13 @@ pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         // before the call returns.
         return Verdict::Native;
     }
-    let mut uid = worker.supervisor.uid;
-    if ids_changed {
-        // The body's own kernel knows only the first user id.
-        let memory = thread.memory();
-        uid = match worker.internal_call(thread, &USER, &[0; 6], &memory) {
+    let uid = match known_uid {
+        Some(uid) => uid,
+        None => match worker.internal_call(thread, &USER, &[0; 6], &thread.memory()) {
             Verdict::Answer(uid) => uid as u32,
             other => return other,
-        };
-    }
+        },
+    };
     let info = signals::info_of_kill(signal, code, own, uid);
     send(worker, thread, tid, info)
 }
@@ -81,7 +79,8 @@ pub(crate) fn kill(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
 /// rt_sigqueueinfo(2), rt_tgsigqueueinfo(2) to the caller's own process or one of its threads. If
 /// home executed the latter, the signal would seem to be for the whole process, and the caller
 /// would continue for a moment.
-pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn queue(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     /// Codes for which every kernel ignores the other details, SI_DETHREAD to SI_USER.
     const KNOWN: std::ops::RangeInclusive<i32> = -7..=0;
     let own = thread.process.pid;
@@ -100,7 +99,7 @@ pub(crate) fn queue(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     };
     let is_own = pid == own
         && !is_decided_at_home(signal)
-        && !thread.process.holds(signal)
+        && !thread.process.signals.holds(signal)
         && (i64::from(row.nr) == libc::SYS_rt_sigqueueinfo || has_thread());
     let mut info = [0; 128];
     if !is_own || thread.memory().read(details, &mut info).is_err() {
@@ -140,22 +139,15 @@ fn check_queue(
     if !signals::is_limited(signal, code) {
         return Ok(());
     }
-    let process = &thread.process;
-    let known = *lock(&process.queue_limit);
-    let limit = match known {
-        Some(limit) => limit,
-        None => {
-            let memory = Scratch::new([0u64; 2]);
-            let args = [0, RLIMIT_SIGPENDING.into(), 0, OWN, 0, 0];
-            match worker.internal_call(thread, &GET_LIMIT, &args, &memory) {
-                Verdict::Answer(0) => {
-                    *lock(&process.queue_limit).get_or_insert(memory.into_inner()[0])
-                }
-                other => return Err(other),
-            }
+    let read_limit = || {
+        let memory = Scratch::new([0u64; 2]);
+        let args = [0, RLIMIT_SIGPENDING.into(), 0, OWN, 0, 0];
+        match worker.internal_call(thread, &GET_LIMIT, &args, &memory) {
+            Verdict::Answer(0) => Ok(memory.into_inner()[0]),
+            other => Err(other),
         }
     };
-    match (lock(&process.incoming).len() as u64) < limit {
+    match thread.process.signals.has_room(read_limit)? {
         true => Ok(()),
         false => Err(Verdict::error(libc::EAGAIN)),
     }

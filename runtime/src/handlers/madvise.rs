@@ -1,18 +1,16 @@
 //! madvise(2) about guard pages, which a program knows if its home's kernel has them.
 
-use std::sync::Arc;
-
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::guard_pages::{INSTALL, REMOVE};
-use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::Thread;
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::tracer::inbox::Decision;
 
-pub(crate) fn advise(worker: &Worker, thread: &Arc<Thread>, row: &Row, args: &[u64; 6]) -> Verdict {
-    let known = worker.supervisor.guard_pages;
+pub(super) fn advise(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    let known = worker.supervisor.settings.guard_pages;
     let is_about_guards = [INSTALL, REMOVE].contains(&(args[2] as i32));
     if !is_about_guards || known.at_home && known.here {
         return Verdict::Native;
@@ -23,6 +21,7 @@ pub(crate) fn advise(worker: &Worker, thread: &Arc<Thread>, row: &Row, args: &[u
     }
     match worker
         .supervisor
+        .inbox
         .migrate_home(&thread.process, HomeCall::named(row.name))
     {
         Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use protocol::messages::map_query::{Asked, BUILD_ID_BYTES_MAX, MapQuery, NAME_BYTES_MAX};
 use syscalls::memory::GuestMemory;
 
+use crate::call::Verdict;
 use crate::forwarding::own_calls::FIND_MAPPING;
-use crate::forwarding::remote_call::{Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
 
@@ -16,7 +17,7 @@ const SIZE_MAX: u64 = 4096;
 /// Smallest one: it ends behind the address.
 const SIZE_MIN: u64 = 24;
 
-pub(crate) fn find(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
+pub(super) fn find(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
     let memory = thread.memory();
     let query = read(&memory, args[2]);
     let mut question = [0u8; Asked::BYTES];

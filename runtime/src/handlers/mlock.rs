@@ -7,17 +7,20 @@ use sys::limits;
 use sys::proc_text::status_field;
 use syscalls::row::Row;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::guest::HostTid;
 use crate::tracer::inbox::Decision;
 
-pub(crate) fn lock(worker: &Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn lock(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let process = &thread.process;
-    if process.unheld_locks.is_none() && is_within_limit(thread.outer, row, args) {
+    if !process.memory.has_unheld_locks() && is_within_limit(thread.outer, row, args) {
         return Verdict::Native;
     }
     match worker
         .supervisor
+        .inbox
         .migrate_home(process, HomeCall::named(row.name))
     {
         Decision::Leaves => Verdict::Answer(ERESTARTNOINTR),

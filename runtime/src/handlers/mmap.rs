@@ -8,18 +8,20 @@ use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::process_state::shared_memory;
 use image::schema::is_paged;
 use protocol::LaneError;
+use protocol::messages::calls::{MapFlags, MapRequest};
 use protocol::messages::coherence::Question;
 use reasons::HomeCall;
 use sys::PAGE_BYTES;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::lock;
+use syscalls::descriptors::HIGH;
 use vfs::messages::{DATA_MAX, Digest};
 
+use crate::call::{Syscall, Verdict};
 use crate::coherence::spaces::Change;
-use crate::files::contents;
-use crate::forwarding::client::CallLane;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::forwarding::responder::Responder;
+use crate::files::{answers, contents};
+use crate::forwarding::client::Described;
+use crate::forwarding::worker::Worker;
 use crate::guest::{Attachment, Task, Thread};
 use crate::handlers::segments;
 use crate::tracer::inbox::Decision;
@@ -27,13 +29,28 @@ use crate::tracer::inbox::Decision;
 /// End of the address space of a process.
 const TASK_END: u64 = 0x7fff_ffff_f000;
 
+pub(super) fn map(worker: &mut Worker, call: Syscall) -> Verdict {
+    if call.args[3] as i32 & libc::MAP_ANONYMOUS != 0 {
+        return Verdict::Native;
+    }
+    map_file(worker, call).unwrap_or_else(|verdict| verdict)
+}
+
+/// mremap(2), which may map a shared object a second time.
+pub(super) fn remap(worker: &mut Worker, _: Syscall) -> Verdict {
+    worker.supervisor.shared_memory.objects.expect_duplicates();
+    Verdict::Native
+}
+
+/// pkey_alloc(2): the body has the key. Its capture asks for keys only if the program may have one.
+pub(super) fn allocate_key(_: &mut Worker, call: Syscall) -> Verdict {
+    call.thread.process.memory.note_key();
+    Verdict::Native
+}
+
 /// An error is the verdict of a step that has ended the call.
-pub(crate) fn map(
-    worker: &mut Worker,
-    call: Syscall,
-    responder: Responder,
-) -> Result<Verdict, Verdict> {
-    let Syscall { thread, args, .. } = call;
+fn map_file(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
+    let (thread, args) = (call.thread, call.args);
     let [_, _, prot, flags, fd, offset] = *args;
     let kind = flags as i32 & libc::MAP_TYPE;
     let prot = prot as i32;
@@ -43,29 +60,38 @@ pub(crate) fn map(
         return Ok(Verdict::Native);
     }
     let wrong = found_before_file(args);
-    let shared = kind != libc::MAP_PRIVATE;
-    let _change = shared.then(|| begin_change(thread));
-    let mut described = describe(worker, thread, fd as i32, shared, prot, false)?;
+    let mut wanted = MapFlags::empty();
+    wanted.set(MapFlags::SHARED, kind != libc::MAP_PRIVATE);
+    wanted.set(MapFlags::WRITTEN, prot & libc::PROT_WRITE != 0);
+    wanted.set(MapFlags::EXECUTED, prot & libc::PROT_EXEC != 0);
+    let _change = wanted
+        .contains(MapFlags::SHARED)
+        .then(|| begin_change(thread));
+    let mut described = describe(worker, thread, fd as i32, wanted)?;
     if let Ok(Mappable::AtHome(_)) = described
-        && worker.supervisor.tell_unused_objects()
+        && worker.supervisor.shared_memory.tell_unused()
     {
         // Home had a file open for guests that do not map it any more.
-        described = describe(worker, thread, fd as i32, shared, prot, false)?;
+        described = describe(worker, thread, fd as i32, wanted)?;
     }
     if let Ok(Mappable::AtHome(what)) = &described
         && wrong.is_none()
     {
         let Decision::Remains(why) = worker
             .supervisor
+            .inbox
             .migrate_home(&thread.process, what.clone())
         else {
             return Ok(Verdict::Answer(ERESTARTNOINTR));
         };
         let what = what.clone();
         // Map a copy of the present content: there is no better answer.
-        described = describe(worker, thread, fd as i32, shared, prot, true)?;
+        described = describe(worker, thread, fd as i32, wanted | MapFlags::ANYWAY)?;
         if let Ok(Mappable::AtHome(_)) = described {
-            worker.supervisor.say_remains(&thread.process, &what, &why);
+            thread
+                .process
+                .reports
+                .say_remains(&worker.supervisor.home, &what, &why);
             return Ok(Verdict::error(libc::ENOSYS));
         }
     }
@@ -80,13 +106,10 @@ pub(crate) fn map(
         return Ok(worker.migrate_home(thread, HomeCall::described("mmap", what)));
     }
     let is_timed = matches!(described, Ok(Mappable::Shared { object, is_read_only: false })
-        if worker.supervisor.objects.is_timed(object));
+        if worker.supervisor.shared_memory.objects.is_timed(object));
     let file = match described {
-        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity).inspect(|_| {
-            lock(&thread.state)
-                .mapped_data
-                .note(&identity, flags as i32)
-        }),
+        Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity)
+            .inspect(|_| thread.mapping.note_copy(&identity, flags as i32)),
         Ok(Mappable::Shared {
             object,
             is_read_only,
@@ -104,74 +127,81 @@ pub(crate) fn map(
             Attachment::Map(file, args),
         ));
     }
-    // A library is mapped in four parts, and each install wakes the guest once more.
-    let last = lock(&thread.state).installed.take();
-    let now = (fd as i32, Arc::downgrade(&file));
-    if let Some((former, _)) = &last
-        && *former != now.0
-        && thread.process.is_alone()
-    {
-        responder.uninstall(*former);
-    }
-    let is_there = last.is_some_and(|last| last.0 == now.0 && last.1.ptr_eq(&now.1))
-        && now.0 < syscalls::descriptors::HIGH as i32
-        && thread.process.is_alone();
-    if !is_there && let Err(error) = responder.install(&file, fd as i32) {
-        tracing::debug!(
-            "put a file at descriptor {fd} of process {}: {error}",
-            thread.process.pid
-        );
-        return Ok(Verdict::error(error.raw_os_error().unwrap_or(libc::ENODEV)));
-    }
-    lock(&thread.state).installed = Some(now);
+    install(call, &file, fd as i32)?;
     if is_timed && !thread.process.is_leaving() {
-        thread.add_task(Task::WatchWrites);
-        worker.supervisor.stop_behind_call(thread);
+        worker
+            .supervisor
+            .inbox
+            .run_behind_call(thread, Task::WatchWrites);
     }
     Ok(Verdict::Native)
+}
+
+/// Has the call find `file` as descriptor `fd`. A library is mapped in four parts, and each install wakes the guest once more: so a
+/// file that is still there is not installed again.
+fn install(call: Syscall, file: &Arc<File>, fd: i32) -> Result<(), Verdict> {
+    let thread = call.thread;
+    let last = thread
+        .mapping
+        .take_installed()
+        .filter(|_| thread.process.is_alone());
+    let is_there = match last {
+        Some(last) if last.fd == fd => last.file.as_ptr() == Arc::as_ptr(file) && fd < HIGH as i32,
+        Some(last) => {
+            call.responder.uninstall(last.fd);
+            false
+        }
+        None => false,
+    };
+    if !is_there && let Err(error) = call.responder.install(file, fd) {
+        let pid = thread.process.pid;
+        tracing::debug!("put a file at descriptor {fd} of process {pid}: {error}");
+        return Err(Verdict::error(error.raw_os_error().unwrap_or(libc::ENODEV)));
+    }
+    thread.mapping.note_installed(fd, file);
+    Ok(())
 }
 
 /// Announces a mapping that may be of a paged object. Home hears of earlier changes first: else it would take the
 /// object for unmapped.
 pub(super) fn begin_change(thread: &Thread) -> Option<Change> {
-    let apart = thread.process.apart()?;
+    let apart = thread.process.memory.apart()?;
     let change = apart.begin_change();
     apart.coherence.ask(Question::Barrier);
     Some(change)
 }
 
-/// Asks home what the mapping becomes. The inner error is the errno of one that fails.
+/// Returns what a mapping of `fd` becomes. Asks home unless the file is delegated.
 fn describe(
     worker: &Worker,
     thread: &Thread,
     fd: i32,
-    shared: bool,
-    prot: i32,
-    anyway: bool,
-) -> Result<Result<Mappable, i32>, Verdict> {
-    let (supervisor, table) = (&worker.supervisor, thread.process.table);
-    let (delegations, executes) = (&supervisor.delegations, prot & libc::PROT_EXEC != 0);
-    let is_written = shared && prot & libc::PROT_WRITE != 0;
+    wanted: MapFlags,
+) -> Result<Described, Verdict> {
+    let (supervisor, table) = (&worker.supervisor, thread.process.files.table());
+    let (delegations, executes) = (
+        &supervisor.files.delegations,
+        wanted.contains(MapFlags::EXECUTED),
+    );
+    let needs_home =
+        wanted.contains(MapFlags::SHARED | MapFlags::WRITTEN) || wanted.contains(MapFlags::ANYWAY);
     let delegated = delegations
         .with(|client| client.source(table, fd))
-        .filter(|_| !is_written && !anyway);
+        .filter(|_| !needs_home);
     if let Some((_, Some(source))) = &delegated
         && (source.digest.may_execute || !executes)
         && let identity = contents::identity(source)
-        && (supervisor.contents.find(&identity).is_some()
+        && (supervisor.files.contents.find(&identity).is_some()
             || adopt(worker, thread, fd, &identity).is_some())
         && delegations.with(|client| client.map(table, fd, source))
     {
         return Ok(Ok(Mappable::Copied(identity)));
     }
-    if shared && delegated.is_none() {
+    if wanted.contains(MapFlags::SHARED) && delegated.is_none() {
         // The file may have a writer, whose writes in the log would not show in the mapping.
         delegations.with(vfs::Client::revoke_credit);
     }
-    let is_apart = thread.process.apart().is_some();
-    let described = ask(worker, thread, |link| {
-        link.describe(fd, shared, prot, anyway, is_apart)
-    })?;
+    let described = ask(worker, thread, fd, wanted)?;
     if let (Some((id, known)), Ok(Mappable::Copied(identity))) = (delegated, &described)
         && !identity.is_large()
     {
@@ -190,25 +220,30 @@ fn describe(
 
 /// Makes the copy of a small file from its delegation. Its content has often been prefetched, and else takes one round trip.
 fn adopt(worker: &Worker, thread: &Thread, fd: i32, wanted: &FileIdentity) -> Option<Arc<File>> {
-    (1..=DATA_MAX).contains(&wanted.bytes).then_some(())?;
-    worker
-        .supervisor
+    if !(1..=DATA_MAX).contains(&wanted.bytes) {
+        return None;
+    }
+    let files = &worker.supervisor.files;
+    files
         .contents
-        .adopt(wanted, &worker.content(thread, fd, wanted.bytes)?)
+        .adopt(wanted, &answers::content(files, thread, fd, wanted.bytes)?)
 }
 
 /// Asks home what a mapping becomes, after it has been told what was written in shared objects.
 pub(super) fn ask(
     worker: &Worker,
     thread: &Thread,
-    question: impl FnOnce(&mut CallLane) -> Result<Result<Mappable, i32>, LaneError>,
-) -> Result<Result<Mappable, i32>, Verdict> {
+    source: i32,
+    mut flags: MapFlags,
+) -> Result<Described, Verdict> {
+    flags.set(MapFlags::APART, thread.process.memory.apart().is_some());
+    let source = source.into();
     let supervisor = &worker.supervisor;
     let mut link = lock(&thread.link);
     let link = link.as_mut().ok_or(Verdict::Gone)?;
-    let told = supervisor.tell_changes();
+    let told = supervisor.shared_memory.tell_changes();
     link.put_after_changes(told)
-        .and_then(|()| question(link))
+        .and_then(|()| link.describe(MapRequest { source, flags }))
         .map_err(|error| worker.lost(thread, &error))
 }
 
@@ -218,7 +253,8 @@ fn copy(worker: &Worker, thread: &Thread, wanted: &FileIdentity) -> Result<Arc<F
     let link = link.as_mut().ok_or(Verdict::Gone)?;
     worker
         .supervisor
-        .file(link, wanted)
+        .files
+        .copy_of(link, wanted)
         .map_err(|error| match error {
             LaneError::Io { source, .. } if wanted.is_large() => worker.migrate_home(
                 thread,
@@ -240,15 +276,15 @@ pub(super) fn object_file(
     number: u64,
     is_read_only: bool,
 ) -> Result<Arc<File>, Verdict> {
-    if let Some(apart) = thread.process.apart().filter(|_| is_paged(number)) {
+    if let Some(apart) = thread.process.memory.apart().filter(|_| is_paged(number)) {
         apart.coherence.prepare([number]);
     }
-    let Some(file) = worker.supervisor.object_file(number) else {
+    let Some(file) = worker.supervisor.shared_memory.file(number) else {
         let missing = LaneError::Refused("a shared object that home has not sent");
         return Err(worker.lost(thread, &missing));
     };
-    thread.process.memory_shared.share();
-    lock(&thread.state).maps_read_only = is_read_only;
+    thread.process.memory.share();
+    thread.mapping.set_read_only(is_read_only);
     if !is_read_only || is_paged(number) {
         return Ok(file);
     }

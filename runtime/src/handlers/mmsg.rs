@@ -5,10 +5,13 @@ use image::interrupted_calls;
 use image::interrupted_calls::mmsg;
 use syscalls::GuestMemory;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
+use crate::signals;
 
-pub(crate) fn exchange(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(crate) fn exchange(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let (mut rest, mut done) = (*args, 0);
     loop {
         match worker.forward(thread, row, &rest) {
@@ -16,13 +19,14 @@ pub(crate) fn exchange(worker: &mut Worker, Syscall { thread, row, args }: Sysca
                 done += count;
                 // Home has received fewer messages than there was room for, and knows why.
                 let was_all = i64::from(row.nr) == libc::SYS_sendmmsg
-                    || count as u64 == worker.call.argument(2);
+                    || count as u64 == worker.sent_argument(2);
                 let read = interrupted_calls::memory_of(thread.outer.raw());
                 let is_left =
                     || interrupted_calls::of_transfer(row.nr, args, done, &read).is_some();
                 let goes_on = was_all
                     && is_left()
-                    && worker.may_continue(thread)
+                    && !thread.process.is_leaving()
+                    && !signals::is_due(thread, None)
                     && complete_last(worker, thread, row.nr, args, done as u64)
                     && is_left();
                 if !goes_on {
@@ -53,7 +57,7 @@ pub(crate) fn complete_last(
     };
     let message = [args[0], last.at, args[3], 0, 0, 0];
     let Verdict::Answer(sent @ 0..) =
-        worker.more_pieces(thread, sendmsg, &message, last.sent.into())
+        worker.forward_rest(thread, sendmsg, &message, last.sent.into())
     else {
         return false;
     };

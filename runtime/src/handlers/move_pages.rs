@@ -11,12 +11,14 @@ use sys::page_map::{self, PRESENT, ZERO};
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use super::memory_policy::node_of_home;
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::guest::HostTid;
 use crate::migration::page_stage::Stage;
-use crate::tracer::memory_policy::node_of_home;
 
-pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn move_pages(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let [pid, count, pages_at, nodes_at, status_at, _] = *args;
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(0..) = verdict else {
@@ -45,7 +47,7 @@ pub(crate) fn move_pages(worker: &mut Worker, Syscall { thread, row, args }: Sys
         nodes.fill(node);
     }
     // A page that is still in transit would count as absent.
-    target.process.pages.wait_for(Stage::Alone);
+    target.process.memory.pages().wait_for(Stage::Alone);
     let Ok(seen) = Pages::of(target.outer) else {
         return verdict;
     };

@@ -10,9 +10,10 @@ use syscalls::GuestMemory;
 use syscalls::row::{Arg, Row, Size};
 
 use super::futex;
+use crate::call::{Syscall, Verdict};
 use crate::clone::Birth;
 use crate::coherence::spaces::Apart;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
 use crate::tracer::inbox::Decision;
 
@@ -21,8 +22,9 @@ const POINTED_BYTES: u64 = 256;
 const SIGSET_BYTES: u64 = 8;
 
 /// Decides again about a call that the kernel here was to execute.
-pub(crate) fn check(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
-    let Some(apart) = thread.process.apart() else {
+pub(crate) fn check(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    let Some(apart) = thread.process.memory.apart() else {
         return Verdict::Native;
     };
     let is_paged = |at, bytes| is_paged(thread, at, bytes);
@@ -94,14 +96,15 @@ pub(crate) fn leave_before(worker: &Worker, thread: &Thread, name: &str, what: &
         let what = format!("{what} while it shares memory with other nodes");
         worker
             .supervisor
+            .inbox
             .migrate_home(&thread.process, HomeCall::described(name, what))
     };
-    thread.process.apart().is_some() && matches!(leave(), Decision::Leaves)
+    thread.process.memory.apart().is_some() && matches!(leave(), Decision::Leaves)
 }
 
 /// Names a call of the clone family that a process which runs apart makes at home.
 pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<HomeCall> {
-    thread.process.apart()?;
+    thread.process.memory.apart()?;
     let is_twin = birth.shares_memory() && !birth.is_thread() && !birth.is_vfork();
     let uses_paged = birth.addresses().iter().any(|at| is_paged(thread, *at, 1));
     (is_twin || uses_paged)
@@ -110,7 +113,7 @@ pub(crate) fn hinders_birth(thread: &Thread, birth: &Birth) -> Option<HomeCall> 
 
 /// Whether some of the `bytes` from address `at` on belong to a paged object.
 pub(crate) fn is_paged(thread: &Thread, at: u64, bytes: u64) -> bool {
-    let apart = thread.process.apart();
+    let apart = thread.process.memory.apart();
     apart.is_some_and(|apart| !apart.areas(thread.outer, at, bytes.max(1)).is_empty())
 }
 
@@ -139,8 +142,11 @@ pub(crate) fn reason(row: &Row) -> HomeCall {
 
 /// Has the mappings listed again behind the call.
 fn remap(worker: &Worker, thread: &Thread, apart: &Apart) -> Verdict {
-    thread.add_task(Task::Remap(apart.begin_change()));
-    match worker.supervisor.stop_behind_call(thread) {
+    match worker
+        .supervisor
+        .inbox
+        .run_behind_call(thread, Task::Remap(apart.begin_change()))
+    {
         true => Verdict::Native,
         false => Verdict::Gone,
     }

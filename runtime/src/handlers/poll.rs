@@ -9,21 +9,21 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use protocol::Kind;
 use sys::errno::{ERESTARTNOHAND, RESTARTS};
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use super::paged_memory;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::{Request, Worker};
 use crate::guest::{Task, TemporaryMask, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::signals;
 
 const EINTR: i64 = -(libc::EINTR as i64);
 
-pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn wait(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let memory = thread.memory();
     let mut args = *args;
     // Index of the argument with the mask's address. For pselect6 it points to the address and the
@@ -63,9 +63,9 @@ pub(crate) fn wait(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
     // Keep the mask in force until the answer, also between two requests if the call is repeated at
     // home: an ignored signal that nothing blocks on arrival is dropped, a blocked one stays
     // pending.
-    lock(&thread.state).temporary = Some(temporary);
+    thread.call.set_mask(Some(temporary));
     let verdict = wait_under(worker, thread, row, args, temporary);
-    lock(&thread.state).temporary = None;
+    thread.call.set_mask(None);
     verdict
 }
 
@@ -79,7 +79,11 @@ fn wait_under(
 ) -> Verdict {
     let memory = thread.memory();
     if !signals::is_due(thread, Some(temporary)) {
-        let verdict = worker.forward_once(thread, Kind::Call, row, &args, &memory, Some(temporary));
+        let request = Request {
+            mask: Some(temporary),
+            ..Request::new(row, &args, &memory)
+        };
+        let verdict = worker.forward_once(thread, request);
         return finish(worker, thread, verdict, temporary);
     }
     // A signal is pending already: it ends the call, unless a descriptor is ready now.
@@ -174,8 +178,11 @@ fn finish(
     if thread.process.is_leaving() && !signals::is_due(thread, Some(temporary)) {
         return Verdict::Answer(ERESTARTNOHAND);
     }
-    thread.add_task(Task::Suspend(temporary));
-    if !worker.supervisor.stop_behind_call(thread) {
+    if !worker
+        .supervisor
+        .inbox
+        .run_behind_call(thread, Task::Suspend(temporary))
+    {
         return Verdict::Gone;
     }
     Verdict::Answer(ERESTARTNOHAND)

@@ -1,16 +1,13 @@
 //! process_vm_readv(2), process_vm_writev(2): executed here between two bodies of this host, after
 //! home has checked the permission. With any other process, at home.
 
-use std::sync::atomic::Ordering;
-
 use reasons::HomeCall;
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::PROBE_MEMORY;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest::{Process, new_rights};
+use crate::forwarding::worker::Worker;
 use crate::guest_memory::{Literal, OWN};
 
 /// Longest array of ranges.
@@ -25,13 +22,14 @@ const NOWHERE: u64 = 0x1000;
 const EFAULT: i64 = -(libc::EFAULT as i64);
 const EINVAL: i64 = -(libc::EINVAL as i64);
 
-pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn copy(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let [pid, own_at, own_count, other_at, other_count, flags] = *args;
     let Some(other) = worker.supervisor.threads.at_home(pid as i32) else {
         return worker.migrate_home(thread, HomeCall::named(row.name));
     };
     if other.process.is_leaving()
-        || worker.supervisor.survive && other.process.pid != thread.process.pid
+        || worker.supervisor.settings.survive && other.process.pid != thread.process.pid
     {
         return worker.migrate_home(thread, HomeCall::named(row.name));
     }
@@ -51,19 +49,17 @@ pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         Err(errno) => return Verdict::Answer(errno),
     };
     // MPI makes such a call for each message.
-    let rights = [thread, &other].map(|of| of.process.rights.load(Ordering::SeqCst));
-    if lock(&thread.state).may_access.get(&other.tid) != Some(&rights) {
+    let credentials = [thread, &other].map(|of| of.process.memory.credentials());
+    if !thread.permissions.has(other.tid, credentials) {
         // EFAULT: the home kernel has granted access, for it accesses the memory only after that.
         let (probe, range) = ([pid, OWN, 1, OWN, 1, 0], [NOWHERE, 1]);
         match worker.internal_call(thread, &PROBE_MEMORY, &probe, &Literal(range.as_bytes())) {
             Verdict::Answer(EFAULT) => {}
             answer => return answer,
         }
-        let known = &mut lock(&thread.state).may_access;
-        known.retain(|_, [own, _]| *own == rights[0]);
-        known.insert(other.tid, rights);
+        thread.permissions.add(other.tid, credentials);
     }
-    worker.share_memory(thread, &other);
+    worker.supervisor.files.share_memory(thread, &other);
     let theirs = other.memory();
     let moved = if i64::from(row.nr) == libc::SYS_process_vm_readv {
         move_bytes(others, &theirs, own, &memory)
@@ -71,17 +67,6 @@ pub(crate) fn copy(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
         move_bytes(own, &memory, others, &theirs)
     };
     Verdict::Answer(if moved == 0 { EFAULT } else { moved as i64 })
-}
-
-/// Notes that `process` has made call `nr`. Any other call than these two may have changed who may
-/// access whose memory.
-pub(crate) fn note_call(process: &Process, nr: u32) {
-    if !matches!(
-        nr.into(),
-        libc::SYS_process_vm_readv | libc::SYS_process_vm_writev
-    ) {
-        process.rights.store(new_rights(), Ordering::SeqCst);
-    }
 }
 
 /// Copies until one side has no more bytes, or cannot be accessed. Returns the number of bytes.

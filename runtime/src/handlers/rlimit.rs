@@ -4,15 +4,16 @@
 use image::process_state::memory_locks::Right;
 use image::process_state::rlimits;
 use sys::limits::{self, Limit};
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::GET_LIMIT;
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::Thread;
 use crate::guest_memory::{OWN, Scratch};
 
-pub(crate) fn limit(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn limit(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let (pid, resource, new) = match i64::from(row.nr) {
         libc::SYS_prlimit64 => (args[0] as i32, args[1] as u32, args[2]),
         _ => (0, args[0] as u32, args[1]),
@@ -23,24 +24,32 @@ pub(crate) fn limit(worker: &mut Worker, Syscall { thread, row, args }: Syscall)
     let wanted = sets.then(|| thread.memory().read_words(new));
     let verdict = worker.forward(thread, row, args);
     if new != 0 && resource == limits::RLIMIT_SIGPENDING {
-        *lock(&process.queue_limit) = None;
+        process.signals.forget_queue_limit();
     }
     if let (Some(Ok([soft, hard])), Verdict::Answer(0)) = (wanted, &verdict) {
-        if resource == limits::RLIMIT_MEMLOCK && process.lock_right != Right::No {
+        if resource == limits::RLIMIT_MEMLOCK && process.memory.has_lock_right() {
             set_lockable(worker, thread);
             return verdict;
         }
         // Fails only if the body is gone.
-        let left = rlimits::rest(resource, Limit { soft, hard }, process.spent);
+        let left = rlimits::rest(resource, Limit { soft, hard }, process.cpu_time.spent());
         let _ = rlimits::change(process.outer.raw(), resource, left);
     }
     verdict
 }
 
+/// setuid(2) and its like.
+pub(super) fn set_user(worker: &mut Worker, call: Syscall) -> Verdict {
+    // Before the call: another thread may see its effect before this one returns.
+    worker.supervisor.sender_uid.expect_change();
+    credentials(worker, call)
+}
+
 /// A call that changes credentials, and by them how much memory may be locked.
-pub(super) fn credentials(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn credentials(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let verdict = worker.forward(thread, row, args);
-    if matches!(verdict, Verdict::Answer(0)) && thread.process.lock_right != Right::No {
+    if matches!(verdict, Verdict::Answer(0)) && thread.process.memory.has_lock_right() {
         set_lockable(worker, thread);
     }
     verdict

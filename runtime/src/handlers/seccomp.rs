@@ -7,11 +7,11 @@ use image::process_state::own_filters::{FILTERS_MAX, Filter, KNOWN_FLAGS};
 use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::{ACTION_KNOWN, LISTENER_SIZES, NOTE_FILTER};
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::worker::Worker;
 use crate::guest::{Task, Thread};
 use crate::guest_memory::{Literal, OWN};
-use sys::thread::lock;
 
 const EINVAL: i64 = -(libc::EINVAL as i64);
 const EFAULT: i64 = -(libc::EFAULT as i64);
@@ -21,7 +21,8 @@ const INSTRUCTIONS_MAX: usize = 4096;
 const INSTRUCTION_BYTES: usize = 8;
 
 /// seccomp(2).
-pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let memory = thread.memory();
     match args[0] as u32 {
         libc::SECCOMP_SET_MODE_FILTER => install(worker, thread, args[1], args[2], row.name),
@@ -37,7 +38,7 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
 }
 
 /// Installs a filter: `at` is the address of its `struct sock_fprog`.
-pub(crate) fn install(
+pub(super) fn install(
     worker: &mut Worker,
     thread: &Arc<Thread>,
     flags: u64,
@@ -49,7 +50,7 @@ pub(crate) fn install(
         || worker.supervisor.threads.of(process.pid).len() == 1;
     // The kernel checks the flags first, and a listener works only at home.
     let is_known = flags & !KNOWN_FLAGS == 0;
-    if !is_known || !is_for_all || lock(&process.filters).len() >= FILTERS_MAX {
+    if !is_known || !is_for_all || process.filters.count() >= FILTERS_MAX {
         return worker.migrate_home(thread, HomeCall::named(call));
     }
     let memory = thread.memory();
@@ -72,8 +73,11 @@ pub(crate) fn install(
     let Some(filter) = Filter::new(program, flags) else {
         return worker.migrate_home(thread, HomeCall::named(call));
     };
-    thread.add_task(Task::Install(filter));
-    if !worker.supervisor.stop_behind_call(thread) {
+    if !worker
+        .supervisor
+        .inbox
+        .run_behind_call(thread, Task::Install(filter))
+    {
         return Verdict::Gone;
     }
     // The tracer gives the thread the result, before it runs.
@@ -98,8 +102,8 @@ fn may_install(worker: &mut Worker, thread: &Thread) -> Option<bool> {
 
 /// Tells home the filters of a process that is about to execute a program, which inherits them.
 /// Returns whether that succeeded.
-pub(crate) fn note(worker: &mut Worker, thread: &Thread) -> bool {
-    let filters = lock(&thread.process.filters).clone();
+pub(super) fn note(worker: &mut Worker, thread: &Thread) -> bool {
+    let filters = thread.process.filters.all();
     filters.iter().enumerate().all(|(index, filter)| {
         let program = filter.program();
         let memory = Literal(program);

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use image::capture::maps;
 use image::process_state::mapped_files::Mappable;
 use image::schema::segment_of;
+use protocol::messages::calls::MapFlags;
 use reasons::HomeCall;
 use syscalls::memory::GuestMemory;
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
 use crate::guest::{Attachment, HostTid, Task, Thread};
 use crate::handlers::mmap::{ask, begin_change, object_file};
 use crate::migration::page_stage::Stage;
@@ -24,11 +26,14 @@ const COUNT_AT: u64 = 88;
 const SHM_STAT: i32 = 13;
 const SHM_STAT_ANY: i32 = 15;
 
-/// shmat(2). An error is the verdict of a step that has ended the call.
-pub(crate) fn attach(
-    worker: &mut Worker,
-    Syscall { thread, row, args }: Syscall,
-) -> Result<Verdict, Verdict> {
+/// shmat(2).
+pub(super) fn attach(worker: &mut Worker, call: Syscall) -> Verdict {
+    try_attach(worker, call).unwrap_or_else(|verdict| verdict)
+}
+
+/// An error is the verdict of a step that has ended the call.
+fn try_attach(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let (id, at, flags) = (args[0] as i32, args[1], args[2] as i32);
     let has = |flag| flags & flag != 0;
     let at = match at % SHMLBA {
@@ -41,15 +46,12 @@ pub(crate) fn attach(
     }
     let is_read_only = has(libc::SHM_RDONLY);
     let _change = begin_change(thread);
-    let is_apart = thread.process.apart().is_some();
-    let describe = || {
-        ask(worker, thread, |link| {
-            link.describe_segment(id, is_read_only, is_apart)
-        })
-    };
+    let mut wanted = MapFlags::SEGMENT;
+    wanted.set(MapFlags::WRITTEN, !is_read_only);
+    let describe = || ask(worker, thread, id, wanted);
     let mut described = describe()?;
     if let Ok(Mappable::AtHome(_)) = described
-        && worker.supervisor.tell_unused_objects()
+        && worker.supervisor.shared_memory.tell_unused()
     {
         // Home had something attached for guests that do not use it any more.
         described = describe()?;
@@ -82,9 +84,10 @@ pub(crate) fn attach(
 }
 
 /// shmdt(2).
-pub(crate) fn detach(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
+pub(super) fn detach(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, args) = (call.thread, call.args);
     // The deputy of a process that has just left home has the segment attached until it drops its memory.
-    thread.process.pages.wait_for(Stage::Alone);
+    thread.process.memory.pages().wait_for(Stage::Alone);
     let attached = attachments(worker, thread.outer, None);
     let ranges: Vec<_> = attached
         .into_iter()
@@ -99,7 +102,8 @@ pub(crate) fn detach(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> 
 
 /// shmctl(2). How many times a segment is attached is counted here: at home it is attached for all guests at
 /// once, and by processes that have just left.
-pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let verdict = worker.forward(thread, row, args);
     let Verdict::Answer(result @ 0..) = verdict else {
         return verdict;
@@ -109,7 +113,7 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
         SHM_STAT | SHM_STAT_ANY => result as i32,
         _ => return verdict,
     };
-    if !worker.supervisor.objects.has_segment(id) {
+    if !worker.supervisor.shared_memory.objects.has_segment(id) {
         return verdict;
     }
     let bodies = worker.supervisor.threads.leaders().into_iter();
@@ -134,7 +138,11 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
 fn attachments(worker: &Worker, outer: HostTid, id: Option<i32>) -> Vec<(u64, (u64, u64))> {
     let lines = maps::read(outer.raw()).unwrap_or_default().into_iter();
     let is_one = |line: &maps::Line| {
-        let found = worker.supervisor.object_of(line.inode).and_then(segment_of);
+        let found = worker
+            .supervisor
+            .shared_memory
+            .number_of(line.inode)
+            .and_then(segment_of);
         line.shared && found.is_some_and(|found| id.is_none_or(|id| id == found))
     };
     lines
@@ -148,11 +156,11 @@ fn attachments(worker: &Worker, outer: HostTid, id: Option<i32>) -> Vec<(u64, (u
 
 /// Leaves the rest to the tracer, which gives the thread the result before it runs.
 pub(super) fn finish(worker: &Worker, thread: &Arc<Thread>, attachment: Attachment) -> Verdict {
-    thread.add_task(Task::Attach(attachment));
-    if let Some(apart) = thread.process.apart() {
-        thread.add_task(Task::Remap(apart.begin_change()));
+    thread.tasks.add(Task::Attach(attachment));
+    if let Some(apart) = thread.process.memory.apart() {
+        thread.tasks.add(Task::Remap(apart.begin_change()));
     }
-    match worker.supervisor.stop_behind_call(thread) {
+    match worker.supervisor.inbox.stop_behind_call(thread) {
         true => Verdict::Answer(0),
         false => Verdict::Gone,
     }

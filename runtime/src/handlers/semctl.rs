@@ -1,10 +1,10 @@
 //! semctl(2) for all semaphores of a set: how many there are is asked first.
 
-use protocol::Kind;
 use reasons::HomeCall;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::{GET_SEMAPHORES, SET_SEMAPHORES};
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::forwarding::worker::{Request, Worker};
 use crate::guest_memory::{OWN, Scratch};
 
 /// Words of `struct semid_ds`, and the index of `sem_nsems`.
@@ -14,7 +14,8 @@ const COUNT_AT: usize = 10;
 const GETALL: i32 = 13;
 const SETALL: i32 = 17;
 
-pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn control(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     let all = match args[2] as i32 {
         GETALL => &GET_SEMAPHORES,
         SETALL => &SET_SEMAPHORES,
@@ -33,5 +34,5 @@ pub(crate) fn control(worker: &mut Worker, Syscall { thread, row, args }: Syscal
     let count = room.into_inner()[COUNT_AT];
     // The kernel ignores the fifth argument.
     let args = [args[0], args[1], args[2], args[3], count, 0];
-    worker.forward_once(thread, Kind::Call, all, &args, &thread.memory(), None)
+    worker.forward_once(thread, Request::new(all, &args, &thread.memory()))
 }

@@ -1,24 +1,23 @@
 //! rt_sigaction(2): the body has the handler. Home must know which signals are ignored, and the
 //! flags of SIGCHLD.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
-
 use image::deputy::CHILD_FLAGS;
-use sys::thread::lock;
 use syscalls::memory::GuestMemory;
 use zerocopy::IntoBytes;
 
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::SET_ACTION;
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Disposition, Thread};
+use crate::forwarding::worker::Worker;
+use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN};
+use crate::signals::Disposition;
 
 /// Signals whose disposition has an effect at home at any time. Any other one stops the deputy even if that ignores it,
 /// ptrace(2), and is passed on: home needs its disposition only for children and for the next program.
 const ACT_AT_HOME: [i32; 4] = [libc::SIGCHLD, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
 
-pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
+pub(super) fn set(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, args) = (call.thread, call.args);
     let [signal, new, _, set_bytes, ..] = *args;
     let settable = (1..=64).contains(&signal)
         && ![libc::SIGKILL as u64, libc::SIGSTOP as u64].contains(&signal);
@@ -29,35 +28,28 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
     let Ok([handler, flags, _, _]) = thread.memory().read_words(new) else {
         return Verdict::Native;
     };
-    let now = match handler as usize {
-        libc::SIG_DFL => Disposition::Default,
-        libc::SIG_IGN => Disposition::Ignored,
-        _ => Disposition::Handled,
-    };
-    let child_flags = if signal == libc::SIGCHLD as u64 {
-        flags & CHILD_FLAGS
-    } else {
-        0
-    };
-    let mut all = lock(&thread.process.dispositions);
-    let before = std::mem::replace(&mut all.of[signal as usize], now);
+    let now = Disposition::of(handler);
     let ignored = now == Disposition::Ignored;
-    let mut differs = (before == Disposition::Ignored) != ignored;
-    if signal == libc::SIGCHLD as u64 {
-        differs |= std::mem::replace(&mut all.child_flags, child_flags) != child_flags;
-    }
-    drop(all);
+    let mut differs = thread
+        .process
+        .signals
+        .set_disposition(signal as i32, now, flags);
     if differs && defer(worker, thread, signal as i32, ignored) {
         return Verdict::Native;
     }
     // The kernel drops pending signals when they become ignored: home must do so with those that
     // are pending there.
-    differs |= thread.process.holds(signal as i32) && now != Disposition::Handled;
+    differs |= thread.process.signals.holds(signal as i32) && now != Disposition::Handled;
     if differs {
         let handler = if ignored {
             libc::SIG_IGN
         } else {
             libc::SIG_DFL
+        };
+        let child_flags = if signal == libc::SIGCHLD as u64 {
+            flags & CHILD_FLAGS
+        } else {
+            0
         };
         let mirrored = [handler as u64, child_flags, 0, 0];
         let (args, memory) = ([signal, OWN, 0, 8, 0, 0], Literal(mirrored.as_bytes()));
@@ -74,11 +66,12 @@ pub(crate) fn set(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) ->
 fn defer(worker: &Worker, thread: &Thread, signal: i32, is_ignored: bool) -> bool {
     let process = &thread.process;
     // Another thread may be executing a program. The parent of a child of vfork has dispositions of its own.
-    (process.is_alone() || process.borrows_memory && !process.has_threads.load(SeqCst))
+    (process.is_alone() || process.memory.is_borrowed() && !process.has_threads())
         && !ACT_AT_HOME.contains(&signal)
-        && !process.holds(signal)
+        && !process.signals.holds(signal)
         && worker
             .supervisor
+            .files
             .delegations
-            .with(|client| client.toggle_ignored(process.table, signal, is_ignored))
+            .with(|client| client.toggle_ignored(process.files.table(), signal, is_ignored))
 }

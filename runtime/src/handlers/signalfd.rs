@@ -4,9 +4,6 @@
 //! From such a call on, its signals stay pending at home, where the signalfd sees them and the
 //! timer counts its overruns.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use protocol::messages::control::HELD_MAX;
 use reasons::HomeCall;
 use sys::ptrace::SignalFields;
@@ -14,14 +11,16 @@ use syscalls::memory::GuestMemory;
 use syscalls::row::Row;
 
 use super::exec::push_signal;
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::own_calls::{PENDING, QUEUE_PROCESS_SIGNAL};
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
-use crate::guest::{Incoming, Thread};
+use crate::forwarding::worker::Worker;
+use crate::guest::Thread;
 use crate::guest_memory::{Literal, OWN, Scratch};
-use crate::signals;
+use crate::signals::{self, Incoming};
 
 /// Forwards a call that may make further signals stay pending at home.
-pub(crate) fn hold(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn hold(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     if i64::from(row.nr) == libc::SYS_timer_create && is_cpu_clock(args[0] as i32) {
         // The deputy cannot have this timer: it would measure its own CPU time, not the body's.
         return worker.migrate_home(
@@ -36,11 +35,11 @@ pub(crate) fn hold(worker: &mut Worker, Syscall { thread, row, args }: Syscall) 
     };
     let set = wanted(thread, row, args) & HELD_MAX;
     let process = &thread.process;
-    if set & !process.held.fetch_or(set, Ordering::SeqCst) == 0 {
+    if !process.signals.hold(set) {
         return verdict;
     }
     // Signals that are pending in the body already are sent to the deputy.
-    for incoming in signals::take_pending(worker.supervisor.uid, thread, set) {
+    for incoming in signals::take_pending(worker.supervisor.sender_uid.first(), thread, set) {
         if !push(worker, thread, &incoming) {
             return Verdict::Gone;
         }
@@ -89,8 +88,9 @@ fn push(worker: &mut Worker, thread: &Thread, incoming: &Incoming) -> bool {
 }
 
 /// rt_sigpending(2): signals that are pending at home, and those that are pending only here.
-pub(crate) fn pending(worker: &mut Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
-    let held = thread.process.held.load(Ordering::SeqCst);
+pub(super) fn pending(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, args) = (call.thread, call.args);
+    let held = thread.process.signals.held();
     if held == 0 || args[1] > 8 {
         return Verdict::Native;
     }

@@ -5,21 +5,21 @@
 //! call proceed. The kernel here then takes the signal, and the tracer writes the original details
 //! to the guest.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sys::errno::ERESTARTNOINTR;
-use sys::thread::lock;
 use syscalls::GuestMemory;
 
-use crate::forwarding::remote_call::{Verdict, Worker};
-use crate::guest::{Disposition, Task, Thread};
-use crate::signals;
+use crate::call::{Syscall, Verdict};
+use crate::forwarding::worker::Worker;
+use crate::guest::{Task, Thread};
+use crate::signals::{self, Disposition};
 
 /// Interval of checks: a signal may also come from the kernel here, as that of a timer of CPU time.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Verdict {
+pub(super) fn wait(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, args) = (call.thread, call.args);
     let memory = thread.memory();
     let word = |at| memory.read_word(at);
     let [set_at, info_at, timeout_at, set_bytes, ..] = *args;
@@ -39,21 +39,25 @@ pub(crate) fn wait(worker: &Worker, thread: &Arc<Thread>, args: &[u64; 6]) -> Ve
         let time = Duration::new(seconds, nanoseconds as u32);
         deadline = Instant::now().checked_add(time);
     }
-    lock(&thread.state).awaited = set;
+    thread.call.set_awaited(set);
     let verdict = await_pending(thread, set, deadline);
-    lock(&thread.state).awaited = 0;
-    if let Verdict::Native = verdict {
-        thread.add_task(Task::GiveDetails(info_at));
-        if !worker.supervisor.stop_behind_call(thread) {
-            return Verdict::Gone;
-        }
+    thread.call.set_awaited(0);
+    if let Verdict::Native = verdict
+        && !worker
+            .supervisor
+            .inbox
+            .run_behind_call(thread, Task::GiveDetails(info_at))
+    {
+        return Verdict::Gone;
     }
     verdict
 }
 
 /// Waits until a signal of `set` is pending, for the kernel here to take it, or until the call ends otherwise.
 fn await_pending(thread: &Thread, set: u64, deadline: Option<Instant>) -> Verdict {
+    let wakeups = &thread.process.signals.wakeups;
     loop {
+        let seen = wakeups.disturbances();
         let Some(sets) = signals::sets(thread.outer) else {
             return Verdict::Gone;
         };
@@ -75,16 +79,15 @@ fn await_pending(thread: &Thread, set: u64, deadline: Option<Instant>) -> Verdic
             return Verdict::error(libc::EAGAIN);
         }
         let limit = left.map_or(LOOK_INTERVAL, |left| left.min(LOOK_INTERVAL));
-        thread.process.await_change(limit);
+        wakeups.wait(limit, || wakeups.disturbances() != seen);
     }
 }
 
 /// Whether one of these signals ends the process by its default action.
 fn deadly(thread: &Thread, signals: u64) -> bool {
-    let dispositions = lock(&thread.process.dispositions);
     (1..=64).any(|signal| {
         signals & 1 << (signal - 1) != 0
-            && dispositions.of[signal] == Disposition::Default
-            && signals::ends(signal as i32)
+            && thread.process.signals.disposition(signal) == Disposition::Default
+            && signals::ends(signal)
     })
 }

@@ -2,12 +2,13 @@
 //! process by SIGTTOU, except if the caller blocks or ignores that signal: home knows which signals
 //! are ignored, but must be told for the call that it is blocked.
 
-use crate::forwarding::remote_call::{Syscall, Verdict, Worker};
+use crate::call::{Syscall, Verdict};
 use crate::forwarding::terminal_signals;
+use crate::forwarding::worker::Worker;
 use crate::signals;
 
 /// Whether a terminal checks its caller before it carries out this command, tty_ioctl(4).
-pub(crate) fn is_change(command: u64) -> bool {
+pub(super) fn is_change(command: u64) -> bool {
     const TCSETS2: u32 = 0x402c_542b;
     const TCSETSF2: u32 = 0x402c_542d;
     let command = command as u32;
@@ -31,7 +32,8 @@ pub(crate) fn is_change(command: u64) -> bool {
         .contains(&(command as libc::Ioctl))
 }
 
-pub(crate) fn change(worker: &mut Worker, Syscall { thread, row, args }: Syscall) -> Verdict {
+pub(super) fn change(worker: &mut Worker, call: Syscall) -> Verdict {
+    let (thread, row, args) = (call.thread, call.row, call.args);
     if signals::blocked(thread.outer) & 1 << (libc::SIGTTOU - 1) == 0 {
         return worker.forward(thread, row, args);
     }

@@ -1,14 +1,15 @@
 //! Measures [home's clocks](super::home_clocks) before a body is made.
 
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use image::process_state::clocks::Clocks;
 use protocol::LaneError;
 use sys::thread::lock;
 
+use super::home_clocks::HomeClocks;
 use crate::forwarding::client::CallLane;
-use crate::forwarding::round_trip;
-use crate::supervisor::Supervisor;
+use crate::forwarding::lanes::Lanes;
 
 /// Uncertainty that is good enough, beyond the link's round trip.
 const DOUBT_MAX: Duration = Duration::from_micros(300);
@@ -18,20 +19,30 @@ const WORTH_MAX: Duration = Duration::from_secs(2);
 /// Sends the request that follows the measurement.
 type Next<'a> = &'a dyn Fn(&mut CallLane) -> Result<(), LaneError>;
 
-impl Supervisor {
+/// What this host knows of home's clocks.
+#[derive(Default)]
+pub(crate) struct ClockSync(Mutex<HomeClocks>);
+
+impl ClockSync {
+    /// See [`HomeClocks::ahead`].
+    pub(crate) fn ahead(&self, current: Clocks) -> Option<Clocks> {
+        lock(&self.0).ahead(current)
+    }
+
     /// Asks home for the time of its clocks, on a lane bound to thread `tid`, and has the `next` request sent. Returns the
     /// lane and the time. `patience`: for how long more answers are worth their time.
     ///
     /// # Errors
     /// Home cannot be asked. A body must not be made then: its clocks would be wrong by any time.
-    pub(crate) fn compare_clocks(
+    pub(crate) fn compare(
         &self,
+        lanes: &Lanes,
         tid: i32,
         patience: Duration,
         next: Next<'_>,
     ) -> Result<(CallLane, Clocks), LaneError> {
         let ask = || {
-            let mut link = self.link(tid)?;
+            let mut link = lanes.bound_to(tid)?;
             let seen = self.clocks_by(&mut link, patience, next)?;
             Ok((link, seen))
         };
@@ -55,17 +66,12 @@ impl Supervisor {
             doing: "asking home for the time",
             source,
         })?;
-        let doubt = || {
-            lock(&self.clocks)
-                .doubt(Clocks::now())
-                .unwrap_or(Duration::MAX)
-        };
+        let doubt = || lock(&self.0).doubt(Clocks::now()).unwrap_or(Duration::MAX);
         // No answer can be more precise than the link's round trip.
-        let is_precise =
-            |link: &CallLane| doubt() < DOUBT_MAX + round_trip::of(link.sender.stream()) * 5 / 4;
+        let is_precise = |link: &CallLane| doubt() < DOUBT_MAX + link.round_trip_time() * 5 / 4;
         let ask = |link: &mut CallLane, behind: Next<'_>| {
             let trip = link.clocks(behind)?;
-            lock(&self.clocks).learn(&trip);
+            lock(&self.0).learn(&trip);
             Ok::<_, LaneError>(trip.home)
         };
         if is_precise(link) {

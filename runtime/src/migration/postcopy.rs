@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use image::postcopy::fault_handler::Filler;
 use image::schema::PageRun;
 use paging::{Halves, PagesError};
+use protocol::Fixed;
 use protocol::messages::control::ToHome;
 use protocol::messages::pages::{Opening, Which};
 use protocol::{Kind, LaneError, Receiver};
@@ -40,7 +41,7 @@ pub(crate) fn start(
     if let Err(error) = started {
         starved(supervisor, process, &format!("no thread: {error}"));
         process.outer.kill_if_alive();
-        process.pages.set(Stage::Alone);
+        process.memory.pages().set(Stage::Alone);
     }
     drop(last);
 }
@@ -49,7 +50,9 @@ pub(crate) fn start(
 /// node. Home ends it, unless it has executed another program by now. Page faults stay pending
 /// until then: otherwise the process would see zeros.
 fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) {
-    let lost = brought.err().filter(|_| !process.pages.are(Stage::Here));
+    let lost = brought
+        .err()
+        .filter(|_| !process.memory.pages().are(Stage::Here));
     if let Some(error) = lost {
         starved(supervisor, process, &error);
         // ESRCH: it has ended.
@@ -57,7 +60,7 @@ fn end(supervisor: &Supervisor, process: &Process, brought: Result<(), String>) 
             pidfd::await_end(&[body.as_fd()]);
         }
     }
-    process.pages.set(Stage::Alone);
+    process.memory.pages().set(Stage::Alone);
 }
 
 fn starved(supervisor: &Supervisor, process: &Process, error: &str) {
@@ -91,7 +94,7 @@ fn bring(
     }
     // Close the userfaultfd first, so that an observer no longer sees the memory as watched.
     *filler = None;
-    process.pages.set(Stage::Here);
+    process.memory.pages().set(Stage::Here);
     supervisor
         .inbox
         .send(Order::PagesHere { body: process.body });

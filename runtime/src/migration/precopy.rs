@@ -42,7 +42,10 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, pid: i32, departure: u64) {
 fn take(supervisor: &Arc<Supervisor>, pid: i32, departure: u64) -> Result<(), PagesError> {
     // Measure home's clocks first: the waiting body gets its clocks when it is made. The process still
     // runs, so this may take longer.
-    supervisor.recycle(supervisor.compare_clocks(0, CLOCKS_MAX, &|_| Ok(()))?.0);
+    let (lane, _) = supervisor
+        .clocks
+        .compare(&supervisor.lanes, 0, CLOCKS_MAX, &|_| Ok(()))?;
+    supervisor.lanes.recycle(lane);
     let (mut sender, mut receiver) = postcopy::open(supervisor, pid, departure, Which::Before)?;
     take_before(&mut sender, &mut receiver, |areas| {
         let (done, made) = mpsc::channel();
@@ -94,7 +97,7 @@ fn send(
 ) -> Result<(), PagesError> {
     let pid = process.pid;
     // Home must have dropped its copies of the pages first: they are in the way.
-    process.pages.wait_for(Stage::Alone);
+    process.memory.pages().wait_for(Stage::Alone);
     let (mut sender, mut receiver) = postcopy::open(supervisor, pid, number, Which::OfferedBefore)?;
     outgoing.ask_for_room(&mut sender, &mut receiver)?;
     let (done, goes_on) = mpsc::channel();
@@ -107,7 +110,7 @@ fn send(
         // The process has ended, or migrates in another way.
         return Ok(());
     }
-    let settle = || process.memory_shared.settle();
+    let settle = || process.memory.settle();
     let sent = outgoing.send(&mut sender, &mut receiver, settle);
     if sent.is_err() {
         outgoing.end();

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use protocol::messages::fixed::Number;
 use protocol::messages::pipes::{CAPACITY_MAX, End, Step};
 use protocol::messages::with_data;
-use protocol::{Kind, Lane, LaneError};
+use protocol::{Fixed, Kind, Lane, LaneError};
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::shortcut::Shortcut;
@@ -30,7 +31,7 @@ pub(crate) fn start(supervisor: &Arc<Supervisor>, inode: u64) {
 
 fn plan(supervisor: &Supervisor, inode: u64) -> Result<(), LaneError> {
     let mut lane = supervisor.home.lane()?;
-    lane.begin().extend_from_slice(&inode.to_le_bytes());
+    Number::new(inode).encode(lane.begin());
     lane.send(Kind::Pipe, 0)?;
     let (ends, _): (Vec<End>, _) = with_data::decode(lane.recv()?.payload)?;
     let owner = |end: &End| Some(Arc::clone(&supervisor.threads.at_home(end.pid)?.process));
@@ -76,7 +77,7 @@ fn keep(supervisor: &Supervisor, shortcut: &Shortcut, lane: &mut Lane) -> Result
         shortcut.inode,
         shortcut.ends
     );
-    supervisor.delegations.with(vfs::Client::forget_idle);
+    supervisor.files.delegations.with(vfs::Client::forget_idle);
     shortcut.open(capacity.min(CAPACITY_MAX), content);
     while !happens(|| shortcut.is_disturbed())
         && shortcut.take_was_read()

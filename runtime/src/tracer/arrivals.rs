@@ -11,8 +11,8 @@ use image::restore::precopy_target::Prepared;
 use image::schema::PageRun;
 use paging::precopy::Incoming;
 
-use super::inbox::Arrival;
 use crate::guest::HostTid;
+use crate::migration::arrival::Arrival;
 
 /// What an arriving process waits for.
 enum Phase {
@@ -146,7 +146,7 @@ impl Arrivals {
     pub(super) fn admit(&mut self, arrival: Arrival) -> Option<Admission> {
         let Image { pid, departure, .. } = arrival.image;
         let count = arrival.image.group.len();
-        if arrival.signals > self.last_signal {
+        if arrival.header.last_signal > self.last_signal {
             self.enter(pid, Phase::AwaitingSignals(Box::new(arrival)));
             return None;
         }
@@ -166,8 +166,9 @@ impl Arrivals {
     pub(super) fn signal_sent(&mut self, seq: u64) -> Vec<Admission> {
         let last = self.last_signal.max(seq);
         self.last_signal = last;
-        let ready =
-            self.take_images(|of| matches!(of, Phase::AwaitingSignals(of) if of.signals <= last));
+        let ready = self.take_images(
+            |of| matches!(of, Phase::AwaitingSignals(of) if of.header.last_signal <= last),
+        );
         ready.into_iter().filter_map(|of| self.admit(of)).collect()
     }
 

@@ -12,10 +12,11 @@ use reasons::Reason;
 use sys::ptrace::SignalInfo;
 
 use super::to_home::precopy::Preceding;
+use super::to_home::refused_instruction::RefusedInstructions;
 use super::to_home::requests::Request;
 use super::to_home::snapshots::Baseline;
-use crate::guest::phase::Phase;
 use crate::guest::{HostTid, Process};
+use crate::migration::phase::Phase;
 
 /// The tracer's state of one body.
 pub(crate) struct Body {
@@ -30,6 +31,7 @@ pub(crate) struct Body {
     pub(crate) precopy: Option<Preceding>,
     /// The last snapshot that home has of it.
     pub(crate) baseline: Option<Baseline>,
+    pub(crate) refused: RefusedInstructions,
 }
 
 /// Home's order to send an image.
@@ -72,16 +74,17 @@ impl Body {
             refusal: None,
             precopy: None,
             baseline: None,
+            refused: RefusedInstructions::default(),
         }
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.process.phase.get()
+        self.process.migration.phase()
     }
 
     /// The only place where the phase of a body changes. Returns the departure that this ends, or an empty one.
     pub(crate) fn enter(&mut self, next: Phase) -> Departure {
-        self.process.phase.enter(self.process.pid, next);
+        self.process.migration.enter(self.process.pid, next);
         match next {
             Phase::Running | Phase::Retired => std::mem::take(&mut self.departure),
             _ => Departure::default(),

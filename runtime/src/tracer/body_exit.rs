@@ -1,6 +1,5 @@
 //! The end of a body or of one of its threads: home is told, and what it has used.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use sys::thread::lock;
 
 use super::Tracer;
 use crate::forwarding::client::CallLane;
-use crate::forwarding::latency;
 use crate::guest::{HostTid, Thread};
 
 /// Longest wait for the deferred writes of a process that a signal has ended: others may have filled its pipe.
@@ -31,7 +29,7 @@ impl Tracer {
         };
         let pid = process.pid;
         let successor = self.arrivals.successor(outer);
-        if process.is_captured() && successor.is_some() {
+        if process.migration.is_captured() && successor.is_some() {
             // The process has returned before its old body ended. Its image included this usage.
             return;
         }
@@ -42,7 +40,7 @@ impl Tracer {
                 // Count it for all threads: most programs had only one.
                 thread.spent = thread.spent.plus(used);
             }
-        } else if process.silent.load(Ordering::SeqCst) {
+        } else if process.migration.is_superseded() {
             // The process has migrated, and its image included the usage.
             return;
         }
@@ -56,12 +54,10 @@ impl Tracer {
 
     /// A thread has ended and is reaped. If it is a leader, its process has ended.
     pub(crate) fn ended(&mut self, outer: HostTid, wait_status: i32) {
-        if let Some(birth) = self.births.remove(&outer) {
+        if let Some(birth) = self.births.forget(outer) {
             self.report_unborn(birth.pid);
         }
-        self.child_lanes.remove(&outer);
-        self.newborn.remove(&outer);
-        self.early.remove(&outer);
+        self.suspensions.forget(outer);
         self.shortenings.forget(outer.raw());
         self.zygotes.ended(outer);
         let successor = self.arrivals.ended(outer);
@@ -69,24 +65,26 @@ impl Tracer {
             return;
         };
         let process = Arc::clone(&thread.process);
-        lock(&process.receivers).forget(outer);
-        lock(&process.incoming).retain(|signal| signal.tid != thread.tid);
+        process.signals.forget_thread(thread.tid, outer);
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
-        let stream = self.supervisor.stream(&thread);
+        let stream = self.supervisor.files.stream(&thread);
         let has_written =
-            stream.is_some_and(|(_, is_used)| is_used) && lock(&thread.state).request.is_none();
+            stream.is_some_and(|(_, is_used)| is_used) && thread.call.request().is_none();
         if !has_written && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take())
         {
-            self.supervisor.recycle(link);
+            self.supervisor.lanes.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
-        if !process.is_captured() {
-            self.supervisor.objects.end_mapping(thread.tid);
+        if !process.migration.is_captured() {
+            self.supervisor
+                .shared_memory
+                .objects
+                .end_mapping(thread.tid);
         }
         if outer != process.outer {
-            if !process.silent.load(Ordering::SeqCst) {
+            if !process.migration.is_superseded() {
                 self.tell(&ToHome::ThreadExited {
                     body: process.body,
                     tid: thread.tid,
@@ -99,23 +97,29 @@ impl Tracer {
             body.end_precopy();
         }
         self.supervisor
+            .files
             .delegations
-            .with(|client| client.exit(process.table));
-        self.supervisor.objects.end_watch(outer);
+            .with(|client| client.exit(process.files.table()));
+        self.supervisor.shared_memory.objects.end_watch(outer);
         // What it has written must be at home before its end is known there.
-        self.supervisor.objects.tell_changes(&self.supervisor.home);
+        self.supervisor
+            .shared_memory
+            .objects
+            .tell_changes(&self.supervisor.home);
         // A guest that this host has killed continues at home, with its objects.
-        if !self.supervisor.survive || wait_status != libc::SIGKILL {
-            self.supervisor.tell_unused_objects();
+        if !self.supervisor.settings.survive || wait_status != libc::SIGKILL {
+            self.supervisor.shared_memory.tell_unused();
         }
-        self.frozen.remove(&process.body);
+        self.frozen.thaw(process.body);
         self.leave_without(process.pid);
-        latency::report(&self.supervisor.home, &process);
+        process.reports.send_statistics(&self.supervisor.home);
         if let Some(arrival) = successor {
             self.admit(arrival);
-        } else if !process.silent.load(Ordering::SeqCst) && !self.init.is_ending() {
+        } else if !process.migration.is_superseded() && !self.init.is_ending() {
             let (body, pid) = (process.body, process.pid);
-            if wait_status == libc::SIGKILL && !self.supervisor.survive && crate::oom_kills::claim()
+            if wait_status == libc::SIGKILL
+                && !self.supervisor.settings.survive
+                && crate::oom_kills::claim()
             {
                 let text = format!(
                     "process {pid} was killed on its host, probably for lack of memory there (under Slurm: --mem)"

@@ -1,31 +1,32 @@
 //! The clone family: first the deputy forks at home, then the body forks.
 
-pub(crate) mod fork_memory;
-pub(crate) mod orphans;
-pub(crate) mod outgrown;
+pub(super) mod births;
+mod fork_memory;
+mod outgrown;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use image::capacity;
 use protocol::Kind;
+use protocol::messages::calls::{FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
+use protocol::messages::control::ToHome;
 use reasons::HomeCall;
 use sys::errno::ERESTARTNOINTR;
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 use syscalls::effects::Effect;
-use vfs::client::{Caller, Forwarded};
+use vfs::client::Forwarded;
 use vfs::messages::Ask;
 
 use super::body::Body;
 use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::clone::{Birth, CloneError, FORKS_AT_HOME};
-use crate::forwarding::client::{CallLane, GONE, VFORKS_AT_HOME};
+use crate::clone::{Birth, CloneError};
+use crate::forwarding::client::CallLane;
 use crate::forwarding::own_calls::CLONE;
-use crate::guest::{HostTid, Process, Task, Thread};
+use crate::guest::{HostTid, Task, Thread};
 use crate::guest_memory::BodyMemory;
 use crate::handlers::paged_memory;
 use crate::migration::page_stage::Stage;
@@ -40,14 +41,14 @@ impl Tracer {
         };
         let regs = outer.registers()?;
         let memory = thread.memory();
-        if thread.process.is_leaving() && !self.births.contains_key(&outer) {
+        if thread.process.is_leaving() && !self.births.is_parent(outer) {
             return self.repeat_call(outer, regs);
         }
-        if self.births.get(&outer).is_some_and(|birth| birth.pid != 0) {
+        if self.births.of(outer).is_some_and(|birth| birth.pid != 0) {
             // The kernel repeats the call because a signal was pending.
             return self.release(outer);
         }
-        let started = self.supervisor.observed.then(Instant::now);
+        let started = self.supervisor.settings.times_calls.then(Instant::now);
         let birth = match Birth::read(&regs, memory, started) {
             Ok(birth) => birth,
             Err(CloneError::GoHome(what)) => return self.park(&thread, what),
@@ -55,9 +56,9 @@ impl Tracer {
                 return self.answer_call(outer, regs, -i64::from(errno));
             }
         };
-        if birth.shares_descriptors_with_process() && !thread.process.is_guarded.load(SeqCst) {
+        if birth.shares_descriptors_with_process() && !thread.process.files.is_guarded() {
             // The child may get high descriptors by calls of the parent, and the other way round.
-            thread.add_task(Task::Guard);
+            thread.tasks.add(Task::Guard);
             return self.repeat_call(outer, regs);
         }
         if !birth.shares_memory()
@@ -69,7 +70,9 @@ impl Tracer {
                 HomeCall::described("fork", "fork with more memory than its host has"),
             );
         }
-        if self.supervisor.survive && !birth.is_thread() && self.obstacle(&thread.process).is_none()
+        if self.supervisor.settings.survive
+            && !birth.is_thread()
+            && self.obstacle(&thread.process).is_none()
         {
             // No snapshot shows a child before it exists.
             return self.park(&thread, HomeCall::described("fork", "fork under --survive"));
@@ -79,22 +82,22 @@ impl Tracer {
         {
             return self.park(&thread, what);
         }
-        if !capacity::suffices_for(self.supervisor.threads.count() + self.births.len() + 1) {
+        if !capacity::suffices_for(self.supervisor.threads.count() + self.births.count() + 1) {
             return self.fork_at_home(outer);
         }
-        self.births.insert(outer, birth);
+        self.births.begin(outer, birth);
         let supervisor = Arc::clone(&self.supervisor);
         let ask = move || {
             // The child gets the pipes of its parent.
-            lock(&thread.state).making = Some((&CLONE, [0; 6]));
+            thread.pipes.begin_call(&CLONE, &[0; 6]);
             thread.process.shortcuts.end();
             // The lane before the child: a child without one would have to end.
-            let lane = supervisor.unbound_link().ok().map(Box::new);
+            let lane = supervisor.lanes.unbound().ok().map(Box::new);
             let result = match lane {
                 Some(_) => ask_home(&supervisor, &thread, &birth),
                 None => FORKS_AT_HOME,
             };
-            lock(&thread.state).making = None;
+            thread.pipes.end_call();
             supervisor.inbox.send(Order::Born {
                 outer,
                 result,
@@ -112,16 +115,16 @@ impl Tracer {
         result: i64,
         lane: Option<Box<CallLane>>,
     ) -> Result<()> {
-        let Some(birth) = self.births.get_mut(&outer) else {
+        let Some(birth) = self.births.of(outer) else {
             self.report_unborn(i32::try_from(result).unwrap_or(0));
             return Ok(());
         };
         if result == VFORKS_AT_HOME {
-            self.births.remove(&outer);
+            self.births.end(outer);
             return self.vfork_at_home(outer);
         }
         if result == FORKS_AT_HOME {
-            self.births.remove(&outer);
+            self.births.end(outer);
             return self.fork_at_home(outer);
         }
         let answer = if result == GONE {
@@ -133,18 +136,17 @@ impl Tracer {
             birth.answered(&thread, answer);
         }
         if let Some(pid) = i32::try_from(result).ok().filter(|pid| *pid > 1) {
-            birth.pid = pid;
-            self.child_lanes.extend(lane.map(|lane| (outer, *lane)));
+            self.births.name_child(outer, pid, lane.map(|lane| *lane));
             return self.release(outer);
         }
-        self.births.remove(&outer);
+        self.births.end(outer);
         self.answer_call(outer, outer.registers()?, answer)
     }
 
     /// Lets a body fork, with the pid that home has given. One at a time: the pid is the next one
     /// of the whole namespace.
     pub(crate) fn release(&mut self, outer: HostTid) -> Result<()> {
-        let Some(birth) = self.births.get(&outer).copied() else {
+        let Some(birth) = self.births.of(outer) else {
             return self.resume(outer, Resume::Run);
         };
         let Some(thread) = self.thread(outer) else {
@@ -188,57 +190,23 @@ impl Tracer {
     pub(crate) fn born(&mut self, parent: HostTid) -> Result<()> {
         let child = HostTid::from_kernel(ptrace::event_message(parent.raw())? as i32);
         protocol::fault_injection::point("trace")?;
-        let (Some(thread), Some(birth)) = (self.thread(parent), self.births.remove(&parent)) else {
+        let (Some(thread), Some(birth)) = (self.thread(parent), self.births.end(parent)) else {
             return self.resume(parent, Resume::Run);
         };
         parent.change_registers(|regs| birth.restore(regs, thread.memory()))?;
         let process = if birth.is_thread() {
             Arc::clone(&thread.process)
         } else {
-            let mut dispositions = lock(&thread.process.dispositions).clone();
-            if birth.clears_handlers() {
-                dispositions.clear_handlers();
-            }
-            let mut process = Process::new(
-                thread.process.body.child(birth.pid),
-                child,
-                Arc::clone(&thread.process.pool),
-                dispositions,
-                if birth.shares_memory() {
-                    Arc::clone(&thread.process.memory_shared)
-                } else {
-                    Arc::new(thread.process.memory_shared.copied())
-                },
-                self.supervisor.stats,
-            );
-            process.borrows_memory = birth.is_vfork();
-            if birth.shares_memory() {
-                process.pages = Arc::clone(&thread.process.pages);
-            }
-            *lock(&process.filters) = lock(&thread.process.filters).clone();
-            // The child inherits the filter.
-            process.is_counted = thread.process.is_counted;
-            process.lock_right = thread.process.lock_right;
-            process.has_high = thread.process.has_high.load(SeqCst).into();
-            process.is_guarded = thread.process.is_guarded.load(SeqCst).into();
-            process.vdso = thread.process.vdso.clone();
-            // The child inherits the signalfds.
-            process.held = thread.process.held.load(SeqCst).into();
-            let (parent, is_alone) = (
-                thread.process.table,
-                !thread.process.has_threads.load(SeqCst),
-            );
-            process.table = self
-                .supervisor
-                .delegations
-                .with(|client| client.fork(parent, birth.pid, is_alone));
-            let process = Arc::new(process);
+            let (own, delegations) = (&thread.process, &self.supervisor.files.delegations);
+            let table = delegations
+                .with(|client| client.fork(own.files.table(), birth.pid, !own.has_threads()));
+            let process = Arc::new(own.fork(&birth, child, table));
             self.bodies.insert(birth.pid, Body::new(&process));
             process
         };
-        let link = match self.child_lanes.remove(&parent) {
+        let link = match self.births.take_lane(parent) {
             Some(mut lane) => lane.bind(birth.pid).map(|()| lane),
-            None => self.supervisor.link(birth.pid),
+            None => self.supervisor.lanes.bound_to(birth.pid),
         };
         let link = match link {
             Ok(link) => link,
@@ -263,8 +231,7 @@ impl Tracer {
         self.supervisor.threads.add(&newborn);
         newborn.process.pool.join();
         self.deliver_waiting(&newborn.process);
-        self.newborn.insert(child, birth);
-        if self.early.remove(&child).is_some() {
+        if self.births.add_newborn(child, birth) {
             self.start_newborn(child)?;
         }
         self.give_held_back(&thread);
@@ -272,14 +239,14 @@ impl Tracer {
     }
 
     /// Sends a thread the signals that were deferred until its child existed.
-    pub(crate) fn give_held_back(&self, thread: &Thread) {
-        for sent in std::mem::take(&mut *lock(&thread.held_back)) {
+    pub(crate) fn give_held_back(&mut self, thread: &Thread) {
+        for sent in self.births.take_held_back(thread.outer) {
             signals::inject(&self.supervisor, &thread.process, thread.tid, &sent);
         }
     }
 
     pub(crate) fn start_newborn(&mut self, child: HostTid) -> Result<()> {
-        let Some(birth) = self.newborn.remove(&child) else {
+        let Some(birth) = self.births.take_newborn(child) else {
             return Ok(());
         };
         if let Some(thread) = self.thread(child)
@@ -295,13 +262,33 @@ impl Tracer {
         child.set_registers(&regs)?;
         self.resume(child, Resume::Run)
     }
+
+    /// Reports that the child with this pid at home gets no body, because its parent was killed. 0: home has not given it one.
+    pub(crate) fn report_unborn(&self, pid: i32) {
+        if pid > 1 {
+            self.tell(&ToHome::Unborn { pid });
+        }
+    }
+
+    /// Ends what the kernel has made of such children. It does not report their births.
+    pub(crate) fn end_orphans(&mut self) {
+        let arrivals = &self.arrivals;
+        let is_prepared = |outer: HostTid| {
+            arrivals
+                .precopy_targets()
+                .any(|(_, of)| of.body.pid == outer.raw())
+        };
+        for orphan in self.births.take_orphans(is_prepared) {
+            orphan.kill_if_alive();
+        }
+    }
 }
 
 /// Has the deputy fork. Returns the pid of its child, or -errno.
 fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
     if !birth.shares_memory() {
         // Wait for all pages: the child would lack the missing ones, and no one would send them.
-        thread.process.pages.wait_for(Stage::Alone);
+        thread.process.memory.pages().wait_for(Stage::Alone);
     }
     let mut call = syscalls::marshal::Marshalled::new();
     let memory = thread.memory();
@@ -319,16 +306,13 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         false => Effect::Shares,
     };
     if birth.is_thread() {
-        thread.process.has_threads.store(true, SeqCst);
+        thread.process.expect_thread();
     } else if birth.shares_memory() && !birth.is_vfork() {
-        thread.process.memory_shared.share();
+        thread.process.memory.share();
     }
-    let caller = Caller {
-        epoch: supervisor.sample_epoch(thread),
-        ..supervisor.caller(thread)
-    };
+    let caller = supervisor.files.caller(thread);
     let mut ask = Ask {
-        newborn: birth.is_thread() && caller.epoch.is_some(),
+        newborn: birth.is_thread() && caller.isolation.if_private().is_some(),
         ..Ask::default()
     };
     let (forwarded, mut reply) = (
@@ -340,6 +324,7 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         None,
     );
     let ticket = supervisor
+        .files
         .delegations
         .with(|client| client.begin(&caller, forwarded, &mut ask));
     let result = lock(&thread.link).as_mut().map_or(GONE, |link| {
@@ -347,7 +332,7 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         let answered = asked
             .and_then(|()| link.send_call(Kind::Fork, &call))
             .and_then(|()| link.await_answer());
-        reply = link.granted.take().map(|granted| (ask, granted, true));
+        reply = link.take_granted().map(|granted| (ask, granted, true));
         match answered.and_then(|()| link.answer()) {
             Ok(answer) => call
                 .scatter(answer.result, answer.data, &memory)
@@ -359,6 +344,7 @@ fn ask_home(supervisor: &Supervisor, thread: &Thread, birth: &Birth) -> i64 {
         }
     });
     supervisor
+        .files
         .delegations
         .with(|client| client.end(&caller, ticket, Some(result), reply));
     result

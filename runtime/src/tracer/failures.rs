@@ -5,7 +5,7 @@ use reasons::Reason;
 
 use super::{Result, Tracer};
 use crate::guest::HostTid;
-use crate::guest::phase::Phase;
+use crate::migration::phase::Phase;
 
 impl Tracer {
     /// Gives up the body of thread `outer` after an error. Home tells its user `what` the tracer has tried.

@@ -6,7 +6,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
 use image::process_state::own_filters;
@@ -19,7 +18,8 @@ use super::inbox::Checked;
 use super::injection::inject;
 use super::stopped_call::arguments;
 use super::{Result, Tracer};
-use crate::forwarding::remote_call::Worker;
+use crate::files::answers;
+use crate::forwarding::worker::Worker;
 use crate::guest::{HostTid, Thread};
 
 /// Whether the second filter stops threads before call `nr`.
@@ -31,12 +31,12 @@ pub(crate) fn is_about_them(nr: u64) -> bool {
 /// Executes the call at which a thread is stopped. `None`: the thread is gone.
 fn execute(worker: &mut Worker, thread: &Thread, nr: u64, args: &[u64; 6]) -> Option<Checked> {
     let row = row(nr as u32)?;
-    let ask = match worker.answer_here(thread, row, args) {
+    let miss = match answers::answer(worker, thread, row, args) {
         Ok(result) => return Some(Checked::Answer(result)),
-        Err(miss) => miss.ask,
+        Err(miss) => miss,
     };
     let forward = |worker: &mut Worker| worker.forward(thread, row, args);
-    let verdict = worker.at_home(thread, (row, args), (ask, None), forward);
+    let verdict = answers::around_forwarded(worker, thread, (row, args), miss, forward);
     Some(Checked::Answer(match verdict.result()? {
         // The process is about to migrate.
         result if RESTARTS.contains(&result) => ERESTARTNOINTR,
@@ -50,6 +50,7 @@ impl Tracer {
         let regs = thread.outer.registers()?;
         match self
             .supervisor
+            .files
             .answer_closed(thread, arguments(&regs)[0] as i32)
         {
             Some(errno) => self.finish_checked_call(thread.outer, Checked::Answer(errno), None),
@@ -61,7 +62,7 @@ impl Tracer {
     /// have it yet.
     pub(crate) fn guard(&mut self, thread: &Arc<Thread>) -> Result<()> {
         let process = &thread.process;
-        if process.is_guarded.swap(true, Ordering::SeqCst) {
+        if !process.files.begin_guard() {
             return Ok(());
         }
         if let Err(error) = install(thread.outer) {

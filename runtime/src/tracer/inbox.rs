@@ -1,14 +1,11 @@
 //! Requests of other threads to the tracer.
 
 use std::fmt;
-use std::fs::File;
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use image::Image;
 use image::precopy::Areas;
-use image::process_state::clocks::Clocks;
 use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
 use paging::template::Memory;
@@ -18,43 +15,12 @@ use reasons::Reason;
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
-use vfs::messages::Granted;
 
+use super::signal_delivery::Received;
+use super::to_host::Made;
 use crate::forwarding::client::CallLane;
-use crate::guest::{HostTid, Received};
-
-/// A program to run, fetched from home.
-pub(crate) struct Arrival {
-    /// It has paged objects, or the program before it could map them.
-    pub(crate) is_apart: bool,
-    /// Its view and its descriptors.
-    pub(crate) granted: Granted,
-    /// Number of its program, if home wants to know which paths that uses.
-    pub(crate) program: Option<u32>,
-    /// Number of the last signal that home has sent for the process.
-    pub(crate) signals: u64,
-    /// Number of the template that has the pages of [`Image::before`].
-    pub(crate) template: Option<u64>,
-    pub(crate) image: Image,
-    pub(crate) pages: Vec<u8>,
-    pub(crate) files: Vec<Arc<File>>,
-    /// One for each thread of the image.
-    pub(crate) links: Vec<CallLane>,
-    /// Time of home's clocks that the process may have seen before it stopped there.
-    pub(crate) seen: Clocks,
-    /// Whether the process has high descriptors, or may soon have some.
-    pub(crate) has_high: bool,
-}
-
-impl Arrival {
-    /// The body that is made of it.
-    pub(crate) fn body(&self) -> BodyId {
-        BodyId {
-            pid: self.image.pid,
-            number: self.image.placement,
-        }
-    }
-}
+use crate::guest::{HostTid, Process, Task, Thread};
+use crate::migration::arrival::Arrival;
 
 /// Whether a process migrates home.
 pub(crate) enum Decision {
@@ -90,6 +56,8 @@ pub(crate) enum Order {
     Respond { outer: HostTid, result: Option<i64> },
     /// Make a body. An old one of the same pid is replaced.
     Arrive(Box<Arrival>),
+    /// Start a body whose clocks have caught up with what its process has seen.
+    Start { body: BodyId, made: Box<Made> },
     /// Home's answer to a call of the clone family by this thread, and the lane for its child.
     Born {
         outer: HostTid,
@@ -170,6 +138,7 @@ impl Order {
     pub(crate) fn body(&self) -> Option<BodyId> {
         match self {
             Order::Deliver { body, .. }
+            | Order::Start { body, .. }
             | Order::GoHome { body, .. }
             | Order::Returned { body, .. }
             | Order::Precede { body, .. }
@@ -218,6 +187,7 @@ impl fmt::Debug for Order {
             Order::Resume { outer } => write!(f, "Resume {outer}"),
             Order::Respond { outer, .. } => write!(f, "Respond {outer}"),
             Order::Arrive(arrival) => write!(f, "Arrive {}", arrival.image.pid),
+            Order::Start { body, .. } => write!(f, "Start {body:?}"),
             Order::Born { outer, result, .. } => write!(f, "Born {outer} {result}"),
             Order::Checked { outer, .. } => write!(f, "Checked {outer}"),
             Order::Taken { outer, info, .. } => write!(f, "Taken {outer} {}", info.is_some()),
@@ -259,13 +229,39 @@ impl Inbox {
         self.bell.ring();
     }
 
+    /// Has the tracer stop `thread` behind the call that it is in. Returns `false` if the tracer is gone.
+    pub(crate) fn stop_behind_call(&self, thread: &Thread) -> bool {
+        let (done, is_done) = mpsc::channel();
+        let outer = thread.outer;
+        self.send(Order::Interrupt { outer, done });
+        is_done.recv().is_ok()
+    }
+
+    /// Has the tracer do `task` at that stop. Returns `false` if the tracer is gone.
+    pub(crate) fn run_behind_call(&self, thread: &Thread, task: Task) -> bool {
+        thread.tasks.add(task);
+        self.stop_behind_call(thread)
+    }
+
+    /// Asks for the migration home of a process whose `call` works only there, and waits for the decision.
+    pub(crate) fn migrate_home(&self, process: &Process, call: HomeCall) -> Decision {
+        let (decided, decision) = mpsc::channel();
+        self.send(Order::GoHome {
+            body: process.body,
+            reason: Reason::Called(call),
+            decided,
+        });
+        // The sender is dropped if the process ends meanwhile.
+        decision.recv().unwrap_or(Decision::Remains(Reason::Ended))
+    }
+
     /// Takes all orders.
-    pub(crate) fn take(&self) -> Vec<Order> {
+    pub(super) fn take(&self) -> Vec<Order> {
         std::mem::take(&mut lock(&self.orders))
     }
 
     /// Waits for an order or a traced thread; at most for the `timeout`.
-    pub(crate) fn wait(&self, timeout: Option<std::time::Duration>) {
+    pub(super) fn wait(&self, timeout: Option<std::time::Duration>) {
         self.bell.wait(timeout);
     }
 }

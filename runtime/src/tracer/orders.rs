@@ -1,7 +1,5 @@
 //! Requests of other threads and of home to the tracer.
 
-use std::sync::atomic::Ordering;
-
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::ptrace;
@@ -10,7 +8,8 @@ use super::body::Recall;
 use super::inbox::Order;
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::guest::{HostTid, Sent};
+use crate::guest::HostTid;
+use crate::signals::Sent;
 
 impl Tracer {
     /// Does what another thread has ordered.
@@ -43,6 +42,7 @@ impl Tracer {
         }
         match order {
             Order::Arrive(arrival) => self.arrive(arrival),
+            Order::Start { body, made } => self.start(body, *made),
             Order::Born {
                 outer,
                 result,
@@ -130,19 +130,18 @@ impl Tracer {
                 tid,
                 seq,
                 signal,
-            } => self.signalled_by_home(pid, tid, seq, Sent::Word(signal)),
+            } => self.signalled_by_home(pid, tid, seq, Sent::Notice(signal)),
             ToHost::Kill { pid } => {
-                self.waiting.remove(&pid);
-                self.sent.remove(&pid);
-                self.frozen.retain(|body, _| body.pid != pid);
+                self.from_home.forget(pid);
+                self.frozen.forget(pid);
                 if let Some(process) = self.process(pid) {
-                    process.silent.store(true, Ordering::SeqCst);
+                    process.migration.supersede();
                     process.outer.kill_if_alive();
                 }
             }
             ToHost::Freeze { body } => self.freeze(body),
             ToHost::Thaw { body } => {
-                for outer in self.frozen.remove(&body).unwrap_or_default() {
+                for outer in self.frozen.thaw(body) {
                     let resumed = self.resume(outer, Resume::Run);
                     self.check(outer, "resume it", resumed);
                 }
@@ -188,7 +187,7 @@ impl Tracer {
     /// Stops a body. One that is still in transit stops before its first instruction.
     fn freeze(&mut self, body: BodyId) {
         let pid = body.pid;
-        self.frozen.entry(body).or_default();
+        self.frozen.freeze(body);
         if self.process(pid).is_none_or(|process| process.body != body) {
             return;
         }

@@ -5,7 +5,6 @@ use std::io;
 
 use image::process_state::memory_policy::Place;
 use image::process_state::own_filters::{self, Filter};
-use sys::thread::lock;
 
 use super::injection::{inject, set_result};
 use crate::guest::Thread;
@@ -21,7 +20,7 @@ pub(crate) fn install(thread: &Thread, filter: Filter) -> io::Result<()> {
     })?;
     set_result(thread.outer, result)?;
     if result == 0 {
-        lock(&process.filters).push(filter);
+        process.filters.add(filter);
     }
     Ok(())
 }

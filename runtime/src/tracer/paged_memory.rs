@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use image::ImageError;
 use image::precopy::dirty_tracker;
-use sys::thread::lock;
 use sys::userfault::Userfault;
 
 use super::inbox::Order;
@@ -13,8 +12,8 @@ use super::injection;
 use super::resume::Resume;
 use super::{Result, Tracer, robust_futexes};
 use crate::coherence::spaces::{Apart, Change};
-use crate::guest::phase::Phase;
 use crate::guest::{HostTid, Process};
+use crate::migration::phase::Phase;
 
 impl Tracer {
     /// Watches the paged objects that `process` has mapped now, after a `change` or before it first runs. Its
@@ -25,7 +24,7 @@ impl Tracer {
         process: &Process,
         change: Option<Change>,
     ) -> bool {
-        let Some(apart) = process.apart() else {
+        let Some(apart) = process.memory.apart() else {
             return true;
         };
         match watch(
@@ -57,10 +56,10 @@ impl Tracer {
         };
         let supervisor = Arc::clone(&self.supervisor);
         self.supervisor.helpers.run(Box::new(move || {
-            if let Some(apart) = thread.process.apart() {
-                let waits = lock(&thread.state).futex;
+            if let Some(apart) = thread.process.memory.apart() {
+                let waits = thread.call.last_futex_wait();
                 waits.inspect(|id| apart.coherence.cancel(*id));
-                match thread.process.is_captured() {
+                match thread.process.migration.is_captured() {
                     true => robust_futexes::keep(&thread),
                     false => robust_futexes::release(&thread, apart),
                 }

@@ -5,10 +5,8 @@
 
 use image::interrupted_calls::Unfinished;
 use sys::ptrace;
-use sys::thread::lock;
 
 use super::body::Body;
-use super::signal_delivery::suspension::Suspended;
 use super::{Result, Tracer};
 use crate::guest::HostTid;
 
@@ -56,7 +54,7 @@ impl Tracer {
     /// Interrupts a thread, but not between the deputy's fork and the body's, which that would make fail for ever.
     #[expect(clippy::disallowed_methods, reason = "this is the place")]
     pub(crate) fn request_stop(&self, outer: HostTid) {
-        if !self.births.contains_key(&outer) {
+        if !self.births.is_parent(outer) {
             ptrace::interrupt_if_alive(outer.raw());
         }
     }
@@ -68,10 +66,9 @@ impl Tracer {
         };
         let process = &thread.process;
         let is_held = |body: &Body| body.departure.held.contains_key(&outer);
-        let has_tasks = !lock(&thread.state).tasks.is_empty();
-        has_tasks
-            || self.suspended.get(&outer) == Some(&Suspended::InVain)
+        !thread.tasks.is_empty()
+            || self.suspensions.is_in_vain(outer)
             || process.is_leaving() && !self.bodies.get(&process.pid).is_some_and(is_held)
-            || self.frozen.contains_key(&process.body)
+            || self.frozen.has(process.body)
     }
 }

@@ -65,14 +65,13 @@ fn map(
     file: Arc<File>,
     args: &[u64; 6],
 ) -> io::Result<i64> {
-    lock(&thread.state).lent = Some(file);
+    thread.mapping.lend(Some(file));
     let mapped = injector.call(libc::SYS_mmap, args)?;
     injector.call(libc::SYS_close, &[args[4]])?;
-    lock(&thread.state).lent = None;
-    if let (Some(apart), Ok(start)) = (thread.process.apart(), u64::try_from(mapped)) {
+    thread.mapping.lend(None);
+    if let (Some(apart), Ok(start)) = (thread.process.memory.apart(), u64::try_from(mapped)) {
         let addresses = start..start + args[1].next_multiple_of(PAGE_BYTES);
-        let is_read_only = lock(&thread.state).maps_read_only;
-        match is_read_only {
+        match thread.mapping.is_read_only() {
             true => lock(&apart.read_only).insert(addresses),
             false => lock(&apart.read_only).remove(addresses),
         }

@@ -1,19 +1,18 @@
 //! Signals of bodies: deferred, sent into the body, and delivered.
 
-pub(crate) mod strangers;
-pub(crate) mod suspension;
+pub(super) mod from_home;
+mod strangers;
+pub(super) mod suspension;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use image::interrupted_calls::begun::BegunCall;
-use image::interrupted_calls::{self, Rest, Unfinished};
+use image::interrupted_calls::{self, Unfinished};
 use image::process_state::vdso;
 use protocol::messages::control::ToHome;
 use sys::errno::{ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS};
 use sys::ptrace;
-use sys::ptrace::SignalFields;
-use sys::thread::lock;
+use sys::ptrace::{Registers, SignalFields};
 use syscalls::GuestMemory;
 use syscalls::row;
 use syscalls::row::{Route, Row};
@@ -22,10 +21,24 @@ use super::inbox::Order;
 use super::resume::Resume;
 use super::stopped_call::rewind;
 use super::{Result, Tracer};
-use crate::guest::phase::Phase;
-use crate::guest::{Disposition, HostTid, Process, Received, Sent, Thread};
-use crate::signals;
+use crate::guest::{HostTid, Process, Thread};
+use crate::migration::phase::Phase;
+use crate::signals::{self, Disposition, Sent};
 use crate::supervisor::Supervisor;
+
+/// How a thread was notified of a signal that is pending at home.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Received {
+    /// The signal is about to be delivered.
+    Delivered(i32),
+    /// sigtimedwait has returned it.
+    Waited {
+        /// Where the signal's details go; 0: nowhere.
+        at: u64,
+        /// The rest of a call that the thread continues.
+        rest: Option<Unfinished>,
+    },
+}
 
 impl Tracer {
     /// A thread is about to receive a signal.
@@ -42,19 +55,16 @@ impl Tracer {
         if self.shortenings.waits_through(outer.raw(), signal)
             && let Some(thread) = self.thread(outer)
         {
-            signals::take_incoming(&thread.process, thread.tid, signal);
+            thread.process.signals.take_details(thread.tid, signal);
             let pid = thread.process.pid;
             self.tell(&ToHome::StopSelf { pid, signal });
             return self.resume(outer, Resume::Run);
         }
         self.shortenings.signalled(outer.raw())?;
-        let written = self.thread(outer).and_then(|thread| {
-            let arrived = &mut lock(&thread.state).arrived;
-            arrived.take_if(|call| {
-                matches!(call.rest, Rest::Written(_))
-                    && !interrupted_calls::resume::ignores(outer.raw(), signal)
-            })
-        });
+        let ends_call = || !interrupted_calls::resume::ignores(outer.raw(), signal);
+        let written = self
+            .thread(outer)
+            .and_then(|thread| thread.call.take_transfer(ends_call));
         if let Some(unfinished) = written {
             interrupted_calls::end_before_signal(outer.raw(), &unfinished)?;
         }
@@ -64,11 +74,11 @@ impl Tracer {
         match origin(&thread, signal)? {
             Origin::Here => {}
             Origin::Sent(info) => ptrace::set_signal_info(outer.raw(), &info)?,
-            Origin::Word if self.births.contains_key(&outer) => {
-                lock(&thread.held_back).push(Sent::Word(signal));
+            Origin::Notice if self.births.is_parent(outer) => {
+                self.births.hold_back(outer, Sent::Notice(signal));
                 return self.resume(outer, Resume::Run);
             }
-            Origin::Word => {
+            Origin::Notice => {
                 take_at_home(
                     &self.supervisor,
                     thread,
@@ -78,7 +88,7 @@ impl Tracer {
                 return Ok(());
             }
         }
-        if self.births.contains_key(&outer) {
+        if self.births.is_parent(outer) {
             return self.hold_back(&thread);
         }
         self.deliver(&thread, signal)
@@ -89,18 +99,18 @@ impl Tracer {
     fn ignored(&mut self, outer: HostTid, signal: i32) -> Result<()> {
         let thread = self.thread(outer);
         if let Some(thread) = &thread {
-            signals::take_incoming(&thread.process, thread.tid, signal);
+            thread.process.signals.take_details(thread.tid, signal);
         }
         let rest = self.shortenings.end(outer.raw())?;
-        let Some(thread) = thread.filter(|thread| lock(&thread.state).suspended.is_some()) else {
+        let Some(thread) = thread.filter(|_| self.suspensions.has(outer)) else {
             return self.resume_call(outer, rest);
         };
         // The signal has ended a call with a temporary mask. As natively, the call is repeated, or
         // ends nevertheless.
-        self.end_suspension(&thread)?;
+        self.suspensions.end(outer)?;
         let mut regs = outer.registers()?;
         if let libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 = regs.orig_rax as i64 {
-            lock(&thread.state).interrupted = None;
+            thread.call.end_wait();
             regs.rax = -i64::from(libc::EINTR) as u64;
             outer.set_registers(&regs)?;
         }
@@ -114,9 +124,9 @@ impl Tracer {
         if signal == libc::SIGILL && self.divert_instruction(thread)? {
             return Ok(());
         }
-        Self::undo_early_interruption(thread)?;
-        self.end_suspension(thread)?;
-        let disposition = lock(&process.dispositions).of[signal.clamp(0, 64) as usize];
+        undo_early_interruption(thread)?;
+        self.suspensions.end(outer)?;
+        let disposition = process.signals.disposition(signal);
         let stops = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if stops && disposition == Disposition::Default {
             self.tell(&ToHome::StopSelf {
@@ -129,8 +139,8 @@ impl Tracer {
             if self.divert_paged_stack(thread)? {
                 return Ok(());
             }
-            Self::end_call(thread)?;
-            let place = || process.vdso.clone();
+            end_call(thread);
+            let place = || process.memory.vdso();
             vdso::leave_before_signal(process.outer.raw(), outer.raw(), signal, place)?;
         }
         if self.divert_crash(thread, signal)? {
@@ -139,60 +149,12 @@ impl Tracer {
         self.resume(outer, Resume::Signal(signal))
     }
 
-    /// A handler ends the call that was answered with a restart code. The next call may be interrupted early
-    /// again, and has all its time.
-    fn end_call(thread: &Thread) -> Result<()> {
-        let mut state = lock(&thread.state);
-        state.restarting = false;
-        state.interrupted = None;
-        state.begun = None;
-        if state.arrived.is_some() {
-            // With other results the call is made after the handler.
-            const ENDED: [i64; 3] = [ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK];
-            let regs = thread.outer.registers()?;
-            let is_over = regs.orig_rax as i64 >= 0 && ENDED.contains(&(regs.rax as i64));
-            state.arrived.take_if(|_| is_over);
-        }
-        Ok(())
-    }
-
     /// Defers a signal that came between the deputy's fork and the body's: it is sent again when
     /// the child exists.
     pub(crate) fn hold_back(&mut self, thread: &Thread) -> Result<()> {
         let info = thread.outer.signal_info()?;
-        lock(&thread.held_back).push(Sent::Signal(info));
+        self.births.hold_back(thread.outer, Sent::Signal(info));
         self.resume(thread.outer, Resume::Run)
-    }
-
-    /// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
-    /// before the call. A call that had begun before a migration counts as interrupted all the same.
-    pub(crate) fn undo_early_interruption(thread: &Thread) -> Result<()> {
-        let outer = thread.outer;
-        let mut regs = outer.registers()?;
-        let begun = lock(&thread.state).begun;
-        if let Some(regs) = begun.and_then(|call| call.interrupted(regs)) {
-            return outer.set_registers(&regs);
-        }
-        if regs.rax as i64 != ERESTARTSYS
-            || (regs.orig_rax as i64) < 0
-            || lock(&thread.state).restarting
-        {
-            return Ok(());
-        }
-        // Of the calls that are executed here only waits on futexes have this result natively.
-        let waits = |row: &Row| match row.name {
-            "futex" => matches!(
-                regs.rsi as i32 & libc::FUTEX_CMD_MASK,
-                libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET
-            ),
-            name => name.starts_with("futex_wait"),
-        };
-        if row(regs.orig_rax as u32).is_none_or(waits) {
-            return Ok(());
-        }
-        let nr = regs.orig_rax;
-        rewind(&mut regs, nr);
-        outer.set_registers(&regs)
     }
 
     /// A thread has returned from sigtimedwait: writes the details of a signal from home to `at`.
@@ -213,18 +175,21 @@ impl Tracer {
         if signal == -i64::from(libc::EFAULT) {
             // The kernel has taken a signal all the same, but could not write the details.
             if let Ok(set) = thread.memory().read_word(regs.rdi) {
-                signals::forget_taken(&self.supervisor.threads, &thread.process, set);
+                let process = &thread.process;
+                process
+                    .signals
+                    .forget_taken(&self.supervisor.threads, process.pid, set);
             }
         }
         let Some(signal) = i32::try_from(signal).ok().filter(|n| (1..=64).contains(n)) else {
             return Ok(true);
         };
-        match signals::take_incoming(&thread.process, thread.tid, signal) {
+        match thread.process.signals.take_details(thread.tid, signal) {
             Some(info) if at != 0 => {
                 // Ignore the error: the kernel could write there a moment ago.
                 let _ = thread.memory().write(at, &info);
             }
-            None if thread.process.holds(signal) => {
+            None if thread.process.signals.holds(signal) => {
                 let received = Received::Waited { at, rest };
                 take_at_home(&self.supervisor, Arc::clone(thread), signal, received);
                 return Ok(false);
@@ -252,7 +217,7 @@ impl Tracer {
             }
             (Received::Delivered(_), None) => {
                 // There is no signal: the thread continues what it was doing.
-                self.end_suspension(&thread)?;
+                self.suspensions.end(outer)?;
                 self.resume(outer, Resume::Run)
             }
             (Received::Waited { at, rest }, info) => {
@@ -270,8 +235,7 @@ impl Tracer {
     }
 
     pub(crate) fn sent_by_home(&mut self, pid: i32, tid: i32, seq: u64, sent: Sent) {
-        self.sent.insert(pid, seq);
-        self.waiting.entry(pid).or_default().push((tid, sent));
+        self.from_home.add(pid, tid, seq, sent);
         if self
             .bodies
             .get(&pid)
@@ -282,30 +246,25 @@ impl Tracer {
             return;
         }
         let process = self.process(pid);
-        let Some(process) = process.filter(|process| !process.silent.load(Ordering::SeqCst)) else {
+        let Some(process) = process.filter(|process| !process.migration.is_superseded()) else {
             // The body is about to be made.
             return;
         };
-        let mut executing = lock(&process.executing);
-        if executing.threads > 0 {
-            executing.is_awaited = true;
-            // Report the signal now: the result of the call must not wait for it.
-            return process.signal_sent(seq);
-        }
-        self.deliver_waiting(&process);
+        process
+            .signals
+            .deliver_or_defer(seq, || self.deliver_waiting(&process));
     }
 
     /// Keeps the signals that a body has not received for the next program of its process.
     pub(crate) fn take_back_signals(&mut self, process: &Process) {
-        let left = std::mem::take(&mut *lock(&process.incoming));
-        let waiting = self.waiting.entry(process.pid).or_default();
-        waiting.splice(..0, left.into_iter().map(|i| (0, Sent::Signal(i.info))));
+        self.from_home
+            .put_back(process.pid, process.signals.take_undelivered());
     }
 
     /// Returns them to home, where that program runs.
     pub(crate) fn return_signals(&mut self, process: &Process) {
         self.take_back_signals(process);
-        for (_, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
+        for (_, sent) in self.from_home.take(process.pid) {
             if let Sent::Signal(_) = sent {
                 let (pid, signal) = (process.pid, sent.signal());
                 self.tell(&ToHome::Undelivered { pid, signal });
@@ -315,15 +274,54 @@ impl Tracer {
 
     /// Sends into the body the signals that home has sent for the process.
     pub(crate) fn deliver_waiting(&mut self, process: &Arc<Process>) {
-        for (tid, sent) in self.waiting.remove(&process.pid).unwrap_or_default() {
+        for (tid, sent) in self.from_home.take(process.pid) {
             if (1..=64).contains(&sent.signal()) {
                 signals::inject_from_home(&self.supervisor, process, tid, &sent);
             }
         }
-        if let Some(seq) = self.sent.get(&process.pid) {
-            process.signal_sent(*seq);
+        if let Some(number) = self.from_home.last_number(process.pid) {
+            process.signals.wakeups.note_sent(number);
         }
     }
+}
+
+/// A handler ends the call that was answered with a restart code. The next call may be interrupted early again.
+fn end_call(thread: &Thread) {
+    // With other results the call is made after the handler.
+    const ENDED: [i64; 3] = [ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK];
+    let is_over = |regs: Registers| regs.orig_rax as i64 >= 0 && ENDED.contains(&(regs.rax as i64));
+    // ESRCH: the delivery fails too.
+    thread
+        .call
+        .end_for_handler(|| thread.outer.registers().is_ok_and(is_over));
+}
+
+/// Undoes the interruption of a forwarded call that no worker had received yet: the signal came
+/// before the call. A call that had begun before a migration counts as interrupted all the same.
+pub(super) fn undo_early_interruption(thread: &Thread) -> Result<()> {
+    let outer = thread.outer;
+    let mut regs = outer.registers()?;
+    let begun = thread.call.begun();
+    if let Some(regs) = begun.and_then(|call| call.interrupted(regs)) {
+        return outer.set_registers(&regs);
+    }
+    if regs.rax as i64 != ERESTARTSYS || (regs.orig_rax as i64) < 0 || thread.call.is_restarting() {
+        return Ok(());
+    }
+    // Of the calls that are executed here only waits on futexes have this result natively.
+    let waits = |row: &Row| match row.name {
+        "futex" => matches!(
+            regs.rsi as i32 & libc::FUTEX_CMD_MASK,
+            libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET
+        ),
+        name => name.starts_with("futex_wait"),
+    };
+    if row(regs.orig_rax as u32).is_none_or(waits) {
+        return Ok(());
+    }
+    let nr = regs.orig_rax;
+    rewind(&mut regs, nr);
+    outer.set_registers(&regs)
 }
 
 /// Returns the forwarded call in which stopped thread `outer` has been waiting.
@@ -339,7 +337,7 @@ enum Origin {
     /// The runtime has sent it: these are the original details.
     Sent(ptrace::SignalInfo),
     /// The runtime has sent it as notification of a signal that is pending at home.
-    Word,
+    Notice,
 }
 
 fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
@@ -348,11 +346,11 @@ fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
         return Ok(Origin::Here);
     }
     // Signals of the runtime come from outside the namespace, which shows as pid 0.
-    let sent = (info.sender() == 0).then(|| signals::take_incoming(process, thread.tid, signal));
+    let sent = (info.sender() == 0).then(|| process.signals.take_details(thread.tid, signal));
     Ok(match sent.flatten() {
         Some(info) => Origin::Sent(info),
         // The guest may also have sent it itself, before such signals stayed pending at home.
-        None if process.holds(signal) => Origin::Word,
+        None if process.signals.holds(signal) => Origin::Notice,
         None => Origin::Here,
     })
 }
@@ -360,7 +358,7 @@ fn origin(thread: &Thread, signal: i32) -> Result<Origin> {
 /// Whether the details of a signal at address `at` are those of a stranger's.
 fn is_from_outside_at(thread: &Thread, at: u64) -> bool {
     let mut info = [0; 128];
-    thread.memory().read(at, &mut info).is_ok() && strangers::is_from_outside(&info)
+    thread.memory().read(at, &mut info).is_ok() && signals::is_from_outside(&info)
 }
 
 /// Has a thread repeat the sigtimedwait that it has just returned from.

@@ -8,7 +8,7 @@ use sys::ptrace::Registers;
 use super::inbox::{Checked, Order};
 use super::resume::Resume;
 use super::{Result, Tracer};
-use crate::forwarding::remote_call::Worker;
+use crate::forwarding::worker::Worker;
 use crate::guest::{HostTid, Thread};
 
 /// Asks home about a call, given by its number and arguments. `None`: the thread is gone.
@@ -41,7 +41,7 @@ impl Tracer {
         if thread.process.is_leaving() {
             return self.repeat_call(outer, regs);
         }
-        let started = self.supervisor.observed.then(Instant::now);
+        let started = self.supervisor.settings.times_calls.then(Instant::now);
         let (supervisor, thread) = (Arc::clone(&self.supervisor), Arc::clone(thread));
         self.supervisor.helpers.run(Box::new(move || {
             let mut worker = Worker::new(Arc::clone(&supervisor));

@@ -20,7 +20,7 @@ impl Tracer {
                 Task::Attach(attachment) => {
                     segments::attach(thread, attachment)?;
                     // Home counts who has a segment attached.
-                    self.supervisor.tell_unused_objects();
+                    self.supervisor.shared_memory.tell_unused();
                     true
                 }
                 Task::Remap(change) => {
@@ -33,7 +33,7 @@ impl Tracer {
                     self.watch_writes(thread.outer, &thread.process);
                     true
                 }
-                // `mind_suspension` takes it, after all others.
+                // `Suspensions::check` takes it, after all others.
                 Task::Suspend(_) => true,
             };
             if !goes_on {

@@ -11,16 +11,16 @@
 //! The body stays stopped until home has answered, and home starts the process only when it has the
 //! whole image. So the process runs in at most one place.
 
-pub(crate) mod crash;
+mod capture;
+mod crash;
 pub(crate) mod precopy;
 pub(crate) mod refused_instruction;
 pub(crate) mod requests;
-pub(crate) mod send;
+mod send;
 pub(crate) mod snapshots;
-pub(crate) mod stop_threads;
+mod stop_threads;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls;
@@ -28,16 +28,13 @@ use image::interrupted_calls::wait_start;
 use protocol::messages::control::{Before, BodyId, ToHome};
 use reasons::Reason;
 use sys::process::has_lost_leader;
-use sys::thread::lock;
 
 use super::body::{Body, Recall};
-use super::clone::orphans::ORPHANS_LOOK;
 use super::signal_delivery::begun_call;
-use super::signal_delivery::suspension::SUSPENDED_LOOK;
 use super::{Tracer, is_executed_here};
-use crate::guest::phase::Phase;
 use crate::guest::{Process, Thread};
 use crate::migration::page_stage::Stage;
+use crate::migration::phase::Phase;
 use crate::migration::postcopy;
 
 /// Longest time until all threads of a process have stopped. The parent of a vfork stops only when
@@ -54,8 +51,8 @@ impl Tracer {
         // given back.
         let shared = |other: &&Arc<Process>| {
             other.pid != process.pid
-                && !other.borrows_memory
-                && Arc::ptr_eq(&other.memory_shared, &process.memory_shared)
+                && !other.memory.is_borrowed()
+                && other.memory.is_same_as(&process.memory)
         };
         let other = self.processes().find(shared)?;
         Some(Reason::MemoryOf(other.pid))
@@ -76,7 +73,7 @@ impl Tracer {
         }
         let process = Arc::clone(&body.process);
         let refusal = match () {
-            () if self.frozen.contains_key(&process.body) => Some(Reason::Stopped),
+            () if self.frozen.has(process.body) => Some(Reason::Stopped),
             () if has_lost_leader(process.outer.raw()) => Some(Reason::LostLeader),
             () => self.present_obstacle(&process),
         };
@@ -84,7 +81,7 @@ impl Tracer {
             self.refuse_recall(process.body, recall.number, &refusal);
             return self.give_up(&[pid], &refusal);
         }
-        if process.pages.are(Stage::Here) {
+        if process.memory.pages().are(Stage::Here) {
             self.stop_threads(&process, recall);
         } else if let Some(body) = self.bodies.get_mut(&pid) {
             body.next_recall = Some(recall);
@@ -119,16 +116,15 @@ impl Tracer {
         let departure = &mut body.departure;
         (departure.recall, departure.since, departure.waits) =
             (recall, Some(Instant::now()), waits);
-        process.changed();
-        if let Some(apart) = process.apart() {
+        process.disturb();
+        if let Some(apart) = process.memory.apart() {
             apart.coherence.wake();
         }
         for request in std::mem::take(&mut departure.requests) {
             self.grant(process.pid, request.waiter);
         }
         for thread in threads {
-            let request = lock(&thread.state).request;
-            if let Some(request) = request {
+            if let Some(request) = thread.call.request() {
                 let tid = thread.tid;
                 self.tell(&ToHome::Interrupt { tid, request });
             }
@@ -168,13 +164,11 @@ impl Tracer {
     }
 
     /// Time until the next check for threads that do not stop; `None`: there is nothing to check.
-    pub(crate) fn timeout(&self) -> Option<Duration> {
+    pub(crate) fn stopping_timeout(&self) -> Option<Duration> {
         let next = self.stopping().map(|body| match lacks_leader(body) {
             true => LEADER_LOOK,
             false => STILL_TIMEOUT / 4,
         });
-        let next = next.chain((!self.early.is_empty()).then_some(ORPHANS_LOOK));
-        let next = next.chain((!self.suspended.is_empty()).then_some(SUSPENDED_LOOK));
         next.min()
     }
 
@@ -246,7 +240,7 @@ impl Tracer {
             body.end_precopy();
             return self.remain(pid, &refusal);
         }
-        body.process.silent.store(true, Ordering::SeqCst);
+        body.process.migration.supersede();
         match body.enter(Phase::Retired).follows {
             // The body stays stopped until its remaining pages have been sent.
             Some((number, later)) => {
@@ -264,7 +258,7 @@ impl Tracer {
             return;
         };
         let (process, was_sent) = (Arc::clone(&body.process), body.phase() == Phase::Sent);
-        process.is_owed_signal.store(false, Ordering::SeqCst);
+        process.signals.forget_owed();
         let departure = body.enter(Phase::Running);
         if departure.needs_home && refusal.is_lasting() {
             body.refusal = Some(refusal.clone());
@@ -277,11 +271,11 @@ impl Tracer {
         }
         for (outer, wait) in departure.held {
             if let Some(thread) = self.thread(outer) {
-                lock(&thread.state).begun = begun_call(outer);
                 // Home receives the rest of a call, as from a thread that has just arrived.
-                lock(&thread.state).arrived = wait.filter(|call| {
+                let rest = wait.filter(|call| {
                     !is_executed_here(call.nr) && interrupted_calls::is_next(outer.raw(), call)
                 });
+                thread.call.resume(begun_call(outer), rest);
             }
             let resumed = self.resume_call(outer, wait);
             self.check(outer, "resume it", resumed);

@@ -2,47 +2,55 @@
 //! bodies are made.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use image::capacity;
-use image::deputy::CHILD_FLAGS;
 use image::postcopy::fault_handler::Filler;
 use image::precopy::Areas;
 use image::process_state::clocks::Clocks;
-use image::process_state::cpu_time::{CpuTime, TICK_NS};
 use image::process_state::guard_pages;
-use image::process_state::memory_locks::{Held, Unheld};
-use image::process_state::{shared_memory, vdso};
+use image::process_state::memory_locks::Held;
+use image::process_state::shared_memory;
 use image::restore::body::{self, Body, Ground, Shipment};
 use image::restore::init::BODY_OPTIONS;
 use image::restore::precopy_target;
-use image::schema::{Backing, Mapping, READ_ONLY, SignalAction};
 use image::{Image, ImageError};
 use paging::precopy::Incoming;
 use protocol::messages::control::{BodyId, ToHome};
 use reasons::Reason;
 use sys::ptrace;
-use sys::thread::lock;
-use vfs::client::Caller;
+use sys::userfault::Userfault;
+use vfs::client::{Caller, Isolation, SignalCount};
 
 use super::arrivals::{Admission, PrecopyTarget};
 use super::filters::Kind;
-use super::inbox::Arrival;
+use super::inbox::Order;
 use super::signal_delivery::begun_call;
 use super::{Tracer, is_executed_here};
 use crate::dispatch;
+use crate::dispatch::workers::Pool;
+use crate::files::news;
+use crate::files::process::ProcessFiles;
 use crate::forwarding::round_trip;
-use crate::forwarding::workers::Pool;
-use crate::guest::{Disposition, Dispositions, HostTid, Process, Thread};
-use crate::guest_memory::Common;
-use crate::migration::page_stage::Pages;
+use crate::guest::{Arrived, HostTid, Process, ProcessCpuTime, Thread};
+use crate::guest_memory::process::ProcessMemory;
+use crate::migration::arrival::Arrival;
+use crate::migration::phase::Phase;
 use crate::migration::postcopy;
 
 /// Longest time that a body waits until its clocks are right: more than any measurement is wrong, unless home
 /// says nonsense.
 const EARLY_MAX: Duration = Duration::from_secs(20);
+
+/// A body that has yet to run its first instruction.
+pub(crate) struct Made {
+    image: Image,
+    /// In the order of the image's.
+    threads: Vec<HostTid>,
+    /// Reports the faults on pages that come later.
+    userfault: Option<Userfault>,
+}
 
 impl Tracer {
     /// A program has arrived: its body is made now, or once the old body has ended.
@@ -51,9 +59,9 @@ impl Tracer {
         let pid = arrival.image.pid;
         match self.process(pid) {
             Some(old) => {
-                old.silent.store(true, SeqCst);
+                old.migration.supersede();
                 // The signals of a body that has migrated have left with its image.
-                if !old.is_captured() {
+                if !old.migration.is_captured() {
                     self.take_back_signals(&old);
                 }
                 self.arrivals.replace(old.outer, arrival);
@@ -132,7 +140,7 @@ impl Tracer {
             return self.cannot_make(&ids, &Reason::TooManyThreads);
         }
         let images = all.iter().map(|arrival| &arrival.image);
-        let at_home = |number| self.supervisor.object_file(number);
+        let at_home = |number| self.supervisor.shared_memory.file(number);
         let objects = match shared_memory::make(images, at_home) {
             Ok(objects) => objects,
             Err(error) => {
@@ -142,11 +150,11 @@ impl Tracer {
         };
         let mut made = Vec::new();
         for mut arrival in all {
-            let placed = match &self.supervisor.vdso {
+            let placed = match &self.supervisor.settings.vdso {
                 Some(vdso) => vdso.put_in(&mut arrival.image, &mut arrival.files),
                 None => Ok(()),
             };
-            if !self.supervisor.guard_pages.here {
+            if !self.supervisor.settings.guard_pages.here {
                 guard_pages::replace(&mut arrival.image);
             }
             arrival.files.extend(objects.of(&arrival.image));
@@ -167,7 +175,7 @@ impl Tracer {
 
     fn cannot_make(&self, bodies: &[BodyId], reason: &Reason) {
         for body in bodies {
-            self.supervisor.objects.end_mapping(body.pid);
+            self.supervisor.shared_memory.objects.end_mapping(body.pid);
             self.supervisor.home.tell_cannot(*body, reason.clone());
         }
     }
@@ -190,14 +198,14 @@ impl Tracer {
             filter: self
                 .filters
                 .of(Kind {
-                    counts: counts(arrival),
+                    counts: ProcessCpuTime::needs_tracing(image),
                     holds_locks: locks.future,
-                    has_high: arrival.has_high,
+                    has_high: arrival.header.has_high_descriptors,
                     is_apart: arrival.is_apart,
                 })
                 .map_err(ImageError::Refused)?,
-            is_traced: self.supervisor.traces_calls,
-            userfaults: self.supervisor.userfaults.as_ref(),
+            is_traced: self.supervisor.settings.traces_calls,
+            userfaults: self.supervisor.settings.userfaults.as_ref(),
             locks,
         };
         let shipment = Shipment {
@@ -205,7 +213,7 @@ impl Tracer {
             pages: &arrival.pages,
             files: &arrival.files,
         };
-        let prepared = match arrival.template {
+        let prepared = match arrival.header.template {
             Some(number) => {
                 // A pre-copy that has brought nothing of use.
                 if let Some((unused, _)) = prepared {
@@ -224,7 +232,7 @@ impl Tracer {
         if departure == 0 && !self.bodies.is_empty() {
             return Ok(());
         }
-        let ahead = lock(&self.supervisor.clocks).ahead(self.init.clocks());
+        let ahead = self.supervisor.clocks.ahead(self.init.clocks());
         let ahead = ahead.ok_or(ImageError::Refused(
             "home has not sent its clock offsets".into(),
         ))?;
@@ -240,139 +248,118 @@ impl Tracer {
         Held::of(image, lockable_bytes)
     }
 
-    /// Starts a body.
-    fn begin(&mut self, arrival: Arrival, body: Body) {
-        let (counts, id) = (counts(&arrival), arrival.body());
-        let Arrival {
-            mut image,
-            links,
-            seen,
-            has_high,
-            is_apart,
-            granted,
-            program,
-            ..
-        } = arrival;
-        let (pid, leader) = (image.pid, HostTid::from_kernel(body.pid));
+    /// Registers a body, and starts it as soon as its clocks show what the process has seen. They may be early in a body that was
+    /// made before the process stopped.
+    fn begin(&mut self, mut arrival: Arrival, body: Body) {
         // An error means that the body has ended.
         let ahead = Clocks::ahead_in(body.pid).unwrap_or_default();
-        image.shift_waits(-ahead.monotonic_ns);
-        // Wait until the clocks show what the process has seen: they may be early in a body that was made
-        // before the process stopped.
-        std::thread::sleep((Clocks::now() + ahead).behind(seen).min(EARLY_MAX));
+        arrival.image.shift_waits(-ahead.monotonic_ns);
+        let supervisor = Arc::clone(&self.supervisor);
         let pool = Pool::new(
             body.listener,
-            &self.supervisor.workers,
-            dispatch::workers(&self.supervisor),
+            &supervisor.workers,
+            dispatch::workers(&supervisor),
         );
-        let mut process = Process::new(
-            id,
-            leader,
-            Arc::clone(&pool),
-            dispositions(&image.actions),
-            Arc::new(Common::new(
-                self.supervisor.coherence().filter(|_| is_apart),
-            )),
-            self.supervisor.stats,
+        let process = self.add_process(&mut arrival, HostTid::from_kernel(body.pid), pool);
+        let threads = Vec::from_iter(
+            body.threads
+                .iter()
+                .map(|(outer, _)| HostTid::from_kernel(*outer)),
         );
-        if let Some(apart) = process.apart() {
-            let is_read_only = |m: &&Mapping| matches!(m.backing, Backing::Shared { object, .. } if image.shared[object as usize] & READ_ONLY != 0);
-            lock(&apart.read_only).extend(
-                image
-                    .mappings
-                    .iter()
-                    .filter(is_read_only)
-                    .map(|m| m.start..m.end),
-            );
+        let (id, image) = (process.body, arrival.image);
+        for ((link, saved), outer) in arrival.links.into_iter().zip(&image.threads).zip(&threads) {
+            supervisor.cpus.arrive(image.placement, saved.tid, *outer);
+            let mut thread = Thread::new(saved.tid, *outer, Arc::clone(&process), link);
+            if ProcessCpuTime::needs_tracing(&image) {
+                thread.spent = saved.spent;
+            }
+            let rest = saved.unfinished.filter(|call| !is_executed_here(call.nr));
+            thread.call.resume(begun_call(*outer), rest);
+            supervisor.threads.add(&Arc::new(thread));
+            process.pool.join();
+            if arrival.is_apart {
+                let set = ptrace::set_options(outer.raw(), BODY_OPTIONS | ptrace::options::EXIT);
+                self.check(*outer, "watch for its end", set);
+            }
         }
-        process.held = image.held.into();
-        process.lock_right = image.lock_right;
-        process.filters = std::mem::take(&mut image.filters).into();
-        process.unheld_locks = Unheld::of(&image, self.held_locks(&image));
-        let has_policies = image.mappings.iter().any(|m| m.policy.is_some());
-        let common = &process.memory_shared;
-        common.has_policies.store(has_policies, SeqCst);
-        common.has_keys.store(!image.keys.are_none(), SeqCst);
-        let spent = |spent: CpuTime| match counts {
-            true => spent,
-            false => CpuTime::default(),
+        let made = Made {
+            image,
+            threads,
+            userfault: body.userfault,
         };
-        process.spent = spent(image.spent);
-        process.is_counted = counts;
-        process.is_guarded = has_high.into();
-        process.vdso = vdso::place(&image);
-        if image.departure != 0 {
-            process.pages = Arc::new(Pages::coming());
+        let early = (Clocks::now() + ahead).behind(arrival.seen).min(EARLY_MAX);
+        if early.is_zero() {
+            return self.start(id, made);
         }
-        process.has_threads = (links.len() > 1).into();
-        let delegations = &self.supervisor.delegations;
-        crate::news::add();
+        self.supervisor.helpers.run(Box::new(move || {
+            std::thread::sleep(early);
+            let made = Box::new(made);
+            supervisor.inbox.send(Order::Start { body: id, made });
+        }));
+    }
+
+    /// Registers the process of a new body, whose leader is `outer`.
+    fn add_process(
+        &mut self,
+        arrival: &mut Arrival,
+        outer: HostTid,
+        pool: Arc<Pool>,
+    ) -> Arc<Process> {
+        let (supervisor, image, header) = (&self.supervisor, &arrival.image, &arrival.header);
+        news::add();
+        let delegations = &supervisor.files.delegations;
         let caller = Caller {
-            signals: None,
             table: 0,
             now: delegations.now(),
             rtt: round_trip::time(),
             may_write: false,
-            epoch: Some(0),
+            isolation: Isolation::Alone(SignalCount(0)),
         };
-        process.table = delegations.with(|client| client.arrive(&caller, pid, granted, program));
-        let process = Arc::new(process);
-        self.bodies.insert(pid, super::Body::new(&process));
-        for (index, link) in links.into_iter().enumerate() {
-            let (outer, tid) = body.threads[index];
-            let outer = HostTid::from_kernel(outer);
-            self.supervisor.cpus.arrive(image.placement, tid, outer);
-            let mut thread = Thread::new(tid, outer, Arc::clone(&process), link);
-            thread.spent = spent(image.threads[index].spent);
-            let unfinished = image.threads[index].unfinished;
-            lock(&thread.state).arrived = unfinished.filter(|call| !is_executed_here(call.nr));
-            lock(&thread.state).begun = begun_call(outer);
-            self.supervisor.threads.add(&Arc::new(thread));
-            pool.join();
-            if is_apart {
-                // ESRCH: it has ended.
-                let _ = ptrace::set_options(outer.raw(), BODY_OPTIONS | ptrace::options::EXIT);
-            }
-        }
-        if !self.watch_paged(leader, &process, None) {
+        let granted = std::mem::take(&mut arrival.granted);
+        let table =
+            delegations.with(|client| client.arrive(&caller, image.pid, granted, header.program));
+        let coherence = supervisor
+            .shared_memory
+            .coherence()
+            .filter(|_| arrival.is_apart);
+        let arrived = Arrived {
+            outer,
+            pool,
+            memory: ProcessMemory::arrive(image, self.held_locks(image), coherence),
+            files: ProcessFiles::new(table, header.has_high_descriptors),
+            keeps_statistics: supervisor.settings.stats,
+        };
+        let process = Arc::new(Process::arrive(image, arrived));
+        self.bodies.insert(image.pid, super::Body::new(&process));
+        process
+    }
+
+    /// Lets a registered body run.
+    pub(super) fn start(&mut self, body: BodyId, made: Made) {
+        let Made {
+            image,
+            threads,
+            userfault,
+        } = made;
+        let is_whole = |process: &Arc<Process>| process.migration.phase() != Phase::Retired;
+        let Some(process) = self.process(body.pid).filter(is_whole) else {
+            return;
+        };
+        if !self.watch_paged(process.outer, &process, None) {
             return;
         }
         self.deliver_waiting(&process);
-        self.tell(&ToHome::Running { body: id });
+        self.tell(&ToHome::Running { body });
         protocol::fault_injection::crash_point("running");
         // Serve page faults first: shortening a call may access memory that has not arrived.
         if image.departure != 0 {
-            let filler = body.userfault.map(|u| Filler::new(u, &image, body.pid));
+            let filler = userfault.map(|faults| Filler::new(faults, &image, process.outer.raw()));
             postcopy::start(&self.supervisor, &process, image.departure, filler);
         }
-        for ((outer, _), thread) in body.threads.into_iter().zip(&image.threads) {
+        for (outer, thread) in threads.into_iter().zip(&image.threads) {
             // Forwarded calls are shortened when they are notified.
-            let outer = HostTid::from_kernel(outer);
             let resumed = self.resume_call(outer, thread.unfinished);
             self.check(outer, "start it", resumed);
         }
-    }
-}
-
-/// Whether reads of CPU time must be traced. Right after an execve the program has used less than a
-/// tick at home, which it cannot notice.
-fn counts(arrival: &Arrival) -> bool {
-    arrival.image.departure != 0 || arrival.image.spent.total_ns() >= TICK_NS
-}
-
-fn dispositions(actions: &[SignalAction]) -> Dispositions {
-    let mut of = [Disposition::Default; 65];
-    for action in actions {
-        of[action.signal.clamp(0, 64) as usize] = match action.action[0] {
-            0 => Disposition::Default,
-            1 => Disposition::Ignored,
-            _ => Disposition::Handled,
-        };
-    }
-    // The deputy has the same flags.
-    let of_children = actions.iter().find(|a| a.signal == libc::SIGCHLD);
-    Dispositions {
-        of,
-        child_flags: of_children.map_or(0, |a| a.action[1] & CHILD_FLAGS),
     }
 }

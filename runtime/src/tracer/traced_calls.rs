@@ -7,13 +7,12 @@ use image::inject::{finish_call, finish_from_nowhere};
 use sys::errno::RESTARTS;
 use sys::ptrace::{Registers, SignalFields};
 use sys::seccomp::Notification;
-use sys::thread::lock;
 
 use super::resume::Resume;
 use super::{Result, Tracer};
+use crate::call::responder::Responder;
 use crate::dispatch;
-use crate::forwarding::remote_call::Worker;
-use crate::forwarding::responder::Responder;
+use crate::forwarding::worker::Worker;
 use crate::guest::{HostTid, Thread};
 
 /// The `si_code` of a stop by a filter.
@@ -38,7 +37,7 @@ impl Tracer {
         let Some(thread) = self.thread(outer).filter(|_| is_waiting) else {
             return Ok(());
         };
-        let has_file = lock(&thread.state).lent.is_some();
+        let has_file = thread.mapping.lent().is_some();
         let restarts = result.is_some_and(|result| RESTARTS.contains(&result));
         let regs = match result {
             None if has_file => finish_from_nowhere(outer.raw())?,
@@ -63,9 +62,8 @@ impl Tracer {
                 finish_call(outer.raw()).map(|_| regs)?
             }
         };
-        let mut state = lock(&thread.state);
-        (state.lent, state.installed) = (None, None);
-        drop(state);
+        thread.mapping.lend(None);
+        thread.mapping.take_installed();
         outer.set_registers(&regs)?;
         self.shortenings.stopped(outer.raw())?;
         if restarts {

@@ -15,6 +15,9 @@ impl Tracer {
             |error: &ImageError| tracing::debug!("no watch for process {}: {error}", process.pid);
         let watch = |loan| dirty_tracker::watch(process.outer.raw(), outer.raw(), loan);
         let make = || loan(outer, true).and_then(watch).inspect_err(log).ok();
-        self.supervisor.objects.watch(process.outer, make);
+        self.supervisor
+            .shared_memory
+            .objects
+            .watch(process.outer, make);
     }
 }

@@ -11,6 +11,7 @@ use image::checkpoint::file::{MAGIC, PREFIX_BYTES};
 use image::checkpoint::schema::Checkpoint;
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use node::api::{daemon, job};
+use protocol::Fixed;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::messages::{
     batch, coherence, control, file_parts, hello, map_query, pages, pipes, procfs, shared_objects,
@@ -19,7 +20,7 @@ use protocol::messages::{
 use protocol::transport::{compression, frame};
 use syscalls::wire::WireCall;
 use vfs::call::{Call, Command, Query};
-use vfs::client::{Caller, Options};
+use vfs::client::{Caller, Isolation, Options, SignalCount};
 use vfs::messages::{Ask, Granted, Op, Update, Want};
 
 /// The first byte of an input chooses among these.
@@ -115,12 +116,11 @@ fn updates(bytes: &[u8]) {
     });
     client.apply(1, batch::decode::<Update>(rest).unwrap_or_default());
     let mut caller = Caller {
-        signals: Some(0),
         table: 0,
         now: Duration::ZERO,
         rtt: Duration::ZERO,
         may_write: true,
-        epoch: Some(0),
+        isolation: Isolation::Alone(SignalCount(0)),
     };
     caller.table = client.arrive(&caller, 1, granted, None);
     for path in ["/", "/a", "a/../b"] {

@@ -7,9 +7,10 @@
 
 use libc::*;
 use protocol::messages::batch;
+use protocol::messages::calls::{MapFlags, MapRequest};
 use protocol::messages::control::{self, ToHome, ToHost};
 use protocol::messages::supervisor_setup::RuntimeSetup;
-use protocol::{DESCRIBES_SEGMENT, Kind, Lane, Secret};
+use protocol::{Fixed, Kind, Lane, Secret};
 use syscalls::{GuestMemory, Marshalled};
 use vfs::messages::{Ask, DeputyCall, Need, Op, Update, Want};
 
@@ -121,10 +122,12 @@ impl Host {
         ) == 0
     }
 
-    fn describes(&mut self, number: i64, flags: u8) -> bool {
-        let payload = [&(number as i32).to_le_bytes()[..], &[flags]].concat();
-        self.ask(Kind::DescribeFile, &payload, Kind::FileDescribed)
-            .starts_with(&[0; 4])
+    fn describes(&mut self, number: i64, flags: MapFlags) -> bool {
+        let (source, mut payload) = ((number as i32).into(), Vec::new());
+        MapRequest { source, flags }.encode(&mut payload);
+        let answer = self.ask(Kind::DescribeFile, &payload, Kind::FileDescribed);
+        // Only a refusal is nothing but an errno.
+        !answer.is_empty() && !matches!(control::decode::<Result<(), i32>>(&answer), Ok(Err(_)))
     }
 
     /// Asks for delegations of these `paths`, the last of which is allowed, and for the content of any file. Returns the paths
@@ -355,12 +358,12 @@ fn main() {
             "abstract",
             host.connects((AF_UNIX, SOCK_STREAM), format!("\0{socket}").as_bytes()),
         ),
-        ("segment", host.describes(segment, DESCRIBES_SEGMENT)),
+        ("segment", host.describes(segment, MapFlags::SEGMENT)),
         (
             "mapping",
-            host.describes(unopened, 4) || {
+            host.describes(unopened, MapFlags::ANYWAY) || {
                 let fd = host.open(&secret, O_RDONLY);
-                host.describes(fd, 4)
+                host.describes(fd, MapFlags::ANYWAY)
             },
         ),
     ];

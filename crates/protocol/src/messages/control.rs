@@ -28,20 +28,6 @@ pub const BUCKETS_MAX: usize = 4096;
 /// Size of the kernel's `siginfo_t` in bytes.
 pub const SIGINFO_BYTES: usize = 128;
 
-/// Flag in an answer's signal number: while the process is being recalled, home holds back another
-/// pending signal. Natively the process would have taken it before the call returned.
-pub const MORE_SIGNALS: u64 = 1 << 63;
-
-/// Flag in the signal number of an image: the process may map paged objects, even if it has none yet.
-pub const RUNS_APART: u64 = 1 << 56;
-/// Flag in the signal number of an answer or an image: the process has high descriptors, or may
-/// soon have some.
-pub const HIGH_DESCRIPTORS: u64 = 1 << 62;
-/// In the same number: the call has opened a pipe by a path, such as `/dev/stdout`.
-pub const OPENED_PIPE: u64 = 1 << 61;
-/// In the same number: a stop of the deputy has ended a read below the low-water mark of its descriptor.
-pub const BELOW_LOW_WATER: u64 = 1 << 60;
-
 /// Signals that may wait at home until the body takes them, bit n-1 for signal n: not those that
 /// cannot be blocked, and those that stop and continue a process. A fault of the body itself never goes home.
 pub const HELD_MAX: u64 = {

@@ -5,14 +5,16 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-use crate::{Kind, LaneError, Secret, Sender};
+use crate::{Fixed, Kind, LaneError, Secret, Sender};
 
 /// Most bytes of a file in one answer.
 pub const PART_BYTES_MAX: u32 = 512 * 1024;
 
 /// A request for a part of a file. The answer is shorter where the file ends or cannot be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, Immutable)]
+#[repr(C, packed)]
 pub struct Part {
     /// Digest with which home has described the file.
     pub digest: [u8; 32],
@@ -61,31 +63,16 @@ impl Part {
         out.truncate(crate::PAYLOAD_START + bytes);
         sender.send_packed(Kind::FilePart, request)
     }
+}
 
-    /// Appends the payload.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.digest);
-        out.extend_from_slice(&self.offset.to_le_bytes());
-        out.extend_from_slice(&self.bytes.to_le_bytes());
-    }
+impl Fixed for Part {
+    const MALFORMED: &str = "no part of a file";
 
-    /// The reverse of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    /// The payload is malformed, or asks for too much.
-    pub fn decode(payload: &[u8]) -> Result<Part, LaneError> {
-        let part = || {
-            let (digest, rest) = payload.split_first_chunk()?;
-            let (offset, bytes) = rest.split_first_chunk()?;
-            Some(Part {
-                digest: *digest,
-                offset: u64::from_le_bytes(*offset),
-                bytes: u32::from_le_bytes(bytes.try_into().ok()?),
-            })
-        };
-        part()
-            .filter(|part| part.bytes <= PART_BYTES_MAX)
-            .ok_or(LaneError::Refused("no part of a file"))
+    fn decode(payload: &[u8]) -> Result<Part, LaneError> {
+        match Part::read_from_bytes(payload) {
+            Ok(part) if part.bytes <= PART_BYTES_MAX => Ok(part),
+            _ => Err(LaneError::Refused(Self::MALFORMED)),
+        }
     }
 }
 

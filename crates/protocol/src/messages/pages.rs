@@ -1,11 +1,14 @@
 //! Lanes for pages that travel apart from their image.
 
 use serde::{Deserialize, Serialize};
+use zerocopy::{FromBytes, Immutable, IntoBytes, TryFromBytes};
 
+use super::fixed::Fixed;
 use crate::error::LaneError;
 
 /// Which pages a lane is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, TryFromBytes, IntoBytes, Immutable)]
+#[repr(u8)]
 pub enum Which {
     /// All pages that follow the image, in order.
     All,
@@ -36,7 +39,8 @@ pub struct Plan {
 }
 
 /// First frame of a lane about pages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, TryFromBytes, IntoBytes, Immutable)]
+#[repr(C, packed)]
 pub struct Opening {
     /// The process.
     pub pid: i32,
@@ -47,52 +51,8 @@ pub struct Opening {
     pub which: Which,
 }
 
-impl Opening {
-    /// Wire form.
-    pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.pid.to_le_bytes());
-        out.extend_from_slice(&self.departure.to_le_bytes());
-        out.push(match self.which {
-            Which::All => 0,
-            Which::Wanted => 1,
-            Which::None => 2,
-            Which::Offered => 3,
-            Which::OfferedWanted => 4,
-            Which::Before => 5,
-            Which::OfferedBefore => 6,
-            Which::Template => 7,
-        });
-    }
-
-    /// Reads the wire form.
-    ///
-    /// # Errors
-    /// [`Refused`](LaneError::Refused): drop the lane it came on.
-    pub fn decode(payload: &[u8]) -> Result<Opening, LaneError> {
-        let refuse = LaneError::Refused("a malformed start of a page transfer");
-        let Some((pid, rest)) = payload.split_first_chunk::<4>() else {
-            return Err(refuse);
-        };
-        let Some((departure, [which])) = rest.split_first_chunk::<8>() else {
-            return Err(refuse);
-        };
-        let which = match which {
-            0 => Which::All,
-            1 => Which::Wanted,
-            2 => Which::None,
-            3 => Which::Offered,
-            4 => Which::OfferedWanted,
-            5 => Which::Before,
-            6 => Which::OfferedBefore,
-            7 => Which::Template,
-            _ => return Err(refuse),
-        };
-        Ok(Opening {
-            pid: i32::from_le_bytes(*pid),
-            departure: u64::from_le_bytes(*departure),
-            which,
-        })
-    }
+impl Fixed for Opening {
+    const MALFORMED: &str = "a malformed start of a page transfer";
 }
 
 /// Parts of a process's memory: first address and end of each.
@@ -102,7 +62,7 @@ impl Areas {
     /// Wire form.
     pub fn encode(areas: &[(u64, u64)], out: &mut Vec<u8>) {
         for (start, end) in areas {
-            out.extend_from_slice([*start, *end].map(u64::to_le_bytes).as_flattened());
+            out.extend_from_slice([*start, *end].as_bytes());
         }
     }
 
@@ -114,18 +74,17 @@ impl Areas {
         let (pairs, []) = payload.as_chunks::<16>() else {
             return Err(LaneError::Refused("malformed areas"));
         };
-        let areas = pairs.iter().filter_map(|pair| {
-            let ([start, end], []) = pair.as_chunks::<8>() else {
-                return None;
-            };
-            Some((u64::from_le_bytes(*start), u64::from_le_bytes(*end)))
-        });
-        Ok(areas.collect())
+        let area = |pair: &[u8; 16]| {
+            let [start, end]: [u64; 2] = zerocopy::transmute!(*pair);
+            (start, end)
+        };
+        Ok(pairs.iter().map(area).collect())
     }
 }
 
 /// Pages that a process misses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
 pub struct Wanted {
     /// Address where they come from.
     pub start: u64,
@@ -133,29 +92,8 @@ pub struct Wanted {
     pub bytes: u64,
 }
 
-impl Wanted {
-    /// Wire form.
-    pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(
-            [self.start, self.bytes]
-                .map(u64::to_le_bytes)
-                .as_flattened(),
-        );
-    }
-
-    /// Reads the wire form.
-    ///
-    /// # Errors
-    /// [`Refused`](LaneError::Refused): drop the lane it came on.
-    pub fn decode(payload: &[u8]) -> Result<Wanted, LaneError> {
-        let ([start, bytes], []) = payload.as_chunks::<8>() else {
-            return Err(LaneError::Refused("a malformed page request"));
-        };
-        Ok(Wanted {
-            start: u64::from_le_bytes(*start),
-            bytes: u64::from_le_bytes(*bytes),
-        })
-    }
+impl Fixed for Wanted {
+    const MALFORMED: &str = "a malformed page request";
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ pub enum Kind {
     /// Answer to [`AskBody`](Self::AskBody).
     BodyAnswer = 20,
     /// Host to home: part of the image of the bound process, which is to continue at home. The
-    /// first has two lengths in bytes: of the image, and of its pages, which follow in that order.
+    /// first is a [header](crate::messages::calls::ReturnHeader).
     Return = 24,
     /// Answer to [`Return`](Self::Return): the reason why the process cannot continue at home, in
     /// words; empty if it does.

@@ -94,7 +94,11 @@ impl FdTable {
         let (is_pipe, is_flushed) = self.description(fd).map(|of| (of.is_pipe, of.is_flushed))?;
         let cannot_fail = is_pipe || is_flushed || self.file(fd).is_some();
         if !(self.is_private_input(fd) || cannot_fail && self.is_redundant(shared, fd)) {
-            (is_pipe && caller.may_write && caller.epoch.is_some()).then_some(())?;
+            // Home could not undo the close of a pipe.
+            let may_defer = caller.may_write && shared.options.may_expose;
+            if !(is_pipe && may_defer && caller.isolation.if_alone().is_some()) {
+                return None;
+            }
             self.close_like_write(caller, fd);
             shared.log.hurry();
         }

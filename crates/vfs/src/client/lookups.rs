@@ -164,7 +164,7 @@ impl FdTable {
             },
         };
         let may_ask = match is_stale {
-            true => caller.signals.is_some(),
+            true => caller.isolation.heard().is_some(),
             false => shared.dentries.try_ask(missing, need, caller.now),
         };
         if !may_ask {

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use super::fd_table::FdTable;
-use super::{Answer, Caller};
+use super::{Answer, Caller, SignalCount};
 use crate::messages::{Ask, Probe, Probed};
 
 pub(super) struct Sample {
     answers: Vec<Probed>,
     taken: Duration,
-    epoch: Option<u64>,
+    signals: SignalCount,
 }
 
 /// Lifetime of an answer, besides the RTT: a program may poll.
@@ -34,22 +34,25 @@ impl FdTable {
                 self.meet(fd).is_no_terminal = true;
             }
         }
-        let (taken, epoch) = (caller.now, caller.epoch);
-        self.sample = (epoch.is_some() && !answers.is_empty()).then_some(Sample {
-            answers,
-            taken,
-            epoch,
-        });
+        let signals = caller.isolation.if_private();
+        self.sample = signals
+            .filter(|_| !answers.is_empty())
+            .map(|signals| Sample {
+                answers,
+                taken: caller.now,
+                signals,
+            });
     }
 
     pub(super) fn probe(&self, caller: &Caller, probe: Probe, room: u64) -> Result<Answer, Ask> {
+        let signals = caller.isolation.if_private();
         let sample = self.sample.as_ref().filter(|of| {
-            of.epoch == caller.epoch && caller.now < of.taken + term(probe) + caller.rtt
+            Some(of.signals) == signals && caller.now < of.taken + term(probe) + caller.rtt
         });
         let fits = |answer: &&Probed| answer.probe == probe && answer.data.len() as u64 <= room;
         let found = sample.and_then(|of| of.answers.iter().find(fits));
         let ask = Ask {
-            sample: sample.is_none() && caller.epoch.is_some(),
+            sample: sample.is_none() && signals.is_some(),
             ..Ask::default()
         };
         found

@@ -14,9 +14,8 @@ use crate::path::{self, Unresolved};
 impl FdTable {
     /// Counts a signal as information, and so a process's first call.
     pub(super) fn note_signals(&mut self, caller: &Caller) {
-        if std::mem::replace(&mut self.signals, caller.signals) != caller.signals
-            || caller.signals.is_none()
-        {
+        let heard = caller.isolation.heard();
+        if std::mem::replace(&mut self.heard, heard) != heard || heard.is_none() {
             self.informed_at = self.informed_at.max(caller.now);
         }
     }
@@ -30,7 +29,9 @@ impl FdTable {
     ) -> bool {
         let is_timely =
             |stamp| stamp >= self.informed_at && caller.now.saturating_sub(stamp) < term;
-        caller.signals.is_some() && stamp > shared.dentries.outdated && stamp.is_some_and(is_timely)
+        caller.isolation.heard().is_some()
+            && stamp > shared.dentries.outdated
+            && stamp.is_some_and(is_timely)
     }
 
     pub(super) fn may_use(&self, shared: &Shared, caller: &Caller, id: DelegationId) -> bool {
@@ -53,7 +54,7 @@ impl FdTable {
     /// Logs a new stamp, unless what home validates under the last one will serve this process for a while.
     pub(super) fn stamp(&self, shared: &mut Shared, caller: &Caller) {
         if let Some(term) = shared.dentries.shortest_term
-            && caller.signals.is_some()
+            && caller.isolation.heard().is_some()
             && !self.accepts(shared, caller, shared.dentries.stamp, term / 2)
         {
             shared.dentries.stamp = shared.dentries.stamp.max(Some(caller.now));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::descriptors::OFFSET_MAX;
 use super::fd_table::FdTable;
 use super::written::Exclusive;
-use super::{Answer, Caller, Client, TableId};
+use super::{Answer, Caller, Client, SignalCount, TableId};
 use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, PIPE_BUF};
 
 /// First and largest credit for a regular file. Each renewal is four times the last one.
@@ -59,7 +59,8 @@ pub(super) struct Stream {
     fd: i32,
     left: u64,
     until: Duration,
-    epoch: Option<u64>,
+    /// Those of the process when it got the credit, which the next signal ends.
+    signals: Option<SignalCount>,
     is_used: bool,
 }
 
@@ -70,7 +71,7 @@ impl Stream {
             fd,
             left,
             until,
-            epoch: caller.epoch,
+            signals: caller.isolation.if_alone(),
             is_used: false,
         }
     }
@@ -151,7 +152,8 @@ impl FdTable {
             return Err(Ask::default());
         }
         if let Some(stream) = &self.stream
-            && (stream.fd, stream.epoch, offset) == (fd, caller.epoch, None)
+            && let Some(signals) = caller.isolation.if_alone()
+            && (stream.fd, stream.signals, offset) == (fd, Some(signals), None)
             && bytes <= stream.left.min(STREAM_WRITE_MAX)
             && caller.now < stream.until
         {
@@ -187,7 +189,7 @@ impl FdTable {
             // A writer needs no offset.
             file.is_hot = false;
             file.credit = wanted.clamp(CREDIT_MIN, CREDIT_MAX);
-            file.streams = caller.epoch.is_some()
+            file.streams = caller.isolation.if_alone().is_some()
                 && bytes <= STREAM_WRITE_MAX
                 && self.meet(fd).misses >= STREAM_MISSES_MIN;
             ask.view = self.view.is_none();

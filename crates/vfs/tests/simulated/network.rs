@@ -10,6 +10,7 @@ use vfs::Server;
 use vfs::attrs::Format;
 use vfs::call::{Call, Query};
 use vfs::client::Answer;
+use vfs::client::{Isolation, NewsCount};
 use vfs::messages::Op;
 
 use super::disk::{Disk, Node, Tree};
@@ -48,7 +49,9 @@ pub(crate) fn run(seed: u64, steps: u32, is_told: bool) -> Result<usize, String>
                 host.known = ends.len();
                 match (is_told, random.random()) {
                     (true, true) => _ = host.client.inform(&host.caller, None),
-                    (true, false) => host.caller.signals = Some(step.into()),
+                    (true, false) => {
+                        host.caller.isolation = Isolation::SharedHere(NewsCount(step.into()))
+                    }
                     (false, _) => {}
                 }
             }

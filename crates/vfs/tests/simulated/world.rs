@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use syscalls::effects::Effect;
 use vfs::attrs::Format;
 use vfs::call::{Call, Command, Query, Target};
-use vfs::client::{Answer, Caller, Forwarded, Missing, Options, Ticket};
+use vfs::client::{Answer, Caller, Forwarded, Isolation, Missing, NewsCount, Options, Ticket};
 use vfs::messages::{
     Ask, DeputyCall, Descriptors, Granted, Locks, Need, Op, OpenFile, Opened, Update, View,
 };
@@ -187,12 +187,11 @@ pub(crate) fn host() -> Host {
         may_expose: true,
     });
     let mut caller = Caller {
-        signals: Some(0),
         table: 0,
         now: Duration::ZERO,
         rtt: RTT,
         may_write: true,
-        epoch: None,
+        isolation: Isolation::SharedHere(NewsCount(0)),
     };
     let granted = Granted {
         view: Some(View {

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use protocol::messages::calls::GONE;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::RankedGuard;
 use sys::window::Slot;
 
 use super::Server;
 use crate::inbox;
-use crate::process::deputy::{DeputyThread, GONE};
+use crate::process::deputy::DeputyThread;
 use crate::recovery::{Admission, Pending, Request};
 
 /// Interval at which a call that waits for a snapshot orders it again: its process may have been unable to stop.

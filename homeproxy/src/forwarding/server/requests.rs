@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use image::process_state::clocks::Clocks;
 use image::process_state::mapped_files::Mappable;
+use protocol::messages::calls::{FORKS_AT_HOME, GONE, MapRequest, VFORKS_AT_HOME};
 use protocol::messages::control;
-use protocol::{Frame, Kind};
+use protocol::messages::fixed::Number;
+use protocol::{Fixed, Frame, Kind};
 use reasons::Reason;
 use sys::thread::lock;
 use syscalls::wire::{LONG_WIRE_BYTES_MAX, WireCall};
@@ -24,12 +26,11 @@ use crate::inbox::{Order, Returned};
 use crate::lock_order::BIRTHS;
 use crate::migration::to_home::image_receiver::{Come, Coming};
 use crate::migration::to_host::image_sender;
-use crate::process::deputy::{DeputyThread, FORKS_AT_HOME, GONE, VFORKS_AT_HOME};
+use crate::process::deputy::DeputyThread;
 use crate::process::parts::{AtHome, Fate, Part};
 use crate::recovery::snapshot::Stored;
-use crate::signals::pending::last_signal;
 
-use super::{Server, begin_answer, bind, bound_thread};
+use super::{Server, bind, bound_thread, result_header};
 
 /// Longest time that a process stays stopped because the clocks of its host were faster than ours:
 /// a host gains that much in days.
@@ -151,8 +152,7 @@ impl Server<'_> {
 
     /// Waits until home has put in place what guests have written in shared files before.
     fn after_changes(&self, frame: &Frame<'_>) -> Result<(), End> {
-        let count = frame.payload.first_chunk::<8>();
-        let count = u64::from_le_bytes(*count.ok_or(End::Malformed("no count of changes"))?);
+        let count = Number::decode(frame.payload)?.get();
         while !self.host.objects.heard.wait(count) && !self.host.is_lost() {}
         Ok(())
     }
@@ -188,8 +188,7 @@ impl Server<'_> {
     ) -> Result<(), End> {
         self.meter.executed();
         self.put_after_recalls()?;
-        let signals = thread.map_or(0, |thread| last_signal(&self.job.deputies, thread));
-        begin_answer(&mut self.sender, result, signals);
+        result_header(self.job, thread, result).encode(self.sender.begin());
         Ok(self.sender.send(Kind::Result, frame.request)?)
     }
 
@@ -324,12 +323,9 @@ impl Server<'_> {
     }
 
     /// Describes the file behind a descriptor that the guest maps, or the System V segment that it
-    /// attaches. The answer is an errno and, if that is zero, what to do.
+    /// attaches. The answer is what to do, or an errno.
     fn describe(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
-        let malformed = End::Malformed("no descriptor to describe");
-        let [a, b, c, d, flags] = *<&[u8; 5]>::try_from(frame.payload).map_err(|_| malformed)?;
-        let described =
-            mappings::describe(self.job, thread, i32::from_le_bytes([a, b, c, d]), flags);
+        let described = mappings::describe(self.job, thread, MapRequest::decode(frame.payload)?);
         if matches!(described, Ok(Mappable::Shared { .. })) {
             // If it is too late, no host receives the answer.
             let recovery = thread.deputy.recovery();
@@ -339,14 +335,7 @@ impl Server<'_> {
             }
         }
         self.put_after_changes()?;
-        let out = self.sender.begin();
-        match described {
-            Ok(mappable) => {
-                out.extend_from_slice(&0i32.to_le_bytes());
-                control::encode(&mappable, out)?;
-            }
-            Err(errno) => out.extend_from_slice(&errno.to_le_bytes()),
-        }
+        control::encode(&described, self.sender.begin())?;
         Ok(self.sender.send(Kind::FileDescribed, frame.request)?)
     }
 

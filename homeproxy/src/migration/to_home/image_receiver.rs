@@ -5,6 +5,8 @@ use std::sync::Arc;
 use image::Image;
 use image::process_state::clocks::Clocks;
 use image::schema::{IMAGE_BYTES_MAX, PAGES_BYTES_MAX};
+use protocol::Fixed;
+use protocol::messages::calls::ReturnHeader;
 
 use crate::checkpoint::spool::Intake;
 
@@ -47,17 +49,9 @@ impl Coming {
     /// What is wrong with it: the lane is to be closed.
     pub(crate) fn add(&mut self, part: &[u8]) -> Result<Option<Come>, &'static str> {
         let Some([image_bytes, page_bytes]) = self.lengths else {
-            // A host that has not asked for home's clocks does not tell its own.
-            let (lengths, clocks) = part.split_at(part.len().min(16));
-            let ([image_bytes, page_bytes], []) = lengths.as_chunks::<8>() else {
-                return Err("an image without its lengths");
-            };
-            self.seen = match <[u8; 16]>::try_from(clocks) {
-                Ok(clocks) => Clocks::from_bytes(clocks),
-                Err(_) if clocks.is_empty() => Clocks::default(),
-                Err(_) => return Err("an image with half of its clocks"),
-            };
-            let lengths = [image_bytes, page_bytes].map(|bytes| u64::from_le_bytes(*bytes));
+            let header = ReturnHeader::decode(part).map_err(|_| ReturnHeader::MALFORMED)?;
+            self.seen = Clocks::from_bytes(header.clocks);
+            let lengths = [header.image_bytes.get(), header.page_bytes.get()];
             if lengths[0] > IMAGE_BYTES_MAX as u64 || lengths[1] > PAGES_BYTES_MAX {
                 return Err("an image larger than allowed");
             }
@@ -104,7 +98,14 @@ mod tests {
     use super::*;
 
     fn lengths(image: u64, pages: u64) -> Vec<u8> {
-        [image, pages].map(u64::to_le_bytes).as_flattened().to_vec()
+        let header = ReturnHeader {
+            image_bytes: image.into(),
+            page_bytes: pages.into(),
+            clocks: [0; 16],
+        };
+        let mut part = Vec::new();
+        header.encode(&mut part);
+        part
     }
 
     #[test]
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!(add(&[b""]), [false]);
         assert_eq!(add(&[b"short"]), [false]);
         assert_eq!(add(&[&lengths(u64::MAX, 0)]), [false]);
-        assert_eq!(add(&[&[lengths(4, 0), lengths(1, 1)].concat()]), [true]);
+        assert_eq!(add(&[&lengths(4, 0)]), [true]);
         assert_eq!(add(&[&[lengths(4, 0), vec![0; 8]].concat()]), [false]);
         assert_eq!(add(&[&lengths(1, u64::MAX)]), [false]);
         assert_eq!(add(&[&lengths(4, 0), b""]), [true, false]);

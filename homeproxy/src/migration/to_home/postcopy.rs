@@ -145,7 +145,7 @@ impl Arrivals {
 
     /// A host has opened a lane with pages.
     pub(crate) fn offered(&self, host: &Arc<Host>, opening: Opening, lane: Halves, open: Open) {
-        let awaited = lock(&self.offers).get(&opening.departure).cloned();
+        let awaited = lock(&self.offers).get(&{ opening.departure }).cloned();
         let Some(awaited) = awaited.filter(|awaited| Arc::ptr_eq(&awaited.host, host)) else {
             let pid = opening.pid;
             return tracing::debug!("pages of process {pid}, for which nobody waits");

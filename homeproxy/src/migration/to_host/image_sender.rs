@@ -11,7 +11,8 @@ use image::postcopy::source::Source;
 use image::postcopy::working_set::split_later;
 use image::{Image, page_runs};
 use paging::PagesError;
-use protocol::messages::control::RUNS_APART;
+use protocol::messages::calls::{ImageHeader, ImageRequest};
+use protocol::messages::control;
 use protocol::{Frame, Kind, Sender};
 
 use super::templates;
@@ -20,8 +21,7 @@ use crate::job::Job;
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::Deputy;
 
-/// Sends the image of `deputy`, as an answer to `frame`: the number of the last signal of which its host was notified, and
-/// those of its `program` and its template; then the image, then the pages that come with it, each after its length.
+/// Sends the image of `deputy` and the pages that come with it, as an answer to `frame`.
 /// `ships` is told before how many bytes those are: the process may run, and be listed, as soon as they are there.
 pub(crate) fn send_image(
     job: &Job,
@@ -44,7 +44,8 @@ pub(crate) fn send_image(
     let mut template = None;
     if image.departure != 0 && image.before.is_empty() {
         template = cut_template(job, deputy, &mut image, &mut contents);
-        if frame.payload == [1] && is_kept {
+        let request: ImageRequest = control::decode(frame.payload)?;
+        if request.takes_pages_later && is_kept {
             split_later(image.to_mut(), job.later_bytes_min);
         }
     }
@@ -53,21 +54,21 @@ pub(crate) fn send_image(
     let encoded = image.encode().map_err(refuse)?;
     let page_bytes = image.page_bytes();
     ships(encoded.len() as u64 + page_bytes);
-    // The host makes no body before it knows of the signals that are pending for it.
-    let signals = deputy.signals.load(Ordering::SeqCst);
     high_descriptors::find(deputy);
-    let is_apart = deputy.sharing_parent().is_some() || deputy.host.is_near();
-    let signals = signals | high_descriptors::flag(deputy) | if is_apart { RUNS_APART } else { 0 };
-    let program = program.map_or(u64::MAX, u64::from);
-    let head = [signals, program, template.unwrap_or(0)].map(u64::to_le_bytes);
-    sender.begin().extend_from_slice(head.as_flattened());
+    let header = ImageHeader {
+        image_bytes: encoded.len() as u64,
+        last_signal: deputy.signals.load(Ordering::SeqCst),
+        program,
+        template,
+        has_high_descriptors: high_descriptors::has_high(deputy),
+        runs_apart: deputy.sharing_parent().is_some() || deputy.host.is_near(),
+    };
+    control::encode(&header, sender.begin())?;
     sender.queue(Kind::ImagePart, frame.request)?;
     send_parts(&encoded, frame, sender)?;
     if let Some(pages) = &contents {
         return send_parts(pages, frame, sender);
     }
-    sender.begin().extend_from_slice(&page_bytes.to_le_bytes());
-    sender.send_packed(Kind::ImagePart, frame.request)?;
     let pid = deputy.pid;
     let mut source = Source::new(pid, &image.pages);
     loop {
@@ -104,11 +105,7 @@ fn cut_template(
     Some(number)
 }
 
-/// A length, then so many bytes.
 fn send_parts(bytes: &[u8], frame: &Frame<'_>, sender: &mut Sender) -> Result<(), PagesError> {
-    let length = (bytes.len() as u64).to_le_bytes();
-    sender.begin().extend_from_slice(&length);
-    sender.queue(Kind::ImagePart, frame.request)?;
     for part in bytes.chunks(CONTENT_BYTES_MAX) {
         sender.begin().extend_from_slice(part);
         sender.send_packed(Kind::ImagePart, frame.request)?;

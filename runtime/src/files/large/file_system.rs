@@ -9,6 +9,7 @@ use fuser::{
     OpenFlags, ReplyAttr, ReplyData, ReplyEntry, ReplyOpen, Request,
 };
 use image::process_state::mapped_files::FileIdentity;
+use protocol::Fixed;
 use protocol::messages::file_parts::Part;
 use protocol::transport::key_bytes::{from_hex, to_hex};
 use protocol::{Kind, LaneError, Receiver, Sender};

@@ -2,20 +2,25 @@
 
 use image::process_state::mapped_files::{FileIdentity, Mappable};
 use image::schema::IMAGE_BYTES_MAX;
+use protocol::Fixed;
+use protocol::messages::calls::MapRequest;
 use protocol::messages::control;
 use protocol::messages::file_parts::{Part, Ticket};
-use protocol::{DESCRIBES_APART, DESCRIBES_SEGMENT, Kind, LaneError};
+use protocol::messages::fixed::Number;
+use protocol::{Kind, LaneError};
 
 use super::CallLane;
+
+/// What a mapping becomes, or the errno with which it fails.
+pub(crate) type Described = Result<Mappable, i32>;
 
 impl CallLane {
     /// Fetches descriptions of the files of a process that is about to arrive, under the number
     /// that home has given them.
     pub(crate) fn files_ahead(&mut self, number: u64) -> Result<Vec<FileIdentity>, LaneError> {
         self.begin_request();
-        let sender = &mut self.sender;
-        sender.begin().extend_from_slice(&number.to_le_bytes());
-        sender.send(Kind::Files, self.request)?;
+        Number::new(number).encode(self.sender.begin());
+        self.sender.send(Kind::Files, self.request)?;
         let (mut files, mut left_bytes) = (Vec::new(), IMAGE_BYTES_MAX);
         loop {
             let frame = self.receive()?;
@@ -32,57 +37,15 @@ impl CallLane {
         }
     }
 
-    /// Asks home what a mapping of descriptor `fd` with protection `prot` becomes; returns the
-    /// errno of one that fails. `anyway`: the process cannot migrate home for it. `is_apart`: it can map
-    /// paged objects.
-    pub(crate) fn describe(
-        &mut self,
-        fd: i32,
-        shared: bool,
-        prot: i32,
-        anyway: bool,
-        is_apart: bool,
-    ) -> Result<Result<Mappable, i32>, LaneError> {
-        let has = |access| u8::from(prot & access != 0);
-        let (written, executed) = (has(libc::PROT_WRITE), has(libc::PROT_EXEC));
-        let flags = u8::from(shared) | written << 1 | u8::from(anyway) << 2 | executed << 3;
-        self.ask_how_to_map(fd, flags, is_apart)
-    }
-
-    /// As [`describe`](Self::describe), for System V segment `id`.
-    pub(crate) fn describe_segment(
-        &mut self,
-        id: i32,
-        is_read_only: bool,
-        is_apart: bool,
-    ) -> Result<Result<Mappable, i32>, LaneError> {
-        self.ask_how_to_map(
-            id,
-            DESCRIBES_SEGMENT | u8::from(!is_read_only) << 1,
-            is_apart,
-        )
-    }
-
-    fn ask_how_to_map(
-        &mut self,
-        number: i32,
-        flags: u8,
-        is_apart: bool,
-    ) -> Result<Result<Mappable, i32>, LaneError> {
+    /// Asks home what a mapping becomes.
+    pub(crate) fn describe(&mut self, request: MapRequest) -> Result<Described, LaneError> {
         self.begin_request();
-        let sender = &mut self.sender;
-        let out = sender.begin();
-        out.extend_from_slice(&number.to_le_bytes());
-        out.push(flags | if is_apart { DESCRIBES_APART } else { 0 });
-        sender.send(Kind::DescribeFile, self.request)?;
+        request.encode(self.sender.begin());
+        self.sender.send(Kind::DescribeFile, self.request)?;
         let frame = self.receive()?;
-        let (errno, rest) = frame
-            .payload
-            .split_first_chunk::<4>()
-            .ok_or(LaneError::Refused("no errno"))?;
-        match i32::from_le_bytes(*errno) {
-            0 => Ok(Ok(control::decode(rest)?)),
-            errno => Ok(Err(errno)),
+        match frame.kind {
+            Kind::FileDescribed => control::decode(frame.payload),
+            _ => Err(LaneError::Refused("no description of a file")),
         }
     }
 
@@ -102,8 +65,9 @@ impl CallLane {
 
     pub(crate) fn receive_part(&mut self) -> Result<&[u8], LaneError> {
         let frame = self.receive()?;
-        (frame.kind == Kind::FilePart)
-            .then_some(frame.payload)
-            .ok_or(LaneError::Refused("an incomplete file"))
+        match frame.kind {
+            Kind::FilePart => Ok(frame.payload),
+            _ => Err(LaneError::Refused("an incomplete file")),
+        }
     }
 }

@@ -5,8 +5,9 @@ use image::postcopy::source::Source;
 use image::process_state::clocks::Clocks;
 use image::schema::IMAGE_BYTES_MAX;
 use protocol::fault_injection::crash_point;
+use protocol::messages::calls::{ImageHeader, ImageRequest, ReturnHeader};
 use protocol::messages::control;
-use protocol::{Kind, LaneError};
+use protocol::{Fixed, Kind, LaneError};
 use reasons::Reason;
 
 use super::CallLane;
@@ -18,44 +19,31 @@ const RESERVED_BYTES_MAX: u64 = 1 << 30;
 const PART_BYTES: usize = 512 * 1024;
 
 impl CallLane {
-    /// Asks for the image of the bound process. `later`: pages may follow when the process runs already.
-    pub(crate) fn ask_for_image(&mut self, later: bool) -> Result<(), LaneError> {
+    /// Asks for the image of the bound process.
+    pub(crate) fn ask_for_image(&mut self, takes_pages_later: bool) -> Result<(), LaneError> {
         self.begin_request();
-        let sender = &mut self.sender;
-        sender.begin().push(u8::from(later));
-        sender.send(Kind::FetchImage, self.request)
+        control::encode(&ImageRequest { takes_pages_later }, self.sender.begin())?;
+        self.sender.send(Kind::FetchImage, self.request)
     }
 
-    /// Receives the number of the last signal that home has sent for the bound process and those of its program and its
-    /// template, then its image, and the contents of its pages.
-    pub(crate) fn receive_image(&mut self) -> Result<([u64; 3], Image, Vec<u8>), LaneError> {
-        let front = self.receive_numbers()?;
-        let encoded = self.receive_parts(IMAGE_BYTES_MAX as u64)?;
-        let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;
-        let pages = self.receive_parts(image.page_bytes())?;
-        Ok((front, image, pages))
-    }
-
-    /// Receives numbers that are part of an image.
-    fn receive_numbers<const N: usize>(&mut self) -> Result<[u64; N], LaneError> {
+    /// Receives that image, and the contents of its pages.
+    pub(crate) fn receive_image(&mut self) -> Result<(ImageHeader, Image, Vec<u8>), LaneError> {
         let frame = self.receive()?;
-        let numbers = frame
-            .payload
-            .as_chunks()
-            .0
-            .first_chunk()
-            .filter(|_| frame.kind == Kind::ImagePart);
-        Ok(numbers
-            .ok_or(LaneError::Refused("no image to fetch"))?
-            .map(u64::from_le_bytes))
-    }
-
-    /// Receives a length, then that many bytes in parts.
-    fn receive_parts(&mut self, bytes_max: u64) -> Result<Vec<u8>, LaneError> {
-        let [length] = self.receive_numbers()?;
-        if length > bytes_max {
+        if frame.kind != Kind::ImagePart {
+            return Err(LaneError::Refused("no image to fetch"));
+        }
+        let header: ImageHeader = control::decode(frame.payload)?;
+        if header.image_bytes > IMAGE_BYTES_MAX as u64 {
             return Err(LaneError::Refused("an image larger than allowed"));
         }
+        let encoded = self.receive_parts(header.image_bytes)?;
+        let image = Image::decode(&encoded).map_err(|_| LaneError::Refused("a malformed image"))?;
+        let pages = self.receive_parts(image.page_bytes())?;
+        Ok((header, image, pages))
+    }
+
+    /// Receives so many bytes, in parts.
+    fn receive_parts(&mut self, length: u64) -> Result<Vec<u8>, LaneError> {
         // Reserves only address space until it is filled.
         let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX) as usize);
         while (bytes.len() as u64) < length {
@@ -83,11 +71,13 @@ impl CallLane {
         };
         self.begin_request();
         let request = self.request;
-        let lengths = [encoded.len() as u64, image.page_bytes()].map(u64::to_le_bytes);
+        let header = ReturnHeader {
+            image_bytes: (encoded.len() as u64).into(),
+            page_bytes: image.page_bytes().into(),
+            clocks: seen.to_bytes(),
+        };
         let sender = &mut self.sender;
-        let out = sender.begin();
-        out.extend_from_slice(lengths.as_flattened());
-        out.extend_from_slice(&seen.to_bytes());
+        header.encode(sender.begin());
         sender.send_packed(Kind::Return, request)?;
         for part in encoded.chunks(PART_BYTES) {
             sender.begin().extend_from_slice(part);

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use image::capacity;
+use protocol::messages::calls::FORKS_AT_HOME;
 use protocol::messages::control::ToHome;
 use reasons::HomeCall;
 
-use crate::clone::{Birth, FORKS_AT_HOME};
-use crate::forwarding::remote_call::Worker;
+use crate::clone::Birth;
+use crate::forwarding::worker::Worker;
 use crate::guest::HostTid;
 use crate::tracer::inbox::Order;
 use crate::tracer::{Result, Tracer};
@@ -29,14 +30,17 @@ impl Tracer {
             return self.park(&thread, what);
         };
         let outcome = format!("and cannot migrate home since {why}: answered EAGAIN");
-        self.supervisor.say_once(&thread.process, &what, &outcome);
+        thread
+            .process
+            .reports
+            .say_once(&self.supervisor.home, &what, &outcome);
         self.answer_call(outer, regs, -i64::from(libc::EAGAIN))
     }
 
     /// The deputy has forked, but the body could not: removes the deputy's child, which has run no code of the
     /// program. The thread stays stopped, and then forks at home.
     pub(crate) fn undo_birth(&mut self, outer: HostTid, birth: &Birth) {
-        self.child_lanes.remove(&outer);
+        self.births.take_lane(outer);
         let Some(thread) = self.thread(outer) else {
             return;
         };

@@ -3,113 +3,143 @@
 //!
 //! Another thread may take the signal first. Then the thread returns to its own call.
 
+use std::collections::HashMap;
+use std::io::Result;
 use std::time::{Duration, Instant};
 
 use image::interrupted_calls::Unfinished;
 use sys::errno::ERESTARTNOHAND;
 use sys::proc_text::stat::{self, Field};
-use sys::thread::lock;
 
-use crate::guest::{Borrowed, Task, TemporaryMask, Thread};
+use crate::guest::{HostTid, Task, TemporaryMask, Thread};
 use crate::signals;
 use crate::tracer::stopped_call::rewind;
-use crate::tracer::{Result, Tracer};
 
 /// Time after which a thread that has not received its signal is checked.
-pub(crate) const SUSPENDED_LOOK: Duration = Duration::from_millis(10);
+const LOOK_AFTER: Duration = Duration::from_millis(10);
 
-/// State of a suspended thread.
-#[derive(PartialEq, Eq)]
-pub(crate) enum Suspended {
-    /// It was expected to receive its signal at this time.
-    Since(Instant),
-    /// It has been found asleep, and is to stop.
-    InVain,
+/// The suspended threads.
+#[derive(Default)]
+pub(in crate::tracer) struct Suspensions(HashMap<HostTid, Suspension>);
+
+struct Suspension {
+    /// The registers of the thread's own call.
+    nr: u64,
+    rdi: u64,
+    rsi: u64,
+    /// When the thread was expected to receive its signal. `None`: it has been found asleep, and is to stop.
+    since: Option<Instant>,
 }
 
-impl Tracer {
+impl Suspensions {
+    pub(in crate::tracer) fn has(&self, outer: HostTid) -> bool {
+        self.0.contains_key(&outer)
+    }
+
+    /// Whether thread `outer` waits for a signal that is gone.
+    pub(in crate::tracer) fn is_in_vain(&self, outer: HostTid) -> bool {
+        self.0.get(&outer).is_some_and(|it| it.since.is_none())
+    }
+
     /// Begins the suspension of a stopped thread if a worker has asked for that, or ends one whose
     /// signal is gone. Takes and returns the call that the thread is to continue.
-    pub(crate) fn mind_suspension(
+    pub(in crate::tracer) fn check(
         &mut self,
         thread: &Thread,
         wait: Option<Unfinished>,
     ) -> Result<Option<Unfinished>> {
         let asked = thread
-            .take_tasks(|task| matches!(task, Task::Suspend(_)))
+            .tasks
+            .take(|task| matches!(task, Task::Suspend(_)))
             .pop();
         if let Some(Task::Suspend(temporary)) = asked {
-            return Ok(self.suspend(thread, temporary)?.or(wait));
+            return Ok(self.begin(thread.outer, temporary)?.or(wait));
         }
-        let is_suspended = lock(&thread.state).suspended.is_some();
-        let Some(mask) = wait.filter(|_| is_suspended).and_then(|wait| wait.mask) else {
+        let mask = wait.and_then(|wait| wait.mask);
+        let (Some(suspension), Some(mask)) = (self.0.get_mut(&thread.outer), mask) else {
             return Ok(wait);
         };
         if signals::is_due(thread, Some(TemporaryMask { mask, at: 0 })) {
-            self.suspended
-                .insert(thread.outer, Suspended::Since(Instant::now()));
+            suspension.since = Some(Instant::now());
             return Ok(wait);
         }
-        self.suspended.remove(&thread.outer);
-        self.end_suspension(thread)?;
+        self.end(thread.outer)?;
         // The kernel repeats the thread's own call, which waits for the rest of its time.
-        let mut state = lock(&thread.state);
-        state.arrived = state.interrupted.take();
+        thread.call.continue_wait();
         Ok(None)
     }
 
     /// Replaces the interrupted call of a stopped thread by rt_sigsuspend, which is returned.
-    fn suspend(&mut self, thread: &Thread, temporary: TemporaryMask) -> Result<Option<Unfinished>> {
-        let outer = thread.outer;
+    fn begin(&mut self, outer: HostTid, temporary: TemporaryMask) -> Result<Option<Unfinished>> {
         let mut regs = outer.registers()?;
         if regs.rax as i64 != ERESTARTNOHAND {
             return Ok(None);
         }
-        lock(&thread.state).suspended = Some(Borrowed {
+        let suspension = Suspension {
             nr: regs.orig_rax,
             rdi: regs.rdi,
             rsi: regs.rsi,
-        });
+            since: Some(Instant::now()),
+        };
+        self.0.insert(outer, suspension);
         rewind(&mut regs, libc::SYS_rt_sigsuspend as u64);
-        regs.rdi = temporary.at;
-        regs.rsi = 8;
+        (regs.rdi, regs.rsi) = (temporary.at, 8);
         outer.set_registers(&regs)?;
-        self.suspended
-            .insert(outer, Suspended::Since(Instant::now()));
         Ok(Some(Unfinished::suspension(temporary.mask)))
     }
 
-    /// Stops the threads that sleep in their suspension, which a pending signal would have ended.
-    pub(crate) fn wake_suspended(&mut self) {
-        let mut all = std::mem::take(&mut self.suspended);
-        all.retain(|outer, suspended| {
-            let thread = self.thread(*outer);
-            let lasts = thread.is_some_and(|thread| lock(&thread.state).suspended.is_some());
-            let is_late =
-                matches!(suspended, Suspended::Since(since) if since.elapsed() >= SUSPENDED_LOOK);
-            if lasts && is_late && stat::field(outer.raw(), Field::State) == Some('S') {
-                *suspended = Suspended::InVain;
-                self.request_stop(*outer);
-            }
-            lasts
-        });
-        self.suspended = all;
-    }
-
-    /// Ends the wait under a temporary mask: restores the guest's own call.
-    pub(crate) fn end_suspension(&self, thread: &Thread) -> Result<()> {
-        let Some(own) = lock(&thread.state).suspended.take() else {
+    /// Ends the suspension of a stopped thread for a signal: its own call is interrupted by that.
+    pub(in crate::tracer) fn end(&mut self, outer: HostTid) -> Result<()> {
+        let Some(own) = self.0.remove(&outer) else {
             return Ok(());
         };
-        let mut regs = thread.outer.registers()?;
-        if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
-            // The thread's own mask lets the signal through, too, so that it never began to wait.
-            regs.rip += 2;
-            regs.rax = ERESTARTNOHAND as u64;
+        outer.change_registers(|regs| {
+            if (regs.orig_rax as i64) < 0 && regs.rax == libc::SYS_rt_sigsuspend as u64 {
+                // The thread's own mask lets the signal through, too, so that it never began to wait.
+                regs.rip += 2;
+                regs.rax = ERESTARTNOHAND as u64;
+            }
+            (regs.orig_rax, regs.rdi, regs.rsi) = (own.nr, own.rdi, own.rsi);
+        })
+    }
+
+    /// Ends it for a move: the thread repeats its own call. Returns whether it was suspended.
+    pub(in crate::tracer) fn undo(&mut self, outer: HostTid) -> Result<bool> {
+        let Some(own) = self.0.remove(&outer) else {
+            return Ok(false);
+        };
+        outer.change_registers(|regs| {
+            match (regs.orig_rax as i64) < 0 {
+                // The thread is stopped before the call that replaces its own.
+                true => regs.rax = own.nr,
+                false => regs.orig_rax = own.nr,
+            }
+            (regs.rdi, regs.rsi) = (own.rdi, own.rsi);
+        })?;
+        Ok(true)
+    }
+
+    /// Finds the threads that sleep in their suspension, which a pending signal would have ended. The caller has to stop them.
+    pub(in crate::tracer) fn find_asleep(&mut self) -> Vec<HostTid> {
+        let mut asleep = Vec::new();
+        for (outer, suspension) in &mut self.0 {
+            let is_late = suspension
+                .since
+                .is_some_and(|since| since.elapsed() >= LOOK_AFTER);
+            if is_late && stat::field(outer.raw(), Field::State) == Some('S') {
+                suspension.since = None;
+                asleep.push(*outer);
+            }
         }
-        regs.orig_rax = own.nr;
-        regs.rdi = own.rdi;
-        regs.rsi = own.rsi;
-        thread.outer.set_registers(&regs)
+        asleep
+    }
+
+    /// Time until that has to be done again.
+    pub(in crate::tracer) fn timeout(&self) -> Option<Duration> {
+        (!self.0.is_empty()).then_some(LOOK_AFTER)
+    }
+
+    pub(in crate::tracer) fn forget(&mut self, outer: HostTid) {
+        self.0.remove(&outer);
     }
 }

@@ -7,17 +7,16 @@
 use std::sync::Arc;
 
 use image::process_state::fatal_signals;
-use image::schema::PendingSignal;
 use protocol::messages::control::ToHome;
 use reasons::Reason;
 use sys::ptrace;
 use sys::ptrace::SignalFields;
 
 use super::requests::Waiter;
-use crate::guest::{HostTid, Incoming, Thread};
+use crate::guest::{HostTid, Thread};
 use crate::handlers::paged_memory;
+use crate::signals::Incoming;
 use crate::tracer::{Result, Tracer};
-use sys::thread::lock;
 
 impl Tracer {
     /// A thread is about to receive `signal`, whose details are in place. If that would leave a
@@ -35,7 +34,7 @@ impl Tracer {
     pub(crate) fn divert_paged_stack(&mut self, thread: &Thread) -> Result<bool> {
         /// Enough for a signal frame with the largest registers.
         const FRAME_BYTES: u64 = 16 << 10;
-        if thread.process.apart().is_none() {
+        if thread.process.memory.apart().is_none() {
             return Ok(false);
         }
         let frame = thread.outer.registers()?.rsp.saturating_sub(FRAME_BYTES);
@@ -60,25 +59,15 @@ impl Tracer {
         Ok(true)
     }
 
-    /// The signals that these threads of a process are to receive where it goes.
-    pub(crate) fn fatal_signals(&self, pid: i32, threads: &[Arc<Thread>]) -> Vec<PendingSignal> {
-        let crashed = self.bodies.get(&pid).map(|body| &body.departure.signals);
-        let signal = |thread: &Arc<Thread>| {
-            let info = *crashed?.get(&thread.outer)?;
-            Some(PendingSignal {
-                tid: thread.tid,
-                info,
-            })
-        };
-        threads.iter().filter_map(signal).collect()
-    }
-
     /// Sends thread `outer` a signal again that it was to receive at home.
     pub(crate) fn send_again(&self, outer: HostTid, info: ptrace::SignalInfo) {
         let signal = info.signal();
         if let Some(thread) = self.thread(outer) {
             let tid = thread.tid;
-            lock(&thread.process.incoming).push_back(Incoming { tid, signal, info });
+            thread
+                .process
+                .signals
+                .keep_details([Incoming { tid, signal, info }]);
             // ESRCH: it has been killed.
             let _ = ptrace::tgkill(thread.process.outer.raw(), outer.raw(), signal);
         }

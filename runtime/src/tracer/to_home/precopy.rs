@@ -1,7 +1,6 @@
 //! Memory that is copied home before its process migrates: [`crate::migration::precopy`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use image::precopy::dirty_tracker::Tracker;
@@ -12,7 +11,7 @@ use reasons::Reason;
 use sys::userfault::watches_writes;
 
 use crate::guest::Process;
-use crate::guest::phase::Phase;
+use crate::migration::phase::Phase;
 use crate::migration::precopy;
 use crate::tracer::Tracer;
 use crate::tracer::body::Body;
@@ -39,7 +38,7 @@ impl Tracer {
             return true;
         }
         // A process that is owed a signal must receive it, at home, before it does anything else.
-        let is_to_come = body.departure.needs_home || process.is_owed_signal.load(Ordering::SeqCst);
+        let is_to_come = body.departure.needs_home || process.signals.is_owed();
         if is_to_come || !watches_writes() || resident_bytes(outer.raw()) < bytes_min {
             return false;
         }
@@ -83,12 +82,14 @@ impl Tracer {
         // Ignore the error: the runtime ends.
         let _ = goes_on.send(());
     }
+}
 
-    /// Returns the pre-copied memory of process `pid`, if home has it.
-    pub(crate) fn preceded(&self, pid: i32) -> Option<&Preceding> {
-        let body = self.bodies.get(&pid)?;
-        let apart = body.departure.recall.apart;
-        let is_there = |preceding: &&Preceding| apart.before == Before::Are(preceding.number);
-        body.precopy.as_ref().filter(is_there)
+impl Body {
+    /// Returns its pre-copied memory, if home has that.
+    pub(super) fn preceded(&self) -> Option<&Preceding> {
+        let before = self.departure.recall.apart.before;
+        self.precopy
+            .as_ref()
+            .filter(|preceding| before == Before::Are(preceding.number))
     }
 }

@@ -8,8 +8,8 @@ use sys::ptrace::SignalFields;
 use sys::ptrace::SignalInfo;
 use sys::refused_instruction::Code;
 
-use crate::guest::phase::Phase;
 use crate::guest::{HostTid, Process, Thread};
+use crate::migration::phase::Phase;
 use crate::tracer::inbox::Decision;
 use crate::tracer::resume::Resume;
 use crate::tracer::{Result, Tracer};
@@ -64,31 +64,36 @@ impl Tracer {
         if let (Waiter::Signal(outer, info), Some(body)) = (&waiter, self.bodies.get_mut(&pid)) {
             body.departure.signals.insert(*outer, *info);
         }
-        // Errors: the thread has been killed.
-        match waiter {
-            Waiter::Worker(decided) => drop(decided.send(Decision::Leaves)),
-            Waiter::Call(outer) | Waiter::Vfork(outer) => drop(
-                outer
-                    .registers()
-                    .and_then(|regs| self.repeat_call(outer, regs)),
-            ),
-            Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
-                drop(self.resume(outer, Resume::Run))
+        let (outer, resumed) = match waiter {
+            // Fails if the worker is gone.
+            Waiter::Worker(decided) => return drop(decided.send(Decision::Leaves)),
+            Waiter::Call(outer) | Waiter::Vfork(outer) => {
+                let regs = outer.registers();
+                (outer, regs.and_then(|regs| self.repeat_call(outer, regs)))
             }
-        }
+            Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
+                (outer, self.resume(outer, Resume::Run))
+            }
+        };
+        self.check(outer, "resume it", resumed);
     }
 
     /// Answers a request of a `process` that stays here. After a transient refusal the request is made again.
     pub(crate) fn deny(&mut self, process: &Process, request: Request, refusal: &Reason) {
-        // Errors: the thread has been killed.
         match request.waiter {
             Waiter::Worker(_) | Waiter::Signal(..) if !refusal.is_lasting() => {
                 self.request(process, request.message, request.waiter)
             }
+            // Fails if the worker is gone.
             Waiter::Worker(decided) => drop(decided.send(Decision::Remains(refusal.clone()))),
-            Waiter::Signal(outer, info) => drop(self.resume(outer, Resume::Signal(info.signal()))),
+            Waiter::Signal(outer, info) => {
+                let resumed = self.resume(outer, Resume::Signal(info.signal()));
+                self.check(outer, "give it a signal", resumed);
+            }
             Waiter::Instruction(_, code) if *refusal == Reason::NoProcessor => {
-                super::refused_instruction::remember(process, code);
+                if let Some(body) = self.bodies.get_mut(&process.pid) {
+                    body.refused.add(code);
+                }
                 self.grant(process.pid, request.waiter);
             }
             // The thread tries again, and meets the remembered refusal if there is one.
@@ -124,7 +129,9 @@ impl Tracer {
         let outer = thread.outer;
         let process = &thread.process;
         if let Some(why) = self.obstacle(process) {
-            self.supervisor.say_remains(process, &what, &why);
+            process
+                .reports
+                .say_remains(&self.supervisor.home, &what, &why);
             return self.answer_call(outer, outer.registers()?, -i64::from(libc::ENOSYS));
         }
         self.request_return(process, Reason::Called(what), Waiter::Call(outer));

@@ -1,6 +1,6 @@
 //! Snapshots: an image for home leaves out the pages that were not written since the last one.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use image::Image;
 use image::page_runs;
@@ -10,9 +10,7 @@ use image::schema::{PAGE_BYTES, PageRun};
 use protocol::messages::control::Before;
 use sys::userfault::watches_writes;
 
-use crate::guest::phase::Phase;
-use crate::guest::{HostTid, Process};
-use crate::tracer::Tracer;
+use crate::guest::HostTid;
 use crate::tracer::body::Body;
 
 /// Smaller mappings are not tracked, nor are those of files and the stack. Their pages are compared instead.
@@ -30,117 +28,89 @@ pub(crate) struct Baseline {
     digests: HashMap<u64, blake3::Hash>,
 }
 
-impl Tracer {
-    /// Tracks the writes of a stopped process, which is about to be captured, if home keeps its snapshots.
-    pub(crate) fn track_writes(&mut self, process: &Process) {
-        let is_due = self.supervisor.survive && watches_writes();
-        let Some(body) = self
-            .bodies
-            .get_mut(&process.pid)
-            .filter(|body| is_due && body.baseline.is_none())
-        else {
+/// What home has asked of a snapshot.
+struct Asked {
+    /// Number of the last one that home has.
+    since: u64,
+    number: u64,
+    bytes_max: u64,
+}
+
+impl Body {
+    /// Begins to track the writes of the stopped process, which is about to be captured for its first snapshot.
+    pub(super) fn track_writes(&mut self) {
+        if self.baseline.is_some() || !watches_writes() {
             return;
-        };
-        match Tracker::begin(process.outer.raw(), WATCHED_BYTES_MIN) {
+        }
+        match Tracker::begin(self.process.outer.raw(), WATCHED_BYTES_MIN) {
             Ok(tracker) => {
-                body.baseline = Some(Baseline {
+                self.baseline = Some(Baseline {
                     tracker,
                     number: 0,
                     clean: Vec::new(),
                     digests: HashMap::new(),
                 })
             }
-            Err(why) => tracing::debug!("snapshots of process {} are whole: {why}", process.pid),
-        }
-    }
-
-    /// Returns the processes that are captured with `process`, itself included, in the order of their pids.
-    pub(super) fn group_of(&self, process: &Process) -> Vec<i32> {
-        let mut group = BTreeSet::from([process.pid]);
-        group.extend(self.sharers(process));
-        let is_paged = |of: &Process| {
-            of.apart()
-                .is_some_and(|apart| !apart.areas(of.outer, 0, u64::MAX).is_empty())
-        };
-        let stays = |body: &Body| {
-            matches!(
-                body.departure.recall.apart.before,
-                Before::Unchanged { stays: true, .. }
-            )
-        };
-        let mut members = group.iter().filter_map(|pid| self.bodies.get(pid));
-        if members.any(|body| stays(body) && is_paged(&body.process)) {
-            let can_join = |body: &&Body| body.phase() < Phase::Stopping || stays(body);
-            for body in self
-                .bodies
-                .values()
-                .filter(can_join)
-                .filter(|body| is_paged(&body.process))
-            {
-                group.insert(body.process.pid);
-                group.extend(self.sharers(&body.process));
+            Err(why) => {
+                tracing::debug!("snapshots of process {} are whole: {why}", self.process.pid)
             }
         }
-        group.into_iter().collect()
     }
 
-    fn baseline(&mut self, pid: i32) -> Option<&mut Baseline> {
-        self.bodies.get_mut(&pid)?.baseline.as_mut()
-    }
-
-    /// Returns what home has asked of the snapshot of process `pid`: the number of its last one, of this one, and most bytes.
-    fn asked_snapshot(&self, pid: i32) -> Option<(u64, u64, u64)> {
-        match self.bodies.get(&pid)?.departure.recall.apart.before {
+    fn asked_snapshot(&self) -> Option<Asked> {
+        match self.departure.recall.apart.before {
             Before::Unchanged {
                 since,
                 number,
                 bytes_max,
                 ..
-            } => Some((since, number, bytes_max)),
+            } => Some(Asked {
+                since,
+                number,
+                bytes_max,
+            }),
             _ => None,
         }
     }
 
-    /// Finds the pages that `process` has written since the last call, if home has asked for a snapshot.
-    pub(crate) fn find_written(&mut self, process: &Process) {
-        if let Some((since, ..)) = self.asked_snapshot(process.pid)
-            && let Some(baseline) = self.baseline(process.pid)
+    /// Finds the pages that the process has written since the last call, if home has asked for a snapshot.
+    pub(super) fn find_written(&mut self) {
+        if let Some(asked) = self.asked_snapshot()
+            && let Some(baseline) = &mut self.baseline
         {
-            if baseline.number != since {
+            if baseline.number != asked.since {
                 (baseline.clean, baseline.digests) = Default::default();
             }
             // An error means that the body has ended.
             let clean = baseline
                 .tracker
-                .renew(process.outer.raw(), WATCHED_BYTES_MIN);
+                .renew(self.process.outer.raw(), WATCHED_BYTES_MIN);
             baseline.clean = page_runs::common(&baseline.clean, &clean.unwrap_or_default());
         }
     }
 
-    /// Whether `image` of process `pid` has more written pages than home wants.
-    pub(crate) fn is_too_large(&self, pid: i32, image: &Image) -> bool {
-        let body = self.bodies.get(&pid);
-        let bytes = || match body.and_then(|body| body.baseline.as_ref()) {
+    /// Whether its `image` has more written pages than home wants.
+    pub(super) fn is_too_large(&self, image: &Image) -> bool {
+        let bytes = || match &self.baseline {
             Some(baseline) => page_runs::bytes(&page_runs::without(&image.pages, &baseline.clean)),
             None => image.page_bytes(),
         };
-        self.asked_snapshot(pid)
-            .is_some_and(|(.., bytes_max)| bytes() > bytes_max)
+        self.asked_snapshot()
+            .is_some_and(|asked| bytes() > asked.bytes_max)
     }
 
-    /// Takes the pages that home has out of the image of `process`, which is the next baseline. Call
-    /// [`find_written`](Self::find_written) first.
-    pub(crate) fn cut_unchanged(&mut self, process: &Process, image: &mut Image) {
-        let Some((_, number, _)) = self.asked_snapshot(process.pid) else {
+    /// Takes the pages that home has out of its `image`, which is the next baseline. Call [`find_written`](Self::find_written) first.
+    pub(super) fn cut_unchanged(&mut self, image: &mut Image) {
+        let Some(Asked { number, .. }) = self.asked_snapshot() else {
             return;
         };
         image.departure = number;
-        let Some(baseline) = self.baseline(process.pid) else {
+        let Some(baseline) = &mut self.baseline else {
             return;
         };
         let clean = std::mem::replace(&mut baseline.clean, image.pages.clone());
         let suspects = page_runs::without(&image.pages, &clean);
-        let unchanged = page_runs::united(&clean, &baseline.compare(process.outer, &suspects));
+        let unchanged = page_runs::united(&clean, &baseline.compare(self.process.outer, &suspects));
         baseline.number = number;
         image.before = page_runs::common(&image.pages, &unchanged);
         image.pages = page_runs::without(&image.pages, &unchanged);

@@ -1,17 +1,18 @@
 //! Stops all threads of a process that migrates home, and remembers the calls that this interrupts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use image::interrupted_calls::wait_start;
 use image::interrupted_calls::{self, Unfinished};
-use protocol::messages::control::ToHome;
-use sys::thread::lock;
+use protocol::messages::control::{Before, ToHome};
 
-use crate::guest::Thread;
-use crate::guest::phase::Phase;
+use crate::guest::{Process, Thread};
+use crate::migration::phase::Phase;
 use crate::signals;
 use crate::signals::Sets;
 use crate::tracer::body::Body;
+use crate::tracer::signal_delivery::undo_early_interruption;
 use crate::tracer::{Result, Tracer};
 
 impl Tracer {
@@ -32,11 +33,11 @@ impl Tracer {
             return Ok(false);
         };
         let leaving = &mut body.departure;
-        if self.births.contains_key(&outer) {
+        if self.births.is_parent(outer) {
             return Ok(false);
         }
         // Restore the call first: where the thread resumes, a signal may come before it and end it.
-        Self::undo_early_interruption(thread)?;
+        undo_early_interruption(thread)?;
         let waiting = interrupted_calls::with_mask(outer.raw(), unfinished)?;
         // A wait with a mask of its own would have to begin again to receive a signal, and the next stop would come first.
         let is_masked = waiting.is_some_and(|wait| wait.mask.is_some());
@@ -47,29 +48,14 @@ impl Tracer {
             leaving.waits.remove(&outer);
             return Ok(false);
         }
-        let own = lock(&thread.state).suspended.take();
-        if let Some(own) = own {
-            let mut regs = outer.registers()?;
-            match (regs.orig_rax as i64) < 0 {
-                // The thread is stopped before the call that replaces its own.
-                true => regs.rax = own.nr,
-                false => regs.orig_rax = own.nr,
-            }
-            regs.rdi = own.rdi;
-            regs.rsi = own.rsi;
-            outer.set_registers(&regs)?;
-        }
-        let (interrupted, arrived) = {
-            let mut state = lock(&thread.state);
-            // A thread that arrived with the rest of a call may leave before it has continued that.
-            (state.interrupted.take(), state.arrived.take())
-        };
-        // A signal may have ended the call meanwhile.
-        let remembered = interrupted.or(arrived);
+        let was_suspended = self.suspensions.undo(outer)?;
+        // A signal may have ended that call meanwhile.
+        let remembered = thread.call.take_unfinished();
         let known = unfinished
-            .filter(|_| own.is_none())
+            .filter(|_| !was_suspended)
             .or(remembered.filter(|call| interrupted_calls::is_next(outer.raw(), call)));
         let seen = leaving.waits.remove(&outer);
+        // This also puts a thread back before a transfer that has come back short.
         let known = self.shortenings.interrupted(outer.raw())?.or(known);
         let unfinished = known.or_else(|| wait_start::of_stopped(outer.raw(), seen));
         let unfinished = interrupted_calls::with_mask(outer.raw(), unfinished)?;
@@ -129,6 +115,37 @@ impl Tracer {
                 });
             }
         }
+    }
+
+    /// Returns the processes that are captured with `process`, itself included, in the order of their pids.
+    fn group_of(&self, process: &Process) -> Vec<i32> {
+        let mut group = BTreeSet::from([process.pid]);
+        group.extend(self.sharers(process));
+        let is_paged = |of: &Process| {
+            of.memory
+                .apart()
+                .is_some_and(|apart| !apart.areas(of.outer, 0, u64::MAX).is_empty())
+        };
+        let stays = |body: &Body| {
+            matches!(
+                body.departure.recall.apart.before,
+                Before::Unchanged { stays: true, .. }
+            )
+        };
+        let mut members = group.iter().filter_map(|pid| self.bodies.get(pid));
+        if members.any(|body| stays(body) && is_paged(&body.process)) {
+            let can_join = |body: &&Body| body.phase() < Phase::Stopping || stays(body);
+            for body in self
+                .bodies
+                .values()
+                .filter(can_join)
+                .filter(|body| is_paged(&body.process))
+            {
+                group.insert(body.process.pid);
+                group.extend(self.sharers(&body.process));
+            }
+        }
+        group.into_iter().collect()
     }
 
     /// Returns the processes that have been recalled along with process `pid`, and have yet to stop, if there are any. Only the

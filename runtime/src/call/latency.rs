@@ -13,10 +13,6 @@ use hdrhistogram::Histogram;
 use protocol::messages::control::{BUCKETS_MAX, Latencies, ToHome, encode};
 use protocol::messages::waited::Waited;
 use protocol::{Kind, Sender};
-use sys::thread::lock;
-
-use crate::guest::Process;
-use crate::home::Home;
 
 /// Longest latency that is told apart: an hour.
 const LATENCY_US_MAX: u64 = 3_600_000_000;
@@ -68,7 +64,7 @@ impl Calls {
     }
 
     /// Splits the calls into messages for home, each within its limits.
-    fn parts(self, pid: i32) -> Vec<ToHome> {
+    pub(crate) fn parts(self, pid: i32) -> Vec<ToHome> {
         let mut parts = Vec::new();
         let mut forwarded = Vec::new();
         let mut buckets = 0;
@@ -105,15 +101,6 @@ impl Timed {
             max_us: self.max_us,
             buckets: buckets.take(BUCKETS_MAX).collect(),
         }
-    }
-}
-
-/// Sends home the calls of a process since the last report.
-pub(crate) fn report(home: &Home, process: &Process) {
-    let Some(calls) = &process.calls else { return };
-    let calls = mem::take(&mut *lock(calls));
-    for part in calls.parts(process.pid) {
-        home.tell(&part);
     }
 }
 

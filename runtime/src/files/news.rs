@@ -3,6 +3,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use vfs::client::NewsCount;
+
 static COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Counts a result, a signal, a new guest, or home's writes into shared memory.
@@ -10,6 +12,6 @@ pub(crate) fn add() {
     COUNT.fetch_add(1, SeqCst);
 }
 
-pub(crate) fn count() -> u64 {
-    COUNT.load(SeqCst)
+pub(crate) fn count() -> NewsCount {
+    NewsCount(COUNT.load(SeqCst))
 }

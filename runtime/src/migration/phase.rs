@@ -1,6 +1,6 @@
 //! The phases of a body. `docs/design/life-cycle.md` has the diagram.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 /// How far a body is on its way home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,21 +46,44 @@ impl Phase {
     }
 }
 
-/// A phase that the tracer changes and workers read.
+/// How far one process has left this host. The tracer changes this, and workers read it.
 #[derive(Default)]
-pub(crate) struct AtomicPhase(AtomicU8);
+pub(crate) struct ProcessMigration {
+    phase: AtomicU8,
+    is_superseded: AtomicBool,
+}
 
-impl AtomicPhase {
-    pub(crate) fn get(&self) -> Phase {
-        Phase::ALL[usize::from(self.0.load(Ordering::SeqCst))]
+impl ProcessMigration {
+    pub(crate) fn phase(&self) -> Phase {
+        Phase::ALL[usize::from(self.phase.load(Ordering::SeqCst))]
     }
 
     /// Changes the phase of process `pid`.
     pub(crate) fn enter(&self, pid: i32, next: Phase) {
-        let last = self.get();
+        let last = self.phase();
         debug_assert!(last.may_become(next), "process {pid}: {last:?} -> {next:?}");
         recorder::event!("phase {pid} {last:?} -> {next:?}");
-        self.0.store(next as u8, Ordering::SeqCst);
+        self.phase.store(next as u8, Ordering::SeqCst);
+    }
+
+    /// Whether the process is captured as soon as its threads are stopped.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.phase() >= Phase::Stopping
+    }
+
+    /// Whether all its threads are stopped for a capture, or were.
+    pub(crate) fn is_captured(&self) -> bool {
+        self.phase() >= Phase::Stopped
+    }
+
+    /// Records that this body no longer stands for its process: that has migrated, has executed a program, or has ended at home.
+    pub(crate) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::SeqCst);
+    }
+
+    /// The end of such a body is not reported.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::SeqCst)
     }
 }
 
@@ -70,11 +93,11 @@ mod tests {
 
     #[test]
     fn a_body_passes_all_phases_on_its_way_home() {
-        let phase = AtomicPhase::default();
-        assert_eq!(phase.get(), Phase::Running);
+        let migration = ProcessMigration::default();
+        assert_eq!(migration.phase(), Phase::Running);
         for next in Phase::ALL.into_iter().skip(1) {
-            phase.enter(1, next);
-            assert_eq!(phase.get(), next);
+            migration.enter(1, next);
+            assert_eq!(migration.phase(), next);
         }
     }
 

@@ -6,7 +6,6 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, LazyLock};
 
 use sys::seccomp::Listener;
-use sys::thread::lock;
 
 use crate::guest::Thread;
 use crate::tracer::inbox::{Inbox, Order};
@@ -40,7 +39,7 @@ impl Responder<'_> {
     pub(crate) fn install(self, file: &Arc<File>, fd: i32) -> io::Result<()> {
         match self {
             Responder::Notified(listener, id) => return listener.install(id, file.as_fd(), fd),
-            Responder::Traced(_, thread) => lock(&thread.state).lent = Some(Arc::clone(file)),
+            Responder::Traced(_, thread) => thread.mapping.lend(Some(Arc::clone(file))),
         }
         Ok(())
     }

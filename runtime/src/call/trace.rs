@@ -4,11 +4,10 @@
 use std::time::{Duration, Instant};
 
 use protocol::log::CALL;
-use sys::thread::lock;
 use syscalls::row;
 use syscalls::trace::{format_call, format_done, format_result};
 
-use crate::forwarding::latency::Outcome;
+use crate::call::latency::Outcome;
 use crate::guest::Thread;
 
 /// Whether calls are logged.
@@ -27,9 +26,7 @@ pub(crate) fn call(
 ) {
     let Some(started) = started else { return };
     let took = started.elapsed();
-    if let Some(calls) = &thread.process.calls {
-        lock(calls).count(nr, outcome, took);
-    }
+    thread.process.reports.count_call(nr, outcome, took);
     if is_logged() {
         log(thread, nr, args, outcome, took);
     }

@@ -1,0 +1,79 @@
+//! What the client has to know of a process, to decide which of its calls may be answered or deferred.
+
+use std::time::Duration;
+
+use super::TableId;
+
+/// The circumstances of a call.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// The table of its process.
+    pub table: TableId,
+    /// Time since any fixed moment.
+    pub now: Duration,
+    /// Round-trip time to home.
+    pub rtt: Duration,
+    /// Whether its writes to files may be deferred.
+    pub may_write: bool,
+    /// What its process can learn and tell without a call.
+    pub isolation: Isolation,
+}
+
+/// How many signals a process has been sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SignalCount(pub u64);
+
+/// How many results, signals and writes of home have reached any guest of the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewsCount(pub u64);
+
+/// Who else can use the memory of a process. Through memory it learns and tells things that the host does not see.
+#[derive(Debug, Clone, Copy)]
+pub enum Isolation {
+    /// Nobody: the process has one thread.
+    Alone(SignalCount),
+    /// Its other threads.
+    Threads(SignalCount),
+    /// Its parent or its child, during a vfork.
+    Vfork(SignalCount),
+    /// Other guests of this host.
+    SharedHere(NewsCount),
+    /// Processes on other nodes.
+    SharedAnywhere,
+}
+
+/// A value that changes whenever a process may have learned something without a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Heard {
+    Signals(SignalCount),
+    News(NewsCount),
+}
+
+impl Isolation {
+    /// The signals of a process that can tell nothing but by the calls of its one thread. Its writes to a pipe may be deferred.
+    pub(super) fn if_alone(self) -> Option<SignalCount> {
+        match self {
+            Isolation::Alone(signals) => Some(signals),
+            _ => None,
+        }
+    }
+
+    /// The signals of a process whose memory no other process uses. A sample of home's state serves it until the next signal.
+    pub fn if_private(self) -> Option<SignalCount> {
+        match self {
+            Isolation::Alone(signals) | Isolation::Threads(signals) => Some(signals),
+            _ => None,
+        }
+    }
+
+    /// `None`: the host cannot tell when the process learns something.
+    pub(super) fn heard(self) -> Option<Heard> {
+        match self {
+            Isolation::Alone(signals) | Isolation::Threads(signals) | Isolation::Vfork(signals) => {
+                Some(Heard::Signals(signals))
+            }
+            Isolation::SharedHere(news) => Some(Heard::News(news)),
+            Isolation::SharedAnywhere => None,
+        }
+    }
+}

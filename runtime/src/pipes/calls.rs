@@ -1,0 +1,139 @@
+//! Finds pipes that are worth a [shortcut](crate::pipes), leads reads and writes through it, and ends it before other
+//! calls.
+
+use std::sync::{Arc, Mutex};
+
+use protocol::messages::pipes::End;
+use sys::thread::lock;
+use syscalls::Row;
+use syscalls::descriptor_use::may_use;
+
+use super::keeper;
+use super::reads::Reads;
+use super::shortcut::Shortcut;
+use super::transfer::Transfer;
+use crate::call::Syscall;
+use crate::files::answers::Miss;
+use crate::forwarding::worker::Worker;
+use crate::guest::Thread;
+use crate::supervisor::Supervisor;
+
+/// Calls that reach into other processes. Data must not overtake a signal that goes by way of home.
+const REACH_OTHERS: [i64; 7] = [
+    libc::SYS_kill,
+    libc::SYS_tkill,
+    libc::SYS_tgkill,
+    libc::SYS_rt_sigqueueinfo,
+    libc::SYS_rt_tgsigqueueinfo,
+    libc::SYS_pidfd_send_signal,
+    libc::SYS_pidfd_getfd,
+];
+
+/// What shortcuts have to know of one thread.
+#[derive(Default)]
+pub(crate) struct ThreadPipes {
+    /// The call that the thread is making.
+    making: Mutex<Option<(&'static Row, [u64; 6])>>,
+    reads: Mutex<Reads>,
+}
+
+impl ThreadPipes {
+    /// Records a call, before any look at the shortcuts: one that is planned later waits for it.
+    pub(crate) fn begin_call(&self, row: &'static Row, args: &[u64; 6]) {
+        *lock(&self.making) = Some((row, *args));
+    }
+
+    pub(crate) fn end_call(&self) {
+        *lock(&self.making) = None;
+    }
+
+    pub(crate) fn is_in_call(&self) -> bool {
+        lock(&self.making).is_some()
+    }
+}
+
+/// Makes a read or a write through a shortcut. `None`: the call is for others, and no shortcut is in its way.
+pub(crate) fn answer(worker: &mut Worker, call: Syscall) -> Option<Result<i64, Miss>> {
+    let (thread, row, args) = (call.thread, call.row, call.args);
+    let (supervisor, process, memory) = (&worker.supervisor, &thread.process, thread.memory());
+    thread.pipes.begin_call(row, args);
+    if REACH_OTHERS.contains(&row.nr.into()) {
+        supervisor.shortcuts.end();
+    }
+    for shortcut in process.shortcuts.all() {
+        let is_used = |end: &&End| end.pid == process.pid && may_use(row, args, end.fd);
+        let Some(end) = shortcut.ends.iter().find(is_used) else {
+            continue;
+        };
+        // Write-back is faster for a burst of small writes.
+        let is_burst = supervisor
+            .files
+            .stream(thread)
+            .is_some_and(|(fd, _)| fd == end.fd);
+        let transfer = Transfer::of(row.nr, args, &memory);
+        let Some(transfer) = transfer.filter(|it| it.writes == end.writes && !is_burst) else {
+            shortcut.end();
+            continue;
+        };
+        supervisor.files.end_transient(thread);
+        if !shortcut.enter(thread.tid, |gathered| {
+            is_quiet(supervisor, &shortcut, gathered)
+        }) {
+            continue;
+        }
+        return match shortcut.make(&transfer, &mut worker.piece) {
+            Ok(bytes) => {
+                lock(&thread.pipes.reads).reward();
+                if row.may_inform(args) {
+                    supervisor.files.inform(thread, None);
+                }
+                Some(Ok(bytes as i64))
+            }
+            Err(0) => None,
+            Err(done) => Some(Err(Miss::after(done as u64))),
+        };
+    }
+    None
+}
+
+/// Whether all processes with the pipe know of its shortcut, and only the `gathered` threads are using it.
+fn is_quiet(supervisor: &Supervisor, shortcut: &Arc<Shortcut>, gathered: &[i32]) -> bool {
+    let files = &supervisor.files;
+    let keeps_away = |thread: &Thread, end: &End| {
+        // First: a call that is over has left its marks on all that follows.
+        let making = *lock(&thread.pipes.making);
+        let (process, table) = (&thread.process, thread.process.files.table());
+        let is_at_home = making.is_some_and(|(row, args)| may_use(row, &args, end.fd));
+        let knows = |known: &Arc<Shortcut>| Arc::ptr_eq(known, shortcut);
+        (gathered.contains(&thread.tid) || !is_at_home)
+            && files.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+            && !files.delegations.with(|client| client.has_deferred_duplicates(table))
+            // A process that runs apart could tell another host of writes that are still in the log.
+            && process.memory.apart().is_none()
+            && !process.is_leaving()
+            && !process.migration.is_superseded()
+            && process.shortcuts.all().iter().any(knows)
+    };
+    shortcut.ends.iter().all(|end| {
+        let threads = supervisor.threads.of(end.pid);
+        !threads.is_empty() && threads.iter().all(|thread| keeps_away(thread, end))
+    })
+}
+
+/// Counts a call that home has made, if it was a read. Now and then tries a shortcut for its descriptor.
+pub(crate) fn count_read(
+    worker: &mut Worker,
+    thread: &Thread,
+    (row, args): (&Row, &[u64; 6]),
+    result: i64,
+) {
+    let reads = matches!(i64::from(row.nr), libc::SYS_read | libc::SYS_readv) && result > 0;
+    if !reads || !worker.supervisor.settings.writes_behind || !lock(&thread.pipes.reads).add() {
+        return;
+    }
+    if let Ok(status) = worker.status(thread, args[0])
+        && status.mode & libc::S_IFMT == libc::S_IFIFO
+    {
+        keeper::start(&worker.supervisor, status.inode);
+    }
+}
