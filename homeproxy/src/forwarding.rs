@@ -1,6 +1,6 @@
 //! A guest's system call, executed by its deputy.
 
-pub(crate) mod child_slots;
+pub(crate) mod child_mailboxes;
 pub(crate) mod counted_moves;
 pub(crate) mod end;
 pub(crate) mod getppid;

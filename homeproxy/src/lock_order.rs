@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Saver::turn               while a checkpoint is taken and written
-//!   DeputyThread::slot      by a lane's thread, during a call; the tracer only tries it
+//!   DeputyThread::mailbox      by a lane's thread, during a call; the tracer only tries it
 //!     Deputy::births        by a lane's thread, during a fork or while a window is made
 //!       Deputy::places      never over calls of the deputy: the tracer waits for it
 //!     Inspector::lane       while a host is asked about a body
@@ -18,7 +18,7 @@
 use sys::thread::Rank;
 
 pub(crate) static SAVING: Rank = Rank::new(10, "Saver::turn");
-pub(crate) static SLOT: Rank = Rank::new(20, "DeputyThread::slot");
+pub(crate) static MAILBOX: Rank = Rank::new(20, "DeputyThread::mailbox");
 pub(crate) static BIRTHS: Rank = Rank::new(30, "Deputy::births");
 pub(crate) static PLACES: Rank = Rank::new(31, "Deputy::places");
 pub(crate) static INSPECTOR: Rank = Rank::new(40, "Inspector::lane");

@@ -27,7 +27,7 @@ use protocol::messages::procfs::{BodyFile, Doing, Question};
 use sys::pidfd;
 use sys::proc_text::stat::{Field, Stat};
 use sys::thread::lock;
-use sys::window::{Call, Slot};
+use sys::window::{Call, Mailbox};
 use syscalls::wire::{CALL_BYTES_MAX, WireCall};
 
 use crate::accounting::cpu_time::Accounts;
@@ -42,7 +42,7 @@ use status::Circumstances;
 
 /// `f_type` of procfs, statfs(2).
 const PROC_SUPER_MAGIC: u64 = 0x9fa0;
-/// Offset in a slot's data at which the kernel writes the `struct statfs` of an opened file, after
+/// Offset in a mailbox's data at which the kernel writes the `struct statfs` of an opened file, after
 /// the call has read its path.
 const STATFS_AT: usize = GEOMETRY.data_bytes - 128;
 /// Number and interval of checks whether the tracer has seen a traced thread in a group-stop.
@@ -100,9 +100,10 @@ pub(crate) fn opens(call: &WireCall<'_>) -> bool {
 }
 
 /// Returns the `f_type` of the file system of the opened file, as the [`probe`] has found it.
-pub(crate) fn file_system(slot: &mut Slot) -> Option<u64> {
-    let word = slot.data()[STATFS_AT..].first_chunk().copied();
-    word.filter(|_| slot.result(1) == 0).map(u64::from_ne_bytes)
+pub(crate) fn file_system(mailbox: &mut Mailbox) -> Option<u64> {
+    let word = mailbox.data()[STATFS_AT..].first_chunk().copied();
+    word.filter(|_| mailbox.result(1) == 0)
+        .map(u64::from_ne_bytes)
 }
 
 /// Notes which descriptors `call` has opened or duplicated.
@@ -111,7 +112,7 @@ pub(crate) fn note(
     thread: &DeputyThread,
     call: &WireCall<'_>,
     result: i64,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
 ) {
     let Ok(fd @ 0..) = i32::try_from(result) else {
         return;
@@ -119,7 +120,7 @@ pub(crate) fn note(
     let files = thread.deputy.proc_files();
     match family(call) {
         Family::Opens => {
-            let is_proc = file_system(slot) == Some(PROC_SUPER_MAGIC);
+            let is_proc = file_system(mailbox) == Some(PROC_SUPER_MAGIC);
             let link = || fs::read_link(format!("/proc/{}/fd/{fd}", thread.deputy.pid));
             let is_named = |link: PathBuf| Named::parse(&link.to_string_lossy()).is_some();
             let counts_cpus = || procfs.cpus.file(thread, fd).is_some();
@@ -139,18 +140,18 @@ pub(crate) struct Procfs {
 }
 
 /// Executes `call` if it is about a file that describes a body, or about a host's CPUs. Returns the result; what was read
-/// is in the slot's data, as if the deputy had read it.
+/// is in the mailbox's data, as if the deputy had read it.
 pub(crate) fn execute(
     procfs: &Procfs,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     call: &WireCall<'_>,
 ) -> Option<i64> {
     if let Some(result) = procfs
         .cpus
-        .execute(&procfs.deputies, thread, call, slot.data())
+        .execute(&procfs.deputies, thread, call, mailbox.data())
     {
-        return Some(after_signals(procfs, thread, slot, result));
+        return Some(after_signals(procfs, thread, mailbox, result));
     }
     let family = family(call);
     let fd = match family {
@@ -163,34 +164,34 @@ pub(crate) fn execute(
         return None;
     }
     if family == Family::Asks {
-        let result = find_mapping(procfs, thread, slot, call)?;
-        return Some(after_signals(procfs, thread, slot, result));
+        let result = find_mapping(procfs, thread, mailbox, call)?;
+        return Some(after_signals(procfs, thread, mailbox, result));
     }
     if let Some(file) = procfs.cpus.file(thread, fd) {
         let result = match family {
-            Family::Reads => read_cpus(procfs, thread, slot, call, file)?,
+            Family::Reads => read_cpus(procfs, thread, mailbox, call, file)?,
             Family::Moves(_) => -i64::from(libc::EINVAL),
             _ => return None,
         };
-        return Some(after_signals(procfs, thread, slot, result));
+        return Some(after_signals(procfs, thread, mailbox, result));
     }
     let open = Open::of(procfs, thread, fd)?;
     let result = match family {
         // The deputy's own file would describe other memory.
         Family::Reads | Family::Writes if open.is_host_silent() => -i64::from(libc::EIO),
-        Family::Reads => open.read(slot, call)?,
-        Family::Writes if open.named.file == BodyFile::Memory => open.write(slot, call)?,
+        Family::Reads => open.read(mailbox, call)?,
+        Family::Writes if open.named.file == BodyFile::Memory => open.write(mailbox, call)?,
         Family::Moves(_) => -i64::from(libc::EINVAL),
         _ => return None,
     };
-    Some(after_signals(procfs, thread, slot, result))
+    Some(after_signals(procfs, thread, mailbox, result))
 }
 
 /// Answers a read of a file that counts CPUs.
 fn read_cpus(
     procfs: &Procfs,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     call: &WireCall<'_>,
     (kind, link): (CpuFile, String),
 ) -> Option<i64> {
@@ -199,9 +200,9 @@ fn read_cpus(
     // EBADF if it is not open for reading.
     file.read_at(&mut [], 0).ok()?;
     let mut texts = lock(&deputy.proc_files().texts);
-    let place = Place::of(call, thread, slot, &file)?;
+    let place = Place::of(call, thread, mailbox, &file)?;
     let text = || procfs.cpus.text(deputy, kind).map(String::into_bytes);
-    let done = place.fill_from_text(slot, &mut texts, (fd, &link), text)?;
+    let done = place.fill_from_text(mailbox, &mut texts, (fd, &link), text)?;
     place.advance(&file, done);
     Some(done as i64)
 }
@@ -211,11 +212,11 @@ fn read_cpus(
 pub(crate) fn after_signals(
     procfs: &Procfs,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     result: i64,
 ) -> i64 {
     const ERRNO_MAX: i64 = 4095;
-    match slot.call(Call::new(libc::SYS_getpid, &[])) {
+    match mailbox.call(Call::new(libc::SYS_getpid, &[])) {
         mark if mark < -ERRNO_MAX => mark,
         _ => {
             procfs.signals.look(&thread.deputy);
@@ -228,7 +229,7 @@ pub(crate) fn after_signals(
 fn find_mapping(
     procfs: &Procfs,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     call: &WireCall<'_>,
 ) -> Option<i64> {
     let fd = call.args[0] as i32;
@@ -241,9 +242,9 @@ fn find_mapping(
         // The process is at home.
         None => fs::read(link).ok()?,
     };
-    let base = thread.place.address + slot.data_offset();
-    let at = call.place(slot.data(), base)[2].checked_sub(base)?;
-    let room = slot.data().get_mut(usize::try_from(at).ok()?..)?;
+    let base = thread.place.address + mailbox.data_offset();
+    let at = call.place(mailbox.data(), base)[2].checked_sub(base)?;
+    let room = mailbox.data().get_mut(usize::try_from(at).ok()?..)?;
     let mut asked = Asked::from_bytes(room)?;
     match map_query::answer(&mut asked, &text) {
         Ok(()) => {
@@ -304,12 +305,12 @@ impl<'a> Open<'a> {
         }
     }
 
-    fn read(&self, slot: &mut Slot, call: &WireCall<'_>) -> Option<i64> {
+    fn read(&self, mailbox: &mut Mailbox, call: &WireCall<'_>) -> Option<i64> {
         // EBADF if it is not open for reading.
         self.file.read_at(&mut [], 0).ok()?;
         // One reader at a time, as with the kernel's lock of the position.
         let mut texts = lock(&self.user.deputy.proc_files().texts);
-        let place = Place::of(call, self.user, slot, &self.file)?;
+        let place = Place::of(call, self.user, mailbox, &self.file)?;
         let wanted = place.bytes();
         let done = if self.named.file.is_positional() {
             let question = self.question(Doing::Read, place.position, wanted);
@@ -317,20 +318,20 @@ impl<'a> Open<'a> {
             if answer.errno != 0 {
                 return Some(-i64::from(answer.errno));
             }
-            place.fill(slot, &bytes)
+            place.fill(mailbox, &bytes)
         } else {
-            place.fill_from_text(slot, &mut texts, (self.fd, &self.link), || self.text())?
+            place.fill_from_text(mailbox, &mut texts, (self.fd, &self.link), || self.text())?
         };
         place.advance(&self.file, done);
         Some(done as i64)
     }
 
-    fn write(&self, slot: &mut Slot, call: &WireCall<'_>) -> Option<i64> {
+    fn write(&self, mailbox: &mut Mailbox, call: &WireCall<'_>) -> Option<i64> {
         // EBADF if it is not open for writing.
         self.file.write_at(&[], 0).ok()?;
-        let place = Place::of(call, self.user, slot, &self.file)?;
+        let place = Place::of(call, self.user, mailbox, &self.file)?;
         let question = self.question(Doing::Write, place.position, place.bytes());
-        let data = place.gather(slot);
+        let data = place.gather(mailbox);
         let (answer, _) = self.host()?.inspector.ask(&question, &data)?;
         if answer.errno != 0 {
             return Some(-i64::from(answer.errno));
@@ -423,7 +424,7 @@ fn sleeps_in_call(thread: &DeputyThread) -> bool {
     call.trim_end().ends_with(&format!(" {calling:#x}"))
 }
 
-/// Position of a read or write: in the file, and in the slot's data.
+/// Position of a read or write: in the file, and in the mailbox's data.
 struct Place {
     position: u64,
     /// Whether the call uses the file's own position, and moves it.
@@ -436,11 +437,11 @@ impl Place {
     fn of(
         call: &WireCall<'_>,
         thread: &DeputyThread,
-        slot: &mut Slot,
+        mailbox: &mut Mailbox,
         file: &File,
     ) -> Option<Place> {
-        let base = thread.place.address + slot.data_offset();
-        let args = call.place(slot.data(), base);
+        let base = thread.place.address + mailbox.data_offset();
+        let args = call.place(mailbox.data(), base);
         let given = match i64::from(call.nr) {
             libc::SYS_read | libc::SYS_write | libc::SYS_readv | libc::SYS_writev => None,
             libc::SYS_preadv2 | libc::SYS_pwritev2 if args[3] == u64::MAX => None,
@@ -450,7 +451,7 @@ impl Place {
             Some(position) => position,
             None => { file }.stream_position().ok()?,
         };
-        let data = slot.data();
+        let data = mailbox.data();
         let range = |at: u64, bytes: u64| {
             let start = usize::try_from(at.checked_sub(base)?).ok()?;
             let end = start.checked_add(usize::try_from(bytes).ok()?)?;
@@ -487,11 +488,11 @@ impl Place {
     }
 
     /// Copies `from` into the buffers. Returns how many bytes fitted.
-    fn fill(&self, slot: &mut Slot, from: &[u8]) -> usize {
+    fn fill(&self, mailbox: &mut Mailbox, from: &[u8]) -> usize {
         let mut done = 0;
         for buffer in &self.buffers {
             let part = buffer.len().min(from.len() - done);
-            slot.data()[buffer.start..buffer.start + part]
+            mailbox.data()[buffer.start..buffer.start + part]
                 .copy_from_slice(&from[done..done + part]);
             done += part;
         }
@@ -501,7 +502,7 @@ impl Place {
     /// Copies from the text of a file into the buffers. A text that was read in part is among `texts`.
     fn fill_from_text(
         &self,
-        slot: &mut Slot,
+        mailbox: &mut Mailbox,
         texts: &mut Vec<Text>,
         (fd, link): (i32, &str),
         make: impl FnOnce() -> Option<Vec<u8>>,
@@ -514,17 +515,17 @@ impl Place {
         };
         let rest = usize::try_from(self.position).ok();
         let rest = rest.and_then(|at| text.get(at..)).unwrap_or(&[]);
-        let done = self.fill(slot, rest);
+        let done = self.fill(mailbox, rest);
         if done > 0 && texts.len() < TEXTS_MAX {
             texts.push((fd, link.to_owned(), text));
         }
         Some(done)
     }
 
-    fn gather(&self, slot: &mut Slot) -> Vec<u8> {
+    fn gather(&self, mailbox: &mut Mailbox) -> Vec<u8> {
         let mut all = Vec::with_capacity(self.bytes());
         for buffer in &self.buffers {
-            all.extend_from_slice(&slot.data()[buffer.clone()]);
+            all.extend_from_slice(&mailbox.data()[buffer.clone()]);
         }
         all.truncate(CALL_BYTES_MAX);
         all

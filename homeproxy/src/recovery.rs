@@ -117,7 +117,7 @@ pub(crate) struct Request<'a> {
 
 /// Whether a call may be executed.
 pub(crate) enum Admission {
-    /// Yes. Its result must be [recorded](Recovery::record) before its slot is released.
+    /// Yes. Its result must be [recorded](Recovery::record) before its mailbox is released.
     Now(Option<Pending>),
     AfterSnapshot,
     /// When this has written the earlier output.
@@ -334,7 +334,7 @@ impl Recovery {
         state.is_writing || state.busy_writer().is_some()
     }
 
-    /// Admits a call of `deputy`, whose slot the caller holds.
+    /// Admits a call of `deputy`, whose mailbox the caller holds.
     pub(crate) fn admit(
         &self,
         deputy: Subject<'_>,

@@ -377,7 +377,7 @@ impl Tracer {
     /// is a restart code of the kernel.
     fn interrupt_call(tid: i32, thread: &DeputyThread) -> Result<()> {
         let mut regs = ptrace::registers(tid)?;
-        let request = thread.place.window.request(thread.slot_index);
+        let request = thread.place.window.request(thread.mailbox_index);
         let offset = regs.rip.wrapping_sub(thread.place.address);
         if offset == stub::calling_offset() {
             let result = regs.rax as i64;

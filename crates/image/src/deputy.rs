@@ -13,7 +13,7 @@ use reasons::Reason;
 use sys::limits::{self, Raised, UNLIMITED};
 use sys::pidfd;
 use sys::ptrace::{self, Registers, Stop};
-use sys::window::{Call, Geometry, Slot, Window};
+use sys::window::{Call, Geometry, Mailbox, Window};
 
 use crate::ImageError;
 use crate::inject::ALL_SIGNALS_BUT_TRAP;
@@ -27,10 +27,10 @@ use crate::schema::{
     Policy, SignalAction, TASK_END, ThreadSettings,
 };
 
-/// Slots and buffers of a deputy: room for 16 threads or children before
+/// Mailboxes and buffers of a deputy: room for 16 threads or children before
 /// another window is needed, and for the largest call with its structures.
 pub const GEOMETRY: Geometry = Geometry {
-    slots: 16,
+    mailboxes: 16,
     data_bytes: 5 << 19,
 };
 
@@ -51,15 +51,15 @@ pub const CHILD_FLAGS: u64 = (libc::SA_NOCLDSTOP | libc::SA_NOCLDWAIT) as u64;
 /// Limit of open files with room for all mapped files of a process.
 const DESCRIPTORS: u64 = 1 << 16;
 
-/// A mapped window and the leader's slot in it.
+/// A mapped window and the leader's mailbox in it.
 pub struct Deputised {
     /// The window as mapped in this process.
     pub window: Arc<Window>,
     /// Address of the window in the deputy.
     pub address: u64,
-    /// Slot of the thread. A batch that drops the memory is running in it: wait for its end before
+    /// Mailbox of the thread. A batch that drops the memory is running in it: wait for its end before
     /// the first call.
-    pub slot: Slot,
+    pub mailbox: Mailbox,
     /// Signals that arrived meanwhile, to be handled as if they arrived now.
     pub signals: Vec<i32>,
     /// State that only the process itself can read.
@@ -136,24 +136,24 @@ pub fn deputise(
             return Err(error);
         }
     };
-    let mut slot = window
-        .take_slot()
-        .ok_or_else(|| ImageError::Refused("a new window without a free slot".into()))?;
+    let mut mailbox = window
+        .take_mailbox()
+        .ok_or_else(|| ImageError::Refused("a new window without a free mailbox".into()))?;
     let mut regs = old;
-    point_at_slot(&mut regs, address, address + slot.offset());
+    point_at_mailbox(&mut regs, address, address + mailbox.offset());
     ptrace::set_registers(pid, &regs).map_err(step("point the thread at the stub"))?;
     ptrace::set_signal_mask(pid, u64::MAX).map_err(step("block the signals"))?;
     ptrace::resume(pid, 0).map_err(step("start the stub"))?;
-    let told = Maker::new(pid, address, &mut slot).ask(|thread| Told::ask(thread))?;
-    slot.data()[..cpu_timers::BYTES].fill(0);
-    let zeros = address + slot.data_offset();
+    let told = Maker::new(pid, address, &mut mailbox).ask(|thread| Told::ask(thread))?;
+    mailbox.data()[..cpu_timers::BYTES].fill(0);
+    let zeros = address + mailbox.data_offset();
     let mut calls: Vec<Call> = told.cpu_timers.disarming(zeros).collect();
     calls.extend(drop_memory(image, address, window.bytes() as u64, fd));
-    slot.post(&calls);
+    mailbox.post(&calls);
     Ok(Deputised {
         window,
         address,
-        slot,
+        mailbox,
         signals,
         told,
     })
@@ -171,8 +171,8 @@ pub struct Standing {
 pub struct Stood {
     /// Windows of the deputy.
     pub windows: Vec<Standing>,
-    /// Window (an index) and slot of each thread of the image.
-    pub slots: Vec<(usize, Slot)>,
+    /// Window (an index) and mailbox of each thread of the image.
+    pub mailboxes: Vec<(usize, Mailbox)>,
     /// Signals that were pending and are not in `Image::held`: they are pending here no longer. The
     /// host must receive them before the body runs.
     pub pending: Vec<PendingSignal>,
@@ -185,7 +185,7 @@ pub struct Stood {
 }
 
 /// Turns a running process, captured as `image`, into a deputy. The tracer has stopped all threads;
-/// `image` has them in the order of their slots. Afterwards all signals of the threads are blocked.
+/// `image` has them in the order of their mailboxes. Afterwards all signals of the threads are blocked.
 /// The process still has its memory: [`to_drop`].
 ///
 /// # Errors
@@ -194,7 +194,7 @@ pub struct Stood {
 pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
     let pid = image.pid;
     let step = |doing| ImageError::step(doing, pid);
-    let count = image.threads.len().div_ceil(GEOMETRY.slots);
+    let count = image.threads.len().div_ceil(GEOMETRY.mailboxes);
     // As long as the process has its memory, there must be room for further windows beside it.
     let first = place(image, WINDOWS_MAX, None)
         .or_else(|| place(image, count as u64, None))
@@ -226,39 +226,39 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
     }
     injector.end_keeping_signals(pid)?;
     let windows = windows.map_err(|error| error.leaves_whole(pid))?;
-    let mut slots = Vec::new();
+    let mut mailboxes = Vec::new();
     for (index, thread) in image.threads.iter().enumerate() {
-        let standing = &windows[index / GEOMETRY.slots];
-        let slot = standing
+        let standing = &windows[index / GEOMETRY.mailboxes];
+        let mailbox = standing
             .window
-            .take_slot()
-            .ok_or_else(|| ImageError::Refused("a new window without a free slot".into()))?;
+            .take_mailbox()
+            .ok_or_else(|| ImageError::Refused("a new window without a free mailbox".into()))?;
         let step = |doing| ImageError::step(doing, thread.tid);
         ptrace::set_signal_mask(thread.tid, u64::MAX).map_err(step("block the signals"))?;
         let mut regs = ptrace::registers(thread.tid).map_err(step("read the registers"))?;
-        point_at_slot(
+        point_at_mailbox(
             &mut regs,
             standing.address,
-            standing.address + slot.offset(),
+            standing.address + mailbox.offset(),
         );
         ptrace::set_registers(thread.tid, &regs).map_err(step("point it at the stub"))?;
         ptrace::resume(thread.tid, 0).map_err(step("start the stub"))?;
-        slots.push((index / GEOMETRY.slots, slot));
+        mailboxes.push((index / GEOMETRY.mailboxes, mailbox));
     }
-    let pending = forget_process(image, &windows, &mut slots)?;
+    let pending = forget_process(image, &windows, &mut mailboxes)?;
     let (mut policies, mut keys) = (Vec::new(), Keys::default());
-    if let Some((window, slot)) = slots.first_mut() {
-        let mut leader = Maker::new(pid, windows[*window].address, slot);
+    if let Some((window, mailbox)) = mailboxes.first_mut() {
+        let mut leader = Maker::new(pid, windows[*window].address, mailbox);
         policies = memory_policy::ask_deputy(&mut leader, image)?;
         keys = Keys::ask_deputy(&mut leader)?;
     }
     let mut is_restricted = false;
-    for (thread, (window, slot)) in image.threads.iter().zip(&mut slots) {
-        is_restricted |= landlock::restricts_deputy(thread.tid, windows[*window].address, slot)?;
+    for (thread, (window, mailbox)) in image.threads.iter().zip(&mut mailboxes) {
+        is_restricted |= landlock::restricts_deputy(thread.tid, windows[*window].address, mailbox)?;
     }
     Ok(Stood {
         windows,
-        slots,
+        mailboxes,
         pending,
         policies,
         keys,
@@ -271,7 +271,7 @@ pub fn deputise_running(image: &Image) -> Result<Stood, ImageError> {
 fn forget_process(
     image: &Image,
     windows: &[Standing],
-    slots: &mut [(usize, Slot)],
+    mailboxes: &mut [(usize, Mailbox)],
 ) -> Result<Vec<PendingSignal>, ImageError> {
     const SIG_IGN: u64 = 1;
     const ROBUST_LIST_BYTES: u64 = 24;
@@ -289,8 +289,8 @@ fn forget_process(
         })
         .collect();
     let (mut pending, mut waiting) = (Vec::new(), Vec::new());
-    for (thread, (window, slot)) in image.threads.iter().zip(&mut *slots) {
-        let mut maker = Maker::new(thread.tid, windows[*window].address, slot);
+    for (thread, (window, mailbox)) in image.threads.iter().zip(&mut *mailboxes) {
+        let mut maker = Maker::new(thread.tid, windows[*window].address, mailbox);
         maker.unregister_sequences(thread);
         let nothing = [0, ROBUST_LIST_BYTES];
         maker.add(
@@ -303,15 +303,15 @@ fn forget_process(
         take_all(&mut maker, !image.held, &mut pending)?;
         take_all(&mut maker, forgotten(&default) & image.held, &mut waiting)?;
     }
-    let Some((window, slot)) = slots.first_mut() else {
+    let Some((window, mailbox)) = mailboxes.first_mut() else {
         return Ok(pending);
     };
-    let mut maker = Maker::new(image.pid, windows[*window].address, slot);
+    let mut maker = Maker::new(image.pid, windows[*window].address, mailbox);
     maker.set_actions(&default);
     maker.run()?;
     image.cpu_timers.disarm(&mut maker)?;
-    for (thread, (window, slot)) in image.threads.iter().zip(slots) {
-        let mut maker = Maker::new(thread.tid, windows[*window].address, slot);
+    for (thread, (window, mailbox)) in image.threads.iter().zip(mailboxes) {
+        let mut maker = Maker::new(thread.tid, windows[*window].address, mailbox);
         queue_own(&mut maker, image.pid, &waiting)?;
     }
     Ok(pending)
@@ -383,11 +383,11 @@ fn no_window(pid: i32, doing: &str, errno: i64) -> ImageError {
     ImageError::Stays { pid, reason }
 }
 
-/// Sets the registers of a thread that is about to serve the slot at address `slot` of the window
+/// Sets the registers of a thread that is about to serve the mailbox at address `mailbox` of the window
 /// at `window`.
-pub fn point_at_slot(regs: &mut Registers, window: u64, slot: u64) {
+pub fn point_at_mailbox(regs: &mut Registers, window: u64, mailbox: u64) {
     regs.rip = window;
-    regs.r12 = slot;
+    regs.r12 = mailbox;
     regs.r13 = 0;
     // The stub needs no stack. The thread may have been on its signal stack, which cannot be
     // changed while the stack pointer is in it.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, AtomicUsize, fence};
 
-/// Slots of one word for the time and `N` for the record. The time is 0 while a slot is empty or being written, so a reader
+/// Cells of one word for the time and `N` for the record. The time is 0 while a cell is empty or being written, so a reader
 /// skips a record whose writer is preempted or killed.
 pub(crate) struct Ring<'a, const N: usize> {
     words: &'a [AtomicU64],
@@ -18,22 +18,22 @@ impl<'a, const N: usize> Ring<'a, N> {
 
     pub(crate) fn add(&self, time: u64, record: [u64; N]) {
         let index = self.written.fetch_add(1, Relaxed) % (self.words.len() / (N + 1));
-        let slot = &self.words[index * (N + 1)..][..=N];
-        slot[0].store(0, Relaxed);
+        let cell = &self.words[index * (N + 1)..][..=N];
+        cell[0].store(0, Relaxed);
         fence(Release);
-        for (word, value) in slot[1..].iter().zip(record) {
+        for (word, value) in cell[1..].iter().zip(record) {
             word.store(value, Relaxed);
         }
-        slot[0].store(time, Release);
+        cell[0].store(time, Release);
     }
 
     /// Returns the whole records with their times, in no order.
     pub(crate) fn records(&self) -> impl Iterator<Item = (u64, [u64; N])> {
-        self.words.chunks_exact(N + 1).filter_map(|slot| {
-            let time = slot[0].load(Acquire);
-            let record = std::array::from_fn(|index| slot[1 + index].load(Relaxed));
+        self.words.chunks_exact(N + 1).filter_map(|cell| {
+            let time = cell[0].load(Acquire);
+            let record = std::array::from_fn(|index| cell[1 + index].load(Relaxed));
             fence(Acquire);
-            (time != 0 && slot[0].load(Relaxed) == time).then_some((time, record))
+            (time != 0 && cell[0].load(Relaxed) == time).then_some((time, record))
         })
     }
 }

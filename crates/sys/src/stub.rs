@@ -1,8 +1,8 @@
 //! The stub: a few dozen instructions that execute the system calls posted in a window.
 //!
-//! It waits on a slot of the window ([`crate::window`]), executes the batch it finds there, stores
+//! It waits on a mailbox of the window ([`crate::window`]), executes the batch it finds there, stores
 //! the results, wakes the other side. It knows no system call by name and uses no stack. `r12`
-//! holds the slot's address, `r13d` the number of the last request served, `r14` the last result:
+//! holds the mailbox's address, `r13d` the number of the last request served, `r14` the last result:
 //! the first argument of a call whose number has bit 32 set.
 #![allow(unsafe_code, reason = "machine code")]
 
@@ -14,7 +14,7 @@ use crate::window::CALLS;
 /// stands: the upper half of the operation of futex(2), and the third argument of munmap(2).
 pub const OWN_CALL: u64 = 0x484e_5354 << 32;
 
-// Offsets in the slot: see `crate::window`.
+// Offsets in the mailbox: see `crate::window`.
 global_asm!(
     ".pushsection .rodata",
     ".global homenode_stub",
@@ -90,8 +90,8 @@ pub fn calling_offset() -> u64 {
 }
 
 /// Whether a thread in the stub, `offset` after its start, has executed nothing of the batch of
-/// `request`; `slot` is what is in `r12`, `next` in `rbx`, `served` in `r13`.
-pub fn has_executed_nothing(offset: u64, [slot, next, served]: [u64; 3], request: u32) -> bool {
+/// `request`; `mailbox` is what is in `r12`, `next` in `rbx`, `served` in `r13`.
+pub fn has_executed_nothing(offset: u64, [mailbox, next, served]: [u64; 3], request: u32) -> bool {
     if served as u32 != request {
         // The stub still waits, or wakes the waiter of the batch before.
         return true;
@@ -100,17 +100,17 @@ pub fn has_executed_nothing(offset: u64, [slot, next, served]: [u64; 3], request
     let batch = (&raw const homenode_stub_next as usize - start) as u64;
     // Until `homenode_stub_next`, `rbx` belongs to the previous batch; from there on it advances
     // after each call.
-    offset < batch || offset < calling_offset() && next == slot + CALLS as u64
+    offset < batch || offset < calling_offset() && next == mailbox + CALLS as u64
 }
 
 /// Address at which [`init_program`] is loaded.
 const INIT_BASE: u64 = 0x5_0000_0000;
 
 /// A static ELF program without libc: maps descriptor `fd` (`bytes` long,
-/// shared, executable) at each of `addresses`, then serves slot offset
-/// `first_slot` of the first mapping. It is the init of a guest's pid
+/// shared, executable) at each of `addresses`, then serves mailbox offset
+/// `first_mailbox` of the first mapping. It is the init of a guest's pid
 /// namespace; bodies are forked from it.
-pub fn init_program(fd: u32, bytes: u64, addresses: &[u64], first_slot: u64) -> Vec<u8> {
+pub fn init_program(fd: u32, bytes: u64, addresses: &[u64], first_mailbox: u64) -> Vec<u8> {
     let mut text = Vec::new();
     for address in addresses {
         text.extend([0x48, 0xbf]); // mov rdi, address
@@ -127,8 +127,8 @@ pub fn init_program(fd: u32, bytes: u64, addresses: &[u64], first_slot: u64) -> 
         text.extend([0x0f, 0x05]); // syscall
     }
     let window = addresses.first().copied().unwrap_or(0);
-    text.extend([0x49, 0xbc]); // mov r12, slot
-    text.extend((window + first_slot).to_le_bytes());
+    text.extend([0x49, 0xbc]); // mov r12, mailbox
+    text.extend((window + first_mailbox).to_le_bytes());
     text.extend([0x45, 0x31, 0xed]); // xor r13d, r13d
     text.extend([0x48, 0xb8]); // mov rax, window
     text.extend(window.to_le_bytes());
@@ -167,12 +167,12 @@ mod tests {
 
     #[test]
     fn a_batch_is_begun_when_its_first_call_is_made() {
-        let (slot, request) = (0x1000, 7);
+        let (mailbox, request) = (0x1000, 7);
         let start = &raw const homenode_stub as usize;
         let batch = (&raw const homenode_stub_next as usize - start) as u64;
-        let first = slot + CALLS as u64;
+        let first = mailbox + CALLS as u64;
         let nothing =
-            |offset, next, served| has_executed_nothing(offset, [slot, next, served], request);
+            |offset, next, served| has_executed_nothing(offset, [mailbox, next, served], request);
         // Waits, or has just seen it; `rbx` is what the batch before has left.
         assert!(nothing(batch, first + 64, 6));
         assert!(nothing(batch - 1, first + 64, 7));

@@ -1,15 +1,15 @@
 //! The window: memory shared between us and a deputy or body, holding the
-//! stub, and slots through which one thread each is handed system calls.
+//! stub, and mailboxes through which one thread each is handed system calls.
 //!
 //! ```text
-//! window: | stub, one page | slot 0 | slot 1 | …
-//! slot:   | control, one page | data |
+//! window:  | stub, one page | mailbox 0 | mailbox 1 | …
+//! mailbox: | control, one page | data |
 //! control:  0 request (u32)   64 done (u32)   128 count (u64)
 //!           192 + 64 i: number, six arguments, result (u64 each)
 //! ```
 //! A request is posted by storing the batch, then its number at 0; it is over
 //! when the same number stands at 64. In between the data belong to the
-//! deputy, otherwise to the owner of the [`Slot`].
+//! deputy, otherwise to the owner of the [`Mailbox`].
 #![allow(unsafe_code, reason = "memory shared with another process")]
 
 use crate::thread::lock;
@@ -65,14 +65,14 @@ impl Call {
     }
 }
 
-/// Most slots of a window.
-pub const SLOTS_MAX: usize = 64;
+/// Most mailboxes of a window.
+pub const MAILBOXES_MAX: usize = 64;
 
 /// Sizes of a window.
 #[derive(Debug, Clone, Copy)]
 pub struct Geometry {
-    /// Slots, at most [`SLOTS_MAX`].
-    pub slots: usize,
+    /// Mailboxes, at most [`MAILBOXES_MAX`].
+    pub mailboxes: usize,
     /// Data area of each, in bytes, a multiple of 4096.
     pub data_bytes: usize,
 }
@@ -80,21 +80,21 @@ pub struct Geometry {
 impl Geometry {
     /// Size of the whole window in bytes.
     pub const fn bytes(self) -> usize {
-        PAGE_BYTES + self.slots * self.slot_bytes()
+        PAGE_BYTES + self.mailboxes * self.mailbox_bytes()
     }
-    const fn slot_bytes(self) -> usize {
+    const fn mailbox_bytes(self) -> usize {
         PAGE_BYTES + self.data_bytes
     }
 }
 
 /// Our mapping of a window.
 pub struct Window {
-    /// Only accessed through atomics and through `Slot`s, each of which owns a disjoint part.
+    /// Only accessed through atomics and through `Mailbox`s, each of which owns a disjoint part.
     mapping: MmapRaw,
     geometry: Geometry,
     free: Mutex<u64>,
-    /// Results of all requests in slots whose threads are gone; 0: the thread lives.
-    gone: [AtomicI64; SLOTS_MAX],
+    /// Results of all requests in mailboxes whose threads are gone; 0: the thread lives.
+    gone: [AtomicI64; MAILBOXES_MAX],
 }
 
 impl Window {
@@ -105,19 +105,19 @@ impl Window {
         }
         let mapping = MmapOptions::new().len(geometry.bytes()).map_raw(file)?;
         let code = stub::code();
-        assert!(code.len() <= PAGE_BYTES && geometry.slots <= SLOTS_MAX);
+        assert!(code.len() <= PAGE_BYTES && geometry.mailboxes <= MAILBOXES_MAX);
         // SAFETY: the mapping is at least a page long and the stub fits.
         unsafe { std::ptr::copy_nonoverlapping(code.as_ptr(), mapping.as_mut_ptr(), code.len()) };
-        let free = if geometry.slots == SLOTS_MAX {
+        let free = if geometry.mailboxes == MAILBOXES_MAX {
             u64::MAX
         } else {
-            (1 << geometry.slots) - 1
+            (1 << geometry.mailboxes) - 1
         };
         Ok(Arc::new(Window {
             mapping,
             geometry,
             free: Mutex::new(free),
-            gone: [const { AtomicI64::new(0) }; SLOTS_MAX],
+            gone: [const { AtomicI64::new(0) }; MAILBOXES_MAX],
         }))
     }
 
@@ -126,8 +126,8 @@ impl Window {
         self.geometry.bytes()
     }
 
-    /// Takes a free slot; `None` if all are taken. Its counters start at zero.
-    pub fn take_slot(self: &Arc<Self>) -> Option<Slot> {
+    /// Takes a free mailbox; `None` if all are taken. Its counters start at zero.
+    pub fn take_mailbox(self: &Arc<Self>) -> Option<Mailbox> {
         let mut free = lock(&self.free);
         if *free == 0 {
             return None;
@@ -138,7 +138,7 @@ impl Window {
         self.word(index, 0).store(0, Ordering::SeqCst);
         self.word(index, DONE).store(0, Ordering::SeqCst);
         self.gone[index].store(0, Ordering::SeqCst);
-        Some(Slot {
+        Some(Mailbox {
             window: Arc::clone(self),
             index,
             request: 0,
@@ -146,12 +146,12 @@ impl Window {
         })
     }
 
-    fn slot_offset(&self, index: usize) -> usize {
-        PAGE_BYTES + index * self.geometry.slot_bytes()
+    fn mailbox_offset(&self, index: usize) -> usize {
+        PAGE_BYTES + index * self.geometry.mailbox_bytes()
     }
 
     fn at(&self, index: usize, offset: usize) -> *mut u8 {
-        let offset = self.slot_offset(index) + offset;
+        let offset = self.mailbox_offset(index) + offset;
         assert!(offset < self.bytes());
         // SAFETY: the offset lies within the mapping.
         unsafe { self.mapping.as_mut_ptr().add(offset) }
@@ -163,7 +163,7 @@ impl Window {
         unsafe { AtomicU32::from_ptr(self.at(index, offset).cast()) }
     }
 
-    /// Reports the request under way in slot `index` as over with `result` for
+    /// Reports the request under way in mailbox `index` as over with `result` for
     /// its first call, since its thread will not: it has executed another
     /// program, or is gone. Nothing happens if no request is under way.
     pub fn finish(&self, index: usize, result: i64) {
@@ -172,7 +172,7 @@ impl Window {
         if done.load(Ordering::SeqCst) == request {
             return;
         }
-        // SAFETY: within the control page of the slot; the deputy's thread,
+        // SAFETY: within the control page of the mailbox; the deputy's thread,
         // the other writer, is gone.
         unsafe {
             self.at(index, CALLS + 56)
@@ -191,27 +191,27 @@ impl Window {
         self.finish(index, result);
     }
 
-    /// Number of the last request posted in slot `index`.
+    /// Number of the last request posted in mailbox `index`.
     pub fn request(&self, index: usize) -> u32 {
         self.word(index, 0).load(Ordering::SeqCst)
     }
 
-    /// Whether a request is under way in slot `index`.
+    /// Whether a request is under way in mailbox `index`.
     pub fn is_busy(&self, index: usize) -> bool {
         self.word(index, 0).load(Ordering::SeqCst) != self.word(index, DONE).load(Ordering::SeqCst)
     }
 }
 
 /// One thread's part of a window. Freed when dropped.
-pub struct Slot {
+pub struct Mailbox {
     window: Arc<Window>,
     index: usize,
     request: u32,
     patience: Patience,
 }
 
-impl Slot {
-    /// Number of the slot in its window.
+impl Mailbox {
+    /// Number of the mailbox in its window.
     pub fn index(&self) -> usize {
         self.index
     }
@@ -221,9 +221,9 @@ impl Slot {
         &self.window
     }
 
-    /// Offset of the slot from the start of the window, in bytes.
+    /// Offset of the mailbox from the start of the window, in bytes.
     pub fn offset(&self) -> u64 {
-        self.window.slot_offset(self.index) as u64
+        self.window.mailbox_offset(self.index) as u64
     }
 
     /// Offset of the data area from the start of the window, in bytes.
@@ -231,11 +231,11 @@ impl Slot {
         self.offset() + PAGE_BYTES as u64
     }
 
-    /// The data area. Borrowing the slot mutably proves that no request of
+    /// The data area. Borrowing the mailbox mutably proves that no request of
     /// ours is under way.
     pub fn data(&mut self) -> &mut [u8] {
         let start = self.window.at(self.index, PAGE_BYTES);
-        // SAFETY: within the mapping; no other Slot has this index; the
+        // SAFETY: within the mapping; no other Mailbox has this index; the
         // deputy writes only during a request, and requests hold `&mut self`.
         // A body's other threads are not running while it is rebuilt.
         unsafe { std::slice::from_raw_parts_mut(start, self.window.geometry.data_bytes) }
@@ -265,7 +265,7 @@ impl Slot {
         let word = self.window.word(self.index, 0);
         word.store(self.request, Ordering::SeqCst);
         let _ = futex::wake(word, 1);
-        // Read after posting: whoever abandons the slot finishes what was posted before.
+        // Read after posting: whoever abandons the mailbox finishes what was posted before.
         let gone = self.window.gone[self.index].load(Ordering::SeqCst);
         if gone != 0 {
             self.window.finish(self.index, gone);
@@ -317,7 +317,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for Mailbox {
     fn drop(&mut self) {
         let mut free = lock(&self.window.free);
         *free |= 1 << self.index;

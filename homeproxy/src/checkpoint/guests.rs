@@ -63,12 +63,12 @@ impl Guest {
             let key = (leader.deputy.host.number, *number);
             *number = *numbers.0.entry(key).or_insert(next);
         }
-        let mut slot = leader
-            .slot
+        let mut mailbox = leader
+            .mailbox
             .try_lock()
             .context("its main thread is in a call")?;
         // Timers before signals: otherwise one that expires in between would be in neither.
-        let timers = Timers::of_deputy(&image, leader.place.address, &mut slot)?;
+        let timers = Timers::of_deputy(&image, leader.place.address, &mut mailbox)?;
         let pending = pending_signals::peek(image.pid, self.threads.iter().map(|own| own.tid))?;
         image.pending.extend(pending);
         Ok((image, timers))

@@ -11,7 +11,7 @@ use super::guests::{Guest, is_self_contained};
 use super::spool::Spool;
 use super::{Checkpoints, Sources};
 use crate::inbox::Returned;
-use crate::process::deputy::{Deputy, take_slots};
+use crate::process::deputy::{Deputy, take_mailboxes};
 use crate::recovery::snapshot::Snapshot;
 use crate::tracer::Core;
 
@@ -130,7 +130,7 @@ pub(super) fn has_caught_up(core: &Core, held: &Returned) -> bool {
     !held.deputy.recovery().is_writing()
         && !core.has_other_threads(held)
         // Other threads than the image's are an error of [`describe`].
-        && core.image_threads(held).map_or(true, |threads| take_slots(&threads).is_some())
+        && core.image_threads(held).map_or(true, |threads| take_mailboxes(&threads).is_some())
 }
 
 /// Describes a held guest.

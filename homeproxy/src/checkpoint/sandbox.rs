@@ -37,8 +37,8 @@ fn may_inspect(pid: i32, stopped: &Stopped, other: u32) -> anyhow::Result<bool> 
         Stopped::Guest(guest) => guest,
     };
     for thread in &guest.threads {
-        let mut slot = thread.slot.try_lock().context("a thread is in a call")?;
-        if !landlock::may_deputy_inspect(thread.tid, thread.place.address, &mut slot, other)? {
+        let mut mailbox = thread.mailbox.try_lock().context("a thread is in a call")?;
+        if !landlock::may_deputy_inspect(thread.tid, thread.place.address, &mut mailbox, other)? {
             return Ok(false);
         }
     }

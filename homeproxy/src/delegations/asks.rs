@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
 use sys::pidfd;
-use sys::window::Slot;
+use sys::window::Mailbox;
 use vfs::attrs::Attrs;
 use vfs::messages::{
     Ask, AskFile, Content, DelegationId, Granted, Kind, Need, OpenFile, Opened, Update,
@@ -45,7 +45,7 @@ const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASY
 pub(crate) fn grant(
     job: &Job,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     ask: &Ask,
     result: i64,
 ) -> Granted {
@@ -77,8 +77,8 @@ pub(crate) fn grant(
         attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
             _ if ask.newborn && is_wide => Vec::new(),
-            Ok(tid @ 1..) if ask.newborn => sample::of_thread(thread, slot, tid),
-            _ if ask.sample => sample::of_process(thread, slot, is_wide),
+            Ok(tid @ 1..) if ask.newborn => sample::of_thread(thread, mailbox, tid),
+            _ if ask.sample => sample::of_process(thread, mailbox, is_wide),
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),

@@ -30,7 +30,7 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
             let is_idle = |thread: &&Arc<DeputyThread>| {
                 !thread.is_over.load(SeqCst)
                     && !thread.is_in_call()
-                    && thread.slot.try_lock().is_some()
+                    && thread.mailbox.try_lock().is_some()
             };
             if deputy.replay().is_under_way() {
                 is_any_behind = true;

@@ -116,11 +116,11 @@ fn call<const N: usize>(
     data: &[u8],
     args: impl Fn(u64) -> [u64; N],
 ) -> i64 {
-    let mut slot = thread.own_slot();
+    let mut mailbox = thread.own_mailbox();
     while !thread.is_over.load(Ordering::SeqCst) && !thread.deputy.recovery().is_frozen() {
-        slot.data()[..data.len()].copy_from_slice(data);
-        let at = thread.place.address + slot.data_offset();
-        let result = slot.call(Call::new(nr, &args(at)));
+        mailbox.data()[..data.len()].copy_from_slice(data);
+        let at = thread.place.address + mailbox.data_offset();
+        let result = mailbox.call(Call::new(nr, &args(at)));
         if !RESTARTS.contains(&result) && result != -i64::from(libc::EINTR) {
             return result;
         }

@@ -1,17 +1,21 @@
 //! The answers that nothing can be watched for. The deputy makes all their calls in one batch.
 
-use sys::window::{Call, Slot};
+use sys::window::{Call, Mailbox};
 use vfs::messages::{Probe, Probed};
 
 use crate::process::deputy::DeputyThread;
 
 const LIMITS: u32 = 16;
-/// Room for the output of each call, and where that begins in the slot's data: behind that of the call which asks.
+/// Room for the output of each call, and where that begins in the mailbox's data: behind that of the call which asks.
 const ROOM_BYTES: usize = 128;
 const AT: usize = image::deputy::GEOMETRY.data_bytes - 4096;
 
 /// `is_wide`: the affinity of the process is [not its deputy's](crate::cpus).
-pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot, is_wide: bool) -> Vec<Probed> {
+pub(super) fn of_process(
+    thread: &DeputyThread,
+    mailbox: &mut Mailbox,
+    is_wide: bool,
+) -> Vec<Probed> {
     let affinity = [Probe::Affinity(thread.tid), Probe::AffinityWord(thread.tid)];
     let all = (0..LIMITS)
         .map(Probe::Limit)
@@ -19,17 +23,17 @@ pub(super) fn of_process(thread: &DeputyThread, slot: &mut Slot, is_wide: bool) 
         .chain(affinity.into_iter().filter(|_| !is_wide));
     // Only the standard streams: to any other device `TCGETS` may mean something else.
     let all = Vec::from_iter(all.chain((0..3).map(Probe::Terminal)));
-    take(thread, slot, &all)
+    take(thread, mailbox, &all)
 }
 
 /// Samples thread `tid`, which `thread` has just made.
-pub(super) fn of_thread(thread: &DeputyThread, slot: &mut Slot, tid: i32) -> Vec<Probed> {
+pub(super) fn of_thread(thread: &DeputyThread, mailbox: &mut Mailbox, tid: i32) -> Vec<Probed> {
     let all = [Probe::Affinity(tid), Probe::AffinityWord(tid)];
-    take(thread, slot, &all)
+    take(thread, mailbox, &all)
 }
 
-fn take(thread: &DeputyThread, slot: &mut Slot, all: &[Probe]) -> Vec<Probed> {
-    let base = thread.place.address + slot.data_offset() + AT as u64;
+fn take(thread: &DeputyThread, mailbox: &mut Mailbox, all: &[Probe]) -> Vec<Probed> {
+    let base = thread.place.address + mailbox.data_offset() + AT as u64;
     let affinity = |tid: i32, bytes: usize, at| {
         Call::new(libc::SYS_sched_getaffinity, &[tid as u64, bytes as u64, at])
     };
@@ -48,19 +52,19 @@ fn take(thread: &DeputyThread, slot: &mut Slot, all: &[Probe]) -> Vec<Probed> {
         .zip((base..).step_by(ROOM_BYTES))
         .map(call)
         .unzip();
-    slot.post(&calls);
-    slot.wait(None);
+    mailbox.post(&calls);
+    mailbox.wait(None);
     // The first result tells if the batch has not been made.
-    let count = if slot.result(0) >= 0 { all.len() } else { 0 };
+    let count = if mailbox.result(0) >= 0 { all.len() } else { 0 };
     let answer = |index: usize| {
-        let (probe, result) = (all[index], slot.result(index));
+        let (probe, result) = (all[index], mailbox.result(index));
         let bytes = match usize::try_from(result) {
             Ok(0) => lengths[index],
             // The length of a set of processors. One that fills the room may be cut.
             Ok(bytes @ ..ROOM_BYTES) => bytes,
             _ => (result == -i64::from(libc::ENOTTY)).then_some(0)?,
         };
-        let data = slot.data()[AT + index * ROOM_BYTES..][..bytes].to_vec();
+        let data = mailbox.data()[AT + index * ROOM_BYTES..][..bytes].to_vec();
         Some(Probed {
             probe,
             result,

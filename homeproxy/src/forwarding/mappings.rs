@@ -57,16 +57,16 @@ pub(super) fn describe(
 /// Has the deputy attach System V segment `id` and detach it again: so it is clear whether the guest may,
 /// and the segment shows who has used it last.
 fn attach_once(job: &Job, thread: &DeputyThread, id: i32, is_read_only: bool) -> Result<(), i32> {
-    let mut slot = lock(&thread.slot);
+    let mut mailbox = lock(&thread.mailbox);
     let mut call = |nr, args: &[u64]| {
-        slot.post(&[Call::new(nr, args)]);
+        mailbox.post(&[Call::new(nr, args)]);
         // The deputy may end meanwhile.
-        while !slot.wait(Some(Duration::from_millis(500))) {
+        while !mailbox.wait(Some(Duration::from_millis(500))) {
             if job.deputies.is_gone(thread) {
                 return Err(libc::EIDRM);
             }
         }
-        match slot.result(0) {
+        match mailbox.result(0) {
             errno @ -4095..0 => Err(-errno as i32),
             result => Ok(result as u64),
         }

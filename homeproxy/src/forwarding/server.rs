@@ -2,8 +2,8 @@
 //! through its deputy.
 //!
 //! The plain path is [`serve`] → [`Server::call`] → [`Server::execute`] → [`run`]: the frame is
-//! received, the call is put into the deputy's slot, the deputy executes it, and the answer is
-//! sent. The data go from the lane's buffer into the slot and from there into the lane's other
+//! received, the call is put into the deputy's mailbox, the deputy executes it, and the answer is
+//! sent. The data go from the lane's buffer into the mailbox and from there into the lane's other
 //! buffer: one copy each way. Features hook into it at these points:
 //!
 //! | point | features |
@@ -30,7 +30,7 @@ use smallvec::{SmallVec, smallvec};
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS, RESTARTS};
 use sys::patience::{PERHAPS, Patience};
 use sys::thread::RankedGuard;
-use sys::window::{Call, Slot};
+use sys::window::{Call, Mailbox};
 use syscalls::wire::WireCall;
 use vfs::messages::{Ask, Granted};
 
@@ -140,20 +140,20 @@ impl Server<'_> {
             return self.answer(frame, result, Some(thread));
         }
         if counted_moves::interrupt(self.job, thread, &call, frame.request) {
-            let slot = thread.own_slot();
-            return self.answer_call(frame, thread, (&call, None), ERESTARTNOINTR, slot);
+            let mailbox = thread.own_mailbox();
+            return self.answer_call(frame, thread, (&call, None), ERESTARTNOINTR, mailbox);
         }
         thread.begins();
         match recalling_calls::wait(self.job, thread, &call, frame.request) {
             Some(GONE) => return self.answer(frame, GONE, None),
             Some(result) => {
-                let mut slot = thread.own_slot();
+                let mut mailbox = thread.own_mailbox();
                 // The answer has the call's buffers as they came.
                 if !call.wants_own_mapping() {
-                    let base = thread.place.address + slot.data_offset();
-                    call.place(slot.data(), base);
+                    let base = thread.place.address + mailbox.data_offset();
+                    call.place(mailbox.data(), base);
                 }
-                return self.answer_call(frame, thread, (&call, None), result, slot);
+                return self.answer_call(frame, thread, (&call, None), result, mailbox);
             }
             None => {}
         }
@@ -165,20 +165,21 @@ impl Server<'_> {
             may_wait: self.job.takes_snapshots_on(self.host),
             may_hold: self.job.takes_snapshots_on(self.host) && self.job.setup.write_behind,
         };
-        let (mut slot, admitted) = self.admit(&mut request, thread, frame.request);
+        let (mut mailbox, admitted) = self.admit(&mut request, thread, frame.request);
         let pending = match admitted {
             Ok(pending) => pending,
             Err(GONE) => return self.answer(frame, GONE, None),
-            Err(code) => return self.answer_call(frame, thread, (&call, None), code, slot),
+            Err(code) => return self.answer_call(frame, thread, (&call, None), code, mailbox),
         };
 
-        self.before(&call, thread, &mut slot);
+        self.before(&call, thread, &mut mailbox);
         let (caller, nr) = ((thread.deputy.pid, thread.tid), i64::from(call.nr));
         let late_error = self.job.write_errors.take(caller, nr, call.args[0] as i32);
         let is_made = late_error.is_none() || nr == libc::SYS_close;
-        let result = procfs::execute(&self.job.procfs, thread, &mut slot, &call).or_else(|| {
-            let result = is_made.then(|| self.execute(&call, thread, &mut slot, frame.request))?;
-            self.after(&call, thread, &mut slot, result);
+        let result = procfs::execute(&self.job.procfs, thread, &mut mailbox, &call).or_else(|| {
+            let result =
+                is_made.then(|| self.execute(&call, thread, &mut mailbox, frame.request))?;
+            self.after(&call, thread, &mut mailbox, result);
             Some(result)
         });
         let result = late_error.or(result).unwrap_or(GONE);
@@ -187,14 +188,14 @@ impl Server<'_> {
             deputy.recovery().note_seen(deputy.pid, &call, result);
         }
         if let Some(pending) = pending {
-            self.record((&request, pending), thread, &mut slot, result);
+            self.record((&request, pending), thread, &mut mailbox, result);
         }
 
-        self.answer_call(frame, thread, (&call, ask), result, slot)?;
+        self.answer_call(frame, thread, (&call, ask), result, mailbox)?;
         if result != EXECUTED {
             return Ok(());
         }
-        // The process has a new thread object, window and slot.
+        // The process has a new thread object, window and mailbox.
         self.thread = self.job.deputies.thread_at(self.host, thread.deputy.pid);
         match self.thread.clone() {
             Some(thread) => self.image(frame, &thread),
@@ -202,35 +203,35 @@ impl Server<'_> {
         }
     }
 
-    /// Puts `call` into the slot and has the deputy execute it. Returns its result, or one of the
+    /// Puts `call` into the mailbox and has the deputy execute it. Returns its result, or one of the
     /// marks of [`calls`](protocol::messages::calls) if it did not return.
     fn execute(
         &mut self,
         call: &WireCall<'_>,
         thread: &DeputyThread,
-        slot: &mut Slot,
+        mailbox: &mut Mailbox,
         request: u64,
     ) -> i64 {
         let job = self.job;
         let _pinned = job.mapped.shared.pin_for(call, thread.deputy.pid);
         let _opening = lease_breaks::breaks_leases(call).then(|| job.mapped.shared.opens());
-        let run = |slot: &mut Slot, batch| run(job, thread, slot, batch, request);
-        let execute = |slot: &mut Slot| {
+        let run = |mailbox: &mut Mailbox, batch| run(job, thread, mailbox, batch, request);
+        let execute = |mailbox: &mut Mailbox| {
             if call.wants_own_mapping() {
-                let make = |slot: &mut Slot, made| run(slot, smallvec![made]);
-                return large_calls::execute(thread, slot, call, make);
+                let make = |mailbox: &mut Mailbox, made| run(mailbox, smallvec![made]);
+                return large_calls::execute(thread, mailbox, call, make);
             }
-            let base = thread.place.address + slot.data_offset();
-            let mut args = call.place(slot.data(), base);
+            let base = thread.place.address + mailbox.data_offset();
+            let mut args = call.place(mailbox.data(), base);
             job.procfs
                 .cpus
-                .redirect(&thread.deputy, call, (slot.data(), base), &mut args);
+                .redirect(&thread.deputy, call, (mailbox.data(), base), &mut args);
             let nr = u64::from(call.nr);
             let mut batch: Batch = smallvec![Call { nr, args }];
             batch.extend(procfs::probe(call, base));
-            run(slot, batch)
+            run(mailbox, batch)
         };
-        let result = execute(slot);
+        let result = execute(mailbox);
         job.mapped.shared.hear_visits();
         let lacks_room = log::lacks_room(i32::try_from(result).ok().map(i32::wrapping_neg))
             && i64::from(call.nr) != libc::SYS_close;
@@ -243,7 +244,7 @@ impl Server<'_> {
         match thread.interrupt.load(Ordering::SeqCst) == request {
             // Interrupted: the call has not happened, and will where the process resumes.
             true => ERESTARTNOINTR,
-            false => execute(slot),
+            false => execute(mailbox),
         }
     }
 
@@ -254,17 +255,17 @@ impl Server<'_> {
         thread: &DeputyThread,
         (call, ask): (&WireCall<'_>, Option<Ask>),
         result: i64,
-        mut slot: RankedGuard<'_, Slot>,
+        mut mailbox: RankedGuard<'_, Mailbox>,
     ) -> Result<(), End> {
         recorder::call(thread.tid, call.nr, recorder::Call::Ends(result));
         counted_moves::note_result(self.job, call, result);
         let is_pipe = result >= 0
             && procfs::opens(call)
-            && procfs::file_system(&mut slot) == Some(pipes::FILE_SYSTEM);
+            && procfs::file_system(&mut mailbox) == Some(pipes::FILE_SYSTEM);
         if let Some(ask) = ask.filter(|_| has_returned(result) && !RESTARTS.contains(&result)) {
-            let granted = asks::grant(self.job, thread, &mut slot, &ask, result);
+            let granted = asks::grant(self.job, thread, &mut mailbox, &ask, result);
             // What is granted may be newer than the deputy's last look for signals.
-            procfs::after_signals(&self.job.procfs, thread, &mut slot, result);
+            procfs::after_signals(&self.job.procfs, thread, &mut mailbox, result);
             self.grant(&granted)?;
         }
         self.meter.executed();
@@ -279,11 +280,11 @@ impl Server<'_> {
         let out = self.sender.begin();
         header.encode(out);
         if !call.wants_own_mapping() {
-            call.collect(result, slot.data(), out);
+            call.collect(result, mailbox.data(), out);
         }
-        // Unlock the slot before replying: the guest may start migrating as soon as it has the
+        // Unlock the mailbox before replying: the guest may start migrating as soon as it has the
         // result.
-        drop(slot);
+        drop(mailbox);
         match result {
             // The image of the new program follows.
             EXECUTED => self.sender.queue(Kind::Result, frame.request)?,
@@ -326,11 +327,11 @@ impl Server<'_> {
     }
 
     /// Prepares for `call`, before the deputy executes it.
-    fn before(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot) {
+    fn before(&self, call: &WireCall<'_>, thread: &DeputyThread, mailbox: &mut Mailbox) {
         self.job.mapped.shared.prepare(call, thread.deputy.pid);
         match set::wanted(call) {
             0 => thread.deputy.waiting().forget_by(call),
-            set => self.job.signal_watch.hold(thread, slot, set),
+            set => self.job.signal_watch.hold(thread, mailbox, set),
         }
         if lease_breaks::minds_open_files(call) {
             self.job.delegations.close_all();
@@ -338,13 +339,19 @@ impl Server<'_> {
     }
 
     /// Records the effects of `call`, after the deputy has executed it.
-    fn after(&self, call: &WireCall<'_>, thread: &DeputyThread, slot: &mut Slot, result: i64) {
+    fn after(
+        &self,
+        call: &WireCall<'_>,
+        thread: &DeputyThread,
+        mailbox: &mut Mailbox,
+        result: i64,
+    ) {
         getppid::learn(&thread.deputy, call, result);
-        procfs::note(&self.job.procfs, thread, call, result, slot);
+        procfs::note(&self.job.procfs, thread, call, result, mailbox);
         self.job.mapped.shared.note(call, thread.deputy.pid);
         self.job.write_errors.note_call(call.nr.into());
         let (accounts, pid) = (&self.job.accounts, thread.deputy.pid);
-        accounts.add_to(pid, call, result, slot.data());
+        accounts.add_to(pid, call, result, mailbox.data());
     }
 }
 
@@ -363,24 +370,30 @@ fn note_filter(thread: &DeputyThread, call: &WireCall<'_>) -> i64 {
 
 /// Has the deputy's thread execute a batch: a call, and what stands behind it. Returns the call's
 /// result.
-fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, request: u64) -> i64 {
+fn run(
+    job: &Job,
+    thread: &DeputyThread,
+    mailbox: &mut Mailbox,
+    mut batch: Batch,
+    request: u64,
+) -> i64 {
     thread.request.store(request, Ordering::SeqCst);
     // Probe for signals behind all other calls: the guest must not learn what came after a signal
     // before the signal.
     let high = high_descriptors::probe(&thread.deputy, &batch[0]);
     let high_at = high.is_some().then_some(batch.len());
-    let signals = pending::probe(thread, slot);
+    let signals = pending::probe(thread, mailbox);
     batch.extend(high.into_iter().chain(signals));
-    slot.post(&batch);
+    mailbox.post(&batch);
     if thread.interrupt.load(Ordering::SeqCst) == request {
         let tid = thread.tid;
         job.inbox.order(Order::Interrupt { tid, request });
     }
-    slot.watch();
+    mailbox.watch();
     // The next request may be the end of the process, which no interruption may undo.
     thread.request.store(0, Ordering::SeqCst);
     let Call { nr, args } = batch[0];
-    let result = match thread.whole(slot.result(0)) {
+    let result = match thread.whole(mailbox.result(0)) {
         ERESTARTSYS
             if job.confined.is_some()
                 && confine::calls::has_only_waited(thread.tid, nr as i64, args) =>
@@ -390,10 +403,10 @@ fn run(job: &Job, thread: &DeputyThread, slot: &mut Slot, mut batch: Batch, requ
         result => result,
     };
     if let Some(at) = high_at.filter(|_| result >= 0) {
-        high_descriptors::learn(&thread.deputy, slot.result(at));
+        high_descriptors::learn(&thread.deputy, mailbox.result(at));
     }
     if signals.is_some() && has_returned(result) {
-        job.signal_watch.after_call(thread, slot);
+        job.signal_watch.after_call(thread, mailbox);
     }
     result
 }

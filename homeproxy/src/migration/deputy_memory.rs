@@ -1,6 +1,6 @@
 //! Mapping and unmapping memory in a deputy, by system calls of its own threads.
 //!
-//! Only a thread that is in no call of its body can be used: an idle one. Its slot is locked
+//! Only a thread that is in no call of its body can be used: an idle one. Its mailbox is locked
 //! meanwhile.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use image::deputy::{WINDOW_STRIDE, WINDOWS_MAX, raise_limits};
 use sys::thread::{RankedGuard, lock};
-use sys::window::{BATCH_CALLS_MAX, Call, Slot};
+use sys::window::{BATCH_CALLS_MAX, Call, Mailbox};
 
 use crate::inbox::{Inbox, Order};
 use crate::process::deputies::Deputies;
@@ -67,8 +67,8 @@ impl DeputyMemory {
 
     /// Has `thread` unmap memory that is due, unless it is in a call, which may be its last.
     pub(crate) fn drop_by(&self, thread: &DeputyThread) {
-        if let Some(mut slot) = idle_slot(&self.deputies, thread) {
-            unmap(&self.deputies, thread, &mut slot);
+        if let Some(mut mailbox) = idle_mailbox(&self.deputies, thread) {
+            unmap(&self.deputies, thread, &mut mailbox);
         }
     }
 
@@ -103,14 +103,14 @@ impl DeputyMemory {
         let since = Instant::now();
         while since.elapsed() < IDLE_TIMEOUT {
             for thread in deputies.threads_of(deputy) {
-                let Some(mut slot) = idle_slot(deputies, &thread) else {
+                let Some(mut mailbox) = idle_mailbox(deputies, &thread) else {
                     continue;
                 };
                 // An earlier pre-copy may have left some.
-                unmap(deputies, &thread, &mut slot);
+                unmap(deputies, &thread, &mut mailbox);
                 return match deputy.kept().is_here() {
                     true => Err("its memory from the last migration is not freed yet".to_owned()),
-                    false => map(deputies, &thread, &mut slot, areas),
+                    false => map(deputies, &thread, &mut mailbox, areas),
                 };
             }
             std::thread::sleep(IDLE_INTERVAL);
@@ -122,34 +122,34 @@ impl DeputyMemory {
 fn map(
     deputies: &Deputies,
     thread: &DeputyThread,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     areas: &[(u64, u64)],
 ) -> Result<(), String> {
     let kept = thread.deputy.kept();
-    // Raise the limits only with the slot locked: a migration home raises them, too, and locks all
-    // slots for that.
+    // Raise the limits only with the mailbox locked: a migration home raises them, too, and locks all
+    // mailboxes for that.
     let _limits = raise_limits(thread.deputy.pid).map_err(|error| error.reason().to_string())?;
     kept.begin_map();
     for part in areas.chunks(BATCH_CALLS_MAX / 2) {
         let calls: Vec<Call> = part.iter().flat_map(map_for_no_child).collect();
-        if !make(deputies, thread, slot, &calls) {
+        if !make(deputies, thread, mailbox, &calls) {
             return Err("it has ended".to_owned());
         }
         let is_made =
-            |(index, area): &(usize, &(u64, u64))| slot.result(index * 2) == area.0 as i64;
+            |(index, area): &(usize, &(u64, u64))| mailbox.result(index * 2) == area.0 as i64;
         let made = part.iter().enumerate().filter(is_made);
         let made: Vec<(u64, u64)> = made.map(|(_, area)| *area).collect();
         kept.add_mapped(&made);
         if made.len() < part.len() {
             kept.make_due();
-            unmap(deputies, thread, slot);
+            unmap(deputies, thread, mailbox);
             return Err("its memory cannot be mapped at home".to_owned());
         }
     }
     Ok(())
 }
 
-fn unmap(deputies: &Deputies, thread: &DeputyThread, slot: &mut Slot) {
+fn unmap(deputies: &Deputies, thread: &DeputyThread, mailbox: &mut Mailbox) {
     let kept = thread.deputy.kept();
     let Some(ranges) = kept.begin_drop() else {
         return;
@@ -157,24 +157,27 @@ fn unmap(deputies: &Deputies, thread: &DeputyThread, slot: &mut Slot) {
     for part in ranges.chunks(BATCH_CALLS_MAX) {
         let call = |(start, end): &(u64, u64)| Call::new(libc::SYS_munmap, &[*start, end - start]);
         let calls: Vec<Call> = part.iter().map(call).collect();
-        if !make(deputies, thread, slot, &calls) {
+        if !make(deputies, thread, mailbox, &calls) {
             return;
         }
     }
     kept.end_drop();
 }
 
-/// Returns the slot of a thread that is in no call.
-fn idle_slot<'a>(deputies: &Deputies, thread: &'a DeputyThread) -> Option<RankedGuard<'a, Slot>> {
-    let slot = thread.slot.try_lock()?;
+/// Returns the mailbox of a thread that is in no call.
+fn idle_mailbox<'a>(
+    deputies: &Deputies,
+    thread: &'a DeputyThread,
+) -> Option<RankedGuard<'a, Mailbox>> {
+    let mailbox = thread.mailbox.try_lock()?;
     let is_idle = !thread.is_in_call() && !deputies.is_gone(thread);
-    is_idle.then_some(slot)
+    is_idle.then_some(mailbox)
 }
 
 /// Has the thread make these calls. Returns `false` if it has ended.
-fn make(deputies: &Deputies, thread: &DeputyThread, slot: &mut Slot, calls: &[Call]) -> bool {
-    slot.post(calls);
-    while !slot.wait(Some(CHECK_INTERVAL)) {
+fn make(deputies: &Deputies, thread: &DeputyThread, mailbox: &mut Mailbox, calls: &[Call]) -> bool {
+    mailbox.post(calls);
+    while !mailbox.wait(Some(CHECK_INTERVAL)) {
         if deputies.is_gone(thread) {
             return false;
         }

@@ -13,13 +13,13 @@ use protocol::messages::calls::GONE;
 use protocol::messages::control::BodyId;
 use reasons::Reason;
 use sys::thread::{Ranked, RankedGuard, lock};
-use sys::window::{Slot, Window};
+use sys::window::{Mailbox, Window};
 
 use super::captured::Captured;
 use super::parts::Parts;
 use super::write_errors::WriteErrors;
 use crate::hosts::host::Host;
-use crate::lock_order::{PLACES, SLOT};
+use crate::lock_order::{MAILBOX, PLACES};
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. Marks such as [`GONE`] are lower.
 const LOWEST_RESULT: i64 = -4095;
@@ -105,14 +105,14 @@ pub(crate) struct DeputyThread {
     pub(crate) tid: i32,
     /// Deputy of its process.
     pub(crate) deputy: Arc<Deputy>,
-    /// Window with its slot.
+    /// Window with its mailbox.
     pub(crate) place: Place,
-    /// Number of its slot, also while a lane thread holds the slot.
-    pub(crate) slot_index: usize,
-    /// Address of its slot in the deputy.
-    pub(crate) slot_address: u64,
-    /// Slot of the thread; held by the lane thread during a call.
-    pub(crate) slot: Arc<Ranked<Slot>>,
+    /// Number of its mailbox, also while a lane thread holds the mailbox.
+    pub(crate) mailbox_index: usize,
+    /// Address of its mailbox in the deputy.
+    pub(crate) mailbox_address: u64,
+    /// Mailbox of the thread; held by the lane thread during a call.
+    pub(crate) mailbox: Arc<Ranked<Mailbox>>,
     /// Request under way, for interruption; 0: none, whatever else the thread has been handed.
     pub(crate) request: AtomicU64,
     /// Request that is to be interrupted. It may not have arrived yet, since it comes on another
@@ -122,8 +122,8 @@ pub(crate) struct DeputyThread {
     pub(crate) copied: AtomicU64,
     /// A stop has ended the read under way below its low-water mark.
     pub(crate) is_below_low_water: AtomicBool,
-    /// Slot and kind (thread or process) of the child that the call under way makes.
-    pub(crate) newborn: Mutex<Option<(Place, Slot)>>,
+    /// Mailbox and kind (thread or process) of the child that the call under way makes.
+    pub(crate) newborn: Mutex<Option<(Place, Mailbox)>>,
     /// Whether that child is a thread.
     pub(crate) newborn_is_thread: AtomicBool,
     /// Whether the call under way makes a child.
@@ -198,34 +198,39 @@ impl Deputy {
 }
 
 impl DeputyThread {
-    /// Creates a thread that serves `slot` of the window at `place`.
-    pub(crate) fn new(tid: i32, deputy: Arc<Deputy>, place: Place, slot: Slot) -> DeputyThread {
-        DeputyThread::serving(tid, deputy, place, Arc::new(Ranked::new(&SLOT, slot)))
+    /// Creates a thread that serves `mailbox` of the window at `place`.
+    pub(crate) fn new(
+        tid: i32,
+        deputy: Arc<Deputy>,
+        place: Place,
+        mailbox: Mailbox,
+    ) -> DeputyThread {
+        DeputyThread::serving(tid, deputy, place, Arc::new(Ranked::new(&MAILBOX, mailbox)))
     }
 
     /// Creates the same thread for `deputy`, which takes the place of its present one.
     pub(crate) fn passed_to(&self, deputy: &Arc<Deputy>) -> DeputyThread {
-        let (place, slot) = (self.place.clone(), Arc::clone(&self.slot));
-        DeputyThread::serving(self.tid, Arc::clone(deputy), place, slot)
+        let (place, mailbox) = (self.place.clone(), Arc::clone(&self.mailbox));
+        DeputyThread::serving(self.tid, Arc::clone(deputy), place, mailbox)
     }
 
     fn serving(
         tid: i32,
         deputy: Arc<Deputy>,
         place: Place,
-        slot: Arc<Ranked<Slot>>,
+        mailbox: Arc<Ranked<Mailbox>>,
     ) -> DeputyThread {
-        let (slot_index, offset) = {
-            let slot = lock(&slot);
-            (slot.index(), slot.offset())
+        let (mailbox_index, offset) = {
+            let mailbox = lock(&mailbox);
+            (mailbox.index(), mailbox.offset())
         };
         DeputyThread {
             tid,
             deputy,
-            slot_address: place.address + offset,
+            mailbox_address: place.address + offset,
             place,
-            slot_index,
-            slot,
+            mailbox_index,
+            mailbox,
             request: AtomicU64::new(0),
             interrupt: AtomicU64::new(0),
             copied: AtomicU64::new(0),
@@ -253,22 +258,22 @@ impl DeputyThread {
         }
     }
 
-    /// Locks the slot for the thread of a lane. Waits for calls that were posted without waiting:
+    /// Locks the mailbox for the thread of a lane. Waits for calls that were posted without waiting:
     /// they unmap memory, or end the thread.
-    pub(crate) fn own_slot(&self) -> RankedGuard<'_, Slot> {
-        let slot = lock(&self.slot);
-        slot.wait(None);
-        slot
+    pub(crate) fn own_mailbox(&self) -> RankedGuard<'_, Mailbox> {
+        let mailbox = lock(&self.mailbox);
+        mailbox.wait(None);
+        mailbox
     }
 
     /// Ends all its calls: the thread has ended, or another thread has replaced its program.
     pub(crate) fn abandon(&self) {
-        self.place.window.abandon(self.slot_index, GONE);
+        self.place.window.abandon(self.mailbox_index, GONE);
     }
 
     /// Ends the call under way, if any, with `result`, since the thread will not.
     pub(crate) fn finish(&self, result: i64) {
-        self.place.window.finish(self.slot_index, result);
+        self.place.window.finish(self.mailbox_index, result);
     }
 
     /// Returns the result of the whole call that has ended with `result`.
@@ -281,7 +286,7 @@ impl DeputyThread {
 
     /// Whether the thread has been handed calls that it has not finished.
     pub(crate) fn is_in_call(&self) -> bool {
-        self.place.window.is_busy(self.slot_index)
+        self.place.window.is_busy(self.mailbox_index)
     }
 
     /// Whether request `request` is under way.
@@ -290,10 +295,10 @@ impl DeputyThread {
     }
 }
 
-/// Returns the deputy's `threads` with their slots, for a restore.
+/// Returns the deputy's `threads` with their mailboxes, for a restore.
 pub(crate) fn returning<'a>(
     threads: &[Arc<DeputyThread>],
-    slots: &'a mut [RankedGuard<'_, Slot>],
+    mailboxes: &'a mut [RankedGuard<'_, Mailbox>],
 ) -> Returning<'a> {
     let places = threads.first().map(|leader| lock(&leader.deputy.places));
     let places = places.iter().flat_map(|places| places.iter());
@@ -301,18 +306,20 @@ pub(crate) fn returning<'a>(
         windows: places.map(|place| place.address).collect(),
         threads: threads
             .iter()
-            .zip(slots)
-            .map(|(thread, slot)| at_home::DeputyThread {
+            .zip(mailboxes)
+            .map(|(thread, mailbox)| at_home::DeputyThread {
                 tid: thread.tid,
                 place: thread.place.address,
-                slot,
+                mailbox,
             })
             .collect(),
     }
 }
 
-/// Takes the slots of all threads; `None`: a lane holds one.
-pub(crate) fn take_slots(threads: &[Arc<DeputyThread>]) -> Option<Vec<RankedGuard<'_, Slot>>> {
-    let taken = threads.iter().map(|thread| thread.slot.try_lock());
+/// Takes the mailboxes of all threads; `None`: a lane holds one.
+pub(crate) fn take_mailboxes(
+    threads: &[Arc<DeputyThread>],
+) -> Option<Vec<RankedGuard<'_, Mailbox>>> {
+    let taken = threads.iter().map(|thread| thread.mailbox.try_lock());
     taken.collect()
 }

@@ -16,7 +16,7 @@ use super::reruns::Reruns;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
-use crate::process::deputy::{Deputy, take_slots};
+use crate::process::deputy::{Deputy, take_mailboxes};
 use crate::tracer::{Core, Event, Feature, Gone, HeldThread};
 use crate::user_message;
 
@@ -207,7 +207,7 @@ impl Losses {
         // Before the check: the first call of its body may be under way.
         deputy.recovery().freeze();
         if core.has_image(pid) && deputy.is_in_transit() && covered::group(job, &deputy).is_err() {
-            if take_slots(&job.deputies.threads_of(&deputy)).is_none()
+            if take_mailboxes(&job.deputies.threads_of(&deputy)).is_none()
                 && Instant::now() < loss.deadline
             {
                 return Some(BUSY_INTERVAL);

@@ -8,13 +8,13 @@ use node::api::daemon::{Client, Request};
 use reasons::Reason;
 
 use sys::thread::{RankedGuard, SMALL_STACK_BYTES};
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use super::reruns::Reruns;
 use super::{covered, stages};
 use crate::inbox::{Returned, StoredPages};
 use crate::job::Job;
-use crate::process::deputy::{Deputy, DeputyThread, returning, take_slots};
+use crate::process::deputy::{Deputy, DeputyThread, returning, take_mailboxes};
 use crate::recovery::snapshot::Snapshot;
 use crate::signals::pending::set::has_due_signal;
 use crate::tracer::Core;
@@ -59,7 +59,7 @@ pub(super) fn advance(
     let Some(threads) = threads.into_iter().collect::<Option<Vec<Threads>>>() else {
         return Ok(Progress::Busy);
     };
-    let Some(slots) = threads.iter().map(|own| take_slots(own)).collect() else {
+    let Some(mailboxes) = threads.iter().map(|own| take_mailboxes(own)).collect() else {
         return Ok(Progress::Busy);
     };
     // The last calls may have exposed one.
@@ -80,7 +80,7 @@ pub(super) fn advance(
     if !stages::roll_back(job, core, &group)? {
         return Ok(Progress::Stopped);
     }
-    let restored = restore(job, core, reruns, (&group, &threads), slots, loss);
+    let restored = restore(job, core, reruns, (&group, &threads), mailboxes, loss);
     restored
         .map(|()| Progress::Done)
         .map_err(|error| error.reason().to_string())
@@ -99,7 +99,7 @@ fn restore(
     core: &mut Core,
     reruns: &mut Reruns,
     (group, threads): (&[Arc<Deputy>], &[Threads]),
-    mut slots: Vec<Vec<RankedGuard<'_, Slot>>>,
+    mut mailboxes: Vec<Vec<RankedGuard<'_, Mailbox>>>,
     loss: &Reason,
 ) -> Result<(), ImageError> {
     let (answer, answers) = mpsc::channel();
@@ -111,7 +111,7 @@ fn restore(
         "take back its writes to shared memory",
         first,
     ))?;
-    for ((deputy, threads), slots) in group.iter().zip(threads).zip(&mut slots) {
+    for ((deputy, threads), mailboxes) in group.iter().zip(threads).zip(&mut mailboxes) {
         let pid = deputy.pid;
         let step = |doing| ImageError::step(doing, pid);
         let taken = deputy.recovery().take();
@@ -122,7 +122,7 @@ fn restore(
         core.take_back(pid, loss).map_err(step("stop it"))?;
 
         reruns.begin(core, pid, &mut journal);
-        let patches = journal.undo(&mut image, &mut returning(threads, slots))?;
+        let patches = journal.undo(&mut image, &mut returning(threads, mailboxes))?;
         all.push(Returned {
             recall: 0,
             pid,
@@ -140,7 +140,7 @@ fn restore(
             answer: answer.clone(),
         });
     }
-    core.restore(all, threads, slots);
+    core.restore(all, threads, mailboxes);
     if let Some(reason) = answers.try_iter().find_map(Result::err) {
         return Err(ImageError::Stays { pid: first, reason });
     }

@@ -27,14 +27,14 @@ use protocol::messages::control::ToHost;
 use sys::pidfd;
 use sys::proc_text::status_field;
 use sys::thread::{SMALL_STACK_BYTES, lock};
-use sys::window::{Call, Slot};
+use sys::window::{Call, Mailbox};
 
 use crate::inbox::{Inbox, Order};
 use crate::process::deputies::Deputies;
 use crate::process::deputy::{Deputy, DeputyThread};
 use set::{Waiting, Watch, bit};
 
-/// Offset in a slot's data at which the kernel writes the set of pending signals.
+/// Offset in a mailbox's data at which the kernel writes the set of pending signals.
 const PENDING_AT: usize = GEOMETRY.data_bytes - 256;
 /// The signal that the waiting thread keeps pending for itself.
 const OWN_SIGNAL: Signal = Signal::SIGURG;
@@ -59,21 +59,21 @@ impl SignalWatch {
     /// Adds `set` to the signals of the thread's process that stay pending at home. The tracer has
     /// the deputy's other threads block them; one that stops for such a signal before that is made
     /// to block it then.
-    pub(crate) fn hold(self: &Arc<Self>, thread: &DeputyThread, slot: &mut Slot, set: u64) {
+    pub(crate) fn hold(self: &Arc<Self>, thread: &DeputyThread, mailbox: &mut Mailbox, set: u64) {
         if !thread.deputy.waiting().add(set) {
             return;
         }
-        let base = thread.place.address + slot.data_offset();
-        slot.data()[..8].copy_from_slice(&set.to_ne_bytes());
+        let base = thread.place.address + mailbox.data_offset();
+        mailbox.data()[..8].copy_from_slice(&set.to_ne_bytes());
         let how = libc::SIG_BLOCK as u64;
-        slot.call(Call::new(libc::SYS_rt_sigprocmask, &[how, base, 0, 8]));
+        mailbox.call(Call::new(libc::SYS_rt_sigprocmask, &[how, base, 0, 8]));
         let pid = thread.deputy.pid;
         self.inbox.order(Order::HoldSignals { pid });
-        self.watch(thread, slot);
+        self.watch(thread, mailbox);
     }
 
     /// Starts to watch a deputy's signals, if some of them stay pending at home.
-    pub(crate) fn watch(self: &Arc<Self>, thread: &DeputyThread, slot: &mut Slot) {
+    pub(crate) fn watch(self: &Arc<Self>, thread: &DeputyThread, mailbox: &mut Mailbox) {
         let waiting = thread.deputy.waiting();
         if waiting.set() == 0 || waiting.watch.get().is_some() {
             return;
@@ -81,7 +81,7 @@ impl SignalWatch {
         let Some(all) = self.epoll() else {
             return;
         };
-        match make_watch(thread, slot) {
+        match make_watch(thread, mailbox) {
             Ok(watch) => {
                 // Edge-triggered, so the events in it need not be read.
                 let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLET;
@@ -102,9 +102,9 @@ impl SignalWatch {
 
     /// Handles the result of the [`probe`] that was executed behind a call: the host is notified of
     /// pending signals before the guest gets the call's result.
-    pub(crate) fn after_call(&self, thread: &DeputyThread, slot: &mut Slot) {
+    pub(crate) fn after_call(&self, thread: &DeputyThread, mailbox: &mut Mailbox) {
         let mut word = [0; 8];
-        word.copy_from_slice(&slot.data()[PENDING_AT..PENDING_AT + 8]);
+        word.copy_from_slice(&mailbox.data()[PENDING_AT..PENDING_AT + 8]);
         if u64::from_ne_bytes(word) & thread.deputy.waiting().set() != 0 {
             self.look(&thread.deputy);
         }
@@ -189,17 +189,17 @@ impl SignalWatch {
 }
 
 /// Has the deputy's thread make the descriptors that report its pending signals.
-fn make_watch(thread: &DeputyThread, slot: &mut Slot) -> std::io::Result<Watch> {
+fn make_watch(thread: &DeputyThread, mailbox: &mut Mailbox) -> std::io::Result<Watch> {
     let deputy = &thread.deputy;
     let _limits = raise_limits(deputy.pid).map_err(std::io::Error::other)?;
-    let base = thread.place.address + slot.data_offset();
+    let base = thread.place.address + mailbox.data_offset();
     let events = (libc::EPOLLIN | libc::EPOLLET) as u32;
-    let data = slot.data();
+    let data = mailbox.data();
     data[..8].fill(0xff);
     // A packed `struct epoll_event`.
     data[8..12].copy_from_slice(&events.to_ne_bytes());
     data[12..20].fill(0);
-    let mut call = |nr, args: &[u64]| match slot.call(Call::new(nr, args)) {
+    let mut call = |nr, args: &[u64]| match mailbox.call(Call::new(nr, args)) {
         result if result < 0 => Err(std::io::Error::from_raw_os_error(-result as i32)),
         result => Ok(result as u64),
     };
@@ -223,13 +223,13 @@ fn make_watch(thread: &DeputyThread, slot: &mut Slot) -> std::io::Result<Watch> 
 
 /// Returns the call that must follow another one in its batch for [`SignalWatch::after_call`]: it
 /// finds the pending signals.
-pub(crate) fn probe(thread: &DeputyThread, slot: &mut Slot) -> Option<Call> {
+pub(crate) fn probe(thread: &DeputyThread, mailbox: &mut Mailbox) -> Option<Call> {
     if thread.deputy.waiting().set() == 0 {
         return None;
     }
     // The call may not be executed.
-    slot.data()[PENDING_AT..PENDING_AT + 8].fill(0);
-    let at = thread.place.address + slot.data_offset() + PENDING_AT as u64;
+    mailbox.data()[PENDING_AT..PENDING_AT + 8].fill(0);
+    let at = thread.place.address + mailbox.data_offset() + PENDING_AT as u64;
     Some(Call::new(libc::SYS_rt_sigpending, &[at, 8]))
 }
 

@@ -108,7 +108,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
     let me = std::process::id() as i32;
     let file = memfd::create(c"window").expect("a memfd");
     let window = Window::create(&file, GEOMETRY).expect("a window");
-    let slot = window.take_slot().expect("a slot");
+    let mailbox = window.take_mailbox().expect("a mailbox");
     let place = Place {
         window,
         address: 1 << 32,
@@ -121,7 +121,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         vec![place.clone()],
         &job.write_errors,
     ));
-    let bound = Arc::new(DeputyThread::new(BOUND, deputy, place, slot));
+    let bound = Arc::new(DeputyThread::new(BOUND, deputy, place, mailbox));
     job.deputies.insert(&bound);
     Served { job, host }
 }

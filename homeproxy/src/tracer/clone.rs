@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use image::deputy::point_at_slot;
+use image::deputy::point_at_mailbox;
 
 use sys::thread::lock;
 use sys::{pidfd, ptrace};
@@ -33,7 +33,7 @@ impl Tracer {
         match thread {
             Some(thread) if lock(&thread.newborn).is_none() => {
                 // Only an incorrect or hostile host causes this. The child would run the stub
-                // without a slot.
+                // without a mailbox.
                 tracing::warn!("process {parent} forked at home without a request of its host");
                 ptrace::kill(child, libc::SIGKILL)?;
                 return self.resume(parent, Resume::Run);
@@ -68,7 +68,7 @@ impl Tracer {
     }
 
     fn born_deputy(&mut self, child: i32, parent: &Arc<DeputyThread>) -> Result<()> {
-        let Some((place, slot)) = lock(&parent.newborn).take() else {
+        let Some((place, mailbox)) = lock(&parent.newborn).take() else {
             return Err(std::io::Error::other(
                 "it forked at home without a request of its host",
             ));
@@ -95,7 +95,7 @@ impl Tracer {
             })
         };
         let (pid, node) = (deputy.pid, deputy.host.node);
-        let thread = Arc::new(DeputyThread::new(child, deputy, place, slot));
+        let thread = Arc::new(DeputyThread::new(child, deputy, place, mailbox));
         self.job.deputies.insert(&thread);
         self.adopt(child, pid, Some(thread));
         if let Some(tracee) = self.tracees.get_mut(&child) {
@@ -133,7 +133,7 @@ impl Tracer {
         if let Some(thread) = self.deputy_thread(child).cloned() {
             let mut regs = ptrace::registers(child)?;
             // The child's lane may have posted the first call already.
-            point_at_slot(&mut regs, thread.place.address, thread.slot_address);
+            point_at_mailbox(&mut regs, thread.place.address, thread.mailbox_address);
             ptrace::set_registers(child, &regs)?;
             self.newborn_signals(child, thread.deputy.pid)?;
         }

@@ -4,7 +4,7 @@ use protocol::messages::calls::GONE;
 use reasons::Reason;
 use sys::ptrace;
 use sys::stub;
-use sys::window::{Call, Slot};
+use sys::window::{Call, Mailbox};
 
 use super::resume::Resume;
 use super::{Event, Result, Tracer};
@@ -50,11 +50,11 @@ impl Tracer {
             self.stay_on_host(pid, &Reason::Ended);
             return Ok(());
         }
-        if let Some(mut slot) = thread.slot.try_lock()
+        if let Some(mut mailbox) = thread.mailbox.try_lock()
             && !thread.is_in_call()
         {
-            let calls = ending_calls(ending, pid, &thread, &mut slot);
-            slot.post(&calls);
+            let calls = ending_calls(ending, pid, &thread, &mut mailbox);
+            mailbox.post(&calls);
             return Ok(());
         }
         tracee.ending = Some(ending);
@@ -78,7 +78,7 @@ impl Tracer {
                 if thread.is_in_call() {
                     // The thread's call is over.
                     regs.rip = thread.place.address;
-                    regs.r13 = u64::from(thread.place.window.request(thread.slot_index));
+                    regs.r13 = u64::from(thread.place.window.request(thread.mailbox_index));
                     ptrace::set_registers(tid, &regs)?;
                     thread.finish(GONE);
                 }
@@ -86,12 +86,12 @@ impl Tracer {
                 if let Some(tracee) = self.tracees.get_mut(&tid) {
                     tracee.own_signal = Some(signal);
                 }
-                match thread.slot.try_lock() {
-                    Some(mut slot) => {
-                        let calls = ending_calls(ending, pid, thread, &mut slot);
-                        slot.post(&calls);
+                match thread.mailbox.try_lock() {
+                    Some(mut mailbox) => {
+                        let calls = ending_calls(ending, pid, thread, &mut mailbox);
+                        mailbox.post(&calls);
                     }
-                    // The thread's lane is about to release the slot.
+                    // The thread's lane is about to release the mailbox.
                     None => self.job.inbox.order(Order::End {
                         pid,
                         wait_status: signal,
@@ -119,12 +119,12 @@ impl Tracer {
             tracee.ending = Some(Ending::Thread);
             return self.ask_to_stop(tid);
         }
-        match thread.slot.try_lock() {
-            Some(mut slot) => {
-                let calls = ending_calls(Ending::Thread, tid, &thread, &mut slot);
-                slot.post(&calls);
+        match thread.mailbox.try_lock() {
+            Some(mut mailbox) => {
+                let calls = ending_calls(Ending::Thread, tid, &thread, &mut mailbox);
+                mailbox.post(&calls);
             }
-            // The thread's lane has sent the last answer, and is about to release the slot.
+            // The thread's lane has sent the last answer, and is about to release the mailbox.
             None => self.job.inbox.order(Order::EndThread { tid }),
         }
     }
@@ -132,15 +132,20 @@ impl Tracer {
 
 /// Returns the calls by which an idle deputy ends itself. A signal that it ignores gets its default
 /// action first: it may have killed the body all the same, as a fault does.
-fn ending_calls(ending: Ending, pid: i32, thread: &DeputyThread, slot: &mut Slot) -> Vec<Call> {
+fn ending_calls(
+    ending: Ending,
+    pid: i32,
+    thread: &DeputyThread,
+    mailbox: &mut Mailbox,
+) -> Vec<Call> {
     match ending {
         Ending::Code(code) => vec![Call::new(libc::SYS_exit_group, &[code as u64])],
         Ending::Thread => vec![Call::new(libc::SYS_exit, &[0])],
         Ending::Signal(signal) => {
-            let data = slot.data();
+            let data = mailbox.data();
             data[..32].fill(0);
             data[32..40].copy_from_slice(&(1u64 << (signal - 1)).to_ne_bytes());
-            let action = thread.place.address + slot.data_offset();
+            let action = thread.place.address + mailbox.data_offset();
             let signal = signal as u64;
             let how = libc::SIG_UNBLOCK as u64;
             vec![

@@ -303,7 +303,7 @@ impl Tracer {
         let Deputised {
             window,
             address,
-            slot,
+            mailbox,
             signals,
             told,
         } = deputy::deputise(pid, &image, future)?;
@@ -353,7 +353,7 @@ impl Tracer {
             // Send it again, so that it stops the deputy and is passed on.
             ptrace::tgkill(pid, pid, signal).map_err(step("keep a signal"))?;
         }
-        let thread = DeputyThread::new(pid, Arc::clone(&deputy), place, slot);
+        let thread = DeputyThread::new(pid, Arc::clone(&deputy), place, mailbox);
         self.tell(Event::Placed { deputy, start });
         Ok(Arc::new(thread))
     }

@@ -11,7 +11,7 @@ use node::api::job::Sharers;
 use reasons::Reason;
 use sys::invocation::Invocation;
 use sys::thread::RankedGuard;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use super::migration::bound::Bound;
 use super::phases::Goal;
@@ -411,13 +411,13 @@ impl Core {
         &mut self,
         mut all: Vec<Returned>,
         threads: &[Vec<Arc<DeputyThread>>],
-        slots: Vec<Vec<RankedGuard<'_, Slot>>>,
+        mailboxes: Vec<Vec<RankedGuard<'_, Mailbox>>>,
     ) {
         for returned in &mut all {
             self.0
                 .processes
                 .keep_amx(returned.pid, &mut returned.image.settings);
         }
-        self.0.restore_all(all, threads, slots);
+        self.0.restore_all(all, threads, mailboxes);
     }
 }

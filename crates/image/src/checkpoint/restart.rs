@@ -52,7 +52,7 @@ pub fn restart(
     born: &mut Vec<i32>,
 ) -> Result<Vec<Vec<i32>>, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
-    Maker::new(pid, deputy.address, &mut deputy.slot).await_batch("drop the memory")?;
+    Maker::new(pid, deputy.address, &mut deputy.mailbox).await_batch("drop the memory")?;
     let raised = raise_limits(pid)?;
     let mut signals = vec![Vec::new(); checkpoint.processes.len()];
     signals[0] = std::mem::take(&mut deputy.signals);

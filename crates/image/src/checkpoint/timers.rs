@@ -3,7 +3,7 @@
 use std::io;
 
 use sys::proc_text::status_field;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::ImageError;
 use crate::checkpoint::schema::{PosixTimer, Timers};
@@ -24,14 +24,18 @@ impl Timers {
         Ok(timers)
     }
 
-    /// Reads the timers of a guest with this `image`. The leader of its deputy is idle in `slot` of the window at
+    /// Reads the timers of a guest with this `image`. The leader of its deputy is idle in `mailbox` of the window at
     /// `place`.
     ///
     /// # Errors
     /// The process has ended.
-    pub fn of_deputy(image: &Image, place: u64, slot: &mut Slot) -> Result<Timers, ImageError> {
+    pub fn of_deputy(
+        image: &Image,
+        place: u64,
+        mailbox: &mut Mailbox,
+    ) -> Result<Timers, ImageError> {
         let mut timers = Timers::listed(image.pid)?;
-        let mut leader = Maker::new(image.pid, place, slot);
+        let mut leader = Maker::new(image.pid, place, mailbox);
         let mut words = |nr, of: u64| leader.ask(|batch| batch.words(nr, &[of], 1));
         let [virtual_time, profiling] = image.cpu_timers.0;
         let real = words(libc::SYS_getitimer, libc::ITIMER_REAL as u64)?;

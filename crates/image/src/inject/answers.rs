@@ -66,7 +66,7 @@ impl Answers for Batch<'_, '_> {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result as i32));
         }
-        let (words, _) = self.maker.slot.data()[offset..offset + ANSWER_BYTES].as_chunks::<8>();
+        let (words, _) = self.maker.mailbox.data()[offset..offset + ANSWER_BYTES].as_chunks::<8>();
         Ok(std::array::from_fn(|index| {
             u64::from_ne_bytes(words[index])
         }))

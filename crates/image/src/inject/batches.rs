@@ -1,11 +1,11 @@
-//! System calls in batches, made by a thread that runs the stub and serves a slot of a window.
+//! System calls in batches, made by a thread that runs the stub and serves a mailbox of a window.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use sys::ptrace::{self, Stop};
 use sys::seccomp::Listener;
-use sys::window::{BATCH_CALLS_MAX, Call, Slot};
+use sys::window::{BATCH_CALLS_MAX, Call, Mailbox};
 use zerocopy::IntoBytes;
 
 use crate::ImageError;
@@ -16,16 +16,16 @@ pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two checks whether the thread has stopped.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Offset in a slot's data of the bytes that are [lent](Maker::lend). Results of calls lie before it.
+/// Offset in a mailbox's data of the bytes that are [lent](Maker::lend). Results of calls lie before it.
 const LENT_AT: usize = 16 * 1024;
 
-/// Collects and makes the calls of one thread that serves a slot.
+/// Collects and makes the calls of one thread that serves a mailbox.
 pub(crate) struct Maker<'a> {
     /// Thread on this node, for errors and for writing its memory.
     pub(crate) tid: i32,
     /// Address of the window in the process.
     pub(crate) place: u64,
-    pub(crate) slot: &'a mut Slot,
+    pub(crate) mailbox: &'a mut Mailbox,
     calls: Vec<(Call, &'static str)>,
     /// Bytes that are lent to those calls.
     lent_bytes: usize,
@@ -34,11 +34,11 @@ pub(crate) struct Maker<'a> {
 }
 
 impl<'a> Maker<'a> {
-    pub(crate) fn new(tid: i32, place: u64, slot: &'a mut Slot) -> Maker<'a> {
+    pub(crate) fn new(tid: i32, place: u64, mailbox: &'a mut Mailbox) -> Maker<'a> {
         Maker {
             tid,
             place,
-            slot,
+            mailbox,
             calls: Vec::new(),
             lent_bytes: 0,
             taken: Vec::new(),
@@ -73,12 +73,12 @@ impl<'a> Maker<'a> {
     fn make(&mut self, batch: &[(Call, &'static str)]) -> Result<Vec<i64>, ImageError> {
         if let Some((_, doing)) = batch.first() {
             recorder::event!("inject {} to {doing}", self.tid);
-            self.slot
+            self.mailbox
                 .post(&Vec::from_iter(batch.iter().map(|(call, _)| *call)));
             self.await_batch(doing)?;
         }
         Ok((0..batch.len())
-            .map(|index| self.slot.result(index))
+            .map(|index| self.mailbox.result(index))
             .collect())
     }
 
@@ -111,7 +111,7 @@ impl<'a> Maker<'a> {
         doing: &'static str,
     ) -> Result<i64, ImageError> {
         recorder::event!("inject {} to {doing}", self.tid);
-        self.slot.post(&[call]);
+        self.mailbox.post(&[call]);
         if listener.is_traced {
             let passed = super::await_filter(self.tid).and_then(|taken| {
                 self.taken.extend(taken);
@@ -119,20 +119,20 @@ impl<'a> Maker<'a> {
             });
             passed.map_err(ImageError::step(doing, self.tid))?;
         }
-        self.await_that(doing, |slot| {
+        self.await_that(doing, |mailbox| {
             if !listener.is_traced && listener.is_notified(LOOK_INTERVAL) {
                 // ENOENT: a signal has interrupted the call, which the thread repeats.
                 let _ = listener
                     .receive()
                     .and_then(|call| listener.proceed(call.id));
             }
-            slot.wait(Some(LOOK_INTERVAL))
+            mailbox.wait(Some(LOOK_INTERVAL))
         })?;
-        Ok(self.slot.result(0))
+        Ok(self.mailbox.result(0))
     }
 
     pub(crate) fn await_batch(&mut self, doing: &'static str) -> Result<(), ImageError> {
-        self.await_that(doing, |slot| slot.wait(Some(LOOK_INTERVAL)))
+        self.await_that(doing, |mailbox| mailbox.wait(Some(LOOK_INTERVAL)))
     }
 
     /// Repeats `is_over`, which waits for a moment. Resumes the thread if it stops meanwhile, because of an
@@ -140,11 +140,11 @@ impl<'a> Maker<'a> {
     fn await_that(
         &mut self,
         doing: &'static str,
-        is_over: impl Fn(&Slot) -> bool,
+        is_over: impl Fn(&Mailbox) -> bool,
     ) -> Result<(), ImageError> {
         let (tid, since) = (self.tid, Instant::now());
         let step = |error: io::Error| ImageError::step(doing, tid)(error);
-        while !is_over(self.slot) {
+        while !is_over(self.mailbox) {
             match ptrace::poll_stop(tid).map_err(step)? {
                 Some(stop) => {
                     if let Stop::Signal(signal) = stop {
@@ -170,15 +170,15 @@ impl<'a> Maker<'a> {
         made
     }
 
-    /// Address of the slot's data.
+    /// Address of the mailbox's data.
     pub(crate) fn data_address(&self) -> u64 {
-        self.place + self.slot.data_offset()
+        self.place + self.mailbox.data_offset()
     }
 
-    /// Copies `bytes` into the slot, where they stay until the collected calls are made. Returns their address.
+    /// Copies `bytes` into the mailbox, where they stay until the collected calls are made. Returns their address.
     pub(crate) fn lend(&mut self, bytes: &[u8]) -> u64 {
         let offset = LENT_AT + self.lent_bytes;
-        self.slot.data()[offset..][..bytes.len()].copy_from_slice(bytes);
+        self.mailbox.data()[offset..][..bytes.len()].copy_from_slice(bytes);
         self.lent_bytes += bytes.len().next_multiple_of(8);
         self.data_address() + offset as u64
     }

@@ -118,8 +118,8 @@ impl Filler {
     /// The batch is malformed, or there is no free memory.
     pub fn fill(&mut self, parcel: &[u8]) -> Result<Filled, ImageError> {
         let parts = page_batch::open(parcel)?;
-        for slot in &mut self.memories {
-            let Some(memory) = slot else { continue };
+        for entry in &mut self.memories {
+            let Some(memory) = entry else { continue };
             let filled = memory.fill(&parts).map_err(|source| {
                 let doing = "put pages in place";
                 ImageError::Step {
@@ -131,7 +131,7 @@ impl Filler {
             match filled {
                 Filled::All => {}
                 Filled::Busy => return Ok(Filled::Busy),
-                Filled::Gone => *slot = None,
+                Filled::Gone => *entry = None,
             }
         }
         Ok(match self.memories.iter().any(Option::is_some) {

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::ImageError;
 use crate::capture::{StoppedThread, maps};
@@ -23,9 +23,18 @@ pub(crate) fn is_restricted(thread: &mut impl Answers) -> io::Result<bool> {
     Ok(!may_inspect(thread, std::process::id())?)
 }
 
-/// Asks thread `tid` of a deputy, which is idle in `slot` of the window at `place`.
-pub(crate) fn restricts_deputy(tid: i32, place: u64, slot: &mut Slot) -> Result<bool, ImageError> {
-    Ok(!may_deputy_inspect(tid, place, slot, std::process::id())?)
+/// Asks thread `tid` of a deputy, which is idle in `mailbox` of the window at `place`.
+pub(crate) fn restricts_deputy(
+    tid: i32,
+    place: u64,
+    mailbox: &mut Mailbox,
+) -> Result<bool, ImageError> {
+    Ok(!may_deputy_inspect(
+        tid,
+        place,
+        mailbox,
+        std::process::id(),
+    )?)
 }
 
 /// Whether such a thread may inspect process `other`.
@@ -35,10 +44,10 @@ pub(crate) fn restricts_deputy(tid: i32, place: u64, slot: &mut Slot) -> Result<
 pub fn may_deputy_inspect(
     tid: i32,
     place: u64,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     other: u32,
 ) -> Result<bool, ImageError> {
-    Maker::new(tid, place, slot).ask(|thread| may_inspect(thread, other))
+    Maker::new(tid, place, mailbox).ask(|thread| may_inspect(thread, other))
 }
 
 /// Whether all these `threads` of process `pid` may inspect process `other`.

@@ -180,7 +180,7 @@ pub(crate) fn ask_deputy(
         .collect();
     for part in mappings.chunks(BATCH_CALLS_MAX) {
         let room = maker.data_address();
-        maker.slot.data()[..part.len() * ANSWER_BYTES].fill(0);
+        maker.mailbox.data()[..part.len() * ANSWER_BYTES].fill(0);
         for (index, (_, mapping)) in part.iter().enumerate() {
             let at = room + (index * ANSWER_BYTES) as u64;
             let args = [at, at + 8, NODES_MAX, mapping.start, MPOL_F_ADDR];
@@ -192,7 +192,7 @@ pub(crate) fn ask_deputy(
             Err(ImageError::Step { .. }) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
-        let (answers, _) = maker.slot.data().as_chunks::<ANSWER_BYTES>();
+        let (answers, _) = maker.mailbox.data().as_chunks::<ANSWER_BYTES>();
         let policies = part.iter().zip(answers).filter_map(|((index, _), answer)| {
             Some((*index, Policy::of_answer(answer, Place::Home)?))
         });

@@ -44,7 +44,7 @@ pub(crate) fn forgotten(actions: &[SignalAction]) -> u64 {
     forgotten.fold(0, |set, a| set | 1 << (a.signal.clamp(1, 64) - 1))
 }
 
-/// Takes the pending signals in `set` of the thread that serves the slot, and of its process.
+/// Takes the pending signals in `set` of the thread that serves the mailbox, and of its process.
 pub(crate) fn take_all(
     maker: &mut Maker<'_>,
     set: u64,
@@ -68,7 +68,7 @@ pub(crate) fn take_all(
             maker.add(libc::SYS_rt_sigtimedwait, &args, "take a pending signal");
         }
         let results = maker.try_all()?;
-        let (infos, _) = maker.slot.data().as_chunks();
+        let (infos, _) = maker.mailbox.data().as_chunks();
         for (info, _) in infos
             .iter()
             .zip(&results)
@@ -91,7 +91,7 @@ pub(crate) fn take_all(
     Ok(())
 }
 
-/// Queues those `signals` that are for the thread that serves the slot, or for its process `pid` if it is the leader. The
+/// Queues those `signals` that are for the thread that serves the mailbox, or for its process `pid` if it is the leader. The
 /// thread must send them to itself: only then does the kernel accept any sender in their `siginfo_t`.
 pub(crate) fn queue_own(
     maker: &mut Maker<'_>,

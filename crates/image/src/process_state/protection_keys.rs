@@ -67,7 +67,7 @@ impl Keys {
         Ok(keys)
     }
 
-    /// Allocates exactly these keys in a process that serves a slot.
+    /// Allocates exactly these keys in a process that serves a mailbox.
     ///
     /// # Errors
     /// The processor or the kernel has too few keys.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use reasons::Reason;
 use sys::pidfd;
 use sys::userfault::Userfault;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::ImageError;
 use crate::deputy::{GEOMETRY, raise_limits};
@@ -40,14 +40,14 @@ pub const HELD_SIGNALS: u64 =
 /// Most attempts to queue signals in their order, while others keep arriving.
 const QUEUE_ATTEMPTS: usize = 16;
 
-/// One thread of a deputy, idle in its slot with all signals blocked.
+/// One thread of a deputy, idle in its mailbox with all signals blocked.
 pub struct DeputyThread<'a> {
     /// Thread id.
     pub tid: i32,
     /// Address of its window in the deputy.
     pub place: u64,
-    /// Slot that the thread serves.
-    pub slot: &'a mut Slot,
+    /// Mailbox that the thread serves.
+    pub mailbox: &'a mut Mailbox,
 }
 
 /// A deputy that is to become its process again.
@@ -67,7 +67,7 @@ impl Returning<'_> {
     pub fn take_signals(&mut self, set: u64) -> Result<Vec<PendingSignal>, ImageError> {
         let mut waiting = Vec::new();
         for own in &mut self.threads {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
+            let mut maker = Maker::new(own.tid, own.place, own.mailbox);
             take_all(&mut maker, set, &mut waiting)?;
         }
         Ok(waiting)
@@ -79,7 +79,7 @@ impl Returning<'_> {
     /// The deputy has ended.
     pub fn is_restricted(&mut self) -> Result<bool, ImageError> {
         self.threads.iter_mut().try_fold(false, |any, own| {
-            Ok(any || landlock::restricts_deputy(own.tid, own.place, own.slot)?)
+            Ok(any || landlock::restricts_deputy(own.tid, own.place, own.mailbox)?)
         })
     }
 
@@ -183,7 +183,7 @@ impl Returning<'_> {
     fn lock_memory(&mut self, image: &Image) {
         let pid = self.pid();
         if let Some(leader) = self.threads.first_mut() {
-            let mut maker = Maker::new(pid, leader.place, leader.slot);
+            let mut maker = Maker::new(pid, leader.place, leader.mailbox);
             memory_locks::restore(&mut maker, image, memory_locks::ALL);
         }
     }
@@ -199,7 +199,7 @@ impl Returning<'_> {
         let came = self.take_signals(set)?;
         let mut made = Ok(());
         if let Some(leader) = self.threads.first_mut() {
-            let mut maker = Maker::new(pid, leader.place, leader.slot);
+            let mut maker = Maker::new(pid, leader.place, leader.mailbox);
             maker.set_actions(&image.actions);
             made = maker.run().and_then(|()| image.cpu_timers.arm(&mut maker));
         }
@@ -213,7 +213,7 @@ impl Returning<'_> {
     /// [`HELD_SIGNALS`] lacks three, and a thread whose execve was interrupted has restored its earlier mask.
     fn hold_signals(&mut self) -> Result<(), ImageError> {
         for own in &mut self.threads {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
+            let mut maker = Maker::new(own.tid, own.place, own.mailbox);
             let at = maker.lend_words(&[u64::MAX]);
             let args = [libc::SIG_SETMASK as u64, at, 0, 8];
             maker.add(libc::SYS_rt_sigprocmask, &args, "block the signals");
@@ -239,7 +239,7 @@ impl Returning<'_> {
         let Some(leader) = self.threads.first_mut() else {
             return Err(ImageError::Refused("a process without threads".into()));
         };
-        let mut maker = Maker::new(pid, leader.place, leader.slot);
+        let mut maker = Maker::new(pid, leader.place, leader.mailbox);
         maker.unmap_all_but(&kept);
         for (start, end) in &came.areas {
             let args = [*start, end - start, libc::MADV_DOFORK as u64];
@@ -283,7 +283,7 @@ impl Returning<'_> {
 
     fn make_threads(&mut self, image: &Image) -> Result<(), ImageError> {
         for (own, thread) in self.threads.iter_mut().zip(&image.threads) {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
+            let mut maker = Maker::new(own.tid, own.place, own.mailbox);
             maker.set_signal_stack(thread);
             maker.set_thread_state(thread);
             maker.run()?;
@@ -318,7 +318,11 @@ impl Returning<'_> {
     fn append_signals(&mut self, signals: &[PendingSignal]) -> Result<(), ImageError> {
         let pid = self.pid();
         let queue = |own: &mut DeputyThread<'_>| {
-            queue_own(&mut Maker::new(own.tid, own.place, own.slot), pid, signals)
+            queue_own(
+                &mut Maker::new(own.tid, own.place, own.mailbox),
+                pid,
+                signals,
+            )
         };
         self.threads.iter_mut().try_for_each(queue)
     }
@@ -348,7 +352,7 @@ impl Returning<'_> {
         const SIG_IGN: u64 = 1;
         let kept = self.kept();
         for (own, thread) in self.threads.iter_mut().zip(&image.threads) {
-            let mut maker = Maker::new(own.tid, own.place, own.slot);
+            let mut maker = Maker::new(own.tid, own.place, own.mailbox);
             // EINVAL: the thread has not registered one yet.
             maker.unregister_sequences(thread);
             let _ = maker.run();
@@ -362,7 +366,7 @@ impl Returning<'_> {
             .collect();
         let waiting = self.take_signals(forgotten(&default)).unwrap_or_default();
         if let Some(leader) = self.threads.first_mut() {
-            let mut maker = Maker::new(leader.tid, leader.place, leader.slot);
+            let mut maker = Maker::new(leader.tid, leader.place, leader.mailbox);
             let _ = image.cpu_timers.disarm(&mut maker);
             maker.set_actions(&default);
             let _ = maker.run();
@@ -385,9 +389,9 @@ impl Returning<'_> {
         let Some(leader) = self.threads.first_mut() else {
             return Err(ImageError::Refused("a process without threads".into()));
         };
-        let mut maker = Maker::new(leader.tid, leader.place, leader.slot);
+        let mut maker = Maker::new(leader.tid, leader.place, leader.mailbox);
         let at = maker.data_address();
-        let data = maker.slot.data();
+        let data = maker.mailbox.data();
         // struct sock_fprog, followed by the program.
         data[..8].copy_from_slice(&(filter.len() as u64).to_ne_bytes());
         data[8..16].copy_from_slice(&(at + 16).to_ne_bytes());
@@ -458,7 +462,7 @@ pub(crate) fn socket_pair(maker: &mut Maker<'_>) -> Result<(OwnedFd, [u64; 2]), 
     let args = [libc::AF_UNIX as u64, kind, 0, maker.data_address()];
     maker.add(libc::SYS_socketpair, &args, "make a socket for files");
     maker.run()?;
-    let data = maker.slot.data();
+    let data = maker.mailbox.data();
     let numbers = [0, 1].map(|index| u64::from(u32::from_ne_bytes(data.as_chunks().0[index])));
     let ours = pidfd::open(pid)
         .and_then(|process| pidfd::getfd(process.as_fd(), numbers[0] as i32))

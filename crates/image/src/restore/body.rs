@@ -128,11 +128,11 @@ pub fn rebuild(
             return Err(error);
         }
     };
-    let (pid, slot, areas) = match prepared {
-        Some(prepared) => (prepared.pid, Some(prepared.slot), Some(prepared.areas)),
+    let (pid, mailbox, areas) = match prepared {
+        Some(prepared) => (prepared.pid, Some(prepared.mailbox), Some(prepared.areas)),
         None => (
             init.fork_with_pid(image.pid)?,
-            init.window.take_slot(),
+            init.window.take_mailbox(),
             None,
         ),
     };
@@ -141,14 +141,14 @@ pub fn rebuild(
         place,
         threads: vec![(pid, image.pid)],
     };
-    let made = match slot {
-        Some(mut slot) => {
-            let mut leader = Maker::new(pid, place, &mut slot);
+    let made = match mailbox {
+        Some(mut mailbox) => {
+            let mut leader = Maker::new(pid, place, &mut mailbox);
             builder
                 .begin(&mut leader, image, areas.as_deref(), &came)
                 .and_then(|kept| builder.build(init, &mut leader, shipment, ground, &kept))
         }
-        None => Err(ImageError::Refused("no free slot in the window".into())),
+        None => Err(ImageError::Refused("no free mailbox in the window".into())),
     };
     let threads = builder.threads;
     match made {
@@ -186,7 +186,7 @@ impl Builder {
         if let Some(areas) = areas {
             return leader.fit(image, areas, came);
         }
-        start_stub(self.pid, self.place, leader.slot)?;
+        start_stub(self.pid, self.place, leader.mailbox)?;
         leader.unmap_all_but(&[window_at(self.place)]);
         Ok(Vec::new())
     }
@@ -253,15 +253,15 @@ impl Builder {
             let tid = give_birth(
                 self.pid,
                 self.place,
-                leader.slot,
+                leader.mailbox,
                 0,
                 THREAD_FLAGS,
                 Some(thread.tid),
             )?;
             self.threads.push((tid, thread.tid));
-            let mut slot = init.take_slot()?;
-            start_stub(tid, self.place, &slot)?;
-            let mut maker = Maker::new(tid, self.place, &mut slot);
+            let mut mailbox = init.take_mailbox()?;
+            start_stub(tid, self.place, &mailbox)?;
+            let mut maker = Maker::new(tid, self.place, &mut mailbox);
             finish_thread(&mut maker, thread);
             maker.run()?;
             ptrace::interrupt(tid).map_err(ImageError::step("stop a thread", tid))?;

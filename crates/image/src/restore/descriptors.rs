@@ -35,7 +35,7 @@ impl Returning<'_> {
             return Ok(());
         };
         let _limits = raise_limits(leader.tid)?;
-        let mut maker = Maker::new(leader.tid, leader.place, leader.slot);
+        let mut maker = Maker::new(leader.tid, leader.place, leader.mailbox);
         let closed = Vec::from_iter(former.iter().filter(|former| former.is_closed));
         for fd in opened.iter().chain(closed.iter().map(|former| &former.fd)) {
             let range = [*fd as u64, *fd as u64, 0];

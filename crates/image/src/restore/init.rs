@@ -13,20 +13,20 @@ use std::time::Duration;
 use sys::proc_text::stat::{self, Field};
 use sys::process::{Ids, InitSpec};
 use sys::ptrace::{self, Stop, options};
-use sys::window::{Call, Geometry, Slot, Window};
+use sys::window::{Call, Geometry, Mailbox, Window};
 use sys::{memfd, process, stub};
 use zerocopy::IntoBytes;
 
 use crate::ImageError;
-use crate::deputy::point_at_slot;
+use crate::deputy::point_at_mailbox;
 use crate::inject::batches::{BATCH_TIMEOUT, Maker};
 use crate::process_state::clocks::{self, Clocks};
 use crate::process_state::rlimits;
 
-/// Slots and buffers of the window that an init and its bodies share. A slot is used while a body
+/// Mailboxes and buffers of the window that an init and its bodies share. A mailbox is used while a body
 /// is made, one at a time, and by each [`Prepared`](crate::restore::precopy_target::Prepared) one.
 pub(crate) const GEOMETRY: Geometry = Geometry {
-    slots: 3 + PREPARED_MAX,
+    mailboxes: 3 + PREPARED_MAX,
     data_bytes: 64 * 1024,
 };
 /// Most bodies that wait for their images.
@@ -51,7 +51,7 @@ pub const BODY_OPTIONS: i32 = options::NEWBORN | options::SECCOMP | options::EXI
 pub struct Init {
     /// Pid on this node.
     pub pid: i32,
-    slot: Slot,
+    mailbox: Mailbox,
     pub(crate) window: Arc<Window>,
     pub(crate) socket: UnixStream,
     /// By how much the clocks of its children are ahead of ours.
@@ -67,10 +67,10 @@ impl Init {
     pub fn start(inside: Ids, outside: Ids) -> io::Result<Init> {
         let file = memfd::create(c"homenode-window")?;
         let window = Window::create(&file, GEOMETRY)?;
-        let slot = window
-            .take_slot()
-            .ok_or_else(|| io::Error::other("a new window without a free slot"))?;
-        let program = stub::init_program(0, GEOMETRY.bytes() as u64, &PLACES, slot.offset());
+        let mailbox = window
+            .take_mailbox()
+            .ok_or_else(|| io::Error::other("a new window without a free mailbox"))?;
+        let program = stub::init_program(0, GEOMETRY.bytes() as u64, &PLACES, mailbox.offset());
         let (socket, theirs) = UnixStream::pair()?;
         let last_pid = File::options()
             .write(true)
@@ -85,18 +85,18 @@ impl Init {
         rlimits::lift_those_of_home(pid)?;
         let mut init = Init {
             pid,
-            slot,
+            mailbox,
             window,
             socket,
             clocks: Clocks::default(),
         };
         // With SIGCHLD ignored, children are reaped as soon as the tracer has seen their end.
-        init.slot.data()[..8].copy_from_slice(&1u64.to_ne_bytes());
-        init.slot.data()[8..32].fill(0);
+        init.mailbox.data()[..8].copy_from_slice(&1u64.to_ne_bytes());
+        init.mailbox.data()[8..32].fill(0);
         let at = init.data_address();
         let ignore = Call::new(libc::SYS_rt_sigaction, &[libc::SIGCHLD as u64, at, 0, 8]);
         let paths = [b"/\0", process::INIT_PATH.to_bytes_with_nul()].concat();
-        init.slot.data()[32..][..paths.len()].copy_from_slice(&paths);
+        init.mailbox.data()[32..][..paths.len()].copy_from_slice(&paths);
         let (root, program) = (at + 32, at + 34);
         let read_only = libc::MS_REMOUNT | libc::MS_RDONLY | libc::MS_BIND;
         let calls = [
@@ -104,9 +104,9 @@ impl Init {
             Call::new(libc::SYS_unlink, &[program]),
             Call::new(libc::SYS_mount, &[0, root, 0, read_only, 0]),
         ];
-        init.slot.post(&calls);
-        if !init.slot.wait(Some(BATCH_TIMEOUT))
-            || (0..calls.len()).any(|call| init.slot.result(call) != 0)
+        init.mailbox.post(&calls);
+        if !init.mailbox.wait(Some(BATCH_TIMEOUT))
+            || (0..calls.len()).any(|call| init.mailbox.result(call) != 0)
         {
             return Err(io::Error::other(
                 "the init of the guest's namespaces does not answer",
@@ -135,22 +135,22 @@ impl Init {
         flags.is_none_or(|flags| flags & PF_EXITING != 0)
     }
 
-    /// Takes a slot of the window, for one of its descendants.
-    pub(crate) fn take_slot(&self) -> Result<Slot, ImageError> {
-        let none = || ImageError::Refused("no free slot in the window".into());
-        self.window.take_slot().ok_or_else(none)
+    /// Takes a mailbox of the window, for one of its descendants.
+    pub(crate) fn take_mailbox(&self) -> Result<Mailbox, ImageError> {
+        let none = || ImageError::Refused("no free mailbox in the window".into());
+        self.window.take_mailbox().ok_or_else(none)
     }
 
     fn data_address(&self) -> u64 {
-        PLACES[0] + self.slot.data_offset()
+        PLACES[0] + self.mailbox.data_offset()
     }
 
     /// Makes `pid` the next one that the kernel assigns in the guest's namespace.
     pub fn set_next_pid(&mut self, pid: i32) -> Result<(), ImageError> {
         let text = (pid - 1).to_string();
-        self.slot.data()[..text.len()].copy_from_slice(text.as_bytes());
+        self.mailbox.data()[..text.len()].copy_from_slice(text.as_bytes());
         let at = self.data_address();
-        self.slot.post(&[Call::new(
+        self.mailbox.post(&[Call::new(
             libc::SYS_pwrite64,
             &[LAST_PID, at, text.len() as u64, 0],
         )]);
@@ -170,7 +170,7 @@ impl Init {
         if ahead == self.clocks {
             return Ok(());
         }
-        self.slot
+        self.mailbox
             .post(&[Call::new(libc::SYS_unshare, &[CLONE_NEWTIME])]);
         self.batch_over("make a time namespace", self.pid)?;
         // If this fails, new children would have the clocks of the last namespace.
@@ -181,10 +181,10 @@ impl Init {
 
     fn batch_over(&mut self, doing: &'static str, pid: i32) -> Result<(), ImageError> {
         let step = ImageError::step(doing, pid);
-        if !self.slot.wait(Some(BATCH_TIMEOUT)) {
+        if !self.mailbox.wait(Some(BATCH_TIMEOUT)) {
             return Err(step(io::Error::from(io::ErrorKind::TimedOut)));
         }
-        match self.slot.result(0) {
+        match self.mailbox.result(0) {
             error if error < 0 => Err(step(io::Error::from_raw_os_error(-error as i32))),
             _ => Ok(()),
         }
@@ -194,29 +194,29 @@ impl Init {
     /// stopped.
     pub(crate) fn fork_with_pid(&mut self, pid: i32) -> Result<i32, ImageError> {
         let signal = libc::SIGCHLD as u64;
-        give_birth(self.pid, PLACES[0], &mut self.slot, signal, 0, Some(pid))
+        give_birth(self.pid, PLACES[0], &mut self.mailbox, signal, 0, Some(pid))
     }
 }
 
-/// Makes traced thread `parent`, which serves `slot` of the window at `place`, clone a child with
+/// Makes traced thread `parent`, which serves `mailbox` of the window at `place`, clone a child with
 /// `signal` and `flags`. The child gets `tid` in the guest's namespace, or any id. Returns its id
 /// here; it is seized and stopped.
 pub(crate) fn give_birth(
     parent: i32,
     place: u64,
-    slot: &mut Slot,
+    mailbox: &mut Mailbox,
     signal: u64,
     flags: u64,
     tid: Option<i32>,
 ) -> Result<i32, ImageError> {
     let step = |doing| ImageError::step(doing, tid.unwrap_or(parent));
-    let at = place + slot.data_offset();
+    let at = place + mailbox.data_offset();
     let (set_tid, count) = tid.map_or((0, 0), |_| (at + 128, 1));
     // struct clone_args.
     let args: [u64; 11] = [flags, 0, 0, 0, signal, 0, 0, 0, set_tid, count, 0];
-    slot.data()[..88].copy_from_slice(args.as_bytes());
-    slot.data()[128..132].copy_from_slice(tid.unwrap_or(0).as_bytes());
-    slot.post(&[Call::new(libc::SYS_clone3, &[at, 88])]);
+    mailbox.data()[..88].copy_from_slice(args.as_bytes());
+    mailbox.data()[128..132].copy_from_slice(tid.unwrap_or(0).as_bytes());
+    mailbox.post(&[Call::new(libc::SYS_clone3, &[at, 88])]);
     let mut child = 0;
     while child == 0 {
         match ptrace::poll_stop(parent).map_err(step("wait for the parent"))? {
@@ -226,13 +226,13 @@ pub(crate) fn give_birth(
             }
             Some(_) => ptrace::resume(parent, 0).map_err(step("resume the parent"))?,
             // Either the event is about to arrive, or the call has failed.
-            None if slot.wait(Some(Duration::from_micros(20))) => break,
+            None if mailbox.wait(Some(Duration::from_micros(20))) => break,
             None => {}
         }
     }
-    Maker::new(parent, place, slot).await_batch("clone")?;
-    if slot.result(0) < 0 {
-        let errno = -slot.result(0) as i32;
+    Maker::new(parent, place, mailbox).await_batch("clone")?;
+    if mailbox.result(0) < 0 {
+        let errno = -mailbox.result(0) as i32;
         return Err(step("clone")(io::Error::from_raw_os_error(errno)));
     }
     wait_stopped(child)?;
@@ -264,11 +264,11 @@ pub(crate) fn window_at(place: u64) -> (u64, u64) {
     (place, place + GEOMETRY.bytes() as u64)
 }
 
-/// Points a stopped thread at its slot and starts the stub.
-pub(crate) fn start_stub(tid: i32, place: u64, slot: &Slot) -> Result<(), ImageError> {
+/// Points a stopped thread at its mailbox and starts the stub.
+pub(crate) fn start_stub(tid: i32, place: u64, mailbox: &Mailbox) -> Result<(), ImageError> {
     let step = |doing| ImageError::step(doing, tid);
     let mut regs = ptrace::registers(tid).map_err(step("read the registers"))?;
-    point_at_slot(&mut regs, place, place + slot.offset());
+    point_at_mailbox(&mut regs, place, place + mailbox.offset());
     ptrace::set_registers(tid, &regs).map_err(step("point the thread at the stub"))?;
     ptrace::resume(tid, 0).map_err(step("start the stub"))
 }

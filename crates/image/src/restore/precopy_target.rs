@@ -1,7 +1,7 @@
 //! Bodies that wait for their images, while pages arrive for them: [`crate::precopy`].
 
 use reasons::Reason;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::ImageError;
 use crate::inject::batches::Maker;
@@ -13,7 +13,7 @@ pub struct Prepared {
     /// Pid on this node; any process with the same rights may write the body's memory.
     pub pid: i32,
     place: u64,
-    pub(crate) slot: Slot,
+    pub(crate) mailbox: Mailbox,
     pub(crate) areas: Areas,
 }
 
@@ -25,13 +25,13 @@ pub struct Prepared {
 /// The failed step; the unfinished body is dead and reaped.
 pub fn prepare(init: &mut Init, pid: i32, areas: Areas) -> Result<Prepared, ImageError> {
     let place = place_beside(&areas, pid)?;
-    let no_slot = || ImageError::Refused("too many pre-copies are in progress".into());
-    // Two slots must stay free: for a body without pre-copy, and for its threads.
-    let spare = [init.window.take_slot(), init.window.take_slot()];
-    let slot = init.window.take_slot().ok_or_else(no_slot)?;
+    let no_mailbox = || ImageError::Refused("too many pre-copies are in progress".into());
+    // Two mailboxes must stay free: for a body without pre-copy, and for its threads.
+    let spare = [init.window.take_mailbox(), init.window.take_mailbox()];
+    let mailbox = init.window.take_mailbox().ok_or_else(no_mailbox)?;
     drop(spare);
     let here = init.fork_with_pid(pid)?;
-    Prepared::of(here, place, slot, areas, |leader, areas| {
+    Prepared::of(here, place, mailbox, areas, |leader, areas| {
         leader.unmap_all_but(&[window_at(place)]);
         leader.map_areas(areas);
     })
@@ -60,12 +60,12 @@ impl Prepared {
     pub(crate) fn of(
         pid: i32,
         place: u64,
-        mut slot: Slot,
+        mut mailbox: Mailbox,
         areas: Areas,
         calls: impl FnOnce(&mut Maker<'_>, &Areas),
     ) -> Result<Prepared, ImageError> {
-        let made = start_stub(pid, place, &slot).and_then(|()| {
-            let mut leader = Maker::new(pid, place, &mut slot);
+        let made = start_stub(pid, place, &mailbox).and_then(|()| {
+            let mut leader = Maker::new(pid, place, &mut mailbox);
             calls(&mut leader, &areas);
             leader.run()
         });
@@ -73,7 +73,7 @@ impl Prepared {
         Ok(Prepared {
             pid,
             place,
-            slot,
+            mailbox,
             areas,
         })
     }

@@ -73,11 +73,11 @@ impl Maker<'_> {
             // struct msghdr at 0, iovec at 64, one byte at 96, control at 128.
             let control_bytes = (16 + part.len() as u64 * 4).next_multiple_of(8);
             let header = [0, 0, at + 64, 1, at + 128, control_bytes, 0, 0, at + 96, 1];
-            self.slot.data()[..80].copy_from_slice(header.map(u64::to_ne_bytes).as_flattened());
+            self.mailbox.data()[..80].copy_from_slice(header.map(u64::to_ne_bytes).as_flattened());
             let flags = libc::MSG_CMSG_CLOEXEC as u64;
             self.add(libc::SYS_recvmsg, &[theirs, at, flags], "take over files");
             self.run()?;
-            let data = self.slot.data();
+            let data = self.mailbox.data();
             let word = |at: usize| {
                 data[at..]
                     .first_chunk()
@@ -177,7 +177,7 @@ impl Maker<'_> {
         let args = [device.number, userfault::IOC_NEW, flags];
         self.add(libc::SYS_ioctl, &args, "make a userfault descriptor");
         self.run()?;
-        let number = self.slot.result(0);
+        let number = self.mailbox.result(0);
         let fetched = pidfd::open(tid)
             .and_then(|process| pidfd::getfd(process.as_fd(), number as i32))
             .map_err(step("fetch the userfault descriptor"))?;

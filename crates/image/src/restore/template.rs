@@ -2,7 +2,7 @@
 //! memory. It is stopped except while it forks a body.
 
 use sys::ptrace;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::inject::batches::Maker;
 use crate::page_runs;
@@ -30,13 +30,13 @@ impl Zygote {
     /// # Errors
     /// The failed step; the process is dead and reaped.
     pub fn start(init: &mut Init, pid: i32, areas: &Areas) -> Result<Zygote, ImageError> {
-        let mut slot = init.take_slot()?;
+        let mut mailbox = init.take_mailbox()?;
         let zygote = Zygote {
             pid: init.fork_with_pid(pid)?,
             clocks: init.clocks(),
             areas: runs_of(areas),
         };
-        let made = zygote.during(&mut slot, |maker| {
+        let made = zygote.during(&mut mailbox, |maker| {
             maker.unmap_all_but(&PLACES.map(window_at));
             maker.map_areas(areas);
             maker.run()
@@ -64,7 +64,7 @@ impl Zygote {
         let place = place_beside(&ranges, image.pid)?;
         let areas = template::inherited(image, &self.areas);
         let filled = page_runs::without(&runs_of(&areas), &image.pages);
-        let (mut own, slot) = (init.take_slot()?, init.take_slot()?);
+        let (mut own, mailbox) = (init.take_mailbox()?, init.take_mailbox()?);
         let pid = self.during(&mut own, |maker| {
             if self.clocks != init.clocks() {
                 maker.add(libc::SYS_unshare, &[CLONE_NEWTIME], "make a time namespace");
@@ -74,25 +74,32 @@ impl Zygote {
             }
             // Like every body it is a child of init, which reaps it.
             let flags = libc::CLONE_PARENT as u64;
-            give_birth(self.pid, maker.place, maker.slot, 0, flags, Some(image.pid))
+            give_birth(
+                self.pid,
+                maker.place,
+                maker.mailbox,
+                0,
+                flags,
+                Some(image.pid),
+            )
         })?;
         self.clocks = init.clocks();
         let mut kept = [&areas[..], &[window_at(place)]].concat();
         kept.sort_unstable();
-        let body = Prepared::of(pid, place, slot, areas, |maker, _| {
+        let body = Prepared::of(pid, place, mailbox, areas, |maker, _| {
             maker.unmap_all_but(&kept)
         })?;
         Ok((body, filled))
     }
 
-    /// Has the process serve `slot` while it does some `work`.
+    /// Has the process serve `mailbox` while it does some `work`.
     fn during<T>(
         &self,
-        slot: &mut Slot,
+        mailbox: &mut Mailbox,
         work: impl FnOnce(&mut Maker<'_>) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
-        start_stub(self.pid, PLACES[0], slot)?;
-        let done = work(&mut Maker::new(self.pid, PLACES[0], slot));
+        start_stub(self.pid, PLACES[0], mailbox)?;
+        let done = work(&mut Maker::new(self.pid, PLACES[0], mailbox));
         ptrace::interrupt_if_alive(self.pid);
         // ESRCH: it has been killed, which the main loop reports. What it has done stays done.
         let _ = wait_stopped(self.pid);

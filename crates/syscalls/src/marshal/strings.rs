@@ -76,10 +76,10 @@ impl Gather<'_> {
             count += got;
         }
         self.call.input_bytes = array + (count + 1) * 8;
-        for slot in (0..count).map(|i| array + i * 8) {
-            let string = read_u64(&self.call.input, slot).unwrap_or(0);
+        for field in (0..count).map(|i| array + i * 8) {
+            let string = read_u64(&self.call.input, field).unwrap_or(0);
             let place = self.read_string(string, ARGUMENT_BYTES_MAX)?;
-            self.relocate(slot, string, place);
+            self.relocate(field, string, place);
         }
         self.call.point(index, Place::Input(array));
         Ok(())

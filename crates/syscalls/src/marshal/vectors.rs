@@ -52,9 +52,9 @@ impl Gather<'_> {
             },
         };
         let mut faulted = false;
-        for slot in (0..count as usize).map(|index| array + index * 16) {
-            let base = read_u64(&self.call.input, slot).unwrap_or(0);
-            let length = read_u64(&self.call.input, slot + 8).unwrap_or(0);
+        for field in (0..count as usize).map(|index| array + index * 16) {
+            let base = read_u64(&self.call.input, field).unwrap_or(0);
+            let length = read_u64(&self.call.input, field + 8).unwrap_or(0);
             // A single vector is cut before it is checked.
             let checked = if count == 1 && length <= i64::MAX as u64 {
                 length.min(MOVED_BYTES_MAX)
@@ -63,7 +63,7 @@ impl Gather<'_> {
             };
             if length > i64::MAX as u64 || !in_user_space(base, checked) {
                 // The kernel refuses the whole array.
-                self.put(slot, base.max(USER_END));
+                self.put(field, base.max(USER_END));
                 continue;
             }
             let skipped = length.min(self.skip);
@@ -73,21 +73,21 @@ impl Gather<'_> {
             self.call.cut |= take < length;
             self.room -= take;
             if faulted || take == 0 {
-                self.put(slot, if take == 0 { 0 } else { HOLE });
-                self.put(slot + 8, take);
+                self.put(field, if take == 0 { 0 } else { HOLE });
+                self.put(field + 8, take);
                 continue;
             }
             let took = match vectors {
-                Vectors::Stream | Vectors::Message => self.vector_in(slot, base, take, vectors)?,
-                Vectors::Received(rule) => self.vector_out(slot, base, take, rule)?,
+                Vectors::Stream | Vectors::Message => self.vector_in(field, base, take, vectors)?,
+                Vectors::Received(rule) => self.vector_out(field, base, take, rule)?,
             };
             faulted = took < take;
             self.call.cut |= faulted;
             if took == 0 {
-                self.put(slot, HOLE);
-                self.put(slot + 8, take);
+                self.put(field, HOLE);
+                self.put(field + 8, take);
             } else {
-                self.put(slot + 8, took);
+                self.put(field + 8, took);
             }
         }
         Ok(Some(array))
@@ -116,7 +116,7 @@ impl Gather<'_> {
 
     fn vector_in(
         &mut self,
-        slot: usize,
+        field: usize,
         base: u64,
         take: u64,
         vectors: Vectors,
@@ -127,13 +127,13 @@ impl Gather<'_> {
         if got == 0 || got < take && matches!(vectors, Vectors::Message) {
             return Ok(0);
         }
-        self.call.relocate(slot, Place::Input(place));
+        self.call.relocate(field, Place::Input(place));
         Ok(got)
     }
 
     fn vector_out(
         &mut self,
-        slot: usize,
+        field: usize,
         base: u64,
         take: u64,
         rule: Rule,
@@ -141,7 +141,7 @@ impl Gather<'_> {
         let take = self.writable(base, take);
         if take > 0 {
             let place = self.call.reserve(take)?;
-            self.call.relocate(slot, place);
+            self.call.relocate(field, place);
             self.call.copy_back(place, take as usize, rule, base)?;
         }
         Ok(take)

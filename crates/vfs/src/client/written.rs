@@ -124,14 +124,14 @@ impl FdTable {
 
     /// Adds to `ask` the unlinked files whose attributes will probably be read again.
     pub(super) fn begin_refresh(&self, ask: &mut Ask) -> Vec<Refresh> {
-        let mut slots = ask.attrs.iter_mut();
+        let mut places = ask.attrs.iter_mut();
         let mut refreshed = Vec::new();
         for (&key, file) in &self.files {
             if let (Some(of), Some(credit)) = (&file.exclusive, &file.credit)
                 && of.is_unlinked
                 && of.is_examined
                 && of.attrs.is_none()
-                && let Some(asked) = slots.next()
+                && let Some(asked) = places.next()
             {
                 *asked = Some(credit.fd);
                 refreshed.push(Refresh {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::messages::calls::GONE;
 use sys::errno::ERESTARTNOINTR;
 use sys::thread::RankedGuard;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use super::Server;
 use crate::inbox;
@@ -19,43 +19,43 @@ const ORDER_INTERVAL: Duration = Duration::from_millis(50);
 const OUTPUT_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Server<'_> {
-    /// Locks the slot of `thread` for request `number`. An error is the result of a call that is not executed now.
+    /// Locks the mailbox of `thread` for request `number`. An error is the result of a call that is not executed now.
     pub(super) fn admit<'t>(
         &self,
         request: &mut Request<'_>,
         thread: &'t DeputyThread,
         number: u64,
-    ) -> (RankedGuard<'t, Slot>, Result<Option<Pending>, i64>) {
+    ) -> (RankedGuard<'t, Mailbox>, Result<Option<Pending>, i64>) {
         let deputy = &thread.deputy;
         if request.may_wait {
             deputy.recovery().await_ending(deputy.pid, request.call);
         }
         loop {
-            let mut slot = thread.own_slot();
+            let mut mailbox = thread.own_mailbox();
             if thread.is_over.load(SeqCst) {
-                return (slot, Err(GONE));
+                return (mailbox, Err(GONE));
             }
             let find = |file: &_| self.job.mapped.find(file);
             let writer = match deputy.recovery().admit(deputy.subject(), request, &find) {
-                Admission::Now(pending) => return (slot, Ok(pending)),
-                Admission::Never => return (slot, Err(GONE)),
-                Admission::Held(result) => return (slot, Err(result)),
+                Admission::Now(pending) => return (mailbox, Ok(pending)),
+                Admission::Never => return (mailbox, Err(GONE)),
+                Admission::Held(result) => return (mailbox, Err(result)),
                 _ if thread.interrupt.load(SeqCst) == number => {
                     // The answer has the call's buffers as they came.
                     if !request.call.wants_own_mapping() {
-                        let base = thread.place.address + slot.data_offset();
-                        request.call.place(slot.data(), base);
+                        let base = thread.place.address + mailbox.data_offset();
+                        request.call.place(mailbox.data(), base);
                     }
-                    return (slot, Err(ERESTARTNOINTR));
+                    return (mailbox, Err(ERESTARTNOINTR));
                 }
                 Admission::AfterSnapshot => None,
                 Admission::AfterOutput(writer) => Some(writer),
             };
-            drop(slot);
+            drop(mailbox);
             match writer {
                 Some(writer) if writer.wait(OUTPUT_INTERVAL) => {}
                 Some(_) if self.job.deputies.is_gone(thread) => {
-                    return (thread.own_slot(), Err(GONE));
+                    return (thread.own_mailbox(), Err(GONE));
                 }
                 Some(_) => {}
                 None => {
@@ -87,19 +87,19 @@ impl Server<'_> {
         true
     }
 
-    /// Records the `result` of an admitted call, whose output is still in `slot`.
+    /// Records the `result` of an admitted call, whose output is still in `mailbox`.
     pub(super) fn record(
         &self,
         admitted: (&Request<'_>, Pending),
         thread: &DeputyThread,
-        slot: &mut Slot,
+        mailbox: &mut Mailbox,
         result: i64,
     ) {
         let (deputy, call) = (&thread.deputy, admitted.0.call);
         let response = || {
             let mut response = Vec::new();
             if !call.wants_own_mapping() {
-                call.collect(result, slot.data(), &mut response);
+                call.collect(result, mailbox.data(), &mut response);
             }
             (!thread.is_below_low_water.load(SeqCst)).then_some(response)
         };

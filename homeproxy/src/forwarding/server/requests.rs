@@ -18,7 +18,7 @@ use vfs::messages::Ask;
 use crate::accounting::fact::Fact;
 use crate::delegations::{asks, replay};
 use crate::files::parts;
-use crate::forwarding::child_slots::free_slot;
+use crate::forwarding::child_mailboxes::free_mailbox;
 use crate::forwarding::end::End;
 use crate::forwarding::mappings;
 use crate::forwarding::request_ids::Belongs;
@@ -106,7 +106,7 @@ impl Server<'_> {
             && new.deputy.body == old.deputy.body
             && !new.is_over.load(Ordering::SeqCst)
         {
-            self.job.signal_watch.watch(&new, &mut new.own_slot());
+            self.job.signal_watch.watch(&new, &mut new.own_mailbox());
             self.thread = Some(new);
         }
     }
@@ -119,7 +119,9 @@ impl Server<'_> {
             && thread.deputy.waiting().set() != 0
         {
             // A child, which has its parent's signalfds.
-            self.job.signal_watch.watch(thread, &mut thread.own_slot());
+            self.job
+                .signal_watch
+                .watch(thread, &mut thread.own_mailbox());
         }
         Ok(())
     }
@@ -171,7 +173,7 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Call this after releasing the slot: the thread that schedules the drop skips busy threads, so this one has to do it.
+    /// Call this after releasing the mailbox: the thread that schedules the drop skips busy threads, so this one has to do it.
     fn drop_memory_if_due(&self, thread: &Arc<DeputyThread>) {
         if thread.deputy.kept().is_due() {
             self.job.memory.drop_by(thread);
@@ -202,7 +204,7 @@ impl Server<'_> {
         !was_told.swap(true, Ordering::SeqCst) && known.can_trace(deputy.pid)
     }
 
-    /// A call of the clone family. The child must have a slot before it is born.
+    /// A call of the clone family. The child must have a mailbox before it is born.
     fn fork(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
         let (call, ask) = (WireCall::parse(frame.payload)?, self.ask.take());
         recorder::call(thread.tid, call.nr, recorder::Call::Begins);
@@ -212,7 +214,7 @@ impl Server<'_> {
             return self.answer(frame, VFORKS_AT_HOME, Some(thread));
         }
         thread.begins();
-        let mut slot = thread.own_slot();
+        let mut mailbox = thread.own_mailbox();
         // A recovery ends the threads that its snapshot lacks.
         let is_admitted = match is_thread {
             true => !thread.deputy.recovery().is_frozen(),
@@ -222,15 +224,15 @@ impl Server<'_> {
             return self.answer(frame, GONE, None);
         }
         let room = self.job.deputies.check_room(1).ok();
-        let Some(newborn) = room.and_then(|()| free_slot(thread, &mut slot)) else {
-            drop(slot);
+        let Some(newborn) = room.and_then(|()| free_mailbox(thread, &mut mailbox)) else {
+            drop(mailbox);
             return self.answer(frame, FORKS_AT_HOME, Some(thread));
         };
         thread.newborn_is_thread.store(is_thread, Ordering::SeqCst);
         *lock(&thread.newborn) = Some(newborn);
         let births = (BIRTHS.enter(), thread.deputy.births.read());
         thread.is_forking.store(true, Ordering::SeqCst);
-        let result = self.execute(&call, thread, &mut slot, frame.request);
+        let result = self.execute(&call, thread, &mut mailbox, frame.request);
         thread.is_forking.store(false, Ordering::SeqCst);
         drop(births);
         *lock(&thread.newborn) = None;
@@ -238,12 +240,14 @@ impl Server<'_> {
             let parent = (thread.deputy.pid, thread.tid);
             self.job.procfs.cpus.inherit(parent, child, is_thread);
         }
-        self.answer_call(frame, thread, (&call, ask), result, slot)
+        self.answer_call(frame, thread, (&call, ask), result, mailbox)
     }
 
     /// Sends the image of a process that has just executed a program, then its pages.
     pub(super) fn image(&mut self, frame: &Frame<'_>, thread: &DeputyThread) -> Result<(), End> {
-        self.job.signal_watch.watch(thread, &mut thread.own_slot());
+        self.job
+            .signal_watch
+            .watch(thread, &mut thread.own_mailbox());
         let Some(captured) = lock(&thread.deputy.image).clone() else {
             return self.answer(frame, GONE, Some(thread));
         };
@@ -262,7 +266,7 @@ impl Server<'_> {
             sample: captured.image.departure == 0,
             ..Ask::default()
         };
-        let mut granted = asks::grant(job, thread, &mut thread.own_slot(), &ask, 0);
+        let mut granted = asks::grant(job, thread, &mut thread.own_mailbox(), &ask, 0);
         let begins = captured.image.departure == 0
             && job.setup.path_cache
             && granted.view.as_ref().is_some_and(|view| view.ids.is_some());

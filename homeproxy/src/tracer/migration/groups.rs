@@ -16,7 +16,7 @@ use image::{Image, ImageError, capture};
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::thread::RankedGuard;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use super::stopping::ALL_STOPPED;
 use super::to_host::stays;
@@ -236,12 +236,12 @@ impl Tracer {
         &mut self,
         all: Vec<Returned>,
         threads: &[Vec<Arc<DeputyThread>>],
-        slots: Vec<Vec<RankedGuard<'_, Slot>>>,
+        mailboxes: Vec<Vec<RankedGuard<'_, Mailbox>>>,
     ) {
         let goes_on = |pid: i32| Some((pid, self.processes.recall(pid)?.purpose.to.clone()?));
         let pids = all.iter().map(|returned| returned.pid);
         let pids: Vec<_> = pids.filter_map(goes_on).collect();
-        self.restore_all(all, threads, slots);
+        self.restore_all(all, threads, mailboxes);
         for (pid, to) in pids {
             let process = self.processes.get(pid);
             let is_here =

@@ -21,7 +21,7 @@ use image::schema::PendingSignal;
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
 use sys::thread::{RankedGuard, lock};
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::accounting::fact::Fact;
 use crate::hosts::Host;
@@ -41,7 +41,7 @@ impl Tracer {
         returned: Returned,
         to: &Arc<Host>,
         threads: &[Arc<DeputyThread>],
-        mut slots: Vec<RankedGuard<'_, Slot>>,
+        mut mailboxes: Vec<RankedGuard<'_, Mailbox>>,
     ) {
         let pid = returned.pid;
         let pidfd = match Self::may_migrate_onward(&returned, to, threads) {
@@ -49,7 +49,7 @@ impl Tracer {
             Err(reason) => return self.refuse(returned, reason),
         };
         let held = returned.deputy.waiting().set();
-        let mut asked = returning(threads, &mut slots);
+        let mut asked = returning(threads, &mut mailboxes);
         let answers = asked
             .is_restricted()
             .and_then(|is_restricted| Ok((is_restricted, asked.take_signals(!held)?)));
@@ -59,10 +59,10 @@ impl Tracer {
         };
         let tids = Vec::from_iter(threads.iter().map(|thread| thread.tid));
         for thread in threads {
-            // Wakes a lane that waits for its slot.
+            // Wakes a lane that waits for its mailbox.
             thread.is_over.store(true, Ordering::SeqCst);
         }
-        drop(slots);
+        drop(mailboxes);
         let Returned {
             deputy: old,
             mut image,

@@ -25,12 +25,12 @@ use sys::ptrace::{self, options};
 use sys::seccomp;
 use sys::thread::RankedGuard;
 use sys::userfault::Userfault;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use crate::accounting::fact::Fact;
 use crate::inbox::{Order, Returned};
 use crate::migration::to_home::postcopy::{self, Arrival, Offer};
-use crate::process::deputy::{DeputyThread, returning, take_slots};
+use crate::process::deputy::{DeputyThread, returning, take_mailboxes};
 use crate::shared_memory::shared_files::attachers::Attached;
 use crate::tracer::detach;
 use crate::tracer::migration::bound::Bound;
@@ -39,7 +39,7 @@ use crate::tracer::table::Phase;
 use crate::tracer::{Event, HeldThread, Question, Result, Step, Tracer, home_options};
 use crate::user_message;
 
-/// Longest time that a lane may hold a slot of a process whose image has arrived.
+/// Longest time that a lane may hold a mailbox of a process whose image has arrived.
 pub(super) const LET_GO_MAX: Duration = Duration::from_secs(2);
 /// Interval at which that is checked.
 pub(super) const LET_GO_INTERVAL: Duration = Duration::from_micros(50);
@@ -94,7 +94,7 @@ impl Tracer {
         let is_newborn = |tid: &i32| self.tracees.get(tid).is_some_and(|t| t.newborn);
         let has_newborn = |r: &Returned| self.processes.threads_of(r.pid).iter().any(is_newborn);
         if all.iter().any(has_newborn) {
-            // Handle the birth first: before that the thread does not serve its slot.
+            // Handle the birth first: before that the thread does not serve its mailbox.
             return self.retry(all);
         }
         let threads = all.iter().map(|r| self.image_threads(r.pid, &r.image));
@@ -102,9 +102,9 @@ impl Tracer {
             Ok(threads) => threads,
             Err(error) => return self.refuse_all(all, &refusal(&error)),
         };
-        let slots: Option<Vec<_>> = threads.iter().map(|own| take_slots(own)).collect();
-        let Some(mut slots) = slots else {
-            // A lane that has just answered, or drops retained memory, is about to release the slot.
+        let mailboxes: Option<Vec<_>> = threads.iter().map(|own| take_mailboxes(own)).collect();
+        let Some(mut mailboxes) = mailboxes else {
+            // A lane that has just answered, or drops retained memory, is about to release the mailbox.
             return self.postpone(all, Reason::InCall);
         };
         let lacks_memory = |r: &Returned| {
@@ -132,7 +132,7 @@ impl Tracer {
             if let Some(copy) = recall.and_then(|recall| recall.precopy.take()) {
                 self.cancel_precopy_in(only.pid, copy);
             }
-            return self.migrate_onward(all.remove(0), &to, &threads[0], slots.remove(0));
+            return self.migrate_onward(all.remove(0), &to, &threads[0], mailboxes.remove(0));
         }
         if all
             .iter()
@@ -140,7 +140,7 @@ impl Tracer {
         {
             return self.retry(all);
         }
-        self.migrate_by_home(all, &threads, slots)
+        self.migrate_by_home(all, &threads, mailboxes)
     }
 
     /// Handles these images again in a moment, or refuses them because of `why` if they have waited for too long.
@@ -187,7 +187,7 @@ impl Tracer {
         &mut self,
         all: Vec<Returned>,
         threads: &[Vec<Arc<DeputyThread>>],
-        mut slots: Vec<Vec<RankedGuard<'_, Slot>>>,
+        mut mailboxes: Vec<Vec<RankedGuard<'_, Mailbox>>>,
     ) {
         let _settling = Arc::clone(&self.job.mapped.shared.settling);
         let images = all.iter().map(|returned| &returned.image);
@@ -200,8 +200,10 @@ impl Tracer {
                 return self.refuse_all(all, &refusal(&step(error)));
             }
         };
-        let deputies = threads.iter().zip(&mut slots);
-        let mut deputies: Vec<_> = deputies.map(|(own, slots)| returning(own, slots)).collect();
+        let deputies = threads.iter().zip(&mut mailboxes);
+        let mut deputies: Vec<_> = deputies
+            .map(|(own, mailboxes)| returning(own, mailboxes))
+            .collect();
         let mut userfaults = Vec::new();
         for (returned, deputy) in all.iter().zip(&mut deputies) {
             let image = &returned.image;
@@ -220,7 +222,7 @@ impl Tracer {
                         deputy.undo(&returned.image);
                     }
                     drop(deputies);
-                    drop(slots);
+                    drop(mailboxes);
                     return self.refuse_all(all, &refusal(&error));
                 }
             }
@@ -232,7 +234,7 @@ impl Tracer {
             .zip(threads)
             .map(|((returned, deputy), own)| self.enter(&returned.image, deputy, own))
             .collect();
-        drop(slots);
+        drop(mailboxes);
         // What is ours of their shared memory must be gone before the first of them resumes.
         for (returned, entered) in all.iter().zip(&entered) {
             if entered.is_ok() {
@@ -462,7 +464,7 @@ impl Tracer {
             .enter(image)
             .inspect_err(|error| self.lose(pid, "was lost in transit to home", error))?;
         for thread in threads {
-            // Wakes a lane that waits for its slot.
+            // Wakes a lane that waits for its mailbox.
             thread.is_over.store(true, Ordering::SeqCst);
         }
         Ok(stops)

@@ -196,7 +196,7 @@ impl Tracer {
         }
         let Stood {
             windows,
-            slots,
+            mailboxes,
             pending,
             policies,
             keys,
@@ -233,9 +233,9 @@ impl Tracer {
             ..Deputy::new(body, to, pidfd, places.clone(), &self.job.write_errors)
         });
         let mut made = HashMap::new();
-        for (tid, (window, slot)) in tids.into_iter().zip(slots) {
+        for (tid, (window, mailbox)) in tids.into_iter().zip(mailboxes) {
             let place = places[window].clone();
-            let thread = DeputyThread::new(tid, Arc::clone(&deputy), place, slot);
+            let thread = DeputyThread::new(tid, Arc::clone(&deputy), place, mailbox);
             made.insert(thread.tid, Arc::new(thread));
         }
         for (tid, thread) in made {

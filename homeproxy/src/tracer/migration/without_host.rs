@@ -13,11 +13,11 @@ use protocol::messages::control::ToHost;
 use reasons::Reason;
 use sys::thread::{RankedGuard, lock};
 use sys::userfault::Userfault;
-use sys::window::Slot;
+use sys::window::Mailbox;
 
 use super::to_home::{LET_GO_INTERVAL, LET_GO_MAX, Memory};
 use crate::process::captured::Contents;
-use crate::process::deputy::{Deputy, DeputyThread, returning, take_slots};
+use crate::process::deputy::{Deputy, DeputyThread, returning, take_mailboxes};
 use crate::tracer::phases::{Purpose, Recall};
 use crate::tracer::resume::Resume;
 use crate::tracer::table::Phase;
@@ -78,7 +78,7 @@ impl Tracer {
         Ok(())
     }
 
-    /// Restores the image of `deputy` as soon as its first calls are over, and no lane holds a slot.
+    /// Restores the image of `deputy` as soon as its first calls are over, and no lane holds a mailbox.
     fn restore_when_idle(&mut self, deputy: Arc<Deputy>, reason: Reason, since: Instant) {
         let pid = deputy.pid;
         let is_current = self
@@ -92,9 +92,9 @@ impl Tracer {
             Ok(threads) => threads,
             Err(error) => return self.lose(pid, &what, &error),
         };
-        let slots =
-            take_slots(&threads).filter(|_| !threads.iter().any(|thread| thread.is_in_call()));
-        if slots.is_none() && since.elapsed() < LET_GO_MAX {
+        let mailboxes =
+            take_mailboxes(&threads).filter(|_| !threads.iter().any(|thread| thread.is_in_call()));
+        if mailboxes.is_none() && since.elapsed() < LET_GO_MAX {
             let again = Step::of(pid, move |tracer| {
                 tracer.restore_when_idle(deputy, reason, since);
                 Ok(())
@@ -110,7 +110,7 @@ impl Tracer {
         let mut image = captured.image.clone();
         let early = std::mem::take(&mut *lock(&deputy.early_signals));
         image.pending.extend_from_slice(&early);
-        let is_idle = slots.is_some();
+        let is_idle = mailboxes.is_some();
         let (none_came, mut read) = (Came::default(), Vec::new());
         let made = self
             .gather_pages_now(&image, &deputy.host)
@@ -124,11 +124,11 @@ impl Tracer {
                         Memory::Sent(Pages::Bytes(&read), &none_came)
                     }
                 };
-                let slots = slots.ok_or(ImageError::Stays {
+                let mailboxes = mailboxes.ok_or(ImageError::Stays {
                     pid,
                     reason: Reason::InCall,
                 })?;
-                self.restore(&image, (memory, &shared), &threads, slots)
+                self.restore(&image, (memory, &shared), &threads, mailboxes)
             });
         match made {
             Ok((stops, userfault)) => {
@@ -157,9 +157,9 @@ impl Tracer {
         image: &Image,
         (memory, shared): (Memory<'_>, &[Arc<File>]),
         threads: &[Arc<DeputyThread>],
-        mut slots: Vec<RankedGuard<'_, Slot>>,
+        mut mailboxes: Vec<RankedGuard<'_, Mailbox>>,
     ) -> Result<(Vec<i32>, Option<Userfault>), ImageError> {
-        let mut deputy = returning(threads, &mut slots);
+        let mut deputy = returning(threads, &mut mailboxes);
         let userfault = self.prepare(image, memory, shared, &mut deputy)?;
         Ok((self.enter(image, deputy, threads)?, userfault))
     }
@@ -173,7 +173,7 @@ impl Tracer {
         let mut is_quiet = !deputy.replay().is_under_way();
         for thread in self.job.deputies.threads_of(deputy) {
             let (tid, request) = (thread.tid, thread.request.load(Ordering::SeqCst));
-            let is_idle = !thread.is_in_call() && thread.slot.try_lock().is_some();
+            let is_idle = !thread.is_in_call() && thread.mailbox.try_lock().is_some();
             is_quiet &= self.defer_signals(tid) && is_idle && tids.contains(&tid);
             match is_idle {
                 true if !tids.contains(&tid) => self.end_thread(tid),

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use sys::window::Slot;
+use sys::window::Mailbox;
 use sys::{ptrace, seccomp, vm};
 
 use super::Resources;
@@ -37,8 +37,8 @@ pub(super) struct Restoration<'a> {
     pub(super) first_program: &'a str,
 }
 
-/// A thread that serves a slot of the window at an address.
-type Served = (i32, u64, Slot);
+/// A thread that serves a mailbox of the window at an address.
+type Served = (i32, u64, Mailbox);
 
 impl Restoration<'_> {
     /// Turns stopped process `pid` into `process`, whose image has mapped `files`. Afterwards all of its threads
@@ -50,7 +50,7 @@ impl Restoration<'_> {
         files: &[Arc<File>],
         nursery: &mut Nursery,
     ) -> Result<Vec<i32>, ImageError> {
-        let count = process.image.threads.len().div_ceil(GEOMETRY.slots);
+        let count = process.image.threads.len().div_ceil(GEOMETRY.mailboxes);
         let places = free_places(&process.image, nursery.address, 1 + count);
         let former_vdso = (self.vdsos)
             .and_then(|(former, own)| own.replace(former, &mut process.image, places[0]));
@@ -71,11 +71,13 @@ impl Restoration<'_> {
         };
         renumber(&mut process.image, id_of);
         let image = &process.image;
-        let own = threads.iter_mut().map(|(tid, place, slot)| DeputyThread {
-            tid: *tid,
-            place: *place,
-            slot,
-        });
+        let own = threads
+            .iter_mut()
+            .map(|(tid, place, mailbox)| DeputyThread {
+                tid: *tid,
+                place: *place,
+                mailbox,
+            });
         let mut returning = Returning {
             threads: own.collect(),
             windows: places[1..].to_vec(),
@@ -86,13 +88,16 @@ impl Restoration<'_> {
         returning.prepare(image, pages, files, None, &Came::default())?;
         replace_own_ids(image, &saved_ids);
         let first = &mut returning.threads[0];
-        let mut leader = Maker::new(pid, first.place, first.slot);
+        let mut leader = Maker::new(pid, first.place, first.mailbox);
         descriptors::complete(&mut leader, process, self.open)?;
         descriptors::drive_signals(&mut leader, process, (self.open, self.signal_driven), id_of)?;
         descriptors::lock(&mut leader, &process.descriptors)?;
         process.timers.set(&mut leader, id_of)?;
         for (thread, name) in returning.threads.iter_mut().zip(&process.names) {
-            self.finish_thread(&mut Maker::new(thread.tid, thread.place, thread.slot), name)?;
+            self.finish_thread(
+                &mut Maker::new(thread.tid, thread.place, thread.mailbox),
+                name,
+            )?;
         }
         returning.count(&seccomp::counting())?;
         self.set_credentials(process.kin.pid, &mut returning)?;
@@ -114,7 +119,7 @@ impl Restoration<'_> {
             let step = ImageError::step("read the credentials", thread.tid);
             let present = Credentials::of(thread.tid).map_err(step)?;
             wanted.set(
-                &mut Maker::new(thread.tid, thread.place, thread.slot),
+                &mut Maker::new(thread.tid, thread.place, thread.mailbox),
                 &present,
             )?;
         }
@@ -152,7 +157,7 @@ impl Restoration<'_> {
         leader.run()
     }
 
-    /// Starts the leader in the first slot of `windows`, and has it clone the other threads.
+    /// Starts the leader in the first mailbox of `windows`, and has it clone the other threads.
     fn make_threads(
         &self,
         pid: i32,
@@ -161,9 +166,9 @@ impl Restoration<'_> {
     ) -> Result<Vec<Served>, ImageError> {
         let mut threads: Vec<Served> = Vec::new();
         for (index, thread) in process.image.threads.iter().enumerate() {
-            let Standing { window, address } = &windows[index / GEOMETRY.slots];
-            let no_slot = || ImageError::Refused("no free slot in the window".into());
-            let slot = window.take_slot().ok_or_else(no_slot)?;
+            let Standing { window, address } = &windows[index / GEOMETRY.mailboxes];
+            let no_mailbox = || ImageError::Refused("no free mailbox in the window".into());
+            let mailbox = window.take_mailbox().ok_or_else(no_mailbox)?;
             let wanted = self.resources.keeps_ids.then_some(thread.tid);
             let tid = match threads.first_mut() {
                 Some((_, place, leader)) => {
@@ -171,8 +176,8 @@ impl Restoration<'_> {
                 }
                 None => pid,
             };
-            start_stub(tid, *address, &slot)?;
-            threads.push((tid, *address, slot));
+            start_stub(tid, *address, &mailbox)?;
+            threads.push((tid, *address, mailbox));
         }
         Ok(threads)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sys::ptrace::{self, Stop};
 use sys::stub;
-use sys::window::{Call, Slot, Window};
+use sys::window::{Call, Mailbox, Window};
 
 use crate::ImageError;
 use crate::checkpoint::schema::{Checkpoint, Kin, Zombie};
@@ -38,9 +38,9 @@ impl Nursery {
         })
     }
 
-    fn slot(&self) -> Result<Slot, ImageError> {
-        let slot = self.window.take_slot();
-        slot.ok_or_else(|| ImageError::Refused("no free slot in the window".into()))
+    fn mailbox(&self) -> Result<Mailbox, ImageError> {
+        let mailbox = self.window.take_mailbox();
+        mailbox.ok_or_else(|| ImageError::Refused("no free mailbox in the window".into()))
     }
 
     /// Has stopped process `pid` make calls, and stops it again.
@@ -49,9 +49,9 @@ impl Nursery {
         pid: i32,
         calls: impl FnOnce(&mut Maker<'_>) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
-        let mut slot = self.slot()?;
-        start_stub(pid, self.address, &slot)?;
-        let result = calls(&mut Maker::new(pid, self.address, &mut slot))?;
+        let mut mailbox = self.mailbox()?;
+        start_stub(pid, self.address, &mailbox)?;
+        let result = calls(&mut Maker::new(pid, self.address, &mut mailbox))?;
         stop(pid, &mut self.signals)?;
         Ok(result)
     }
@@ -63,10 +63,10 @@ impl Nursery {
         places: &[u64],
     ) -> Result<Vec<Standing>, ImageError> {
         const SYSCALL_BYTES: u64 = 2;
-        let slot = self.slot()?;
+        let mailbox = self.mailbox()?;
         let loan = Loan {
             instruction: self.address + stub::calling_offset() - SYSCALL_BYTES,
-            scratch: self.address + slot.data_offset(),
+            scratch: self.address + mailbox.data_offset(),
             from_nowhere: false,
         };
         let mut injector =
@@ -125,7 +125,7 @@ impl Nursery {
             None => (0, libc::CLONE_PARENT as u64),
         };
         self.run(by, |maker| {
-            give_birth(by, maker.place, maker.slot, signal, flags, Some(kin.pid))
+            give_birth(by, maker.place, maker.mailbox, signal, flags, Some(kin.pid))
         })
     }
 
@@ -157,14 +157,14 @@ impl Nursery {
     fn end(&self, zombie: &Zombie) -> Result<(), ImageError> {
         let (pid, status) = (zombie.kin.pid, zombie.status);
         let step = |error| ImageError::step("end a zombie", pid)(error);
-        let mut slot = self.slot()?;
-        let zeros = self.address + slot.data_offset();
-        slot.data()[..32].fill(0);
+        let mut mailbox = self.mailbox()?;
+        let zeros = self.address + mailbox.data_offset();
+        mailbox.data()[..32].fill(0);
         let signal = libc::WTERMSIG(status) as u64;
         let mut calls = Vec::new();
         if libc::WIFSIGNALED(status) {
             let others = !(1u64.wrapping_shl(signal as u32 - 1));
-            slot.data()[32..40].copy_from_slice(&others.to_ne_bytes());
+            mailbox.data()[32..40].copy_from_slice(&others.to_ne_bytes());
             calls.extend([
                 Call::new(libc::SYS_prctl, &[libc::PR_SET_DUMPABLE as u64, 0]),
                 Call::new(libc::SYS_rt_sigaction, &[signal, zeros, 0, 8]),
@@ -179,8 +179,8 @@ impl Nursery {
             libc::SYS_exit_group,
             &[libc::WEXITSTATUS(status) as u64],
         ));
-        start_stub(pid, self.address, &slot)?;
-        slot.post(&calls);
+        start_stub(pid, self.address, &mailbox)?;
+        mailbox.post(&calls);
         while let Ok(stop) = ptrace::await_stop(pid) {
             let signal = match stop {
                 Stop::Signal(signal) => signal,

@@ -1,6 +1,6 @@
-//! Digests that outlast a job: a sparse file with one slot for each hash of a file's version.
+//! Digests that outlast a job: a sparse file with one entry for each hash of a file's version.
 //!
-//! Jobs read and write it without a lock. A slot has a checksum over the version and its content, so one that is torn,
+//! Jobs read and write it without a lock. An entry has a checksum over the version and its content, so one that is torn,
 //! damaged or another file's is only a miss.
 
 use std::fs::File;
@@ -11,11 +11,11 @@ use sys::maps::MappedInode;
 
 use super::{Known, Version};
 
-const SLOTS: u64 = 1 << 17;
+const ENTRIES: u64 = 1 << 17;
 /// Digest, device and inode; then the checksum.
 const FACTS_BYTES: usize = 48;
-const SLOT_BYTES: usize = 64;
-/// A slot without facts begins with the checksum of this.
+const ENTRY_BYTES: usize = 64;
+/// An entry without facts begins with the checksum of this.
 const MARK: &[u8] = b"sent";
 
 pub(super) struct Remembered(File);
@@ -29,7 +29,7 @@ fn checksum(version: &Version, facts: &[u8]) -> [u8; 16] {
 }
 
 fn offset(version: &Version) -> u64 {
-    (u128::from_le_bytes(checksum(version, &[])) as u64 % SLOTS) * SLOT_BYTES as u64
+    (u128::from_le_bytes(checksum(version, &[])) as u64 % ENTRIES) * ENTRY_BYTES as u64
 }
 
 impl Remembered {
@@ -45,9 +45,9 @@ impl Remembered {
     }
 
     pub(super) fn get(&self, version: &Version) -> Option<Known> {
-        let mut slot = [0; SLOT_BYTES];
-        self.0.read_exact_at(&mut slot, offset(version)).ok()?;
-        let (facts, sum) = slot.split_at(FACTS_BYTES);
+        let mut entry = [0; ENTRY_BYTES];
+        self.0.read_exact_at(&mut entry, offset(version)).ok()?;
+        let (facts, sum) = entry.split_at(FACTS_BYTES);
         let (digest, numbers) = facts
             .split_first_chunk()
             .filter(|_| sum == checksum(version, facts))?;
@@ -63,13 +63,13 @@ impl Remembered {
         })
     }
 
-    /// Whether the slot of `version` has been [marked](Self::mark).
+    /// Whether the entry of `version` has been [marked](Self::mark).
     pub(super) fn is_marked(&self, version: &Version) -> bool {
-        let mut sum = [0; SLOT_BYTES - FACTS_BYTES];
+        let mut sum = [0; ENTRY_BYTES - FACTS_BYTES];
         self.0.read_exact_at(&mut sum, offset(version)).is_ok() && sum == checksum(version, MARK)
     }
 
-    /// Marks the slot of `version`.
+    /// Marks the entry of `version`.
     pub(super) fn mark(&self, version: &Version) {
         // After an error the file is sent again.
         let _ = (self.0).write_all_at(&checksum(version, MARK), offset(version));
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_undamaged_slot_of_the_same_version_is_found() -> std::io::Result<()> {
+    fn only_an_undamaged_entry_of_the_same_version_is_found() -> std::io::Result<()> {
         let table = Remembered(sys::memfd::create(c"test")?);
         let version = Version::of(&table.0)?;
         let mapped = MappedInode {
