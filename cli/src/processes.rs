@@ -191,11 +191,7 @@ impl Column {
 }
 
 pub(crate) fn size(bytes: u64) -> String {
-    match bytes {
-        0..0x10_0000 => format!("{}K", bytes >> 10),
-        0x10_0000..0x4000_0000 => format!("{:.1}M", bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1}G", bytes as f64 / f64::from(1 << 30)),
-    }
+    bytesize::ByteSize(bytes).display().iec_short().to_string()
 }
 
 pub(crate) fn time(seconds: f64) -> String {

@@ -40,7 +40,7 @@ use sys::pidfd;
 use crate::accounting::cpu_time::Accounts;
 use crate::job::Job;
 use crate::process::write_errors::WriteErrors;
-use crate::shared_memory::shared_files::SharedFiles;
+use crate::shared_files::SharedFiles;
 use crate::tracer::{Core, Event, Feature, Gone};
 use crate::user_message;
 use origin::Origin;

@@ -34,7 +34,7 @@ use vfs::messages::Update;
 
 use crate::files::lease_breaks::LeaseBreaks;
 use crate::hosts::Host;
-use crate::shared_memory::shared_files::SharedFiles;
+use crate::shared_files::SharedFiles;
 use files::Files;
 use notifier::{Alarm, Notifier};
 use outbox::Outbox;

@@ -7,7 +7,7 @@ use crate::inbox::{Request, Returned};
 use crate::job::Job;
 use crate::placement::{Placement, Shuffle};
 use crate::recovery::{Evacuations, Losses, Snapshots};
-use crate::shared_memory::{Attachers, Trials, spawned_pools};
+use crate::shared_memory::{Attachers, Trials};
 use crate::tracer::{Core, Feature, Notice, Question, WantedPages};
 
 /// All features of one job.
@@ -160,9 +160,7 @@ impl Features {
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
             Request::TemplatesSent { pool } => self.placement.templates_sent(pool),
             Request::Replacement { host } => self.placement.replace_node(core, &host),
-            Request::SplitPool { worker, done } => {
-                spawned_pools::split(core, &self.job, &self.placement.pool_of(worker), &done);
-            }
+            Request::SplitPool { worker, done } => self.placement.split_pool(core, worker, &done),
             Request::Snapshot { tid, request } => self.snapshots.take_for_call(core, tid, request),
             Request::PagesStaged => self.snapshots.settle_stages(core),
             Request::Save {

@@ -5,6 +5,8 @@ pub(crate) mod distribution;
 pub(crate) mod file_systems;
 pub(crate) mod lease_breaks;
 pub(crate) mod mapped_files;
+pub(crate) mod mapped_paths;
+pub(crate) mod mapping_source;
 pub(crate) mod memfds;
 pub(crate) mod message_count;
 pub(crate) mod parts;

@@ -30,7 +30,7 @@ use crate::files::transfer::FilesAhead;
 use crate::forwarding::counted_moves::CountedMoves;
 use crate::hosts::{Host, Hosts};
 use crate::process::write_errors::WriteErrors;
-use crate::user_message;
+use crate::{recovery, user_message};
 
 use crate::debuggers;
 use crate::inbox::Inbox;
@@ -41,29 +41,39 @@ use crate::migration::to_host::precopy::Precopies;
 use crate::migration::to_host::templates::Templates;
 use crate::process::deputies::Deputies;
 use crate::procfs::Procfs;
-use crate::shared_memory::shared_files::SharedFiles;
+use crate::shared_files::SharedFiles;
 use crate::signals::pending::SignalWatch;
+
+/// Hands out the numbers from 1 on.
+#[derive(Default)]
+pub(crate) struct Numbers(AtomicU64);
+
+impl Numbers {
+    pub(crate) fn next(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::SeqCst) + 1
+    }
+}
 
 /// The state of a job.
 pub(crate) struct Job {
     /// Setup from mosexec.
-    pub(crate) setup: Setup,
+    pub(crate) setup: Arc<Setup>,
     /// `None`: it is not confined.
     pub(crate) confined: Option<Confined>,
     /// Time of its start.
     pub(crate) began: Instant,
     /// Nodes on which its programs may run besides home.
-    pub(crate) hosts: Hosts,
+    pub(crate) hosts: Arc<Hosts>,
     /// Orders to the tracer.
     pub(crate) inbox: Arc<Inbox>,
     /// Processes whose code runs elsewhere.
     pub(crate) deputies: Arc<Deputies>,
     /// History of its processes.
-    pub(crate) journal: Journal,
+    pub(crate) journal: Arc<Journal>,
     /// Tells the user where they run.
-    pub(crate) narrator: Narrator,
+    pub(crate) narrator: Arc<Narrator>,
     /// What has kept it from spreading.
-    pub(crate) obstacles: Obstacles,
+    pub(crate) obstacles: Arc<Obstacles>,
     /// CPU time that its processes have used elsewhere.
     pub(crate) accounts: Arc<Accounts>,
     /// System calls that were forwarded.
@@ -94,8 +104,8 @@ pub(crate) struct Job {
     pub(crate) files_ahead: FilesAhead,
     pub(crate) distribution: Distribution,
 
-    /// Number of the last migration to a host.
-    placements: AtomicU64,
+    /// Numbers for migrations and snapshots.
+    pub(crate) placements: Arc<Numbers>,
     /// From how many bytes on pages may follow a process that migrates.
     pub(crate) later_bytes_min: u64,
 
@@ -157,11 +167,11 @@ impl Job {
             obstacles.add(Obstacle::NoHosts(why.to_string()));
         }
         Job {
-            obstacles,
+            obstacles: Arc::new(obstacles),
             began: Instant::now(),
-            hosts: Hosts::of(&setup, refusal),
-            journal: Journal::new(&setup),
-            narrator: Narrator::of(&setup),
+            hosts: Arc::new(Hosts::of(&setup, refusal)),
+            journal: Arc::new(Journal::new(&setup)),
+            narrator: Arc::new(Narrator::of(&setup)),
             calls: 0.into(),
             counted_moves: CountedMoves::default(),
             write_errors: Arc::new(WriteErrors::new({
@@ -169,7 +179,7 @@ impl Job {
                 move || inbox.watch_calls()
             })),
             procfs: Procfs {
-                cpus: Cpus::new(&setup),
+                cpus: Arc::new(Cpus::new(&setup)),
                 deputies: Arc::clone(&deputies),
                 signals: Arc::clone(&signal_watch),
                 accounts: Arc::clone(&accounts),
@@ -180,7 +190,7 @@ impl Job {
             confined,
             distribution: Distribution::default(),
             files_ahead: FilesAhead::default(),
-            placements: 0.into(),
+            placements: Arc::default(),
             later_bytes_min: setup.later_min.unwrap_or(LATER_BYTES_MIN),
 
             memory: Arc::new(DeputyMemory {
@@ -200,7 +210,7 @@ impl Job {
             mapped,
             delegations,
             lease_breaks,
-            setup,
+            setup: Arc::new(setup),
         }
     }
 
@@ -254,13 +264,13 @@ impl Job {
         }
     }
 
-    /// Whether the guests of `host` have snapshots. The near host is lost only with home.
+    /// Whether the guests of `host` have snapshots.
     pub(crate) fn takes_snapshots_on(&self, host: &Host) -> bool {
-        self.setup.survive && !host.is_near()
+        recovery::takes_snapshots(self.setup.survive, host)
     }
 
     /// Returns a number for another migration to a host.
     pub(crate) fn next_placement(&self) -> u64 {
-        self.placements.fetch_add(1, Ordering::SeqCst) + 1
+        self.placements.next()
     }
 }

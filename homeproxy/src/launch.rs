@@ -17,9 +17,11 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use crate::accounting::fact::Fact;
 use crate::accounting::obstacles::Obstacle;
+use crate::files::mapped_paths::MappedPaths;
 use crate::hosts::host::Host;
 use crate::hosts::nodes::Nodes;
 use crate::job::Job;
+use crate::migration::to_host::templates::{self, Template};
 use accept::{LANES_MAX, accept, accept_by_daemon};
 use start::Runtime;
 
@@ -27,6 +29,43 @@ use start::Runtime;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval at which a starting supervisor is checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Lets a feature start hosts and send them things ahead. The lanes of a new host need the whole job, which the feature must not see.
+#[derive(Clone)]
+pub(crate) struct Launcher(Arc<Job>);
+
+impl Launcher {
+    pub(crate) fn of(job: &Arc<Job>) -> Launcher {
+        Launcher(Arc::clone(job))
+    }
+
+    /// See [`reach`].
+    pub(crate) fn reach(&self, node: u32) -> Result<Arc<Host>, Reason> {
+        reach(&self.0, node)
+    }
+
+    /// See [`near_host`].
+    pub(crate) fn near_host(&self) -> Result<Arc<Host>, Reason> {
+        near_host(&self.0)
+    }
+
+    /// Sends `host` those of these mapped `files` that hold code.
+    pub(crate) fn send_code(&self, files: &MappedPaths, host: &Arc<Host>) {
+        let (job, files) = (&self.0, files.identify(&self.0, true));
+        let send = || job.files_ahead.send(job.next_placement(), files, host);
+        job.distribution.copies.during(send);
+    }
+
+    /// Whether caches of hosts have been filled within this `time`.
+    pub(crate) fn fills_caches(&self, time: Duration) -> bool {
+        self.0.distribution.copies.fill_caches(time)
+    }
+
+    /// Sends the template of process `pid` to the host on `node`, which keeps it as long as the result lives.
+    pub(crate) fn send_template(&self, pid: i32, node: u32) -> Option<Arc<Template>> {
+        templates::send_ahead(&self.0, pid, &*self.0.hosts.ready(node).ok()?)
+    }
+}
 
 /// Returns the host on `node`, which is started if there is none. Waits until it is ready: do not
 /// call this on the tracer's thread.

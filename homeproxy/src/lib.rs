@@ -17,6 +17,7 @@
 mod accounting;
 mod api;
 mod checkpoint;
+mod coherence;
 mod confined;
 mod cpus;
 mod debuggers;
@@ -38,6 +39,7 @@ mod procfs;
 mod recovery;
 mod rlimits;
 mod setuid;
+mod shared_files;
 mod shared_memory;
 mod signals;
 #[cfg(test)]

@@ -7,7 +7,6 @@ mod obstacles;
 pub(crate) mod offers;
 mod placer;
 mod pool_moves;
-pub(crate) mod prefetch;
 mod program_usage;
 mod send_back;
 mod shuffle;
@@ -23,13 +22,24 @@ use cluster::load::NodeId;
 use cluster::program::Executable;
 use cluster::slots::{Offer, Terms, Usage};
 use image::capture::peak_memory;
+use node::api::job_setup::Setup;
 
+use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
+use crate::accounting::journal::Journal;
+use crate::accounting::narrator::Narrator;
+use crate::accounting::obstacles::Obstacles;
 use crate::accounting::profile::cpu_time_us;
+use crate::cpus::Cpus;
+use crate::files::mapped_files::Mapped;
 use crate::hosts::Host;
+use crate::hosts::Hosts;
+use crate::inbox::Done;
 use crate::inbox::Seen;
 use crate::job::Job;
+use crate::launch::Launcher;
 use crate::parallelism::Parallelism;
+use crate::shared_memory::spawned_pools::SpawnedPools;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
 use named_host::NamedHost;
@@ -41,7 +51,17 @@ pub(crate) use shuffle::Shuffle;
 
 /// Chooses the node of each new program, and moves processes that belong elsewhere.
 pub(crate) struct Placement {
-    job: Arc<Job>,
+    setup: Arc<Setup>,
+    hosts: Arc<Hosts>,
+    journal: Arc<Journal>,
+    narrator: Arc<Narrator>,
+    obstacles: Arc<Obstacles>,
+    accounts: Arc<Accounts>,
+    cpus: Arc<Cpus>,
+    mapped: Arc<Mapped>,
+    launcher: Launcher,
+    began: Instant,
+    pools: SpawnedPools,
     node: JobNode,
     named: NamedHost,
     /// Gives processes their slots; `None`: they start where their job or their parent runs.
@@ -63,7 +83,17 @@ pub(crate) struct Placement {
 impl Placement {
     pub(crate) fn new(job: &Arc<Job>) -> Placement {
         Placement {
-            job: Arc::clone(job),
+            setup: Arc::clone(&job.setup),
+            hosts: Arc::clone(&job.hosts),
+            journal: Arc::clone(&job.journal),
+            narrator: Arc::clone(&job.narrator),
+            obstacles: Arc::clone(&job.obstacles),
+            accounts: Arc::clone(&job.accounts),
+            cpus: Arc::clone(&job.procfs.cpus),
+            mapped: Arc::clone(&job.mapped),
+            launcher: Launcher::of(job),
+            began: job.began,
+            pools: SpawnedPools::of(job),
             node: JobNode::new(job),
             named: NamedHost::new(job),
             placer: Placer::of(job),
@@ -76,7 +106,7 @@ impl Placement {
             needs: Needs::new(job.setup.cluster.is_some()),
             waiting: HashMap::new(),
             helpers: HashSet::new(),
-            pool_moves: PoolMoves::default(),
+            pool_moves: PoolMoves::of(job),
             hindered: HashSet::new(),
             send_back: SendBack::new(job),
         }
@@ -102,7 +132,7 @@ impl Placement {
 
     fn fit_tokens(&mut self) {
         if let (Some(all), Some(placer)) = (&mut self.parallelism, &self.placer) {
-            all.fit_into(placer.slots(), self.job.began.elapsed());
+            all.fit_into(placer.slots(), self.began.elapsed());
         }
     }
 
@@ -150,8 +180,13 @@ impl Placement {
         }
     }
 
+    /// Takes in [`Request::SplitPool`](crate::inbox::Request::SplitPool).
+    pub(crate) fn split_pool(&self, core: &mut Core, worker: i32, done: &Done) {
+        self.pools.split(core, &self.pool_of(worker), done);
+    }
+
     /// Returns the parent of process `worker`, and the other workers of that.
-    pub(crate) fn pool_of(&self, worker: i32) -> Vec<i32> {
+    fn pool_of(&self, worker: i32) -> Vec<i32> {
         let slots = self.placer.iter().map(Placer::slots);
         slots
             .flat_map(|slots| slots.workers(worker).chain(slots.parent(worker)))
@@ -166,7 +201,7 @@ impl Placement {
     /// Adds the nodes on which processes would have much better slots.
     pub(crate) fn describe(&self, all: &mut [Seen]) {
         let Some(placer) = &self.placer else { return };
-        let better = placer.slots().better_nodes(self.job.began.elapsed());
+        let better = placer.slots().better_nodes(self.began.elapsed());
         for process in all {
             let usage = placer.slots().usage(process.pid).unwrap_or_default();
             if !self.named.keeps(process.pid, usage.cpu) && !self.hindered.contains(&process.pid) {
@@ -187,8 +222,8 @@ impl Placement {
 
     /// Reports what the program of a process has used, before its end.
     fn learn(&mut self, core: &Core, pid: i32) -> Option<()> {
-        let (job, deputy) = (&self.job, core.deputy(pid));
-        let name = &|node| job.hosts.nodes.name(node);
+        let deputy = core.deputy(pid);
+        let name = &|node| self.hosts.nodes.name(node);
         let end = |files| End {
             pid,
             deputy: deputy.map(|deputy| &**deputy),
@@ -196,17 +231,17 @@ impl Placement {
             name,
         };
         let usage = match deputy {
-            Some(_) => self.needs.ended_away(&end(job
+            Some(_) => self.needs.ended_away(&end(self
                 .mapped
                 .of(pid)
                 .into_iter()
                 .map(|(file, _)| file.bytes)
                 .sum()))?,
-            None if !job.setup.best || self.helpers.contains(&pid) => return None,
+            None if !self.setup.best || self.helpers.contains(&pid) => return None,
             None => {
                 // An earlier program of the process may have used some of that.
                 let cpu = cpu_time_us(pid) as f64 / 1e6
-                    + job.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
+                    + self.accounts.elsewhere(pid).total_ns() as f64 / 1e9;
                 let so_far = Usage {
                     cpu,
                     ..Usage::default()

@@ -133,7 +133,7 @@ pub(crate) fn note(
 
 /// State for reads and writes of such files.
 pub(crate) struct Procfs {
-    pub(crate) cpus: Cpus,
+    pub(crate) cpus: Arc<Cpus>,
     pub(crate) deputies: Arc<Deputies>,
     pub(crate) signals: Arc<SignalWatch>,
     pub(crate) accounts: Arc<Accounts>,

@@ -23,6 +23,7 @@ mod printed;
 mod receipts;
 mod recover;
 mod reruns;
+mod services;
 pub(crate) mod snapshot;
 mod stages;
 mod subject;
@@ -51,8 +52,9 @@ use observed::{Inputs, Observed};
 use output_writer::OutputWriter;
 use pace::Pace;
 use receipts::Expected;
+pub(crate) use services::takes_snapshots;
 use snapshot::{Snapshot, Stored};
-pub(crate) use take_snapshots::Snapshots;
+pub(crate) use take_snapshots::{Snapshots, keep_snapshot};
 
 /// Most snapshots for one call. One may find the thread in a signal handler; but if the host changes the call, none ever shows it.
 const SNAPSHOTS_PER_CALL: usize = 5;

@@ -1,11 +1,8 @@
-//! Memory that processes share: on one host as copies, across hosts as paged objects. [`shared_files`] and [`coherence`] serve
-//! the lanes; [`Attachers`] and [`Trials`] are features of the tracer.
+//! The features of the tracer that concern shared memory. The memory itself is kept by two services: on one host as copies
+//! ([`shared_files`](crate::shared_files)), and across hosts as paged objects ([`coherence`](crate::coherence)).
 
 mod attachers;
-pub(crate) mod coherence;
 mod gathering;
-pub(crate) mod mapping_source;
-pub(crate) mod shared_files;
 pub(crate) mod spawned_pools;
 mod trial;
 

@@ -16,6 +16,7 @@ pub mod membership;
 pub mod memory_in_transit;
 pub mod migration;
 pub mod move_budget;
+pub mod moves;
 pub mod placement;
 pub mod program;
 pub mod random;

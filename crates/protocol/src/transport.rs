@@ -13,5 +13,6 @@ pub(crate) mod outgoing;
 pub(crate) mod receiver;
 pub(crate) mod seal;
 pub(crate) mod secret;
+pub mod send_buffer;
 pub(crate) mod sender;
 pub(crate) mod traffic;

@@ -11,7 +11,7 @@ pub enum Route {
     /// By the body itself, at native speed: the filter lets it pass.
     ///
     /// A call of such a row that is notified all the same (a condition of its
-    /// filter rule did not hold) is forwarded as if the route were `Home`.
+    /// filter rule did not hold) goes to its handler, if it has one.
     Here,
     /// By the deputy, at home.
     Home,

@@ -19,9 +19,10 @@ use cluster::explanation::Action;
 use cluster::link::{Links, Traffic};
 use cluster::link_table::SharedLinks;
 use cluster::load::{Known, Load, NodeId};
-use cluster::memory_in_transit::{Footprints, Seen};
+use cluster::memory_in_transit::Seen;
 use cluster::migration::{self, Order, Running, Step};
 use cluster::move_budget::MoveBudget;
+use cluster::moves::{Flight, Moves, View};
 use cluster::program::{Need, Program};
 use cluster::settings::Settings;
 use node::api::job::{self, Client, HOME_NODE, Listing, Process};
@@ -63,11 +64,9 @@ const LOAD_AGE: Duration = Duration::from_millis(700);
 /// Greatest age of this node's memory figures.
 const OWN_AGE: Duration = Duration::from_millis(300);
 
-/// A process in transit, by our order.
-struct Flight {
+/// What is noted about a move that is under way.
+struct Ordered {
     proxy: i32,
-    from: NodeId,
-    to: NodeId,
     /// Until when the budget has paid for it; `None`: it is free.
     paid_until: Option<Duration>,
 }
@@ -77,12 +76,7 @@ struct Mover {
     daemon: Arc<Daemon>,
     looks: Looks,
     budget: MoveBudget,
-    /// Memory of processes, at rest and in transit.
-    prints: Footprints,
-    /// Start of the latest sample.
-    began: Duration,
-    /// By pid.
-    flights: HashMap<i32, Flight>,
+    moves: Moves<Ordered>,
     moves_of_jobs: MovesOfJobs,
     /// When processes have left home, as long as its load may not show it.
     left: Vec<Duration>,
@@ -104,9 +98,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         daemon: Arc::clone(daemon),
         looks: Looks::default(),
         budget: MoveBudget::default(),
-        prints: Footprints::default(),
-        began: Duration::ZERO,
-        flights: HashMap::new(),
+        moves: Moves::default(),
         moves_of_jobs: MovesOfJobs::default(),
         left: Vec::new(),
         passed_over: HashMap::new(),
@@ -202,15 +194,15 @@ impl Surroundings {
     }
 
     /// Counts memory in transit between nodes as if it had arrived.
-    fn expect(&mut self, prints: &Footprints, settings: &Settings) {
+    fn expect(&mut self, moves: &Moves<Ordered>, settings: &Settings) {
         for known in &mut self.known {
-            prints.expect(known, settings);
+            moves.expect(known, settings);
         }
         let mut own = Known {
             load: self.own,
             taken: self.now.saturating_sub(OWN_AGE),
         };
-        prints.expect(&mut own, settings);
+        moves.expect(&mut own, settings);
         self.own = own.load;
     }
 
@@ -248,8 +240,8 @@ impl Mover {
     fn step(&mut self) -> Duration {
         let now = self.daemon.began.elapsed();
         while let Ok((pid, has_moved, at)) = self.landed.try_recv() {
-            let flight = self.flights.remove(&pid);
-            if let Some(paid_until) = flight.as_ref().and_then(|flight| flight.paid_until) {
+            let flight = self.moves.land(number(pid), has_moved);
+            if let Some(paid_until) = flight.as_ref().and_then(|flight| flight.note.paid_until) {
                 self.budget
                     .spend(at.saturating_sub(paid_until).as_secs_f64(), now);
             }
@@ -258,7 +250,6 @@ impl Mover {
             }
             self.looks.tried(pid, has_moved, now);
             if !has_moved {
-                self.prints.stays(number(pid));
                 self.moves_of_jobs.set_ordered(pid, None);
             }
         }
@@ -269,14 +260,17 @@ impl Mover {
         let (looked, cost) = self.look(&surroundings);
         self.looks.retain(|pid| looked.contains_key(&pid));
         let lives = |process| i32::try_from(process).is_ok_and(|pid| looked.contains_key(&pid));
-        self.prints.looked(lives, now);
+        let mut settings = placement::settings(&self.daemon);
+        let passed = self.moves.end_round(lives, &mut settings, now);
+        // Where samples are late, so are orders.
+        settings.usher_ahead += passed.saturating_sub(STEP).as_secs_f64();
         self.moves_of_jobs.record(&self.daemon, &looked);
         lock(&self.daemon.looked).clone_from(&looked);
         for (pid, process) in &looked {
             // Processes in transit count on their new node.
             let node = self
-                .flights
-                .get(pid)
+                .moves
+                .flight(number(*pid))
                 .map_or(process.here, |flight| flight.to);
             // Of one that has just come it is not known whether it wants a core.
             let is_fresh = process.came.is_some_and(|came| now < came + FRESH);
@@ -294,14 +288,6 @@ impl Mover {
         for (pid, process) in &looked {
             by_node.entry(process.here).or_default().push(*pid);
         }
-        let mut settings = placement::settings(&self.daemon);
-        settings.follows(self.prints.pace());
-        // Where samples are late, so are orders.
-        settings.usher_ahead += now
-            .saturating_sub(self.began)
-            .saturating_sub(STEP)
-            .as_secs_f64();
-        self.began = now;
         for (node, mut pids) in by_node {
             pids.sort_unstable();
             for order in self.decide(node, &pids, &looked, &settings) {
@@ -349,9 +335,9 @@ impl Mover {
         let Some(mut surroundings) = Surroundings::of(&self.daemon) else {
             return Vec::new();
         };
-        surroundings.expect(&self.prints, settings);
+        surroundings.expect(&self.moves, settings);
         let me = surroundings.own.node;
-        let come = self.flights.values().filter(|flight| flight.to == me);
+        let come = self.moves.flights().filter(|flight| flight.to == me);
         let come = come.count() as f32;
         surroundings.own.runnable += come;
         surroundings.own.runnable_own += come;
@@ -361,31 +347,27 @@ impl Mover {
                 process.is_some_and(|process| process.need.cpu > 0.0 && !process.leaving)
             };
             let stay = pids.iter().filter(wants).count() as f32;
-            let go = self.flights.values().filter(|flight| flight.from == me);
+            let go = self.moves.flights().filter(|flight| flight.from == me);
             let gone = (go.count() + self.left.len()) as f32;
             surroundings.wanting = (surroundings.wanting - gone).max(stay + surroundings.guests);
         }
-        let Some(Known { load: here, taken }) = surroundings.load(node) else {
+        let Some(here) = surroundings.load(node) else {
             return Vec::new();
         };
-        let flights = self.flights.values().filter(|flight| flight.from == node);
-        let in_flight: Vec<NodeId> = flights.map(|flight| flight.to).collect();
         let known = surroundings.others(node);
         let processes: Vec<Running<'_>> = pids
             .iter()
             .filter_map(|pid| Some(surroundings.running(*pid, looked.get(pid)?)))
             .collect();
-        let step = Step {
-            here: &here,
-            processes: &processes,
-            known: &known,
+        let view = View {
+            here,
+            others: &known,
             links: &surroundings.links,
             nodes: surroundings.nodes,
-            in_flight: &in_flight,
-            leaving: self.prints.leaving(node, taken),
             now: surroundings.now,
         };
-        migration::leave(&step, settings, &mut *lock(&self.daemon.random))
+        self.moves
+            .decide(&view, &processes, settings, &mut *lock(&self.daemon.random))
     }
 
     /// Samples all processes of this node's jobs. Returns the CPU time that the jobs needed for it,
@@ -491,7 +473,7 @@ impl Mover {
                 expected,
                 now: self.daemon.began.elapsed(),
             };
-            let leaves = self.flights.contains_key(&process.pid);
+            let leaves = self.moves.flight(number(process.pid)).is_some();
             let mut looked = self.looks.look(&look, proxy, leaves);
             let of = number(process.pid);
             let seen = Seen {
@@ -501,10 +483,10 @@ impl Mover {
             };
             // A host that did not answer has reported nothing.
             if process.memory.is_some() {
-                self.prints.see(of, seen, look.now);
+                self.moves.see(of, seen, look.now);
             }
-            looked.growth = self.prints.growth(of);
-            looked.need.memory = self.prints.moving(of).unwrap_or(seen.memory);
+            looked.growth = self.moves.footprints().growth(of);
+            looked.need.memory = self.moves.footprints().moving(of).unwrap_or(seen.memory);
             all.push((process.pid, looked));
         }
         all
@@ -541,8 +523,12 @@ impl Mover {
             return;
         };
         let proxy = process.proxy;
-        let of_job = self.flights.values().filter(|f| f.proxy == proxy).count();
-        if self.flights.len() >= MOVES_MAX
+        let of_job = self
+            .moves
+            .flights()
+            .filter(|f| f.note.proxy == proxy)
+            .count();
+        if self.moves.flights().count() >= MOVES_MAX
             || of_job >= MOVES_OF_JOB_MAX
             || !self.budget.try_spend(order.charge, surroundings.now)
         {
@@ -555,8 +541,6 @@ impl Mover {
         };
         self.record_demand(pid, process, to, true, surroundings);
         self.moves_of_jobs.set_ordered(pid, Some(to));
-        self.prints
-            .leaves(order.process, to, daemon.began.elapsed());
         let reason = order.decision.why;
         let why = placement::words(&daemon, from, &order.decision);
         let (what, user) = (format!("{}[{pid}]", process.name), owner(pid).unwrap_or(0));
@@ -577,23 +561,14 @@ impl Mover {
             // Fails if the daemon ends.
             let _ = done.send((pid, moved.is_ok(), daemon.began.elapsed()));
         });
-        let paid_until = (order.charge > 0.0)
-            .then(|| self.daemon.began.elapsed() + process_samples::seconds(order.charge));
-        match started {
-            Ok(_) => drop(self.flights.insert(
-                pid,
-                Flight {
-                    proxy,
-                    from,
-                    to,
-                    paid_until,
-                },
-            )),
-            Err(error) => {
-                self.prints.stays(order.process);
-                tracing::warn!("no thread to move process {pid}: {error}");
-            }
+        if let Err(error) = started {
+            return tracing::warn!("no thread to move process {pid}: {error}");
         }
+        let now = self.daemon.began.elapsed();
+        let paid_until = (order.charge > 0.0).then(|| now + process_samples::seconds(order.charge));
+        let note = Ordered { proxy, paid_until };
+        self.moves
+            .depart(order.process, Flight { from, to, note }, now);
     }
 }
 

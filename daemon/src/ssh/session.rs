@@ -1,13 +1,14 @@
 //! The state of one end of a tunnel: many streams in one, which outlives the ssh connection. Pure: no I/O, clock or thread.
 //!
-//! Frames are numbered, and kept until they are acknowledged. A new connection repeats those, and the receiver drops what it
+//! Frames carry their place in the stream, and are kept until they are acknowledged. A new connection repeats those, and the receiver drops what it
 //! has. Each stream has credit for what its receiver will buffer, so one that is not read stops no other.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::ensure;
 use protocol::messages::control::{decode, encode};
+use protocol::transport::send_buffer::SendBuffer;
 use serde::{Deserialize, Serialize};
 
 use super::Message;
@@ -22,7 +23,10 @@ const EXEMPT_BYTES: usize = 32 << 10;
 /// Bytes after which an acknowledgement is sent. One for each call would double the wake-ups.
 const ACK_BYTES: usize = 16 << 10;
 /// Most bytes that are kept for an end which acknowledges nothing.
-const KEPT_BYTES_MAX: usize = 256 << 20;
+const KEPT_BYTES_MAX: u64 = 256 << 20;
+
+/// Bytes of the length before a packet.
+const LENGTH_BYTES: usize = size_of::<u16>();
 
 pub(super) type StreamId = u32;
 
@@ -42,17 +46,17 @@ pub(super) enum Frame {
 /// What travels, behind its length in two bytes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Packet {
+    /// A frame, after so many bytes of earlier ones.
     Frame(u64, Frame),
-    /// Number of the frames that have arrived.
+    /// Bytes of the frames that have arrived.
     Ack(u64),
     /// The sender's time, which comes back in a pong.
     Ping(Duration),
     Pong(Duration),
 }
 
-/// A frame that is not acknowledged.
+/// What is noted about a frame until it is acknowledged.
 struct Kept {
-    packet: Vec<u8>,
     stream: Option<StreamId>,
     /// When it was written, and how many bytes were acknowledged then.
     written: (Duration, u64),
@@ -65,14 +69,8 @@ struct Flow {
 
 #[derive(Default)]
 pub(super) struct Session {
-    kept: VecDeque<Kept>,
-    kept_bytes: usize,
-    /// Number of the first of those, and how many of them this connection has taken.
-    first: u64,
-    written: usize,
-    /// All bytes that were acknowledged.
-    delivered: u64,
-    /// Frames that have arrived, and bytes of them since the last acknowledgement.
+    kept: SendBuffer<Kept>,
+    /// Bytes of the frames that have arrived, in all and since the last acknowledgement.
     received: u64,
     unacknowledged: usize,
     is_ack_due: bool,
@@ -84,11 +82,11 @@ pub(super) struct Session {
 
 fn put(packet: &Packet, out: &mut Vec<u8>) {
     let start = out.len();
-    out.extend([0; 2]);
+    out.extend([0; LENGTH_BYTES]);
     // Every packet is far below the limit of the encoding.
     let _ = encode(packet, out);
-    let length = (out.len() - start - 2) as u16;
-    out[start..start + 2].copy_from_slice(&length.to_le_bytes());
+    let length = (out.len() - start - LENGTH_BYTES) as u16;
+    out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
 impl Session {
@@ -109,7 +107,8 @@ impl Session {
     /// Returns how many bytes stream `id` may send now; `None`: it never may again.
     pub(super) fn room(&self, id: StreamId) -> Option<usize> {
         let flow = self.flows.get(&id)?;
-        let may = flow.in_flight < EXEMPT_BYTES || self.kept_bytes < self.window.bytes();
+        let may =
+            flow.in_flight < EXEMPT_BYTES || self.kept.kept_bytes() < self.window.bytes() as u64;
         Some(if may { flow.credit.min(CHUNK_BYTES) } else { 0 })
     }
 
@@ -119,22 +118,15 @@ impl Session {
             _ => (None, 0),
         };
         let mut packet = Vec::with_capacity(bytes + 32);
-        put(
-            &Packet::Frame(self.first + self.kept.len() as u64, frame),
-            &mut packet,
-        );
+        put(&Packet::Frame(self.kept.end(), frame), &mut packet);
         if let Some(flow) = stream.and_then(|id| self.flows.get_mut(&id)) {
             (flow.credit, flow.in_flight) = (
                 flow.credit.saturating_sub(bytes),
                 flow.in_flight + packet.len(),
             );
         }
-        self.kept_bytes += packet.len();
-        self.kept.push_back(Kept {
-            packet,
-            stream,
-            written: Default::default(),
-        });
+        let written = Default::default();
+        self.kept.push(packet, Kept { stream, written });
     }
 
     /// Has a ping sent, and an acknowledgement with it.
@@ -149,7 +141,8 @@ impl Session {
 
     /// Begins another connection.
     pub(super) fn reconnect(&mut self) {
-        (self.written, self.window, self.is_ping_due) = (0, Window::default(), true);
+        self.kept.seek(self.kept.start());
+        (self.window, self.is_ping_due) = (Window::default(), true);
     }
 
     /// Appends all that is to be written `now`.
@@ -164,11 +157,12 @@ impl Session {
         if std::mem::take(&mut self.is_ping_due) {
             put(&Packet::Ping(now), out);
         }
-        for kept in self.kept.range_mut(self.written..) {
-            kept.written = (now, self.delivered);
-            out.extend(&kept.packet);
+        let delivered = self.kept.start();
+        for (packet, kept) in self.kept.rest() {
+            kept.written = (now, delivered);
+            out.extend(packet);
         }
-        self.written = self.kept.len();
+        self.kept.seek(self.kept.end());
         if let Some(theirs) = self.pong.take() {
             put(&Packet::Pong(theirs), out);
         }
@@ -176,7 +170,7 @@ impl Session {
 
     /// Whether [`take_output`](Self::take_output) has anything.
     pub(super) fn has_output(&self) -> bool {
-        self.written < self.kept.len()
+        self.kept.has_rest()
             || self.is_ping_due
             || self.pong.is_some()
             || self.unacknowledged >= ACK_BYTES
@@ -192,15 +186,19 @@ impl Session {
         bytes: usize,
         now: Duration,
     ) -> anyhow::Result<Option<Frame>> {
-        ensure!(self.kept_bytes <= KEPT_BYTES_MAX, "it acknowledges nothing");
+        ensure!(
+            self.kept.kept_bytes() <= KEPT_BYTES_MAX,
+            "it acknowledges nothing"
+        );
         match packet {
             Packet::Ping(theirs) => self.pong = Some(theirs),
             Packet::Pong(ours) => self.window.add_round_trip(now.saturating_sub(ours)),
-            Packet::Ack(count) => self.acknowledge(count, now)?,
-            Packet::Frame(number, _) if number < self.received => {}
-            Packet::Frame(number, frame) => {
-                ensure!(number == self.received, "a frame is missing");
-                (self.received, self.unacknowledged) = (number + 1, self.unacknowledged + bytes);
+            Packet::Ack(place) => self.acknowledge(place, now)?,
+            Packet::Frame(place, _) if place < self.received => {}
+            Packet::Frame(place, frame) => {
+                ensure!(place == self.received, "a frame is missing");
+                self.received += (LENGTH_BYTES + bytes) as u64;
+                self.unacknowledged += bytes;
                 if let Frame::Credit(id, more) = frame
                     && let Some(flow) = self.flows.get_mut(&id)
                 {
@@ -212,24 +210,22 @@ impl Session {
         Ok(None)
     }
 
-    fn acknowledge(&mut self, count: u64, now: Duration) -> anyhow::Result<()> {
-        let more = count.saturating_sub(self.first) as usize;
-        ensure!(more <= self.kept.len(), "it acknowledges what was not sent");
+    fn acknowledge(&mut self, place: u64, now: Duration) -> anyhow::Result<()> {
+        ensure!(
+            place <= self.kept.end(),
+            "it acknowledges what was not sent"
+        );
         let mut last = None;
-        for kept in self.kept.drain(..more) {
-            let bytes = kept.packet.len();
-            (self.kept_bytes, self.delivered) =
-                (self.kept_bytes - bytes, self.delivered + bytes as u64);
-            if let Some(flow) = kept.stream.and_then(|id| self.flows.get_mut(&id)) {
-                flow.in_flight = flow.in_flight.saturating_sub(bytes);
+        while let Some(part) = self.kept.release(place) {
+            if let Some(flow) = part.note.stream.and_then(|id| self.flows.get_mut(&id)) {
+                flow.in_flight = flow.in_flight.saturating_sub(part.bytes.len());
             }
-            last = Some(kept.written);
+            last = Some(part.note.written);
         }
         if let Some((then, delivered)) = last {
             self.window
-                .add_delivery(self.delivered - delivered, now.saturating_sub(then), now);
+                .add_delivery(self.kept.start() - delivered, now.saturating_sub(then), now);
         }
-        (self.first, self.written) = (self.first + more as u64, self.written.saturating_sub(more));
         Ok(())
     }
 }
@@ -257,6 +253,8 @@ pub fn fuzz(mut bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -298,7 +296,7 @@ mod tests {
                 arrived.extend(deliver(&output(&mut one, now), &mut other, forth, now));
                 deliver(&output(&mut other, now), &mut one, back, now);
             }
-            prop_assert_eq!((arrived, one.kept_bytes), (sent, 0));
+            prop_assert_eq!((arrived, one.kept.kept_bytes()), (sent, 0));
         }
     }
 

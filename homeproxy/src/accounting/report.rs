@@ -184,11 +184,7 @@ pub(crate) fn time(us: u64) -> String {
 
 /// Returns a number of bytes with its unit.
 pub(crate) fn size(bytes: u64) -> String {
-    let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.into_iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
-    }
+    bytesize::ByteSize(bytes).to_string()
 }
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use node::api::job::{HOME_NODE, Migrated, Sharers};
 use reasons::{Outlook, Reason};
 
 use crate::api::process_list;
+use crate::files::mapped_paths::MappedPaths;
 use crate::hosts::host::Host;
 use crate::inbox::{Destination, Movers, Order, Seen};
 use crate::job::Job;
 use crate::launch;
 use crate::migration::to_host::templates;
 use crate::placement::ask_daemon;
-use crate::placement::prefetch::MappedPaths;
 
 /// Name of the node where a process is done soonest.
 const BEST: &str = "best";

@@ -31,7 +31,7 @@ use super::home_state::{self, Outer, Stat};
 
 use super::spool::Spool;
 use super::{Sources, link_to, owners, sandbox, segments, temporary};
-use crate::shared_memory::mapping_source::{self, Source};
+use crate::files::mapping_source::{self, Source};
 use crate::signals::is_from_outside;
 
 /// The processes of a checkpoint.

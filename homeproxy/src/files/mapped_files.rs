@@ -6,7 +6,7 @@
 //! reports that: a process that wants to write the file waits in the kernel until every guest that
 //! may have it mapped has migrated home, where it maps the file itself. A file that is open for
 //! writing is mapped at home from the start, unless its mapping is shared: then
-//! [`shared_files`](crate::shared_memory::shared_files) may let the guest map it. Where no lease can be had
+//! [`shared_files`](crate::shared_files) may let the guest map it. Where no lease can be had
 //! (files of other users, some file systems), a guest sees the file as it was when it was mapped.
 //!
 //! Home does not always know when a guest unmaps a file, and a host may describe files that no guest has
@@ -39,7 +39,7 @@ use crate::files::file_systems::is_local;
 use crate::files::memfds;
 use crate::files::writers::{self, Identity};
 use crate::inbox::{Inbox, Order};
-use crate::shared_memory::shared_files::{Mapper, SharedFiles, Wanted};
+use crate::shared_files::{Mapper, SharedFiles, Wanted};
 
 /// Most files that are retained for guests' mappings: as many as the kernel allows one process of
 /// mappings by default (vm.max_map_count).

@@ -8,7 +8,7 @@
 //! | has huge pages | at home | at home |
 //! | is sealed against writing, shrinking and growing | a copy | a copy; by a descriptor for writing, at home |
 //! | has another seal against writing | at home | as below; by a descriptor for writing, at home |
-//! | has none | at home | a [shared file](crate::shared_memory::shared_files) if only guests can reach it, else at home |
+//! | has none | at home | a [shared file](crate::shared_files) if only guests can reach it, else at home |
 //!
 //! So home's kernel decides whenever a seal could refuse a mapping. The guests of a shared file migrate home before it is
 //! [sealed against writing](seals_writes): home could not put their writes into it afterwards.

@@ -14,7 +14,7 @@ use sys::window::Call;
 use crate::files::mapped_files::Wish;
 use crate::job::Job;
 use crate::process::deputy::DeputyThread;
-use crate::shared_memory::shared_files::{Mapper, Wanted};
+use crate::shared_files::{Mapper, Wanted};
 use crate::shared_memory::spawned_pools;
 
 /// Decides what the mapping of a `request` becomes.

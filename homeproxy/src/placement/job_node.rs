@@ -8,19 +8,30 @@ use std::sync::Arc;
 
 use node::api::daemon::{Client, Node};
 use node::api::job::HOME_NODE;
+use node::api::job_setup::Setup;
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
 use super::send_back;
 use crate::accounting::fact::Fact;
+use crate::accounting::journal::Journal;
+use crate::accounting::narrator::Narrator;
 use crate::hosts::Host;
+use crate::hosts::Hosts;
+use crate::hosts::nodes::Nodes;
+use crate::inbox::Inbox;
 use crate::inbox::{Destination, Request};
 use crate::job::Job;
-use crate::launch;
+use crate::launch::Launcher;
 use crate::tracer::Core;
 
 pub(super) struct JobNode {
-    job: Arc<Job>,
+    setup: Arc<Setup>,
+    hosts: Arc<Hosts>,
+    journal: Arc<Journal>,
+    narrator: Arc<Narrator>,
+    inbox: Arc<Inbox>,
+    launcher: Launcher,
     /// The one of the job's setup, until that is replaced.
     number: u32,
     /// Under `--survive`: the nodes that the job has lost.
@@ -30,7 +41,12 @@ pub(super) struct JobNode {
 impl JobNode {
     pub(super) fn new(job: &Arc<Job>) -> JobNode {
         JobNode {
-            job: Arc::clone(job),
+            setup: Arc::clone(&job.setup),
+            hosts: Arc::clone(&job.hosts),
+            journal: Arc::clone(&job.journal),
+            narrator: Arc::clone(&job.narrator),
+            inbox: Arc::clone(&job.inbox),
+            launcher: Launcher::of(job),
             number: job.setup.node,
             lost: BTreeSet::new(),
         }
@@ -43,11 +59,10 @@ impl JobNode {
     /// Returns its host, or why programs run at home.
     pub(super) fn host(&self) -> Result<Arc<Host>, Reason> {
         if !self.is_home() {
-            return self.job.hosts.ready(self.number);
+            return self.hosts.ready(self.number);
         }
-        let chosen = || self.job.setup.first_reason.clone().map(Reason::Chosen);
+        let chosen = || self.setup.first_reason.clone().map(Reason::Chosen);
         Err(self
-            .job
             .hosts
             .refusal()
             .cloned()
@@ -61,13 +76,13 @@ impl JobNode {
             .host()
             .and_then(|host| core.migrate(pid, &Destination::Host(host)))
         {
-            self.job.journal.record(pid, Fact::Refused { reason: &why });
+            self.journal.record(pid, Fact::Refused { reason: &why });
         }
     }
 
     /// Begins to look for another node, if that of the `lost` host was the job's.
     pub(super) fn lose(&mut self, lost: &Host) {
-        let setup = &self.job.setup;
+        let setup = &self.setup;
         if !setup.survive || lost.is_near() {
             return;
         }
@@ -76,11 +91,16 @@ impl JobNode {
         if lost.node != self.number || setup.best && !send_back::is_wanted(setup) {
             return;
         }
-        let (job, lost) = (Arc::clone(&self.job), self.lost.clone());
+        let (setup, hosts) = (Arc::clone(setup), Arc::clone(&self.hosts));
+        let (launcher, inbox, lost) = (
+            self.launcher.clone(),
+            Arc::clone(&self.inbox),
+            self.lost.clone(),
+        );
         let find = move || {
-            let mut nodes = candidates(&job, &lost).into_iter();
-            if let Some(host) = nodes.find_map(|node| launch::reach(&job, node).ok()) {
-                job.inbox.request(Request::Replacement { host });
+            let mut nodes = candidates(&setup, &hosts.nodes, &lost).into_iter();
+            if let Some(host) = nodes.find_map(|node| launcher.reach(node).ok()) {
+                inbox.request(Request::Replacement { host });
             }
         };
         if let Err(error) = sys::thread::spawn("replace-node", SMALL_STACK_BYTES, find) {
@@ -96,15 +116,14 @@ impl JobNode {
             return false;
         }
         let text = || format!("node {} takes the place of the lost one", host.name);
-        self.job.narrator.say(text);
+        self.narrator.say(text);
         true
     }
 }
 
 /// Returns the nodes that may take the job's guests, those with most idle cores first.
-fn candidates(job: &Job, lost: &BTreeSet<u32>) -> Vec<u32> {
-    let nodes = &job.hosts.nodes;
-    let mut numbers = match job.setup.cluster {
+fn candidates(setup: &Setup, nodes: &Nodes, lost: &BTreeSet<u32>) -> Vec<u32> {
+    let mut numbers = match setup.cluster {
         None => Vec::from_iter(nodes.numbers()),
         Some(_) => {
             let status = Client::connect().and_then(Client::status);
@@ -120,7 +139,7 @@ fn candidates(job: &Job, lost: &BTreeSet<u32>) -> Vec<u32> {
         }
     };
     let is_allowed = |node| {
-        job.setup
+        setup
             .allowed
             .as_ref()
             .is_none_or(|names| names.contains(&nodes.name(node)))

@@ -5,13 +5,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use node::api::job::Kept;
+use node::api::job_setup::Setup;
 use sys::proc_text::stat::{self, Field};
 
+use crate::accounting::narrator::Narrator;
 use crate::cpus::Counted;
+use crate::cpus::Cpus;
 use crate::hosts::Host;
+use crate::hosts::Hosts;
 use crate::inbox::Destination;
 use crate::job::Job;
 use crate::parallelism::Nature;
+use crate::process::deputies::Deputies;
 use crate::tracer::{Core, Event, Gone};
 
 /// Starts after which a program that has never counted the cores is left to the slots: scripts run such programs by the hundred.
@@ -22,7 +27,11 @@ const PROGRAMS_MAX: usize = 1024;
 const COUNTS_WITHIN: (Duration, f64) = (Duration::from_secs(30), 2.0);
 
 pub(super) struct NamedHost {
-    job: Arc<Job>,
+    setup: Arc<Setup>,
+    hosts: Arc<Hosts>,
+    cpus: Arc<Cpus>,
+    deputies: Arc<Deputies>,
+    narrator: Arc<Narrator>,
     /// The first runs of each program there.
     tries: HashMap<String, Vec<Counted>>,
     /// The processes whose program has started there, and when.
@@ -32,9 +41,13 @@ pub(super) struct NamedHost {
 }
 
 impl NamedHost {
-    pub(super) fn new(job: &Arc<Job>) -> NamedHost {
+    pub(super) fn new(job: &Job) -> NamedHost {
         NamedHost {
-            job: Arc::clone(job),
+            setup: Arc::clone(&job.setup),
+            hosts: Arc::clone(&job.hosts),
+            cpus: Arc::clone(&job.procfs.cpus),
+            deputies: Arc::clone(&job.deputies),
+            narrator: Arc::clone(&job.narrator),
             tries: HashMap::new(),
             started: HashMap::new(),
             gone: Vec::new(),
@@ -51,27 +64,23 @@ impl NamedHost {
             }
             Nature::Other => return None,
         };
-        let host = self
-            .job
-            .hosts
-            .ready(self.job.setup.named_host()?.node)
-            .ok()?;
+        let host = self.hosts.ready(self.setup.named_host()?.node).ok()?;
         if self.tries.len() >= PROGRAMS_MAX {
             self.tries.clear();
         }
         let tries = self.tries.entry(name).or_default();
         (tries.len() < TRIES || tries.iter().any(Counted::get)).then_some(())?;
-        let counted = self.job.procfs.cpus.widen(pid);
+        let counted = self.cpus.widen(pid);
         tries.extend((tries.len() < TRIES).then(|| counted.clone()));
         self.started.insert(pid, (counted, Instant::now()));
         let line = || format!("starts on {}, and counts its cores", host.name);
-        self.job.narrator.say_of(pid, line);
+        self.narrator.say_of(pid, line);
         Some(host)
     }
 
     /// Brings home what only waits for the build or pool of process `pid`, such as time(1): it would end with its host.
     fn recall_wrappers(&mut self, core: &mut Core, mut pid: i32) {
-        while self.job.setup.kept == Kept::Free
+        while self.setup.kept == Kept::Free
             && let Some(parent) = stat::field(pid, Field::Parent).filter(|parent| core.has(*parent))
         {
             pid = parent;
@@ -89,10 +98,10 @@ impl NamedHost {
 
     /// Whether process `pid`, which has used so many `cpu` seconds, stays there even if another node seems better.
     pub(super) fn keeps(&self, pid: i32, cpu: f64) -> bool {
-        let is_there = |deputy: Arc<_>| self.job.procfs.cpus.is_wide(&deputy);
+        let is_there = |deputy: Arc<_>| self.cpus.is_wide(&deputy);
         self.started.get(&pid).is_some_and(|(counted, since)| {
             counted.get() || since.elapsed() < COUNTS_WITHIN.0 && cpu < COUNTS_WITHIN.1
-        }) && self.job.deputies.deputy(pid).is_some_and(is_there)
+        }) && self.deputies.deputy(pid).is_some_and(is_there)
     }
 
     /// Returns the node that keeps the new process `pid`, if its `parent` has counted there: the child relies on those cores, too.
@@ -103,13 +112,13 @@ impl NamedHost {
             .filter(|(counted, _)| counted.get())?;
         let deputy = core
             .deputy(parent)
-            .filter(|deputy| self.job.procfs.cpus.is_wide(deputy))?;
+            .filter(|deputy| self.cpus.is_wide(deputy))?;
         self.started.insert(pid, start.clone());
         Some(deputy.host.node)
     }
 
     pub(super) fn hear(&mut self, core: &Core, event: &Event) {
-        let cpus = &self.job.procfs.cpus;
+        let cpus = &self.cpus;
         match *event {
             // The lane of a guest does this before the child can make a call.
             Event::Born { pid, parent } if core.deputy(pid).is_none() => {
@@ -131,7 +140,7 @@ impl NamedHost {
     pub(super) fn poll(&mut self, core: &Core) {
         for id in self.gone.drain(..).filter(|id| !core.has(*id)) {
             self.started.remove(&id);
-            self.job.procfs.cpus.forget(id);
+            self.cpus.forget(id);
         }
     }
 }

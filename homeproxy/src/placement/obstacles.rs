@@ -10,10 +10,11 @@ use node::api::job::HOME_NODE;
 use reasons::Reason;
 
 use super::Placement;
+use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::Cause;
+use crate::accounting::journal::Journal;
 use crate::accounting::obstacles::Obstacle;
-use crate::job::Job;
-use crate::launch;
+use crate::accounting::obstacles::Obstacles;
 use crate::tracer::Core;
 
 const HOME: NodeId = NodeId(HOME_NODE as u64);
@@ -22,13 +23,18 @@ const HOME: NodeId = NodeId(HOME_NODE as u64);
 type Slot = (i32, NodeId);
 
 /// Returns what keeps process `pid` at home, if that lasts. A lack of the node becomes an obstacle of the job instead.
-pub(super) fn why_at_home(job: &Job, pid: i32) -> Option<Cause> {
-    let why = match capture::may_leave(pid, job.accounts.counts(pid)) {
+pub(super) fn why_at_home(
+    pid: i32,
+    accounts: &Accounts,
+    journal: &Journal,
+    obstacles: &Obstacles,
+) -> Option<Cause> {
+    let why = match capture::may_leave(pid, accounts.counts(pid)) {
         Err(ImageError::Stays { reason, .. }) => reason,
-        _ => job.journal.stay(pid)?.refused?,
+        _ => journal.stay(pid)?.refused?,
     };
     if matches!(why, Reason::IsInit | Reason::Sharer(1, _)) {
-        job.obstacles.add(Obstacle::ProcessOne);
+        obstacles.add(Obstacle::ProcessOne);
         return None;
     }
     let name = sys::proc_text::read(format!("/proc/{pid}/comm")).ok()?;
@@ -61,16 +67,15 @@ impl Placement {
         let mut isolated = BTreeSet::new();
         for node in BTreeSet::from_iter(moves.iter().map(|(_, node)| *node).chain([HOME])) {
             let checked = match node {
-                HOME => launch::near_host(&self.job).map(drop),
+                HOME => self.launcher.near_host().map(drop),
                 _ => self
-                    .job
                     .hosts
                     .ready(node.0 as u32)
                     .map_or(Ok(()), |host| host.check_shares_pages()),
             };
             if let Some(obstacle) = checked.err().and_then(Obstacle::of_pool) {
                 isolated.insert(node);
-                self.job.obstacles.add(obstacle);
+                self.obstacles.add(obstacle);
             }
         }
         if isolated.is_empty() {

@@ -12,12 +12,18 @@ use node::resources::copy_on_write::{MEASURING_PAUSE, inherited_bytes};
 use node::resources::{cpus, io_calls, memory};
 use reasons::Reason;
 use sys::proc_text::stat::{self, Field};
+use sys::thread::SMALL_STACK_BYTES;
 
 use super::ask_daemon;
-use super::prefetch::{self, MappedPaths};
+use crate::accounting::cpu_time::Accounts;
 use crate::accounting::idle_time::{Cause, IdleTime};
 use crate::accounting::profile::cpu_time_us;
+use crate::files::mapped_paths::MappedPaths;
+use crate::hosts::Hosts;
+use crate::inbox::Inbox;
+use crate::inbox::Request;
 use crate::job::Job;
+use crate::launch::Launcher;
 use crate::migration::to_host::family;
 use crate::parallelism::Parallelism;
 use crate::process::deputy::Deputy;
@@ -34,7 +40,11 @@ const SERVED_OF_PROXY: f64 = 2.0;
 
 /// The placement of a job with `--best` or `--jobs`.
 pub(crate) struct Placer {
-    job: Arc<Job>,
+    hosts: Arc<Hosts>,
+    accounts: Arc<Accounts>,
+    inbox: Arc<Inbox>,
+    launcher: Launcher,
+    began: Instant,
     slots: Slots,
     watched: HashMap<i32, Watched>,
     /// The next sample of each process, and when the last ones were taken.
@@ -68,7 +78,11 @@ impl Placer {
             && (setup.cluster.is_some() || setup.spares_home)
             && job.hosts.refusal().is_none())
         .then(|| Placer {
-            job: Arc::clone(job),
+            hosts: Arc::clone(&job.hosts),
+            accounts: Arc::clone(&job.accounts),
+            inbox: Arc::clone(&job.inbox),
+            launcher: Launcher::of(job),
+            began: job.began,
             slots: Slots::new(NodeId(HOME_NODE.into()), setup.spares_home),
             watched: HashMap::new(),
             due: BTreeSet::new(),
@@ -87,7 +101,7 @@ impl Placer {
 
     /// Reports an event; `report` gets the present time.
     pub(super) fn report(&mut self, report: impl FnOnce(&mut Slots, Duration)) {
-        report(&mut self.slots, self.job.began.elapsed());
+        report(&mut self.slots, self.began.elapsed());
         self.has_changed = true;
     }
 
@@ -123,9 +137,9 @@ impl Placer {
     }
 
     /// Notes why process `pid` is at home although it has got a slot on a host.
-    pub(super) fn note_stay(&mut self, pid: i32) {
+    pub(super) fn note_stay(&mut self, pid: i32, why: Option<Cause>) {
         if let Some(watched) = self.watched.get_mut(&pid) {
-            watched.stays = super::obstacles::why_at_home(&self.job, pid);
+            watched.stays = why;
         }
     }
 
@@ -140,16 +154,16 @@ impl Placer {
         };
         let stays = self.watched.values().find_map(|of| of.stays.clone());
         let cause = match () {
-            () if self.job.distribution.copies.fill_caches(INTERVAL_MAX) => Cause::FirstRun,
+            () if self.launcher.fills_caches(INTERVAL_MAX) => Cause::FirstRun,
             () if !now.computes => Cause::NothingComputes,
-            () if expected > now.idle_cores && self.job.hosts.demand.is_raised() => Cause::Logins,
+            () if expected > now.idle_cores && self.hosts.demand.is_raised() => Cause::Logins,
             () if let Some(stays) = stays => stays,
             () if missed > now.idle_cores => Cause::HostsAreBusy,
             () if now.is_home_full => Cause::HomeIsBusy,
             () => few,
         };
         self.idle.add(
-            self.job.began.elapsed(),
+            self.began.elapsed(),
             (now.idle_cores + missed + expected) / (now.host_cores + expected).max(1.0),
             cause,
         );
@@ -159,13 +173,24 @@ impl Placer {
         &self.idle
     }
 
+    /// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
+    /// [`Request::Prepared`] follows.
     pub(super) fn prepare(&self, node: u32, executable: Executable) {
-        let files = self.files.get(&executable).cloned();
-        prefetch::start(&self.job, node, executable, files.unwrap_or_default());
+        let files = self.files.get(&executable).cloned().unwrap_or_default();
+        let (launcher, inbox) = (self.launcher.clone(), Arc::clone(&self.inbox));
+        let prepare = move || {
+            if let Ok(host) = launcher.reach(node) {
+                launcher.send_code(&files, &host);
+            }
+            inbox.request(Request::Prepared { node, executable });
+        };
+        if sys::thread::spawn("prefetch", SMALL_STACK_BYTES, prepare).is_err() {
+            self.inbox.request(Request::Prepared { node, executable });
+        }
     }
 
     pub(crate) fn prepared(&mut self, node: u32, executable: Executable) {
-        match self.job.hosts.ready(node) {
+        match self.hosts.ready(node) {
             Ok(_) => self.report(|slots, _| slots.prepared(NodeId(node.into()), executable)),
             Err(_) => self.report(|slots, now| slots.failed(NodeId(node.into()), now)),
         }
@@ -215,7 +240,7 @@ impl Placer {
         if std::mem::take(&mut self.has_changed) {
             let may_wait = |pid| jobs.is_some_and(|jobs| jobs.waits_for_room(pid));
             self.steps
-                .extend(self.slots.steps(may_wait, self.job.began.elapsed()));
+                .extend(self.slots.steps(may_wait, self.began.elapsed()));
         }
         std::mem::take(&mut self.steps)
     }
@@ -265,7 +290,7 @@ impl Placer {
 
     /// CPU time of process `pid`, without that of a body which still runs.
     fn cpu_seconds(&self, pid: i32) -> f64 {
-        cpu_time_us(pid) as f64 / 1e6 + self.job.accounts.elsewhere(pid).total_ns() as f64 / 1e9
+        cpu_time_us(pid) as f64 / 1e6 + self.accounts.elsewhere(pid).total_ns() as f64 / 1e9
     }
 
     fn usage(&self, pid: i32) -> Option<Usage> {

@@ -8,9 +8,10 @@ use cluster::load::NodeId;
 use node::api::job::HOME_NODE;
 use sys::thread::SMALL_STACK_BYTES;
 
+use crate::inbox::Inbox;
 use crate::inbox::Request;
 use crate::job::Job;
-use crate::migration::to_host::templates;
+use crate::launch::Launcher;
 use crate::tracer::Core;
 
 /// Most guests of the near host that move at once: all of their memory passes through the home proxy.
@@ -19,8 +20,11 @@ const PACED_MAX: usize = 4;
 type Move = (i32, NodeId);
 
 /// The moves that the slots have decided, and that have not begun.
-#[derive(Default)]
 pub(super) struct PoolMoves {
+    launcher: Launcher,
+    inbox: Arc<Inbox>,
+    /// Number of the last pool.
+    pools: u64,
     /// Pools whose templates are being sent, by a number.
     preparing: BTreeMap<u64, Vec<Move>>,
     ready: Vec<Move>,
@@ -29,18 +33,29 @@ pub(super) struct PoolMoves {
 }
 
 impl PoolMoves {
+    pub(super) fn of(job: &Arc<Job>) -> PoolMoves {
+        PoolMoves {
+            launcher: Launcher::of(job),
+            inbox: Arc::clone(&job.inbox),
+            pools: 0,
+            preparing: BTreeMap::new(),
+            ready: Vec::new(),
+            paced: Vec::new(),
+        }
+    }
+
     /// Sends the templates for the `moves` of one pool. [`Request::TemplatesSent`] follows.
-    pub(super) fn prepare(&mut self, job: &Arc<Job>, moves: Vec<Move>) {
+    pub(super) fn prepare(&mut self, moves: Vec<Move>) {
         let mut readers = BTreeMap::from_iter(moves.iter().map(|(pid, to)| (to.0 as u32, *pid)));
         readers.remove(&HOME_NODE);
-        let (own, pool) = (Arc::clone(job), job.next_placement());
+        self.pools += 1;
+        let (launcher, inbox, pool) = (self.launcher.clone(), Arc::clone(&self.inbox), self.pools);
         self.preparing.insert(pool, moves);
         let send = move || {
-            let send =
-                |(node, pid)| templates::send_ahead(&own, pid, &*own.hosts.ready(node).ok()?);
+            let send = |(node, pid)| launcher.send_template(pid, node);
             // The first host has to keep its template until the last one has got its own.
             let _kept = Vec::from_iter(readers.into_iter().map(send));
-            own.inbox.request(Request::TemplatesSent { pool });
+            inbox.request(Request::TemplatesSent { pool });
         };
         if sys::thread::spawn("templates", SMALL_STACK_BYTES, send).is_err() {
             self.prepared(pool);

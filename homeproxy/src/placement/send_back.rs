@@ -8,6 +8,7 @@ use node::api::job::{HOME_NODE, Kept};
 use node::api::job_setup::Setup;
 
 use super::job_node::JobNode;
+use crate::accounting::journal::Journal;
 use crate::accounting::profile::cpu_time_us;
 use crate::job::Job;
 use crate::tracer::{Core, Event, STAY_MAX, STAY_MIN};
@@ -25,7 +26,8 @@ pub(super) fn is_wanted(setup: &Setup) -> bool {
 }
 
 pub(super) struct SendBack {
-    job: Arc<Job>,
+    setup: Arc<Setup>,
+    journal: Arc<Journal>,
     /// By pid. A process keeps its attempt while it is away: it may come home again for another reason.
     attempts: HashMap<i32, Attempt>,
     next_check: Option<Instant>,
@@ -40,9 +42,10 @@ struct Attempt {
 }
 
 impl SendBack {
-    pub(super) fn new(job: &Arc<Job>) -> SendBack {
+    pub(super) fn new(job: &Job) -> SendBack {
         SendBack {
-            job: Arc::clone(job),
+            setup: Arc::clone(&job.setup),
+            journal: Arc::clone(&job.journal),
             attempts: HashMap::new(),
             next_check: None,
         }
@@ -50,7 +53,7 @@ impl SendBack {
 
     pub(super) fn hear(&mut self, core: &Core, event: &Event) {
         match *event {
-            _ if !is_wanted(&self.job.setup) => {}
+            _ if !is_wanted(&self.setup) => {}
             Event::Born { pid, parent } if core.deputy(pid).is_none() => {
                 if let Some(attempt) = self.attempts.get(&parent).copied() {
                     self.plan(pid, Some(attempt));
@@ -63,7 +66,7 @@ impl SendBack {
                 is_bound,
             } => {
                 let attempt = match core.bound(pid) {
-                    _ if self.job.setup.survive && from.is_lost() => first_attempt(core, pid),
+                    _ if self.setup.survive && from.is_lost() => first_attempt(core, pid),
                     Some(bound) if is_bound => bound.until.map(|at| Attempt {
                         at,
                         pause: bound.stay,
@@ -110,11 +113,7 @@ impl SendBack {
                 // Try again later if it does not leave.
                 attempt.pause = (attempt.pause * 2).min(STAY_MAX);
                 attempt.at = now + attempt.pause;
-                let has_never_left = self
-                    .job
-                    .journal
-                    .stay(*pid)
-                    .is_some_and(|stay| stay.moves == 0);
+                let has_never_left = self.journal.stay(*pid).is_some_and(|stay| stay.moves == 0);
                 if !has_never_left || cpu_time_us(*pid) >= WORKS_US {
                     node.send(core, *pid);
                 }

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use cluster::random::{Random, below};
 use node::api::job::Sharers;
 
+use crate::hosts::Hosts;
 use crate::inbox::Destination;
 use crate::job::Job;
 use crate::tracer::{Core, Event, Feature, Gone};
 
 pub(crate) struct Shuffle {
-    job: Arc<Job>,
+    hosts: Arc<Hosts>,
     /// `None`: the job is not shuffled.
     interval: Option<Duration>,
     /// When a process was last seen to migrate.
@@ -20,13 +21,13 @@ pub(crate) struct Shuffle {
 }
 
 impl Shuffle {
-    pub(crate) fn new(job: &Arc<Job>) -> Shuffle {
+    pub(crate) fn new(job: &Job) -> Shuffle {
         let interval = job.setup.shuffle_ms.map(Duration::from_millis);
         if interval.is_some() {
             tracing::info!("shuffled with --seed {}", job.setup.seed);
         }
         Shuffle {
-            job: Arc::clone(job),
+            hosts: Arc::clone(&job.hosts),
             interval,
             last: Instant::now(),
             random: Random::new(job.setup.seed),
@@ -36,12 +37,7 @@ impl Shuffle {
     /// Migrates every process that can. They are in the order of their pids: the same seed gives the same migrations as far as
     /// the processes allow.
     fn shuffle(&mut self, core: &mut Core) {
-        let hosts = self
-            .job
-            .hosts
-            .others_ready()
-            .into_iter()
-            .map(Destination::Host);
+        let hosts = self.hosts.others_ready().into_iter().map(Destination::Host);
         let nodes = Vec::from_iter([Destination::Home].into_iter().chain(hosts));
         let mut pids = Vec::from_iter(core.pids());
         pids.sort_unstable();

@@ -12,11 +12,11 @@ use reasons::Reason;
 use sys::thread::lock;
 
 use super::Placement;
+use super::obstacles::why_at_home;
 use super::placer::Placer;
 use crate::accounting::fact::Fact;
 use crate::hosts::Host;
 use crate::inbox::Destination;
-use crate::shared_memory::spawned_pools;
 use crate::tracer::{Core, Program, Start};
 
 const HOME: NodeId = NodeId(HOME_NODE as u64);
@@ -46,7 +46,7 @@ impl Placement {
     pub(crate) fn note_program(&mut self, pid: i32, drives: bool) {
         self.tell_placer(|placer| placer.executed(pid));
         self.report(|slots, now| slots.release(pid, drives, now));
-        if !self.job.setup.spares_home {
+        if !self.setup.spares_home {
             self.report(|slots, _| slots.settle(pid, HOME));
         }
     }
@@ -113,14 +113,13 @@ impl Placement {
         pid: i32,
         bound_to: Option<u32>,
     ) -> Option<Arc<Host>> {
-        let (node, all) = (
-            self.job.setup.named_host()?.node,
-            self.parallelism.as_mut()?,
-        );
+        let (node, all) = (self.setup.named_host()?.node, self.parallelism.as_mut()?);
         let nature = all.judge(pid, pid == core.command())?;
-        bound_to.is_none_or(|own| own == node).then_some(())?;
+        if bound_to.is_some_and(|own| own != node) {
+            return None;
+        }
         let host = self.named.claim(core, pid, nature)?;
-        all.counts_host(pid, self.job.procfs.cpus.allowed_on(&host));
+        all.counts_host(pid, self.cpus.allowed_on(&host));
         self.tell_placer(|placer| placer.executed(pid));
         self.report(|slots, now| {
             slots.release(pid, false, now);
@@ -134,14 +133,14 @@ impl Placement {
         let pid = program.pid();
         let is_helper = matches!(at, Err(Reason::Helper));
         self.helpers.extend(is_helper.then_some(pid));
-        let stops_at_end = self.job.setup.best && (!is_helper || pid == core.command());
+        let stops_at_end = self.setup.best && (!is_helper || pid == core.command());
         let parent = self.parent(pid);
         core.start(program, Start { at, stops_at_end }, |host| {
             let told = self
                 .parallelism
                 .as_mut()
                 .and_then(|all| all.starts(pid, host.map(|host| host.node)));
-            (told, spawned_pools::first_parts(&self.job, parent, host))
+            (told, self.pools.first_parts(parent, host))
         });
     }
 
@@ -171,7 +170,7 @@ impl Placement {
                 Some(Destination::Home) => Reason::HasSlot,
                 Some(Destination::Host(host)) => {
                     let line = || format!("is placed on {}: {}", host.name, self.reason_for(node));
-                    self.job.narrator.say_of(pid, line);
+                    self.narrator.say_of(pid, line);
                     return Some(Ok(host));
                 }
                 None => {
@@ -180,7 +179,7 @@ impl Placement {
                 }
             },
         };
-        Some(spawned_pools::near_host(&self.job, self.parent(pid)).ok_or(why))
+        Some(self.pools.near_host(self.parent(pid)).ok_or(why))
     }
 
     /// Returns the place of a slot. `None`: its host is lost, and gets no further processes.
@@ -188,7 +187,7 @@ impl Placement {
         if node == HOME {
             return Some(Destination::Home);
         }
-        let host = self.job.hosts.ready(node.0 as u32);
+        let host = self.hosts.ready(node.0 as u32);
         host.inspect_err(|_| self.report(|slots, now| slots.failed(node, now)))
             .ok()
             .map(Destination::Host)
@@ -214,7 +213,7 @@ impl Placement {
                     }
                     Step::Move(moves) => {
                         let moves = self.avoid_obstacles(core, moves);
-                        self.pool_moves.prepare(&self.job, moves);
+                        self.pool_moves.prepare(moves);
                     }
                 }
             }
@@ -234,10 +233,9 @@ impl Placement {
         };
         match core.migrate_with(pid, Sharers::Trial, &to) {
             Ok(()) => self
-                .job
                 .narrator
                 .set_reason(Some(pid), Some(&self.reason_for(node))),
-            Err(why) => self.job.journal.record(pid, Fact::Refused { reason: &why }),
+            Err(why) => self.journal.record(pid, Fact::Refused { reason: &why }),
         }
     }
 
@@ -263,7 +261,8 @@ impl Placement {
                 if placer.slots().node(pid) != Some(node) {
                     placer.report(|slots, _| slots.settle(pid, node));
                     if deputy.is_none() {
-                        placer.note_stay(pid);
+                        let why = why_at_home(pid, &self.accounts, &self.journal, &self.obstacles);
+                        placer.note_stay(pid, why);
                     }
                 }
                 match deputy {

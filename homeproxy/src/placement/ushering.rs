@@ -1,7 +1,7 @@
 //! Private nodes with a memory limit: moves processes away from one before its memory runs out.
 //!
 //! In a cluster the node daemons do that. Here no other job has processes on the nodes, and their
-//! state is known at this moment; the policy is the same. Nothing moves for any other reason.
+//! state is known at this moment; the policy and its driver are the same. Nothing moves for any other reason.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, mpsc};
@@ -12,8 +12,9 @@ use cluster::candidates::Rules;
 use cluster::explanation::Action;
 use cluster::link::Link;
 use cluster::load::{Features, JOBS_VERSION, Known, Load, NodeId};
-use cluster::memory_in_transit::{Footprints, Seen};
-use cluster::migration::{Order as Leaves, Running, Step, leave};
+use cluster::memory_in_transit::Seen;
+use cluster::migration::{Order as Leaves, Running};
+use cluster::moves::{Flight, Moves, View};
 use cluster::program::Need;
 use cluster::random::Random;
 use cluster::settings::Settings;
@@ -53,10 +54,8 @@ pub(crate) fn start(job: &Arc<Job>) {
         limit,
         settings: Settings::default(),
         began: Instant::now(),
-        looked: Duration::ZERO,
         meters: BTreeMap::new(),
-        prints: Footprints::default(),
-        ordered: HashMap::new(),
+        moves: Moves::default(),
         not_before: HashMap::new(),
         random: Random::new(job.setup.seed),
         done,
@@ -78,13 +77,9 @@ struct Usher {
     limit: u64,
     settings: Settings,
     began: Instant,
-    /// Time of the last sample.
-    looked: Duration,
     /// By node.
     meters: BTreeMap<u32, Meter>,
-    prints: Footprints,
-    /// Processes that are to move, and where to.
-    ordered: HashMap<i32, u32>,
+    moves: Moves<()>,
     /// Earliest next attempt for processes that could not move.
     not_before: HashMap<i32, Duration>,
     random: Random,
@@ -98,10 +93,9 @@ impl Usher {
     fn step(&mut self) {
         let now = self.began.elapsed();
         while let Ok((pid, outcome)) = self.landed.try_recv() {
-            self.ordered.remove(&pid);
+            self.moves.land(number(pid), outcome.is_ok());
             if let Err(why) = outcome {
                 tracing::info!("process {pid} does not leave its node: {why}");
-                self.prints.stays(number(pid));
                 self.not_before.insert(pid, now + RETRY_AFTER);
             }
         }
@@ -118,7 +112,7 @@ impl Usher {
                     moving: process.moving,
                     memory,
                 };
-                self.prints.see(number(process.pid), seen, now);
+                self.moves.see(number(process.pid), seen, now);
             }
         }
         let pids: HashSet<i32> = listing
@@ -127,26 +121,19 @@ impl Usher {
             .map(|process| process.pid)
             .collect();
         let lives = |process| i32::try_from(process).is_ok_and(|pid| pids.contains(&pid));
-        self.prints.looked(lives, now);
+        let passed = self.moves.end_round(lives, &mut self.settings, now);
         self.not_before
             .retain(|pid, until| now < *until && pids.contains(pid));
-        self.settings.follows(self.prints.pace());
         // Where samples are late, so are orders.
-        let passed = now.saturating_sub(self.looked).as_secs_f64();
-        self.settings.usher_ahead = AHEAD_SECONDS.max(AHEAD_LOOKS * passed);
-        self.looked = now;
+        self.settings.usher_ahead = AHEAD_SECONDS.max(AHEAD_LOOKS * passed.as_secs_f64());
         let loads = self.measure(&listing, now);
         let nodes: BTreeSet<u32> = listing
             .processes
             .iter()
             .map(|process| process.node)
             .collect();
-        let mut counted = expected(&loads, &self.prints, &self.settings);
         for here in nodes {
-            if self.decide(node(here), &counted, &listing, now) {
-                // Processes in transit count on their new node.
-                counted = expected(&loads, &self.prints, &self.settings);
-            }
+            self.decide(node(here), loads.clone(), &listing, now);
         }
     }
 
@@ -206,12 +193,15 @@ impl Usher {
         measured.collect()
     }
 
-    /// Orders what must leave a node. Returns whether anything does.
-    fn decide(&mut self, at: NodeId, loads: &[Known], listing: &Listing, now: Duration) -> bool {
+    /// Orders what must leave a node.
+    fn decide(&mut self, at: NodeId, mut loads: Vec<Known>, listing: &Listing, now: Duration) {
+        for known in &mut loads {
+            self.moves.expect(known, &self.settings);
+        }
         let (here, known): (Vec<Known>, Vec<Known>) =
             loads.iter().partition(|known| known.load.node == at);
         let Some(here) = here.first() else {
-            return false;
+            return;
         };
         let home = loads
             .iter()
@@ -225,7 +215,7 @@ impl Usher {
             .collect();
         // All nodes have the same limit, so none has more room for a process that is alone. Its arrival may look like growth.
         if rules.len() < 2 {
-            return false;
+            return;
         }
         let processes: Vec<Running<'_>> = rules
             .iter()
@@ -244,25 +234,23 @@ impl Usher {
                 better: None,
                 home_load: home.copied().filter(|_| process.node != HOME_NODE),
                 rules,
-                leaving: process.moving || self.ordered.contains_key(&process.pid),
-                growth: self.prints.growth(number(process.pid)),
+                leaving: process.moving || self.moves.flight(number(process.pid)).is_some(),
+                growth: self.moves.footprints().growth(number(process.pid)),
             })
             .collect();
-        let step = Step {
-            here: &here.load,
-            processes: &processes,
-            known: &known,
+        let view = View {
+            here: *here,
+            others: &known,
             links: &Link::LOOPBACK,
             nodes: loads.len(),
-            in_flight: &[],
-            leaving: self.prints.leaving(at, now),
             now,
         };
-        let orders = leave(&step, &self.settings, &mut self.random);
-        for order in &orders {
-            self.carry_out(at, order, now);
+        for order in self
+            .moves
+            .decide(&view, &processes, &self.settings, &mut self.random)
+        {
+            self.carry_out(at, &order, now);
         }
-        !orders.is_empty()
     }
 
     fn rules(&self, process: &Process, kept: Kept) -> Rules {
@@ -293,23 +281,14 @@ impl Usher {
         let why = reason::of(&order.decision, &format!("node {from}"));
         tracing::info!("process {pid} moves {from} → {to}: {why}");
         self.job.narrator.set_reason(Some(pid), Some(&why));
-        self.prints.leaves(order.process, to, now);
-        self.ordered.insert(pid, number);
+        self.moves
+            .depart(order.process, Flight { from, to, note: () }, now);
         self.job.inbox.order(Order::Move {
             who: Movers::with(pid),
             to: destination,
             done: self.done.clone(),
         });
     }
-}
-
-/// Loads with memory in transit counted as if it had arrived.
-fn expected(loads: &[Known], prints: &Footprints, settings: &Settings) -> Vec<Known> {
-    let mut loads = loads.to_vec();
-    for known in &mut loads {
-        prints.expect(known, settings);
-    }
-    loads
 }
 
 /// A node as the policy knows it.
@@ -320,41 +299,4 @@ fn node(number: u32) -> NodeId {
 /// A process as the policy knows it.
 fn number(pid: i32) -> u64 {
     u64::from(pid.cast_unsigned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    fn known(number: u32, memory_free: u64) -> Known {
-        let load = Load {
-            memory_free,
-            ..Load::idle(node(number), 1000 * MIB)
-        };
-        let taken = Duration::from_secs(1);
-        Known { load, taken }
-    }
-
-    /// Two nodes that are short in the same look do not both count on the room of a third.
-    #[test]
-    fn room_that_one_node_was_promised_another_does_not_see() {
-        let settings = Settings::default();
-        let (seen_at, now) = (Duration::ZERO, Duration::from_secs(1));
-        let mut prints = Footprints::default();
-        let seen = Seen {
-            here: node(2),
-            moving: false,
-            memory: 300 * MIB,
-        };
-        prints.see(7, seen, seen_at);
-        let measured = [known(1, 0), known(2, 0), known(3, 400 * MIB)];
-        let free = |prints: &Footprints| expected(&measured, prints, &settings)[2].load.memory_free;
-        assert_eq!(free(&prints), 400 * MIB);
-        prints.leaves(7, node(3), now);
-        assert_eq!(free(&prints), 100 * MIB);
-        // Measured figures stay as they are: the next sample begins with them.
-        assert_eq!(free(&prints), 100 * MIB);
-    }
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use protocol::messages::control::ToHost;
 use reasons::Reason;
 
+use crate::coherence::Coherence;
 use crate::hosts::Host;
-use crate::shared_memory::coherence::Coherence;
 use crate::tracer::{Core, Event, Feature, Gone};
 
 /// Bounds of the time between two attempts, which grows: a guest may be unable to move for a moment, or for good.

@@ -13,6 +13,7 @@ use super::covered;
 use super::output_writer::OutputWriter;
 use super::recover::{self, Progress};
 use super::reruns::Reruns;
+use super::services::Services;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -30,7 +31,7 @@ const KILLED_WAIT: Duration = Duration::from_secs(1);
 
 /// Decides what becomes of guests whose bodies are gone.
 pub(crate) struct Losses {
-    job: Arc<Job>,
+    services: Services,
     all: Vec<Loss>,
     reruns: Reruns,
     /// Under `--jobs`: the guests that need room at home, and whether each has got it.
@@ -56,9 +57,9 @@ struct Loss {
 }
 
 impl Losses {
-    pub(crate) fn new(job: &Arc<Job>) -> Losses {
+    pub(crate) fn new(job: &Job) -> Losses {
         Losses {
-            job: Arc::clone(job),
+            services: Services::of(job),
             all: Vec::new(),
             reruns: Reruns::new(&job.inbox),
             admitted: BTreeMap::new(),
@@ -98,7 +99,7 @@ impl Losses {
         end: Result<i32, Reason>,
     ) {
         let (pid, recovery) = (deputy.pid, deputy.recovery());
-        let outlives_body = self.job.setup.survive && recovery.exposure().is_none();
+        let outlives_body = self.services.survives && recovery.exposure().is_none();
         match end {
             _ if recovery.is_frozen() => {}
             // By the host's OOM killer, say. One that has killed itself does so again at home.
@@ -120,12 +121,16 @@ impl Losses {
 
     /// Has a thread end a deputy when `writer` has written its last output. Returns `false` if there is no thread.
     fn end_after_output(&self, pid: i32, wait_status: i32, writer: Arc<OutputWriter>) -> bool {
-        let (job, leader) = (Arc::clone(&self.job), self.job.deputies.thread(pid));
+        let (deputies, inbox) = (
+            Arc::clone(&self.services.deputies),
+            Arc::clone(&self.services.inbox),
+        );
+        let leader = deputies.thread(pid);
         let wait = move || {
-            let is_there = || leader.as_ref().is_some_and(|of| !job.deputies.is_gone(of));
+            let is_there = || leader.as_ref().is_some_and(|of| !deputies.is_gone(of));
             while !writer.wait(KILLED_WAIT) && libc::WIFEXITED(wait_status) && is_there() {}
             if is_there() {
-                job.inbox.order(Order::End { pid, wait_status });
+                inbox.order(Order::End { pid, wait_status });
             }
         };
         sys::thread::spawn("last-output", SMALL_STACK_BYTES, wait).is_ok()
@@ -133,8 +138,8 @@ impl Losses {
 
     /// Recovers a guest, and those that share its memory, from a host that is still there.
     fn body_lost(&mut self, core: &mut Core, deputy: &Arc<Deputy>, why: String) {
-        let group =
-            covered::stopped_with(&self.job, deputy).unwrap_or_else(|| vec![Arc::clone(deputy)]);
+        let group = covered::stopped_with(&self.services, deputy)
+            .unwrap_or_else(|| vec![Arc::clone(deputy)]);
         let pids = Vec::from_iter(group.iter().map(|deputy| deputy.pid));
         for pid in &pids {
             deputy.host.tell(&ToHost::Kill { pid: *pid });
@@ -199,15 +204,21 @@ impl Losses {
     fn advance_guest(&mut self, core: &mut Core, pid: i32, loss: &mut Loss) -> Option<Duration> {
         let is_lost =
             |deputy: &&Arc<Deputy>| deputy.is_at(&loss.host) && !loss.killed.contains(&pid);
-        let (job, deputy) = (&self.job, Arc::clone(core.deputy(pid).filter(is_lost)?));
-        if job.setup.survive && deputy.recovery().has_ended() {
+        let (services, deputy) = (
+            &self.services,
+            Arc::clone(core.deputy(pid).filter(is_lost)?),
+        );
+        if services.survives && deputy.recovery().has_ended() {
             // Its deputy ends with its status, and needs no host for that.
             return None;
         }
         // Before the check: the first call of its body may be under way.
         deputy.recovery().freeze();
-        if core.has_image(pid) && deputy.is_in_transit() && covered::group(job, &deputy).is_err() {
-            if take_mailboxes(&job.deputies.threads_of(&deputy)).is_none()
+        if core.has_image(pid)
+            && deputy.is_in_transit()
+            && covered::group(services, &deputy).is_err()
+        {
+            if take_mailboxes(&services.deputies.threads_of(&deputy)).is_none()
                 && Instant::now() < loss.deadline
             {
                 return Some(BUSY_INTERVAL);
@@ -220,9 +231,9 @@ impl Losses {
             core.bring_back(pid, &loss.what);
             return None;
         }
-        let is_admitted = job.setup.jobs.is_none() || self.admitted.get(&pid) == Some(&true);
+        let is_admitted = !services.waits_for_room || self.admitted.get(&pid) == Some(&true);
         let why = match recover::advance(
-            job,
+            services,
             core,
             &mut self.reruns,
             &deputy,
@@ -230,14 +241,14 @@ impl Losses {
             is_admitted,
         ) {
             Ok(Progress::NeedsRoom) => {
-                loss.has_rerun = !job.setup.survive;
+                loss.has_rerun = !services.survives;
                 loss.deadline = Instant::now() + QUIESCE_TIMEOUT;
                 let asked_before = self.admitted.insert(pid, false);
                 return Some(asked_before.map_or(BUSY_INTERVAL, |_| STOPPED_INTERVAL));
             }
             Ok(Progress::Done) => {
                 self.admitted.remove(&pid);
-                loss.has_rerun = !job.setup.survive;
+                loss.has_rerun = !services.survives;
                 return None;
             }
             Ok(Progress::Examining) => {
@@ -262,7 +273,7 @@ impl Losses {
         loss.killed.push(pid);
         // Those that share its memory end too.
         drop(deputy.recovery().take());
-        let ended = match self.job.setup.survive {
+        let ended = match self.services.survives {
             true => format!("process {pid} has ended, since it was exposed ({why})"),
             false => format!("process {pid} and all other processes of this job there have ended"),
         };
@@ -273,7 +284,7 @@ impl Losses {
                 files.join(", ")
             ),
         };
-        let remedy = match self.job.setup.survive {
+        let remedy = match self.services.survives {
             true => "",
             false => ". With --survive a job outlives its hosts",
         };

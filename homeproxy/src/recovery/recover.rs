@@ -11,9 +11,9 @@ use sys::thread::{RankedGuard, SMALL_STACK_BYTES};
 use sys::window::Mailbox;
 
 use super::reruns::Reruns;
+use super::services::Services;
 use super::{covered, stages};
 use crate::inbox::{Returned, StoredPages};
-use crate::job::Job;
 use crate::process::deputy::{Deputy, DeputyThread, returning, take_mailboxes};
 use crate::recovery::snapshot::Snapshot;
 use crate::signals::pending::set::has_due_signal;
@@ -41,14 +41,14 @@ type Threads = Vec<Arc<DeputyThread>>;
 /// # Errors
 /// Why it cannot continue, for the user.
 pub(super) fn advance(
-    job: &Job,
+    services: &Services,
     core: &mut Core,
     reruns: &mut Reruns,
     deputy: &Arc<Deputy>,
     loss: &Reason,
     is_admitted: bool,
 ) -> Result<Progress, String> {
-    let group = covered::group(job, deputy)?;
+    let group = covered::group(services, deputy)?;
     if group
         .iter()
         .any(|deputy| core.is_stopped(deputy.pid) || deputy.recovery().is_writing())
@@ -63,7 +63,7 @@ pub(super) fn advance(
         return Ok(Progress::Busy);
     };
     // The last calls may have exposed one.
-    covered::group(job, deputy)?;
+    covered::group(services, deputy)?;
     if !reruns.examine(deputy)? {
         return Ok(Progress::Examining);
     }
@@ -77,10 +77,10 @@ pub(super) fn advance(
     if !is_admitted && group.len() == 1 && !core.cannot_wait(deputy.pid) && !has_signal() {
         return Ok(Progress::NeedsRoom);
     }
-    if !stages::roll_back(job, core, &group)? {
+    if !stages::roll_back(services, core, &group)? {
         return Ok(Progress::Stopped);
     }
-    let restored = restore(job, core, reruns, (&group, &threads), mailboxes, loss);
+    let restored = restore(services, core, reruns, (&group, &threads), mailboxes, loss);
     restored
         .map(|()| Progress::Done)
         .map_err(|error| error.reason().to_string())
@@ -95,7 +95,7 @@ fn quiesce(core: &mut Core, deputy: &Arc<Deputy>) -> Option<Threads> {
 }
 
 fn restore(
-    job: &Job,
+    services: &Services,
     core: &mut Core,
     reruns: &mut Reruns,
     (group, threads): (&[Arc<Deputy>], &[Threads]),
@@ -106,7 +106,7 @@ fn restore(
     let (mut all, mut news) = (Vec::new(), Vec::new());
     let pids = Vec::from_iter(group.iter().map(|deputy| deputy.pid));
     let first = pids.first().copied().unwrap_or(0);
-    let rolled_back = job.mapped.shared.roll_back(&pids);
+    let rolled_back = services.mapped.shared.roll_back(&pids);
     rolled_back.map_err(ImageError::step(
         "take back its writes to shared memory",
         first,
@@ -145,22 +145,28 @@ fn restore(
         return Err(ImageError::Stays { pid: first, reason });
     }
     for (deputy, starts_again, lost) in news {
-        announce(job, deputy, starts_again, lost, loss);
+        announce(services, deputy, starts_again, lost, loss);
     }
     Ok(())
 }
 
 /// Tells the user and the node's daemon of a recovery, which has `lost` that much work.
-fn announce(job: &Job, deputy: &Deputy, starts_again: bool, lost: Duration, loss: &Reason) {
+fn announce(
+    services: &Services,
+    deputy: &Deputy,
+    starts_again: bool,
+    lost: Duration,
+    loss: &Reason,
+) {
     let pid = deputy.pid;
-    job.narrator.say_of(pid, || match starts_again {
+    services.narrator.say_of(pid, || match starts_again {
         true => format!("starts again at home: {loss}"),
         false => format!(
             "continues at home from its snapshot of {:.1} s ago: {loss}",
             lost.as_secs_f64()
         ),
     });
-    if job.setup.cluster.is_some() {
+    if services.has_daemon {
         let (node, lost_ms) = (deputy.host.name.clone(), lost.as_millis() as u64);
         let request = Request::Recovered { pid, node, lost_ms };
         let tell = move || Client::connect()?.within(TELL_TIMEOUT)?.tell(&request);

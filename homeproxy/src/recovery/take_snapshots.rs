@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use node::api::job::Kept;
 use reasons::Reason;
 
+use super::services::Services;
 use super::snapshot::{NoSnapshot, Snapshot, Stored};
 use super::{covered, stages};
+use crate::accounting::narrator::Narrator;
 use crate::inbox::{Order, Returned};
 use crate::job::Job;
 use crate::process::deputy::{Deputy, DeputyThread};
@@ -22,7 +23,7 @@ const OTHER_HAS_NONE: &str = "a process that shares its memory can have no snaps
 
 /// Keeps guests covered. The snapshots themselves are [parts](super::Recovery) of their deputies.
 pub(crate) struct Snapshots {
-    job: Arc<Job>,
+    services: Services,
     /// When the guests are next checked for snapshots that are due; `None`: the job takes none.
     next_check: Option<Instant>,
 }
@@ -43,16 +44,16 @@ impl Round {
 }
 
 impl Snapshots {
-    pub(crate) fn new(job: &Arc<Job>) -> Snapshots {
+    pub(crate) fn new(job: &Job) -> Snapshots {
         Snapshots {
-            job: Arc::clone(job),
+            services: Services::of(job),
             next_check: job.setup.survive.then(Instant::now),
         }
     }
 
     /// Returns the pages that home needs with the next image of `deputy`.
     pub(crate) fn wanted_pages(&self, deputy: &Deputy) -> WantedPages {
-        match self.job.takes_snapshots_on(&deputy.host) {
+        match self.services.takes_snapshots_on(&deputy.host) {
             true => WantedPages::Since(
                 deputy
                     .recovery()
@@ -65,7 +66,7 @@ impl Snapshots {
 
     /// Begins the snapshot that a call waits for.
     pub(crate) fn take_for_call(&self, core: &mut Core, tid: i32, request: u64) {
-        if let Some(thread) = self.job.deputies.thread(tid)
+        if let Some(thread) = self.services.deputies.thread(tid)
             && thread.interrupt.load(SeqCst) != request
             && core.can_be_recalled(thread.deputy.pid)
         {
@@ -82,7 +83,7 @@ impl Snapshots {
 
     /// See [`stages::settle`].
     pub(crate) fn settle_stages(&self, core: &mut Core) {
-        stages::settle(&self.job, core);
+        stages::settle(&self.services, core);
     }
 
     /// Stores the images of a group that have arrived, if they are snapshots or build on some.
@@ -93,22 +94,24 @@ impl Snapshots {
                 .iter()
                 .map(|of| core.snapshot_began(of.pid))
                 .collect();
-            let round = self.job.next_placement();
+            let round = self.services.rounds.next();
             let store = |returned: &Returned| {
                 let base = returned.deputy.recovery().take_base();
                 let sent = (&returned.image, returned.pages.as_slice());
                 let stored = base.map(|base| Stored::of_guest(base, sent, round));
-                stored.is_some_and(|stored| self.job.keep_snapshot(&returned.deputy, stored))
+                stored.is_some_and(|stored| {
+                    keep_snapshot(&self.services.narrator, &returned.deputy, stored)
+                })
             };
             let holds_output = images.iter().any(|of| of.deputy.recovery().holds_output());
             is_stored = (began.is_some() || is_partial(&images) || holds_output)
                 && images.iter().all(store);
             if is_stored {
                 let images = Vec::from_iter(images.iter().map(|of| (of.pid, &of.image)));
-                self.job.mapped.shared.commit(&images);
+                self.services.mapped.shared.commit(&images);
             }
             let round = Some(round).filter(|_| is_stored && began.is_some());
-            stages::commit(&self.job, core, &images, round);
+            stages::commit(&self.services, core, &images, round);
             if began.is_some() {
                 images
                     .iter()
@@ -137,7 +140,7 @@ impl Snapshots {
                     self.count(core, &deputy, began.elapsed(), bytes);
                 } else if !deputy.recovery().is_failing() {
                     // Otherwise its call would ask for one snapshot of the group after another.
-                    self.job.keep_snapshot(&deputy, Err(OTHER_HAS_NONE.into()));
+                    keep_snapshot(&self.services.narrator, &deputy, Err(OTHER_HAS_NONE.into()));
                 }
             }
             return;
@@ -169,7 +172,7 @@ impl Snapshots {
     fn are_taken_of(&self, group: &[Returned]) -> bool {
         group
             .first()
-            .is_some_and(|of| self.job.takes_snapshots_on(&of.deputy.host))
+            .is_some_and(|of| self.services.takes_snapshots_on(&of.deputy.host))
     }
 
     /// Begins the snapshots that are due.
@@ -178,7 +181,9 @@ impl Snapshots {
         let guests = core.pids().filter_map(|pid| core.deputy(pid));
         for deputy in Vec::from_iter(guests.filter(|deputy| !deputy.host.is_near()).cloned()) {
             // The processes of a group get their first snapshots one by one.
-            if !core.has_image(deputy.pid) && covered::stopped_with(&self.job, &deputy).is_none() {
+            if !core.has_image(deputy.pid)
+                && covered::stopped_with(&self.services, &deputy).is_none()
+            {
                 deputy
                     .recovery()
                     .expose("the processes that share its memory have changed");
@@ -200,8 +205,11 @@ impl Snapshots {
                 .recovery()
                 .with_pace(|pace| pace.put_off(Instant::now()));
         } else if is_failure(reason) {
-            self.job
-                .keep_snapshot(deputy, Err(NoSnapshot::Process(reason.to_string())));
+            keep_snapshot(
+                &self.services.narrator,
+                deputy,
+                Err(NoSnapshot::Process(reason.to_string())),
+            );
         }
     }
 
@@ -215,7 +223,7 @@ impl Snapshots {
         let is_slow = deputy
             .recovery()
             .with_pace(|pace| pace.record(Instant::now(), pause));
-        if is_slow && !core.is_forced_apart(pid) && self.job.setup.kept != Kept::Locked {
+        if is_slow && !core.is_forced_apart(pid) && !self.services.is_locked {
             core.recall_home(pid, Reason::SlowSnapshots, true);
         }
     }
@@ -224,10 +232,10 @@ impl Snapshots {
     fn release_unneeded(&self, deputy: &Deputy) {
         let unneeded = deputy.recovery().take_unneeded();
         for tid in unneeded.threads {
-            self.job.inbox.order(Order::EndThread { tid });
+            self.services.inbox.order(Order::EndThread { tid });
         }
         for file in unneeded.files {
-            self.job.mapped.unmap(deputy.pid, file);
+            self.services.mapped.unmap(deputy.pid, file);
         }
     }
 }
@@ -237,15 +245,17 @@ impl Feature for Snapshots {
         match event {
             Event::Placed { deputy, start } => deputy
                 .recovery()
-                .begin(start, self.job.takes_snapshots_on(&deputy.host)),
+                .begin(start, self.services.takes_snapshots_on(&deputy.host)),
             Event::Signalled { deputy, signal } => deputy.recovery().keep_signal(signal.clone()),
             // The call may be waiting for a snapshot.
-            Event::Interrupted { deputy } if self.job.setup.survive => deputy.recovery().wake(),
+            Event::Interrupted { deputy } if self.services.survives => deputy.recovery().wake(),
             Event::Resumed {
                 deputy,
                 reason,
                 was_snapshot: true,
-            } if self.job.takes_snapshots_on(&deputy.host) => self.note_outcome(deputy, reason),
+            } if self.services.takes_snapshots_on(&deputy.host) => {
+                self.note_outcome(deputy, reason)
+            }
             _ => {}
         }
     }
@@ -278,32 +288,30 @@ fn load_whole(returned: &mut Returned) -> bool {
         .is_some()
 }
 
-impl Job {
-    /// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
-    pub(crate) fn keep_snapshot(
-        &self,
-        deputy: &Deputy,
-        stored: Result<Stored, NoSnapshot>,
-    ) -> bool {
-        let why = match stored {
-            Ok(stored) => {
-                deputy.recovery().cover(Snapshot::Stored(Box::new(stored)));
-                return true;
-            }
-            Err(why) => why,
-        };
-        let text = format!(
-            "process {} would end with node {}: {why}",
-            deputy.pid, deputy.host.name
-        );
-        let is_new = deputy.recovery().fail(&why.to_string());
-        match why {
-            NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
-            NoSnapshot::Process(_) if is_new => self.narrator.say(|| text),
-            _ => {}
+/// Covers `deputy` by a snapshot, or notes why it has none. Returns whether it has one.
+pub(crate) fn keep_snapshot(
+    narrator: &Narrator,
+    deputy: &Deputy,
+    stored: Result<Stored, NoSnapshot>,
+) -> bool {
+    let why = match stored {
+        Ok(stored) => {
+            deputy.recovery().cover(Snapshot::Stored(Box::new(stored)));
+            return true;
         }
-        false
+        Err(why) => why,
+    };
+    let text = format!(
+        "process {} would end with node {}: {why}",
+        deputy.pid, deputy.host.name
+    );
+    let is_new = deputy.recovery().fail(&why.to_string());
+    match why {
+        NoSnapshot::Disk(_) if is_new => drop(user_message::write(deputy.pid, &text)),
+        NoSnapshot::Process(_) if is_new => narrator.say(|| text),
+        _ => {}
     }
+    false
 }
 
 /// Whether a guest that resumes for this reason has failed to get its snapshot. Otherwise it has one, or is asked again at once.

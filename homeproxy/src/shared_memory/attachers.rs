@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use image::process_state::fatal_signals;
 use reasons::Reason;
 
-use super::shared_files::SharedFiles;
-use super::shared_files::attachers::Attached;
 use crate::process::kin;
+use crate::shared_files::SharedFiles;
+use crate::shared_files::attachers::Attached;
 use crate::tracer::{Core, Event, Feature, Gone, HeldThread};
 use crate::user_message;
 

@@ -9,11 +9,11 @@ use node::api::job::HOME_NODE;
 use reasons::Reason;
 use sys::ptrace;
 
-use super::shared_files::SharedFiles;
-use super::shared_files::paged::Use;
 use super::trial::{Sample, Trial};
 use crate::inbox::Seen;
 use crate::migration::to_host::templates::Templates;
+use crate::shared_files::SharedFiles;
+use crate::shared_files::paged::Use;
 use crate::tracer::{Core, Event, Feature, Gone};
 use crate::user_message;
 

@@ -10,15 +10,18 @@ use std::time::Duration;
 use node::api::job::Sharers;
 use reasons::Reason;
 
-use super::mapping_source::shares_with_strangers;
 use crate::accounting::obstacles::Obstacle;
+use crate::accounting::obstacles::Obstacles;
+use crate::files::mapping_source::shares_with_strangers;
 use crate::files::writers::Identity;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Done, Request};
 use crate::job::Job;
-use crate::launch;
+use crate::launch::Launcher;
+use crate::process::deputies::Deputies;
 use crate::process::deputy::Deputy;
 use crate::process::parts::{AtHome, Fate, Part, Parts};
+use crate::shared_files::SharedFiles;
 use crate::tracer::Core;
 
 /// Attempts to move a parent, which may just be forking, and the time between two.
@@ -61,45 +64,74 @@ impl Deputy {
     }
 }
 
-/// Returns the parts of the deputy of a program that a child of `parent` starts on `host`.
-pub(crate) fn first_parts(job: &Job, parent: Option<i32>, host: Option<&Host>) -> Parts {
-    let host = host.filter(|_| job.setup.sharers != Some(Sharers::Together));
-    let shares = |parent: &i32| match job.deputies.deputy(*parent) {
-        Some(_) => job.mapped.shared.is_apart(*parent),
-        None => shares_with_strangers(*parent),
-    };
-    let may_split =
-        |_: &i32| host.is_some_and(|host| unless_lacking(job, host.check_shares_pages()).is_some());
-    let parent = parent.filter(|_| host.is_some()).filter(shares);
-    Parts::default().with(SharingParent(parent.filter(may_split)))
+/// Starts the workers of such pools, and moves their parents.
+pub(crate) struct SpawnedPools {
+    /// Whether the job has `--together`.
+    stay_together: bool,
+    deputies: Arc<Deputies>,
+    shared: Arc<SharedFiles>,
+    obstacles: Arc<Obstacles>,
+    launcher: Launcher,
 }
 
-/// Notes what a node lacks for a part of a pool, if that is why a check has failed.
-fn unless_lacking<T>(job: &Job, checked: Result<T, Reason>) -> Option<T> {
-    checked
-        .map_err(|why| Obstacle::of_pool(why).map(|obstacle| job.obstacles.add(obstacle)))
-        .ok()
-}
-
-/// Returns the near host if a worker's `parent` runs apart. By mapping its memory at home, the worker would fetch the pool.
-pub(crate) fn near_host(job: &Arc<Job>, parent: Option<i32>) -> Option<Arc<Host>> {
-    parent.filter(|parent| job.mapped.shared.is_apart(*parent))?;
-    launch::near_host(job).ok()
-}
-
-/// Moves those `members` of a pool that run at home to the near host.
-pub(crate) fn split(core: &mut Core, job: &Arc<Job>, members: &[i32], done: &Done) {
-    let Some(near) = unless_lacking(job, launch::near_host(job)).map(Destination::Host) else {
-        return;
-    };
-    if members.contains(&1) {
-        job.obstacles.add(Obstacle::ProcessOne);
+impl SpawnedPools {
+    pub(crate) fn of(job: &Arc<Job>) -> SpawnedPools {
+        SpawnedPools {
+            stay_together: job.setup.sharers == Some(Sharers::Together),
+            deputies: Arc::clone(&job.deputies),
+            shared: Arc::clone(&job.mapped.shared),
+            obstacles: Arc::clone(&job.obstacles),
+            launcher: Launcher::of(job),
+        }
     }
-    for pid in members.iter().copied() {
-        if core.deputy(pid).is_none() {
-            // Fails if another worker has asked first.
-            let _ = core.migrate_with(pid, Sharers::Trial, &near);
-            core.follow_departure(pid, done);
+
+    /// Returns the parts of the deputy of a program that a child of `parent` starts on `host`.
+    pub(crate) fn first_parts(&self, parent: Option<i32>, host: Option<&Host>) -> Parts {
+        let shares = |parent: &i32| match self.deputies.deputy(*parent) {
+            Some(_) => self.shared.is_apart(*parent),
+            None => shares_with_strangers(*parent),
+        };
+        let parent = match host {
+            Some(host) if !self.stay_together => parent
+                .filter(shares)
+                .filter(|_| self.unless_lacking(host.check_shares_pages()).is_some()),
+            _ => None,
+        };
+        Parts::default().with(SharingParent(parent))
+    }
+
+    /// Notes what a node lacks for a part of a pool, if that is why a check has failed.
+    fn unless_lacking<T>(&self, checked: Result<T, Reason>) -> Option<T> {
+        checked
+            .map_err(|why| Obstacle::of_pool(why).map(|obstacle| self.obstacles.add(obstacle)))
+            .ok()
+    }
+
+    /// Returns the near host if a worker's `parent` runs apart. By mapping its memory at home, the worker would fetch the pool.
+    pub(crate) fn near_host(&self, parent: Option<i32>) -> Option<Arc<Host>> {
+        if !self.shared.is_apart(parent?) {
+            return None;
+        }
+        self.launcher.near_host().ok()
+    }
+
+    /// Moves those `members` of a pool that run at home to the near host.
+    pub(crate) fn split(&self, core: &mut Core, members: &[i32], done: &Done) {
+        let Some(near) = self
+            .unless_lacking(self.launcher.near_host())
+            .map(Destination::Host)
+        else {
+            return;
+        };
+        if members.contains(&1) {
+            self.obstacles.add(Obstacle::ProcessOne);
+        }
+        for pid in members.iter().copied() {
+            if core.deputy(pid).is_none() {
+                // Fails if another worker has asked first.
+                let _ = core.migrate_with(pid, Sharers::Trial, &near);
+                core.follow_departure(pid, done);
+            }
         }
     }
 }

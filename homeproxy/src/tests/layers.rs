@@ -43,6 +43,7 @@ fn the_core_knows_no_feature_and_does_not_sleep() {
         "crate::parallelism",
         "crate::placement",
         "crate::recovery",
+        "crate::shared_memory",
         ".intake()",
         ".recovery()",
         ".sharing_parent()",
@@ -51,6 +52,27 @@ fn the_core_knows_no_feature_and_does_not_sleep() {
     for (path, line) in code_of("tracer") {
         assert!(
             !forbidden.iter().any(|word| line.contains(word)),
+            "{}: {line}",
+            path.display()
+        );
+    }
+}
+
+#[test]
+fn no_feature_keeps_the_whole_job() {
+    // These are threads of their own, like lanes, and no features.
+    let threads = ["offers.rs", "ushering.rs"];
+    let features = [
+        "checkpoint",
+        "parallelism",
+        "placement",
+        "recovery",
+        "shared_memory",
+    ];
+    for (path, line) in features.into_iter().flat_map(code_of) {
+        let keeps_job = line.contains("Arc<Job>") && !line.contains("&Arc<Job>");
+        assert!(
+            !keeps_job || threads.iter().any(|name| path.ends_with(name)),
             "{}: {line}",
             path.display()
         );

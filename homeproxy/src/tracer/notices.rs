@@ -17,7 +17,7 @@ use crate::hosts::Host;
 use crate::inbox::{Request, Returned};
 use crate::process::captured::Captured;
 use crate::process::deputy::{Deputy, DeputyThread};
-use crate::shared_memory::shared_files::attachers::Attached;
+use crate::shared_files::attachers::Attached;
 
 /// A part of the home proxy that runs on the tracer's thread, keeps its own state, and acts through [`Core`].
 pub(crate) trait Feature {

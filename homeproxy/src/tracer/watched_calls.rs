@@ -8,7 +8,7 @@ use super::table::Phase;
 use super::tracee::{PassingStop, Tracee, Watched};
 use super::{HeldThread, Question, Result, Tracer};
 use crate::process::kin;
-use crate::shared_memory::shared_files::attachers::Attached;
+use crate::shared_files::attachers::Attached;
 
 impl Tracer {
     /// Returns whether the program of a process at home can trace others.

@@ -1,13 +1,14 @@
 //! Records on their way to the other end of a connection. Those of a lasting one are kept until the
 //! other end has them.
 
-use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use nix::sys::socket::{MsgFlags, send, sendmsg};
+
+use crate::transport::send_buffer::SendBuffer;
 
 /// Small records are kept together, in parts of at most so many bytes.
 const JOINED_BYTES: usize = 4096;
@@ -26,13 +27,9 @@ pub(crate) struct Outgoing {
     /// Number of the TCP connection.
     pub(crate) number: u64,
     keeps: bool,
-    parts: VecDeque<Vec<u8>>,
+    buffer: SendBuffer<()>,
     /// Room for another record.
     spare: Vec<u8>,
-    /// Place of the first byte in `parts`, of the next one to be written, and of the end.
-    start: u64,
-    written: u64,
-    end: u64,
 }
 
 impl Outgoing {
@@ -41,11 +38,8 @@ impl Outgoing {
             stream,
             number: 0,
             keeps: false,
-            parts: VecDeque::new(),
+            buffer: SendBuffer::default(),
             spare: Vec::new(),
-            start: 0,
-            written: 0,
-            end: 0,
         }
     }
 
@@ -56,51 +50,48 @@ impl Outgoing {
 
     /// Bytes that are kept.
     pub(crate) fn kept_bytes(&self) -> u64 {
-        self.end - self.start
+        self.buffer.kept_bytes()
     }
 
     /// Whether not all has been written.
     pub(crate) fn has_rest(&self) -> bool {
-        self.written < self.end
+        self.buffer.has_rest()
     }
 
     /// Whether everything from `place` on is here, or nothing is missing.
     pub(crate) fn has(&self, place: u64) -> bool {
-        (self.start..=self.end).contains(&place)
+        self.buffer.has(place)
     }
 
     /// Adds a record. The other end has as many bytes as the number with the lower half
     /// `acknowledged` says.
     pub(crate) fn push(&mut self, record: &mut Vec<u8>, acknowledged: u32) {
         self.forget(acknowledged);
-        self.end += record.len() as u64;
-        let is_small = self.keeps && record.len() <= JOINED_BYTES;
-        match self.parts.back_mut() {
-            Some(last) if is_small && last.len() + record.len() <= JOINED_BYTES => {
-                last.extend_from_slice(record);
-            }
-            _ if is_small => self.parts.push_back(record.clone()),
-            _ => self.parts.push_back(std::mem::take(record)),
+        if !self.keeps || record.len() > JOINED_BYTES {
+            self.buffer.push(std::mem::take(record), ());
+        } else if !self.buffer.join(record, JOINED_BYTES) {
+            self.buffer.push(record.clone(), ());
         }
     }
 
     /// Drops what the other end has.
     fn forget(&mut self, acknowledged: u32) {
-        let ahead = u64::from(acknowledged.wrapping_sub(self.start as u32));
-        let known = match self.start + ahead {
-            place if self.keeps && place <= self.written => place,
-            _ => self.start,
+        let (start, written) = (self.buffer.start(), self.buffer.written());
+        let known = match start + u64::from(acknowledged.wrapping_sub(start as u32)) {
+            place if self.keeps && place <= written => place,
+            _ => start,
         };
-        let oldest = self.end.saturating_sub(KEPT_BYTES_MAX).min(self.written);
+        let oldest = self
+            .buffer
+            .end()
+            .saturating_sub(KEPT_BYTES_MAX)
+            .min(written);
         self.drop_until(known.max(oldest));
     }
 
     fn drop_until(&mut self, place: u64) {
-        while let Some(first) = self.parts.front()
-            && self.start + first.len() as u64 <= place
-        {
-            self.start += first.len() as u64;
-            self.spare = self.parts.pop_front().unwrap_or_default();
+        while let Some(part) = self.buffer.release(place) {
+            self.spare = part.bytes;
         }
     }
 
@@ -119,7 +110,7 @@ impl Outgoing {
         while self.has_rest() {
             match self.write(may_wait) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => self.written += bytes as u64,
+                Ok(bytes) => self.buffer.seek(self.buffer.written() + bytes as u64),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if !may_wait && error.kind() == io::ErrorKind::WouldBlock => {
                     return Ok(false);
@@ -128,35 +119,27 @@ impl Outgoing {
             }
         }
         if !self.keeps {
-            self.drop_until(self.written);
+            self.drop_until(self.buffer.written());
         }
         Ok(true)
     }
 
     /// Writes from the next byte on. Several parts leave with one call, so that the other end is woken once.
-    fn write(&self, may_wait: bool) -> io::Result<usize> {
-        // Search from the end: mostly only the last part is left, behind many that are kept.
-        let (mut first, mut place) = (self.parts.len(), self.end);
-        while place > self.written {
-            first -= 1;
-            place -= self.parts[first].len() as u64;
-        }
-        let rest = &self.parts[first][(self.written - place) as usize..];
+    fn write(&mut self, may_wait: bool) -> io::Result<usize> {
         let mut flags = MsgFlags::MSG_NOSIGNAL;
         flags.set(MsgFlags::MSG_DONTWAIT, !may_wait);
         let fd = self.stream.as_raw_fd();
-        if first + 1 == self.parts.len() {
-            return Ok(send(fd, rest, flags)?);
+        let mut rest = self.buffer.rest().map(|(bytes, ())| bytes);
+        if rest.len() == 1 {
+            return Ok(send(fd, rest.next().unwrap_or_default(), flags)?);
         }
-        let others = self.parts.range(first + 1..).map(Vec::as_slice);
-        let all = [rest].into_iter().chain(others).take(PARTS_MAX);
-        let all: Vec<IoSlice<'_>> = all.map(IoSlice::new).collect();
+        let all = Vec::from_iter(rest.take(PARTS_MAX).map(IoSlice::new));
         Ok(sendmsg::<()>(fd, &all, &[], flags, None)?)
     }
 
     /// Continues on another TCP connection, whose other end [has](Self::has) all before `place`.
     pub(crate) fn continue_on(&mut self, stream: Arc<TcpStream>, number: u64, place: u64) {
         (self.stream, self.number) = (stream, number);
-        self.written = place;
+        self.buffer.seek(place);
     }
 }

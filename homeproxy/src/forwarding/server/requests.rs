@@ -257,7 +257,7 @@ impl Server<'_> {
             .cpus
             .pin_ahead(deputy, &captured.image, reads_number);
         if job.takes_snapshots_on(self.host) && captured.image.departure != 0 {
-            job.keep_snapshot(deputy, Stored::of_departure(&captured));
+            crate::recovery::keep_snapshot(&job.narrator, deputy, Stored::of_departure(&captured));
         }
         let ask = Ask {
             view: true,

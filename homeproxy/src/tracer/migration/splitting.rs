@@ -17,7 +17,7 @@ use super::to_host::stays;
 use crate::hosts::Host;
 use crate::inbox::Destination;
 use crate::launch;
-use crate::shared_memory::shared_files::Mapper;
+use crate::shared_files::Mapper;
 use crate::tracer::phases::Stopping;
 use crate::tracer::{Event, Tracer};
 

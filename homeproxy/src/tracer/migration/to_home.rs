@@ -31,7 +31,7 @@ use crate::accounting::fact::Fact;
 use crate::inbox::{Order, Returned};
 use crate::migration::to_home::postcopy::{self, Arrival, Offer};
 use crate::process::deputy::{DeputyThread, returning, take_mailboxes};
-use crate::shared_memory::shared_files::attachers::Attached;
+use crate::shared_files::attachers::Attached;
 use crate::tracer::detach;
 use crate::tracer::migration::bound::Bound;
 use crate::tracer::phases::{PostcopyIn, Purpose, Recall};

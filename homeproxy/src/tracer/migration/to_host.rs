@@ -36,9 +36,9 @@ use crate::tracer::phases::{Goal, Stopping};
 use crate::tracer::table::{Phase, Process};
 use crate::tracer::tracee::Signals;
 
-use crate::shared_memory::mapping_source::{self, Source};
+use crate::files::mapping_source::{self, Source};
 
-use crate::shared_memory::shared_files::{Mapper, Wanted};
+use crate::shared_files::{Mapper, Wanted};
 use crate::signals::pending::set::{self, Waiting};
 
 use crate::migration::to_host::retained_memory::Kept;

@@ -27,6 +27,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::fs::{AtFlags, StatxFlags};
 use sys::file_systems::{self, OVERLAYFS, TMPFS};
 use sys::thread::lock;
 
@@ -167,9 +168,8 @@ fn times_show_writes(file: &File) -> bool {
 /// Returns a number for the mount of `file`. Before Linux 6.8 the kernel uses its own again, so that this one is good
 /// only within this process, and until the next mount or unmount.
 fn mount_of(file: &File) -> u64 {
-    const STATX_MNT_ID_UNIQUE: u32 = 0x4000;
-    /// Index of `stx_mnt_id` among the words of `struct statx`.
-    const MOUNT: usize = 18;
+    /// `STATX_MNT_ID_UNIQUE`.
+    const UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
     static BOOT: LazyLock<Option<u64>> = LazyLock::new(|| {
         let id = sys::proc_text::read("/proc/sys/kernel/random/boot_id").ok()?;
         let hash = blake3::hash(id.as_bytes());
@@ -178,13 +178,9 @@ fn mount_of(file: &File) -> u64 {
             .copied()
             .map(u64::from_le_bytes)
     });
-    let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
-    let words = sys::files::statx(Some(file.as_fd()), c"", flags, STATX_MNT_ID_UNIQUE).ok();
-    match (
-        words.filter(|words| words[0] as u32 & STATX_MNT_ID_UNIQUE != 0),
-        *BOOT,
-    ) {
-        (Some(words), Some(boot)) => boot ^ words[MOUNT],
+    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    match (rustix::fs::statx(file, c"", flags, UNIQUE), *BOOT) {
+        (Ok(found), Some(boot)) if found.stx_mask & UNIQUE.bits() != 0 => boot ^ found.stx_mnt_id,
         _ => unique(changes_of_mounts()),
     }
 }

@@ -15,7 +15,7 @@ use super::SharedFiles;
 use super::calls::data_descriptors;
 use super::object::{Object, Reach};
 use super::other_users::CHECKS;
-use crate::shared_memory::coherence::Pinned;
+use crate::coherence::Pinned;
 
 impl SharedFiles {
     /// Brings the pages home that `call` of guest `pid` uses by descriptors. Those that it writes stay there as

@@ -1,20 +1,16 @@
-//! Sends a host the files that a process has mapped, ahead of that process or of the next run of its program. They are hashed on
-//! the way, so the tracer finds their digests.
+//! The files that a process has mapped, to be sent to a host ahead of that process or of the next run of its program. They are
+//! hashed on the way, so the tracer finds their digests.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::Arc;
 
-use cluster::program::Executable;
 use image::capture::maps;
 use image::process_state::mapped_files::{self, FileIdentity};
 use sys::maps::MappedInode;
-use sys::thread::SMALL_STACK_BYTES;
 
 use crate::files::writers;
-use crate::inbox::Request;
 use crate::job::Job;
-use crate::launch;
 
 /// Most files of one process. Further ones are fetched with it.
 const FILES_MAX: usize = 1024;
@@ -56,23 +52,5 @@ impl MappedPaths {
                 .then(|| (identity, Arc::new(file)))
         };
         self.0.iter().filter_map(identify).collect()
-    }
-}
-
-/// Starts the job's runtime on `node`, and sends it the code of `executable`: its next run probably has other data.
-/// [`Request::Prepared`] follows.
-pub(super) fn start(job: &Arc<Job>, node: u32, executable: Executable, files: MappedPaths) {
-    let own = Arc::clone(job);
-    let prepare = move || {
-        if let Ok(host) = launch::reach(&own, node) {
-            let files = files.identify(&own, true);
-            own.distribution
-                .copies
-                .during(|| own.files_ahead.send(own.next_placement(), files, &host));
-        }
-        own.inbox.request(Request::Prepared { node, executable });
-    };
-    if sys::thread::spawn("prefetch", SMALL_STACK_BYTES, prepare).is_err() {
-        job.inbox.request(Request::Prepared { node, executable });
     }
 }

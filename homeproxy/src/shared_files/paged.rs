@@ -1,4 +1,4 @@
-//! The users of paged objects, which guests of several hosts share. [`crate::shared_memory::coherence`] moves the pages.
+//! The users of paged objects, which guests of several hosts share. [`crate::coherence`] moves the pages.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,9 +19,9 @@ use sys::thread::lock;
 use super::object::{Keeper, Object, Origin, Reach, State};
 use super::other_users::{Watch, unwatchable};
 use super::{Mapper, SharedFiles, Wanted, link_to};
+use crate::coherence::Coherence;
 use crate::files::writers::Identity;
 use crate::hosts::Host;
-use crate::shared_memory::coherence::Coherence;
 
 /// The state of a paged object. Hosts discard the object when this is dropped.
 pub(crate) struct Paged {

@@ -47,7 +47,7 @@ use reasons::Reason;
 use sys::futex;
 use sys::thread::{Ranked, SMALL_STACK_BYTES, lock};
 
-use super::coherence::Coherence;
+use crate::coherence::Coherence;
 use crate::delegations::Delegations;
 use crate::hosts::host::Host;
 use crate::inbox::Inbox;

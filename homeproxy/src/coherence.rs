@@ -5,7 +5,7 @@
 //! object is *closed*: its pages come home for good, and its users follow.
 //!
 //! [`lane`] hears a host, [`outbox`] sends to it, [`original`] reads and writes an object at home.
-//! [`staging`] holds pages back for snapshots. Who uses an object is the business of [`shared_files`](crate::shared_memory::shared_files).
+//! [`staging`] holds pages back for snapshots. Who uses an object is the business of [`shared_files`](crate::shared_files).
 
 pub(crate) mod lane;
 mod original;

@@ -89,7 +89,7 @@ impl Rollback {
 }
 
 impl Object {
-    /// A paged object has [another way](crate::shared_memory::coherence) to be taken back.
+    /// A paged object has [another way](crate::coherence) to be taken back.
     fn is_used_by(&self, group: &[i32]) -> bool {
         self.host().is_some() && group.iter().any(|pid| self.by.contains(pid))
     }
