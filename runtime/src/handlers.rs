@@ -2,10 +2,11 @@
 //!
 //! To add a handler:
 //!
-//! 1. Give the call's row the route `Special` or `Both`, in `crates/syscalls/src/table/`.
+//! 1. Give the call's row the route `Special`, in `crates/syscalls/src/table/`; or `Both`, if the kernels of body and deputy both
+//!    make the call. `CONTRIBUTING.md` says how to test it and to renew its documentation.
 //! 2. Write a [`Handler`] in a file named after the call. It can [forward](Worker::forward) the call, make
 //!    [internal calls](Worker::internal_call) at home, or let the kernel here execute it ([`Verdict::Native`]).
-//! 3. Name it in [`of`]. A test fails if the table and that list differ.
+//! 3. Name it in [`of`]. A test fails if such a row has no handler.
 
 mod cpu_time;
 mod deadline;

@@ -82,13 +82,13 @@ pub(super) const ROWS: &[Row] = &[
         &[InOutAnyHead(bytes(8), 4), In(Size::Capabilities(0))],
         "",
     ).does(Effect::ChangesView),
-    both(135, "personality", &[Int32], ""),
+    home(135, "personality", &[Int32], "READ_IMPLIES_EXEC does not act on the mappings of a guest"),
     home(140, "getpriority", &[Int32, Int32], "").replays(Replay::Repeats),
-    both(
+    home(
         141,
         "setpriority",
         &[Int32, Int32, Int32],
-        "a raise above what the host allows acts at home only",
+        "a guest runs with the nice value that its host gives it",
     ),
     home(142, "sched_setparam", &[Int32, In(bytes(4))], PLACED),
     home(143, "sched_getparam", &[Int32, Out(bytes(4))], "").replays(Replay::Repeats),
