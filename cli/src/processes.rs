@@ -190,8 +190,13 @@ impl Column {
     }
 }
 
+/// Returns a size as columns show it: whole KiB, even for less than one, and tenths of larger units.
 pub(crate) fn size(bytes: u64) -> String {
-    bytesize::ByteSize(bytes).display().iec_short().to_string()
+    match bytes {
+        0..0x10_0000 => format!("{}K", bytes >> 10),
+        0x10_0000..0x4000_0000 => format!("{:.1}M", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1}G", bytes as f64 / f64::from(1 << 30)),
+    }
 }
 
 pub(crate) fn time(seconds: f64) -> String {

@@ -1,9 +1,7 @@
 //! Sets of pages, as runs in order that do not overlap.
 //!
-//! [`common`] and [`without`] walk two slices instead of a [`RangeSet`]: that would join the runs of neighbouring mappings, and
-//! would have to be built for each of the many calls with a single run.
-
-use rangemap::RangeSet;
+//! They are slices and no `RangeSet`: that would join the runs of neighbouring mappings, and would have to be built for each call,
+//! often while a process is stopped.
 
 use crate::schema::PageRun;
 
@@ -45,15 +43,18 @@ pub fn without(from: &[PageRun], other: &[PageRun]) -> Vec<PageRun> {
 
 /// Pages of either; runs that touch are one.
 pub fn united(first: &[PageRun], second: &[PageRun]) -> Vec<PageRun> {
-    let runs = first
-        .iter()
-        .chain(second)
-        .filter(|run| run.start < run.end());
-    let all = RangeSet::from_iter(runs.map(|run| run.start..run.end()));
-    Vec::from_iter(
-        all.into_iter()
-            .map(|run| PageRun::between(run.start, run.end)),
-    )
+    let mut all: Vec<PageRun> = first.iter().chain(second).copied().collect();
+    all.sort_unstable_by_key(|run| run.start);
+    let mut united: Vec<PageRun> = Vec::with_capacity(all.len());
+    for own in all {
+        match united.last_mut() {
+            Some(last) if own.start <= last.end() => {
+                *last = PageRun::between(last.start, last.end().max(own.end()))
+            }
+            _ => united.push(own),
+        }
+    }
+    united
 }
 
 /// Returns their length in bytes.
