@@ -17,10 +17,12 @@ mod network_mounts;
 mod notifier;
 pub(crate) mod outbox;
 mod outputs;
+mod previews;
 mod private_descriptors;
 pub(crate) mod replay;
 mod reservations;
 mod sample;
+mod streams;
 mod view;
 
 use std::collections::HashMap;

@@ -28,7 +28,7 @@ use sys::thread::lock;
 use syscalls::GuestMemory;
 use vfs::Client;
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Caller, Isolation, SignalCount, TableId};
+use vfs::client::{Answer, Caller, Isolation, Scope, SignalCount, TableId};
 
 use crate::forwarding::client::CallLane;
 use crate::forwarding::round_trip;
@@ -154,20 +154,59 @@ impl Files {
                 .with(|client| client.name_thread(caller.table, thread.tid, name))
     }
 
-    /// Returns the descriptor whose writes a thread may defer, and whether it has deferred a write or a close.
-    pub(crate) fn stream(&self, thread: &Thread) -> Option<(i32, bool)> {
+    /// Returns the terminal or pipe for which the process of `thread` has credit until the next reply.
+    pub(crate) fn stream(&self, thread: &Thread) -> Option<i32> {
         let table = thread.process.files.table();
         self.delegations.with(|client| client.stream(table))
     }
 
-    /// Waits until home has made the thread's deferred writes to a pipe or a terminal, and ends the rights that a reply would.
+    /// Whether home may have yet to make a deferred write of that process to a pipe or a terminal, or a deferred close.
+    pub(crate) fn has_unconfirmed(&self, thread: &Thread) -> bool {
+        let table = thread.process.files.table();
+        self.delegations
+            .with(|client| client.has_unconfirmed(table))
+    }
+
+    /// Whether its deputy has to catch up before anybody learns that the process has ended.
+    pub(crate) fn has_legacy(&self, thread: &Thread) -> bool {
+        let table = thread.process.files.table();
+        self.delegations.with(|client| client.has_legacy(table))
+    }
+
+    /// Logs the unconfirmed calls, for the deputy of a `thread` that has ended.
+    pub(crate) fn log_unconfirmed(&self, thread: &Thread) {
+        if self.has_unconfirmed(thread) {
+            let table = thread.process.files.table();
+            self.delegations
+                .with(|client| client.sync(table, Scope::Process));
+        }
+    }
+
+    /// Waits until home has made the unconfirmed calls, and ends the rights that a reply would.
     pub(crate) fn end_transient(&self, thread: &Thread) {
         let table = thread.process.files.table();
-        match self.stream(thread) {
+        match self.has_unconfirmed(thread) {
             // The thread's next call reports a lost connection.
-            Some((_, true)) => drop(lock(&thread.link).as_mut().map(CallLane::barrier)),
-            _ => self.delegations.with(|client| client.end_transient(table)),
+            true => drop(lock(&thread.link).as_mut().map(CallLane::barrier)),
+            false => self.delegations.with(|client| client.end_transient(table)),
         }
+    }
+
+    /// Records that the process of `thread` can learn from other guests without home, from now on.
+    pub(crate) fn connect_to_guests(&self, thread: &Thread) {
+        let table = thread.process.files.table();
+        self.delegations
+            .with(|client| client.connect_to_guests(table));
+    }
+
+    /// Prepares for `thread` to read or write its pipe `fd` by a shortcut.
+    pub(crate) fn before_shortcut(&self, thread: &Thread, fd: i32) {
+        let table = thread.process.files.table();
+        self.delegations.with(|client| {
+            client.connect_to_guests(table);
+            client.end_pipe_credit(table, fd);
+        });
+        self.end_transient(thread);
     }
 
     /// Prepares for `thread` to read or write the memory of `other`, as process_vm_readv(2) does. From then on either process can tell
@@ -184,7 +223,7 @@ impl Files {
             }
         }
         self.end_transient(thread);
-        if self.stream(other).is_some() {
+        if self.stream(other).is_some() || self.has_unconfirmed(other) {
             self.catch_up_all();
             let table = other.process.files.table();
             self.delegations.with(|client| client.end_transient(table));

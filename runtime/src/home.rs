@@ -1,5 +1,7 @@
 //! The connection to the home proxy: the control lane, and lanes that are opened to it.
 
+mod ahead;
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +19,8 @@ use reasons::Reason;
 use sys::thread::lock;
 
 use crate::files::delegations::Delegations;
+use crate::forwarding::round_trip;
+use ahead::Ahead;
 
 /// How long opening a lane is retried: until home counts as lost if it cannot be reached, but
 /// less than home waits for a lane with pages.
@@ -33,6 +37,7 @@ const DIRECT_MARGIN: Duration = Duration::from_millis(5);
 /// The home proxy, as this host reaches it.
 pub(crate) struct Home {
     ways: Arc<Ways>,
+    ahead: Arc<Ahead<Lane>>,
     control: Mutex<Sender>,
     /// Each message follows what is in their log.
     delegations: Arc<Delegations>,
@@ -52,6 +57,8 @@ pub(crate) struct Ways {
     hosting: Option<Hosting>,
     /// The way that was open last.
     is_direct: AtomicBool,
+    /// The direct way has failed even with [`DIRECT_WITHIN`], since it was last open.
+    is_direct_closed: AtomicBool,
     secret: Secret,
 }
 
@@ -84,6 +91,7 @@ impl Ways {
             hosting: setup.hosting.clone(),
             by_daemon,
             is_direct: true.into(),
+            is_direct_closed: false.into(),
             secret: Secret::from_hex(&setup.secret).context("the setup's secret")?,
         })
     }
@@ -124,7 +132,25 @@ impl Ways {
     /// Opens a lane that lasts: on the way to another machine a connection can be lost though home is
     /// not.
     fn lane(self: &Arc<Self>) -> Result<Lane, LaneError> {
-        let lane = self.open()?;
+        self.lasting(self.open()?)
+    }
+
+    /// The same for a lane that nobody waits for. It gives the direct way a second chance: one slow connect does not prove a firewall.
+    fn lane_ahead(self: &Arc<Self>) -> Result<Lane, LaneError> {
+        let home = self.at(self.port);
+        if !self.is_direct.load(Ordering::SeqCst)
+            && !home.ip().is_unspecified()
+            && !self.is_direct_closed.swap(true, Ordering::SeqCst)
+            && let Ok(lane) = Lane::connect_saying(&[], home, DIRECT_WITHIN, &self.secret)
+        {
+            self.is_direct.store(true, Ordering::SeqCst);
+            self.is_direct_closed.store(false, Ordering::SeqCst);
+            return self.lasting(lane);
+        }
+        self.lane()
+    }
+
+    fn lasting(self: &Arc<Self>, lane: Lane) -> Result<Lane, LaneError> {
         if lane.is_loopback() {
             return Ok(lane);
         }
@@ -205,8 +231,10 @@ impl Home {
         let (sender, receiver) =
             lane.with_context(|| format!("connect to the home proxy at {ways}"))?;
         receiver.limit_silence().context("watch the home proxy")?;
+        round_trip::measure(sender.stream());
         let home = Home {
             ways,
+            ahead: Ahead::new(),
             control: Mutex::new(sender),
             delegations: Arc::clone(delegations),
             has_queued: false.into(),
@@ -261,7 +289,15 @@ impl Home {
 
     /// Opens a lane that is bound to no thread.
     pub(crate) fn lane(&self) -> Result<Lane, LaneError> {
-        self.ways
-            .lane_patiently(|| self.is_lost.load(Ordering::SeqCst))
+        let ways = Arc::clone(&self.ways);
+        let open_ahead = move || ways.lane_ahead().ok();
+        let ready = round_trip::is_long().then(|| self.ahead.take(open_ahead));
+        let is_lost = || self.is_lost.load(Ordering::SeqCst);
+        let open = || self.ahead.in_turn(|| self.ways.lane_patiently(is_lost));
+        let mut lane = ready.flatten().map_or_else(open, Ok)?;
+        if let Some(round_trip) = round_trip::TUNNEL.get() {
+            lane.mind_tunnel(*round_trip);
+        }
+        Ok(lane)
     }
 }

@@ -1,5 +1,5 @@
 """Habits of compilers, runtimes and test runners. Each function checks its results; the test counts its round trips."""
-import contextlib, ctypes, fcntl, mmap, os, select, sys, tempfile, threading
+import contextlib, ctypes, fcntl, mmap, os, select, subprocess, sys, tempfile, threading, time, zlib
 
 TIMES = 200
 
@@ -15,7 +15,7 @@ def in_child(work):
     assert os.wait()[1] == 0
 
 
-def capture(before=nothing):
+def capture(before=nothing, between=lambda: os.umask(0o22)):
     """As pytest does around each test. One call in each round is for home."""
     saved, file = os.dup(1), tempfile.TemporaryFile(buffering=0)
     before()
@@ -29,11 +29,139 @@ def capture(before=nothing):
         assert os.fstat(file.fileno()).st_size == len(text) and file.read() == text
         file.seek(0)
         file.truncate()
-        os.umask(0o22)
+        between()
 
 
 def capture_after_fork():
     capture(lambda: in_child(nothing))
+
+
+def capture_alone():
+    """Nothing else is for home. The times of the empty file still advance, and a child sees the same ones."""
+    capture(between=nothing)
+    file = tempfile.TemporaryFile()
+    times = lambda: (os.fstat(file.fileno()).st_mtime_ns, os.fstat(file.fileno()).st_ctime_ns)
+    file.truncate()
+    first = times()
+    time.sleep(0.6)
+    file.truncate()
+    file.truncate()
+    last = times()
+    assert first[0] < last[0] and first[1] < last[1]
+    in_child(lambda: os._exit(times() != last))
+
+
+def at_home(script, **streams):
+    """Starts a Python program, and returns when it runs on the home node."""
+    script = f"import os, sys; os.system(f'migrate {{os.getpid()}} n1'); os.write(1, b'.')\n{script}"
+    child = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, bufsize=0, **streams)
+    assert child.stdout.read(1) == b"."
+    return child
+
+
+def in_thread(work):
+    thread = threading.Thread(target=work)
+    thread.start()
+    return thread
+
+
+def reports():
+    """As a worker of pytest does: one thread waits for orders, the other writes small reports. Then their reader ends."""
+    size, found = 5 * TIMES * 200, []
+    reader = at_home(f"import zlib; print(zlib.crc32(sys.stdin.buffer.read({size})))", stdin=subprocess.PIPE)
+    receiver = in_thread(lambda: found.append(int(reader.stdout.readline())))
+    all_reports = [b"%199d\n" % count for count in range(5 * TIMES)]
+    for report in all_reports:
+        assert reader.stdin.write(report) == 200
+    receiver.join()
+    assert found == [zlib.crc32(b"".join(all_reports))] and reader.wait() == 0
+    with contextlib.suppress(BrokenPipeError):
+        reader.stdin.write(b"late")
+        sys.exit("a write has succeeded after the end of its reader")
+
+
+def full_pipe():
+    """Only the thread that fills a pipe waits, and the other one finds in it all that has been written."""
+    (near, far), returned = os.pipe(), [0]
+
+    def fill():
+        for count in range(TIMES):
+            returned[0] += os.write(far, b"%1000d" % count)
+
+    writer, content = in_thread(fill), b""
+    while returned[0] < 50_000:
+        time.sleep(0.01)
+    time.sleep(0.2)
+    assert returned[0] <= fcntl.fcntl(far, fcntl.F_GETPIPE_SZ) == 1 << 16
+    while len(content) < 1000 * TIMES:
+        known = returned[0]
+        content += os.read(near, 1 << 20)
+        assert len(content) >= known
+    writer.join()
+    assert content == b"".join(b"%1000d" % count for count in range(TIMES))
+
+
+def closes():
+    """As a compiler does with many outputs. Each can be executed at once."""
+    for count in range(TIMES):
+        with open(os.open(f"{count}.sh", os.O_WRONLY | os.O_CREAT, 0o700), "wb", buffering=0) as file:
+            file.write(b"#!/bin/sh\nexit %d" % count)
+    assert subprocess.run(f"./{count}.sh").returncode == count
+
+
+def close_of_ended_thread():
+    """A thread closes a file and ends, while the only other one waits at home for a watcher to notice."""
+    os.makedirs("watched", exist_ok=True)
+    watcher = at_home("""import ctypes; libc = ctypes.CDLL(None); events = libc.inotify_init()
+libc.inotify_add_watch(events, b'watched', 8)
+while os.write(1, b'.'): os.read(events, 999)""")
+    assert watcher.stdout.read(1) == b"."
+
+    def write():
+        time.sleep(0.1)
+        with open("watched/file", "w") as file:
+            file.write("x")
+
+    for _ in range(4):
+        in_thread(write)
+        assert watcher.stdout.read(1) == b"."
+    watcher.kill()
+    watcher.wait()
+
+
+def fresh_directories():
+    """As a compiler does with its temporary ones. What is made after the open is listed, too."""
+    top = tempfile.mkdtemp(dir=".")
+    for count in range(TIMES // 4):
+        os.mkdir(f"{top}/{count}")
+        assert sorted(map(int, os.listdir(top))) == list(range(count + 1))
+    fd = os.open(top, os.O_RDONLY)
+    os.mkdir(f"{top}/late")
+    assert "late" in os.listdir(fd)
+
+
+def own_mappings():
+    """As each program in Rust does when it starts. After a seek the text is new."""
+    read = lambda fd: b"".join(iter(lambda: os.read(fd, 256), b""))
+    for _ in range(TIMES // 10):
+        fd = os.open("/proc/self/maps", os.O_RDONLY)
+        assert read(fd).count(b"[stack]\n") == 1
+        os.close(fd)
+    fd = os.open("/proc/self/maps", os.O_RDONLY)
+    os.read(fd, 256)
+    with open("/etc/passwd") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ):
+        os.lseek(fd, 0, os.SEEK_SET)
+        assert b"/etc/passwd" in read(fd)
+
+
+def standard_streams():
+    """As each program in Go does after it has started a thread."""
+    for count in range(TIMES // 4):
+        in_thread(nothing).join()
+        assert [os.get_blocking(fd) for fd in range(3)] == [True] * 3
+    os.set_blocking(0, False)
+    assert not os.get_blocking(0)
+    os.set_blocking(0, True)
 
 
 def duplicate():

@@ -3,7 +3,9 @@
 use std::fs;
 
 use homenode_tests::{Case, Way, check};
+use testbed::cable::Shape;
 use testbed::cluster::Cluster;
+use testbed::rack::Rack;
 
 const MIB: u64 = 1 << 20;
 
@@ -39,35 +41,103 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
     }
 }
 
-#[test]
-fn what_only_a_process_can_observe_takes_no_round_trip() {
-    let cluster = Cluster::of(2, "");
+/// Each habit, with the most round trips that it may take.
+const HABITS: [(&str, u64); 15] = [
+    ("capture", 260),
+    ("capture_after_fork", 500),
+    ("duplicate", 30),
+    ("duplicate_locked", 60),
+    ("poll", 90),
+    ("threads", 260),
+    ("outputs", 120),
+    ("changed_output", 120),
+    ("reports", 1),
+    ("full_pipe", 1),
+    ("closes", 1),
+    ("close_of_ended_thread", 1),
+    ("fresh_directories", 1),
+    ("own_mappings", 1),
+    ("standard_streams", 1),
+];
+/// Those that gain only where a round trip takes long.
+const FAR_HABITS: [(&str, u64); 1] = [("capture_alone", 1)];
+
+fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a str, u64)>) {
     fs::write(
         cluster.directory().join("habits.py"),
         include_str!("../programs/habits.py"),
     )
     .expect("a file");
+    let mut over = Vec::new();
     // The imports are made at home: their round trips depend on a race with the prefetch.
-    for (habit, round_trips) in [
-        ("capture", 260),
-        ("capture_after_fork", 500),
-        ("duplicate", 30),
-        ("duplicate_locked", 60),
-        ("poll", 90),
-        ("threads", 260),
-        ("outputs", 120),
-        ("changed_output", 120),
-    ] {
+    for (habit, round_trips) in habits {
         let cost = cost(
-            &cluster,
+            cluster,
             &format!("--lock /usr/bin/python3 ../habits.py {habit}"),
         );
         eprintln!("{habit}: {cost:?}");
-        assert!(
-            (1..=round_trips).contains(&cost.round_trips) && cost.bytes_from_home < 10 * MIB,
-            "{habit}: {cost:?}"
-        );
+        if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 10 * MIB {
+            over.push(format!("{habit}: {cost:?}"));
+        }
     }
+    assert_eq!(over, Vec::<String>::new());
+}
+
+#[test]
+fn what_only_a_process_can_observe_takes_no_round_trip() {
+    check_habits(&Cluster::of(2, ""), &HABITS);
+}
+
+#[test]
+fn the_same_holds_with_a_delay() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: a cable needs root, to make network namespaces");
+    }
+    let pair = Rack::pair(Shape::new(5.0, 1000.0)).expect("two nodes");
+    check_habits(&pair.cluster, HABITS.iter().chain(&FAR_HABITS));
+}
+
+/// The shell keeps the file open while it waits, and goes on where the guest has stopped.
+#[test]
+fn redirected_input_is_read_ahead() {
+    let cluster = Cluster::of(2, "");
+    in_work(&cluster, "head -c 8M /dev/urandom > input");
+    let reads = "mosexec --report --on n2 --lock dd bs=4k count=1500 of=head status=none 2> report";
+    for script in [
+        format!("bash -c '{reads} < input; tail -c +6144001 input > tail'"),
+        format!("sh -c '{{ {reads}; cat > tail; }} < input'"),
+    ] {
+        let counted =
+            format!("{script}; cat head tail | cmp - input; sed -n 's/.*round trips: //p' report");
+        let round_trips: u64 = in_work(&cluster, &counted).trim().parse().expect("a count");
+        assert!(round_trips < 100, "{round_trips} for {script}");
+    }
+    let shared = format!(
+        "sh -c '{{ {reads} <&3 & cat > tail; wait; }} < input 3<&0'; cat head tail | wc -c"
+    );
+    assert_eq!(in_work(&cluster, &shared).trim(), (8 * MIB).to_string());
+}
+
+/// Headers in a container's volume, and those of an owner outside a rootless container.
+#[test]
+fn headers_of_any_mount_and_owner_are_cached() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: files of another owner need root");
+    }
+    let script = r##"umask 022; mkdir sdk mounted; for n in $(seq 200); do echo "int a$n;" > sdk/$n.h; echo "#include <$n.h>"; done > a.c
+        count='mosexec --report --embedded 2 --on 2 gcc -I mounted -fsyntax-only a.c 2>&1 | sed -n "s/.*round trips: //p"'
+        sleep 1.1; unshare --mount sh -ec "mount --bind sdk mounted; $count"
+        chown -R 4000 sdk; sleep 1.1; unshare --mount --map-root-user sh -ec "mount --bind sdk mounted; $count""##;
+    let counts = in_work(&Cluster::of(1, ""), script);
+    let counts = Vec::from_iter(
+        counts
+            .lines()
+            .map(|count| count.parse::<u64>().expect("a count")),
+    );
+    assert!(
+        counts.len() == 2 && counts.iter().all(|count| *count < 170),
+        "{counts:?}"
+    );
 }
 
 #[test]

@@ -40,6 +40,26 @@ fn a_failed_write_that_no_call_reports_fails_the_process() {
     );
 }
 
+/// The close of a process's second file returns before home has tried its writes.
+#[test]
+fn a_file_whose_close_has_hidden_a_failed_write_replaces_no_other() {
+    let script = "import os
+for name in ('sound', 'new'):
+    fd = os.open(name, os.O_WRONLY | os.O_CREAT); os.write(fd, b'a')
+    try: os.close(fd)
+    except OSError as error: print(error.errno); os._exit(74)
+try: os.rename('new', 'sound')
+except OSError as error: print(error.errno)
+assert open('sound').read() == 'a'";
+    let case = Case::script("python3", script).env("PYTHONUNBUFFERED", "1");
+    let (outcome, said) = run(&case.env("HOMENODE_FAULT", "later-write-back"));
+    assert_eq!(
+        (outcome.status, outcome.stdout),
+        (Status::Exited(74), b"5\n".to_vec()),
+        "{said}"
+    );
+}
+
 /// Ways in which a process gets from one mechanism to the next, after its write has failed.
 const HANDOVERS: [&str; 5] = [
     "move(1)",

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use nix::sys::signal::{Signal, raise};
 
@@ -94,6 +94,8 @@ pub const POINTS: &[&str] = &[
     //
     // A write that has returned already: a later call fails, or the process.
     "write-back",
+    // The same for all such writes but the first.
+    "later-write-back",
     //
     // The Landlock that `--confine` needs: it is refused. That of Unix sockets with a path: a job gets only pairs.
     "landlock",
@@ -137,6 +139,18 @@ pub fn point(name: &'static str) -> io::Result<()> {
         return Err(io::Error::other(format!("the fault \"{name}\" was wanted")));
     }
     Ok(())
+}
+
+/// As [`point`], but the first pass succeeds. A process has only one such point.
+///
+/// # Errors
+/// As [`point`].
+pub fn point_after_first(name: &'static str) -> io::Result<()> {
+    static IS_PASSED: AtomicBool = AtomicBool::new(false);
+    point(name).or_else(|error| match IS_PASSED.swap(true, Relaxed) {
+        true => Err(error),
+        false => Ok(()),
+    })
 }
 
 /// Kills this process if that is wanted here and now.

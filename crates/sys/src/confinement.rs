@@ -195,7 +195,7 @@ fn lacks_settings() -> bool {
 }
 
 /// Ids of users in this user namespace: the first inside, the first outside, and how many; user_namespaces(7).
-fn users() -> Vec<[u32; 3]> {
+pub fn users() -> Vec<[u32; 3]> {
     let map = crate::proc_text::read("/proc/self/uid_map").unwrap_or_default();
     let numbers = |line: &str| {
         let numbers = line.split_whitespace().map(|number| number.parse().ok());

@@ -9,6 +9,13 @@ pub const EXT: u64 = 0xef53;
 pub const TMPFS: u64 = 0x0102_1994;
 /// overlayfs.
 pub const OVERLAYFS: u64 = 0x794c_7630;
+/// procfs, sysfs, and both versions of cgroups.
+const GENERATED: [u64; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
+
+/// Whether the kernel makes up the content of files on this `kind` of file system when they are read.
+pub fn is_generated(kind: u64) -> bool {
+    GENERATED.contains(&kind)
+}
 
 /// The file systems that only this kernel changes, so that leases and inotify report every change; each with its name in
 /// proc_pid_mountinfo(5). Except on tmpfs and overlayfs, the digests of files also rely on their times of change.

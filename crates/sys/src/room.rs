@@ -29,14 +29,21 @@ pub fn of(file: &File) -> io::Result<usize> {
         return Ok(0);
     }
     let kind = file.metadata()?.file_type();
-    // The kernel's buffers may be half empty.
     Ok(if kind.is_fifo() {
-        (fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?)
+        in_pipe(file)?
     } else if tcgetattr(file).is_ok_and(|modes| !modes.local_flags.contains(LocalFlags::TOSTOP)) {
         TERMINAL_BYTES
     } else {
         0
     })
+}
+
+/// Returns how many more bytes a pipe surely takes, whose buffers may be half empty.
+///
+/// # Errors
+/// It is no pipe.
+pub fn in_pipe(file: &File) -> io::Result<usize> {
+    Ok((fcntl(file, FcntlArg::F_GETPIPE_SZ)? as usize / 4).saturating_sub(unread(file)?))
 }
 
 /// Returns how many bytes are in a pipe.

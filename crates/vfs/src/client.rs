@@ -6,11 +6,13 @@ mod dentries;
 mod descriptors;
 mod duplicates;
 mod fd_table;
+mod fences;
 mod forwarded;
 mod log;
 mod lookups;
 mod observations;
 mod polls;
+mod previews;
 mod readahead;
 mod reads;
 mod sample;
@@ -23,7 +25,7 @@ use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
 
-use crate::call::Call;
+use crate::call::{Call, Command};
 use crate::messages::{
     Ask, DATA_MAX, Delegation, DelegationId, DeputyCall, Digest, Granted, Op, Update,
 };
@@ -31,6 +33,7 @@ pub use blocks::Piece;
 pub use caller::{Caller, Isolation, NewsCount, SignalCount};
 use dentries::Dentries;
 use fd_table::FdTable;
+pub use fences::{Fence, Scope};
 pub use forwarded::{Forwarded, Ticket};
 use log::Log;
 
@@ -176,10 +179,12 @@ impl Client {
         (table.program, table.seen, table.view) = (program, granted.seen, granted.view);
         table.set_descriptors(granted.descriptors);
         table.set_sample(caller, granted.sample);
+        table.note_isolation(caller);
         table.id
     }
 
     fn add_table(&mut self, pid: i32) -> &mut FdTable {
+        self.shared.log.know_all(pid);
         self.last_table += 1;
         self.tables
             .entry(self.last_table)
@@ -190,10 +195,11 @@ impl Client {
     /// have changed those meanwhile, unless it `is_alone`.
     pub fn fork(&mut self, parent: TableId, pid: i32, is_alone: bool) -> TableId {
         let child = self.add_table(pid).id;
-        if let [Some(parent), Some(child)] = self.tables.get_disjoint_mut([&parent, &child])
-            && is_alone
-        {
-            child.inherit(parent);
+        if let [Some(parent), Some(child)] = self.tables.get_disjoint_mut([&parent, &child]) {
+            child.hears_guests = parent.hears_guests;
+            if is_alone {
+                child.inherit(parent);
+            }
         }
         child
     }
@@ -221,6 +227,13 @@ impl Client {
         };
         let shared = &mut self.shared;
         table.note_signals(caller);
+        if let Call::Read { fd, .. } | Call::Descriptor(fd, Command::Seek { .. }) = *call
+            && caller.isolation.if_alone().is_none()
+            && table.file(fd).is_some_and(|file| file.is_offset_lent)
+        {
+            // When a process with threads ends, none of its lanes may be free to tell home the offset.
+            return Err(Ask::default());
+        }
         if table.is_stale(shared, caller, call) {
             table.stamp(shared, caller);
             return Err(Ask::default());
@@ -291,6 +304,7 @@ impl Client {
     /// Ends all write credit.
     pub fn revoke_credit(&mut self) {
         for table in self.tables.values_mut() {
+            table.has_closed_output = false;
             table.return_files(&mut self.shared, |file| file.credit.is_some());
         }
     }
@@ -337,25 +351,6 @@ impl Client {
         table.pending.push(DeputyCall::Name { tid, name });
         table.touch(&mut self.shared);
         true
-    }
-
-    /// Ends the rights that last until the next reply to a process. Its deputy has made all deferred writes.
-    pub fn end_transient(&mut self, table: TableId) {
-        if let Some(table) = self.tables.get_mut(&table) {
-            (table.stream, table.sample) = (None, None);
-            table.replies += 1;
-        }
-    }
-
-    /// Logs the changes of a table. Returns the number of the last entry of the log: the caller has the deputy catch up
-    /// to that.
-    pub fn sync(&mut self, table: TableId) -> u64 {
-        if let Some(table) = self.tables.get_mut(&table) {
-            table.log_changes(&mut self.shared.log);
-            table.is_behind = false;
-            self.shared.dirty.remove(&table.id);
-        }
-        self.shared.log.last()
     }
 
     /// Returns the tables whose deputies lag behind, to be [synchronised](Client::sync) when no request does that.

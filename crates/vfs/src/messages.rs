@@ -17,8 +17,7 @@ pub const KEPT_MAX: u64 = 64 << 20;
 pub const WRITTEN_MAX: u64 = 16 << 20;
 /// Most bytes that a host requests before it has received them, for one file.
 pub const WINDOW_MAX: u64 = 32 << 20;
-/// Longest write to a pipe or a terminal that is deferred, and most such bytes in one [`DeputyCall::Write`]: they reach
-/// a pipe whole, pipe(7).
+/// Most bytes in one [`DeputyCall::Write`]: they reach a pipe whole, pipe(7).
 pub const PIPE_BUF: usize = 4096;
 
 /// Number of a delegation, unique within a job.
@@ -170,7 +169,7 @@ pub enum Op {
     },
     /// The host does not use this delegation any more.
     Forget(DelegationId),
-    /// A write to a regular file: at `offset`, or at the descriptor's.
+    /// A write to a regular file or a [pipe](Opened::Pipe): at `offset`, or at the descriptor's.
     Write {
         pid: i32,
         fd: i32,
@@ -224,6 +223,8 @@ pub enum DeputyCall {
     Name { tid: i32, name: [u8; 16] },
     /// Closes a descriptor.
     Close(i32),
+    /// Closes a file that the guest has written, and whose content the host has.
+    CloseOutput(i32),
     /// Sets the offset.
     Seek { fd: i32, offset: u64 },
     /// Sets `FD_CLOEXEC`.
@@ -251,7 +252,7 @@ pub struct Ask {
     pub sample: bool,
     /// An [`OpenFile`].
     pub file: Option<AskFile>,
-    /// A sample of the thread that the call makes.
+    /// The same, also about the thread that the call makes.
     pub newborn: bool,
     /// The attributes of the files behind these descriptors.
     pub attrs: [Option<i32>; 2],
@@ -272,12 +273,23 @@ pub struct AskFile {
     pub only_idle: bool,
     /// Write credit in bytes, if it is a regular file.
     pub credit: u64,
-    /// Whether credit is wanted if it is a pipe or a terminal.
+    /// Whether [`Opened::Stream`] is wanted if it is a pipe or a terminal.
     pub streams: bool,
+    /// Whether [`Opened::Pipe`] is wanted if it is a pipe, and what is known of its writers.
+    pub writers: Option<Writers>,
     /// Its `FD_CLOEXEC`, if the call sets that.
     pub cloexec: Option<bool>,
     /// Only the right to close it is wanted, without its file and content.
     pub only_close: bool,
+}
+
+/// What a host knows of the descriptors by which a pipe can be written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Writers {
+    /// Nothing: home is to search for them.
+    Unknown,
+    /// Home has found only this one, which has been neither duplicated nor shared since.
+    OnlyThis,
 }
 
 impl AskFile {
@@ -317,6 +329,8 @@ pub enum Probe {
     System,
     /// `TCGETS` for this standard stream.
     Terminal(i32),
+    /// `F_GETFL` for this standard stream.
+    Flags(i32),
     /// sched_getaffinity(2) for this thread.
     Affinity(i32),
     /// The same into one word, which fails on a machine with more processors.
@@ -369,26 +383,47 @@ pub enum Locks {
 }
 
 /// The rights of a host over an open file description.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenFile {
     /// Its status flags: `F_GETFL` of fcntl(2).
     pub flags: i32,
     /// Its file, if that is delegated. One that is open for writing is empty, and nobody else has it open.
     pub inode: Option<DelegationId>,
-    /// Its offset, if no other descriptor shares that.
+    /// Its offset, if no other process can use that meanwhile.
     pub offset: Option<u64>,
+    /// Other processes wait for the end of this one, and may then go on from that offset.
+    pub is_offset_lent: bool,
     /// Bytes that may be written without home.
     pub credit: u64,
     /// What it is.
     pub kind: Opened,
+    /// What it shows now, if that cannot be delegated.
+    pub preview: Option<Preview>,
+}
+
+/// Most bytes of a [`Preview`].
+pub const PREVIEW_MAX: usize = 32 << 10;
+
+/// The content of an open file that is not watched.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Preview {
+    /// Of a directory that has changed lately. It holds as long as a sample of [`Probe`]s.
+    Directory(Box<Attrs>, Listing),
+    /// Of a [generated](Opened::Generated) file. Its first read has fixed this text for all reads that follow without a seek.
+    Text(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// The type of an [`OpenFile`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opened {
     /// A regular file or a directory.
+    #[default]
     File,
-    /// A pipe or a terminal, whose credit expires.
+    /// A file of `/proc` or `/sys` that is open for reading.
+    Generated,
+    /// A pipe that nobody else can write, so its room is certain. Its [`inode`](OpenFile::inode) is recalled with its last reader.
+    Pipe,
+    /// A terminal or any other pipe, whose credit expires.
     Stream,
     /// See [`Kind::Idle`].
     Idle,

@@ -75,6 +75,9 @@ pub(super) struct Session {
     unacknowledged: usize,
     is_ack_due: bool,
     is_ping_due: bool,
+    is_probe_due: bool,
+    /// The time of the last ping that no data were queued before, and `received` then.
+    clear_ping: Option<(Duration, u64)>,
     pong: Option<Duration>,
     flows: HashMap<StreamId, Flow>,
     pub(super) window: Window,
@@ -156,6 +159,11 @@ impl Session {
         }
         if std::mem::take(&mut self.is_ping_due) {
             put(&Packet::Ping(now), out);
+            if std::mem::take(&mut self.is_probe_due)
+                || self.window.is_clear(self.kept.kept_bytes())
+            {
+                self.clear_ping = Some((now, self.received));
+            }
         }
         let delivered = self.kept.start();
         for (packet, kept) in self.kept.rest() {
@@ -192,7 +200,13 @@ impl Session {
         );
         match packet {
             Packet::Ping(theirs) => self.pong = Some(theirs),
-            Packet::Pong(ours) => self.window.add_round_trip(now.saturating_sub(ours)),
+            Packet::Pong(ours) => {
+                let is_clear = self.clear_ping.is_some_and(|(sent, received)| {
+                    sent == ours && self.received - received <= EXEMPT_BYTES as u64
+                });
+                self.window
+                    .add_round_trip(now.saturating_sub(ours), is_clear);
+            }
             Packet::Ack(place) => self.acknowledge(place, now)?,
             Packet::Frame(place, _) if place < self.received => {}
             Packet::Frame(place, frame) => {
@@ -225,6 +239,8 @@ impl Session {
         if let Some((then, delivered)) = last {
             self.window
                 .add_delivery(self.kept.start() - delivered, now.saturating_sub(then), now);
+            self.is_probe_due |= self.window.takes_probe(self.kept.kept_bytes(), now);
+            self.is_ping_due |= self.is_probe_due;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use nix::fcntl::{FcntlArg, fcntl};
 use sys::limits::{self, RLIMIT_FSIZE, UNLIMITED};
 use sys::pidfd;
+use sys::thread::lock;
 use sys::window::Mailbox;
 use vfs::attrs::Attrs;
 use vfs::messages::{
@@ -21,9 +22,10 @@ use vfs::messages::{
 use super::files::{Length, attrs_at, attrs_of};
 use super::idle::Readiness;
 use super::outputs::Output;
+use super::private_descriptors::Others;
 use super::reservations::{Credit, credit_max};
-use super::{sample, view};
-use crate::files::file_systems::is_local_at;
+use super::{previews, sample, streams, view};
+use crate::files::file_systems;
 use crate::job::Job;
 use crate::process::deputy::{Delegable, Deputy, DeputyThread};
 
@@ -36,8 +38,6 @@ const SMALL_BYTES: u64 = 4096;
 const ELF_BYTES: usize = 4096;
 /// Fewest unread bytes that are worth a search of all processes for other users of an offset.
 const SEARCHED_BYTES_MIN: u64 = 256 << 10;
-/// Most credit for a pipe or a terminal: that fits into the buffers of a connection.
-const STREAM_CREDIT_MAX: usize = 16 << 10;
 /// Flags with which only home may read or write.
 const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASYNC;
 
@@ -76,9 +76,8 @@ pub(crate) fn grant(
         file: ask.file.and_then(file),
         attrs: ask.attrs.into_iter().map_while(attrs).collect(),
         sample: match i32::try_from(result) {
-            _ if ask.newborn && is_wide => Vec::new(),
-            Ok(tid @ 1..) if ask.newborn => sample::of_thread(thread, mailbox, tid),
-            _ if ask.sample => sample::of_process(thread, mailbox, is_wide),
+            Ok(tid @ 1..) if ask.newborn => sample::take(thread, mailbox, Some(tid), is_wide),
+            _ if ask.sample => sample::take(thread, mailbox, None, is_wide),
             _ => Vec::new(),
         },
         seen: deputy.host.outbox.last(),
@@ -93,16 +92,14 @@ fn idle(job: &Job, deputy: &Deputy, fd: i32) -> Option<OpenFile> {
         server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
     })?;
     Some(OpenFile {
-        flags: 0,
         inode: Some(id),
-        offset: None,
-        credit: 0,
         kind: Opened::Idle,
+        ..OpenFile::default()
     })
 }
 
 /// Delegates the file that a guest has just written and closed as `fd`, if that will probably be read.
-fn offer_output(job: &Job, deputy: &Deputy, fd: i32) {
+pub(super) fn offer_output(job: &Job, deputy: &Deputy, fd: i32) {
     let host = &deputy.host;
     if job.setup.path_cache && host.may_resolve.load(SeqCst) {
         job.delegations.grant(host, |server| {
@@ -120,21 +117,25 @@ fn path_of(file: &File) -> Option<std::path::PathBuf> {
 fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<OpenFile> {
     // By its name first: closing a copy would flush a file on a network file system, and consume its error.
     let link = format!("/proc/{}/fd/{fd}", deputy.pid);
-    let is_local = is_local_at(link.as_ref());
+    let system = file_systems::kind_at(link.as_ref())?;
+    // The link has the mode of the descriptor.
+    let only_reads = || fs::symlink_metadata(&link).is_ok_and(|meta| meta.permissions().readonly());
+    if sys::file_systems::is_generated(system) {
+        return (asked.is_private && only_reads()).then(|| previews::generated(deputy, fd))?;
+    }
     let is_stream = || {
         fs::metadata(&link)
             .is_ok_and(|meta| meta.file_type().is_fifo() || meta.file_type().is_char_device())
     };
     let reads_network = || {
-        // The link has the mode of the descriptor.
-        fs::symlink_metadata(&link)
-            .ok()
-            .filter(|meta| meta.permissions().readonly())?;
+        only_reads().then_some(())?;
         let mount = attrs_at(&CString::new(link.as_str()).ok()?)?.mount();
-        let files = &mut sys::thread::lock(&job.delegations.state).server.files;
+        let files = &mut lock(&job.delegations.state).server.files;
         files.mounts.get(mount)?.term
     };
-    (is_local || asked.streams && is_stream() || reads_network().is_some()).then_some(())?;
+    let is_local = sys::file_systems::is_local(system);
+    let may_be_stream = asked.streams || asked.writers.is_some();
+    (is_local || may_be_stream && is_stream() || reads_network().is_some()).then_some(())?;
     let mut theirs = File::from(pidfd::getfd(deputy.pidfd.as_fd(), fd).ok()?);
     let flags = fcntl(&theirs, FcntlArg::F_GETFL)
         .ok()
@@ -144,19 +145,11 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
     let writes = matches!(flags & libc::O_ACCMODE, libc::O_WRONLY | libc::O_RDWR);
     let mut file = OpenFile {
         flags,
-        inode: None,
-        offset: None,
-        credit: 0,
-        kind: Opened::File,
+        ..OpenFile::default()
     };
     match attrs.kind() {
-        libc::S_IFIFO | libc::S_IFCHR if asked.streams && writes && !job.setup.survive => {
-            let room = sys::room::of(&theirs).ok().filter(|room| *room > 0)?;
-            return Some(OpenFile {
-                credit: room.min(STREAM_CREDIT_MAX) as u64,
-                kind: Opened::Stream,
-                ..file
-            });
+        libc::S_IFIFO | libc::S_IFCHR if writes && !job.setup.survive => {
+            return streams::grant(job, deputy, (fd, &theirs), file, asked);
         }
         libc::S_IFREG | libc::S_IFDIR => {}
         _ => return None,
@@ -166,13 +159,23 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         true => attrs.size().saturating_sub(offset) >= SEARCHED_BYTES_MIN,
         false => asked.is_hot && attrs.links() == 0,
     };
-    let is_private = asked.is_private
-        || is_worth_a_search && job.delegations.inherited.is_private(deputy.pid, fd);
+    let others = match (asked.is_private, is_worth_a_search) {
+        (true, _) => Others::Nobody,
+        (false, true) => job.delegations.inherited.others(deputy.pid, fd),
+        (false, false) => Others::Anybody,
+    };
+    // A snapshot could not take the offset back.
+    file.is_offset_lent = others == Others::WaitingAncestors && reads && !job.setup.survive;
+    let is_private = others == Others::Nobody || file.is_offset_lent;
     file.offset = (is_private && flags & libc::O_APPEND == 0).then_some(offset);
     // What others append too could not be taken back.
     let may_defer = job.setup.write_behind && (!job.setup.survive || file.offset.is_some());
     if reads && !asked.only_close {
         file.inode = for_reading(job, deputy, &theirs, &attrs, offset);
+        if attrs.kind() == libc::S_IFDIR && is_local && asked.fd.is_none() {
+            let server = &mut lock(&job.delegations.state).server;
+            file.preview = file.inode.and_then(|id| server.preview(id, attrs));
+        }
     } else if writes && asked.credit > 0 && may_defer {
         file.credit = asked.credit.min(credit_max(&theirs, attrs.size()));
         let length = for_writing(job, deputy, fd, &theirs, &attrs, file.credit)?;
@@ -211,6 +214,7 @@ fn for_reading(
     let path = path
         .filter(|path| path.is_absolute() && job.setup.path_cache && host.may_resolve.load(SeqCst));
     let (id, ours, is_hashed, writer) = job.delegations.grant(host, |server| {
+        server.files.mounts.count_open(attrs.mount());
         let named = path
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
         let named = named

@@ -27,11 +27,7 @@ pub(super) fn wait(job: &Job, host: &Arc<Host>) {
             {
                 continue;
             }
-            let is_idle = |thread: &&Arc<DeputyThread>| {
-                !thread.is_over.load(SeqCst)
-                    && !thread.is_in_call()
-                    && thread.mailbox.try_lock().is_some()
-            };
+            let is_idle = |thread: &&Arc<DeputyThread>| replay::is_idle(thread);
             if deputy.replay().is_under_way() {
                 is_any_behind = true;
             } else if let Some(idle) = job.deputies.threads_of(deputy).iter().find(is_idle) {

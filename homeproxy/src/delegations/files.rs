@@ -12,7 +12,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use image::process_state::mapped_files::{self, Digests};
@@ -143,7 +143,14 @@ fn age(attrs: &Attrs) -> Duration {
 
 /// Whether a lease can show that nobody writes the file.
 fn is_own(attrs: &Attrs) -> bool {
-    [0, attrs.uid()].contains(&geteuid().as_raw())
+    [0, attrs.uid()].contains(&geteuid().as_raw()) && !is_unmapped(attrs)
+}
+
+/// Whether its owner is outside our user namespace, as root is for a rootless container.
+fn is_unmapped(attrs: &Attrs) -> bool {
+    static USERS: LazyLock<Vec<[u32; 3]>> = LazyLock::new(sys::confinement::users);
+    let has_owner = |&[first, _, count]: &[u32; 3]| attrs.uid().wrapping_sub(first) < count;
+    !USERS.is_empty() && !USERS.iter().any(has_owner)
 }
 
 fn c_path(canonical: &[u8]) -> Option<CString> {
@@ -294,8 +301,8 @@ impl Files {
         is_kept: impl FnOnce(&Files, &File) -> bool,
     ) -> Option<Inode> {
         let is_own = is_own(before);
-        let is_trusted =
-            before.mode() & 0o022 == 0 && (before.uid() == 0 || age(before) >= TRUSTED);
+        let is_of_system = before.uid() == 0 || is_unmapped(before);
+        let is_trusted = before.mode() & 0o022 == 0 && (is_of_system || age(before) >= TRUSTED);
         let is_overlay = self
             .mounts
             .get(before.mount())

@@ -21,6 +21,20 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
+    fn for_events(file: impl AsFd, events: EpollFlags) -> Option<Readiness> {
+        let set = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).ok()?;
+        set.add(file, EpollEvent::new(events, 0)).ok()?;
+        Some(Readiness {
+            set: set.0,
+            is_epoll: false,
+        })
+    }
+
+    /// It is ready when the pipe that `writer` writes has no reader.
+    pub(super) fn of_broken_pipe(writer: impl AsFd) -> Option<Readiness> {
+        Readiness::for_events(writer, EpollFlags::EPOLLERR)
+    }
+
     pub(super) fn of(deputy: &Deputy, fd: i32) -> Option<Readiness> {
         let pid = deputy.pid;
         let name = |fd: i32| {
@@ -32,13 +46,7 @@ impl Readiness {
         };
         let theirs = || pidfd::getfd(deputy.pidfd.as_fd(), fd).ok();
         if is_passive(fd) {
-            let set = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).ok()?;
-            set.add(theirs()?, EpollEvent::new(EpollFlags::EPOLLIN, 0))
-                .ok()?;
-            return Some(Readiness {
-                set: set.0,
-                is_epoll: false,
-            });
+            return Readiness::for_events(theirs()?, EpollFlags::EPOLLIN);
         }
         (name(fd)? == "anon_inode:[eventpoll]").then_some(())?;
         let members = FdInfo::of(pid, fd).ok()?.interests()?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use protocol::fault_injection::{point, point_after_first};
 use protocol::messages::batch;
 use protocol::{Kind, LaneError, Receiver, Sender};
 use reasons::Reason;
@@ -17,6 +18,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 use vfs::messages::{DATA_MAX, DelegationId, DeputyCall, KEPT_MAX, Op, Update};
 use vfs::path::PATH_MAX;
 
+use super::streams;
 use crate::hosts::Host;
 use crate::inbox::Order;
 use crate::job::Job;
@@ -198,19 +200,26 @@ fn read(job: &Job, host: &Host, (id, file): (DelegationId, &File), offset: u64, 
 
 /// Makes a write of a guest. After an error a [later call](crate::process::write_errors) fails, as on NFS.
 fn write(job: &Job, deputy: &Deputy, fd: i32, offset: Option<u64>, data: &[u8]) {
-    // Credit ends behind the last write in the log, unless the process is killed first.
-    let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
-        return;
-    };
     let Some(file) = file_of(job, deputy, fd) else {
         return;
     };
     deputy.traffic().add_bytes(0, data.len() as u64);
+    // Credit ends behind the last write in the log, unless the process is killed first.
+    let Some(length) = job.delegations.reservations.length((deputy.pid, fd)) else {
+        if data.len() <= streams::CREDIT_MAX
+            && streams::is_pipe(&file)
+            && let Err(error) = streams::write(&file, data)
+        {
+            fail(job, deputy, fd, &error);
+        }
+        return;
+    };
     let end = offset.map_or(0, |offset| offset.saturating_add(data.len() as u64));
     length.most.fetch_max(end, SeqCst);
     let mut done = 0;
     while done < data.len() {
-        let written = protocol::fault_injection::point("write-back").and_then(|()| match offset {
+        let fault = point("write-back").and_then(|()| point_after_first("later-write-back"));
+        let written = fault.and_then(|()| match offset {
             Some(offset) => file.write_at(&data[done..], offset.saturating_add(done as u64)),
             None => (&file).write(&data[done..]),
         });

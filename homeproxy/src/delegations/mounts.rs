@@ -15,6 +15,8 @@ use crate::files::writers;
 
 /// Longest time for which a search for writers on overlayfs is used.
 const SEARCH_TERM: Duration = Duration::from_secs(1);
+/// Files that guests open on a mount before the job may keep it busy. One that is hardly used can be unmounted at once.
+const OPENS_BEFORE_BUSY: u32 = 16;
 
 #[derive(Clone, Copy)]
 pub(super) struct Mount {
@@ -36,6 +38,8 @@ pub(super) struct Mounts {
     known: HashMap<u64, Option<Mount>>,
     /// Mounts that are busy anyway, so that files may stay open there after guests have closed them.
     busy: HashSet<u64>,
+    /// How many files guests have opened at home, by mount.
+    opens: HashMap<u64, u32>,
     servers: RefCell<FileServers>,
     /// The time of the last search for writable mappings, and the inodes that it has found.
     written: Option<(Instant, HashSet<u64>)>,
@@ -91,6 +95,7 @@ impl Mounts {
 
     pub(super) fn invalidate(&mut self) {
         self.known.clear();
+        self.opens.clear();
         self.servers.take();
     }
 
@@ -99,8 +104,14 @@ impl Mounts {
         self.busy.insert(id);
     }
 
+    /// Records that a guest has opened a file on a mount.
+    pub(super) fn count_open(&mut self, id: u64) {
+        let count = self.opens.entry(id).or_default();
+        *count = count.saturating_add(1);
+    }
+
     pub(super) fn is_busy(&self, id: u64) -> bool {
-        self.busy.contains(&id)
+        self.busy.contains(&id) || self.opens.get(&id) >= Some(&OPENS_BEFORE_BUSY)
     }
 
     /// Whether somebody may write `inode` through a mapping, though no lease shows it. The file has changed `age` ago.

@@ -1,57 +1,108 @@
-//! Finds out whether anybody shares the offset of a descriptor. A host knows that only of those which a guest has opened
-//! there, and has not passed on.
+//! Finds out whether anybody shares the offset of a descriptor, or can write its pipe. A host knows the first only of files which a guest
+//! has opened there, and has not passed on.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
-use sys::proc_text::{descriptors, processes};
+use sys::proc_text::{self, descriptors, processes, status_number};
 
-use crate::process::kin::{expects_descriptors, is_of_job};
+use crate::process::kin::{expects_descriptors, is_of_job, parent};
 
-/// A regular file that a process has open.
+/// A regular file that a process has open, or a pipe that it can write.
 #[derive(Debug, Clone, Copy)]
 struct Open {
     fd: i32,
     inode: (u64, u64),
 }
 
-/// Files that the job has inherited. Whoever has started it may hide that it has them, too.
+/// Who else has the file of a descriptor open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Others {
+    Nobody,
+    /// Ancestors that do nothing but wait for the process, as a shell does that has redirected its input.
+    WaitingAncestors,
+    Anybody,
+}
+
+/// Files that the job may have inherited from a process which hides its descriptors.
 #[derive(Default)]
 pub(crate) struct Inherited(BTreeSet<(u64, u64)>);
 
 impl Inherited {
     /// Records the files of the job's first process, before it executes the command.
     pub(crate) fn of(pid: i32) -> Inherited {
-        let files = regular_files(pid).unwrap_or_default();
-        Inherited(files.iter().map(|open| open.inode).collect())
+        let inodes = |pid| {
+            Some(BTreeSet::from_iter(
+                open_in(pid).ok()?.iter().map(|open| open.inode),
+            ))
+        };
+        let mut all = inodes(pid).unwrap_or_default();
+        // What an ancestor lacks was opened below it. Init is also the parent of those whose own has ended.
+        let visible = ancestors(pid)
+            .take_while(|ancestor| *ancestor > 1)
+            .map_while(inodes);
+        visible.for_each(|theirs| all.retain(|inode| theirs.contains(inode)));
+        Inherited(all)
     }
 
-    /// Whether descriptor `fd` of process `pid` is the only one of its file. It searches all processes.
-    pub(super) fn is_private(&self, pid: i32, fd: i32) -> bool {
-        let own = regular_files(pid).unwrap_or_default();
-        let Some(Open { inode, .. }) = own.iter().find(|open| open.fd == fd) else {
-            return false;
+    /// Finds the other users of the file behind descriptor `fd` of process `pid`, or the other writers of its pipe. It searches all
+    /// processes.
+    pub(super) fn others(&self, pid: i32, fd: i32) -> Others {
+        let own = open_in(pid).unwrap_or_default();
+        let found = own.iter().find(|open| open.fd == fd);
+        let Some(Open { inode, .. }) = found.filter(|open| !self.0.contains(&open.inode)) else {
+            return Others::Anybody;
         };
-        let may_share = |other: i32| {
-            let theirs = regular_files(other);
+        let may_share = |other: &i32| {
+            let theirs = open_in(*other);
             let has_it = theirs
                 .iter()
                 .flatten()
-                .any(|open| open.inode == *inode && (other, open.fd) != (pid, fd));
+                .any(|open| open.inode == *inode && (*other, open.fd) != (pid, fd));
             let hides = theirs.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
-            has_it || is_of_job(other) && (hides || expects_descriptors(other))
+            has_it || is_of_job(*other) && (hides || expects_descriptors(*other))
         };
-        let proxy = std::process::id().cast_signed();
-        !self.0.contains(inode) && !processes().filter(|other| *other != proxy).any(may_share)
+        let (proxy, mut others) = (std::process::id().cast_signed(), Others::Nobody);
+        for other in processes()
+            .filter(|other| *other != proxy)
+            .filter(may_share)
+        {
+            let mut waiting = ancestors(pid).take_while(|ancestor| waits_for_only_child(*ancestor));
+            if !waiting.any(|ancestor| ancestor == other) {
+                return Others::Anybody;
+            }
+            others = Others::WaitingAncestors;
+        }
+        others
     }
 }
 
-fn regular_files(pid: i32) -> io::Result<Vec<Open>> {
+fn ancestors(pid: i32) -> impl Iterator<Item = i32> {
+    std::iter::successors(Some(pid), |pid| {
+        Some(parent(*pid)).filter(|parent| *parent > 0)
+    })
+    .skip(1)
+}
+
+/// Whether a process has one thread and one child, and sleeps in wait(2).
+fn waits_for_only_child(pid: i32) -> bool {
+    let read =
+        |name: &str| proc_text::read(format!("/proc/{pid}/task/{pid}/{name}")).unwrap_or_default();
+    status_number(pid, "Threads:") == Some(1)
+        && read("children").split_whitespace().count() == 1
+        && read("wchan").trim() == "do_wait"
+}
+
+fn open_in(pid: i32) -> io::Result<Vec<Open>> {
     let open = |fd| {
-        let file = fs::metadata(format!("/proc/{pid}/fd/{fd}")).ok()?;
-        file.is_file().then(|| Open {
+        let link = format!("/proc/{pid}/fd/{fd}");
+        let file = fs::metadata(&link).ok()?;
+        // The link has the mode of the descriptor.
+        let writes =
+            || fs::symlink_metadata(&link).is_ok_and(|link| !link.permissions().readonly());
+        (file.is_file() || file.file_type().is_fifo() && writes()).then(|| Open {
             fd,
             inode: (file.dev(), file.ino()),
         })
@@ -76,7 +127,8 @@ mod tests {
                 .spawn()
         };
         let fresh = Inherited(BTreeSet::new());
-        let inherited = Inherited::of(std::process::id().cast_signed());
+        let meta = file.metadata()?;
+        let inherited = Inherited([(meta.dev(), meta.ino())].into());
         let mut found = Vec::new();
         for outputs in [
             vec![Stdio::null()],
@@ -87,10 +139,9 @@ mod tests {
                 .into_iter()
                 .map(holder)
                 .collect::<io::Result<Vec<_>>>()?;
-            found.push(
-                [&fresh, &inherited]
-                    .map(|job| u8::from(job.is_private(holders[0].id().cast_signed(), 0))),
-            );
+            found.push([&fresh, &inherited].map(|job| {
+                u8::from(job.others(holders[0].id().cast_signed(), 0) == Others::Nobody)
+            }));
             for mut holder in holders {
                 holder.kill()?;
                 holder.wait()?;

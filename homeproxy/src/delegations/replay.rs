@@ -47,6 +47,28 @@ pub(super) fn make_quick_calls(job: &Job, thread: &DeputyThread) {
     }
 }
 
+/// Whether `thread` could make a call now.
+pub(super) fn is_idle(thread: &DeputyThread) -> bool {
+    !thread.is_over.load(Ordering::SeqCst)
+        && !thread.is_in_call()
+        && thread.mailbox.try_lock().is_some()
+}
+
+/// Has `thread`, whose body has ended, make the calls that it has left behind: all other threads may be waiting for one of them.
+pub(crate) fn catch_up_before_end(job: &Job, thread: &DeputyThread) {
+    let deputy = &thread.deputy;
+    while deputy.replay().has_quick_call()
+        && is_idle(thread)
+        && !thread.is_stopped.load(Ordering::SeqCst)
+        && !deputy.recovery().is_frozen()
+    {
+        match deputy.replay().is_under_way() {
+            true => std::thread::sleep(FULL_PAUSE),
+            false => return make_quick_calls(job, thread),
+        }
+    }
+}
+
 fn make_while(job: &Job, thread: &DeputyThread, is_wanted: impl Fn() -> bool) {
     let replay = thread.deputy.replay();
     let next = || lock(&replay.queue).front().cloned();
@@ -87,10 +109,10 @@ fn make(job: &Job, thread: &DeputyThread, made: DeputyCall, file: Option<&File>)
             }
             0
         }
-        DeputyCall::Close(fd) => {
-            let result = plain(thread, libc::SYS_close, [fd]);
-            job.mapped.shared.recheck_reach();
-            job.write_errors.close_unused();
+        DeputyCall::Close(fd) => close(job, thread, fd),
+        DeputyCall::CloseOutput(fd) => {
+            let result = close(job, thread, fd);
+            super::asks::offer_output(job, &thread.deputy, fd);
             result
         }
         DeputyCall::Seek { fd, offset } => {
@@ -134,6 +156,13 @@ fn plain<const N: usize>(thread: &DeputyThread, nr: i64, args: [i32; N]) -> i64 
 
 fn is_error(result: i64, errnos: &[i32]) -> bool {
     errnos.iter().any(|errno| result == -i64::from(*errno))
+}
+
+fn close(job: &Job, thread: &DeputyThread, fd: i32) -> i64 {
+    let result = plain(thread, libc::SYS_close, [fd]);
+    job.mapped.shared.recheck_reach();
+    job.write_errors.close_unused();
+    result
 }
 
 /// Duplicates `from` as the first free descriptor from `fd` on.

@@ -10,29 +10,19 @@ const LIMITS: u32 = 16;
 const ROOM_BYTES: usize = 128;
 const AT: usize = image::deputy::GEOMETRY.data_bytes - 4096;
 
-/// `is_wide`: the affinity of the process is [not its deputy's](crate::cpus).
-pub(super) fn of_process(
+/// Samples the process of `thread`, which may have just made thread `newborn`. `is_wide`: its affinity is [not its deputy's](crate::cpus).
+pub(super) fn take(
     thread: &DeputyThread,
     mailbox: &mut Mailbox,
+    newborn: Option<i32>,
     is_wide: bool,
 ) -> Vec<Probed> {
-    let affinity = [Probe::Affinity(thread.tid), Probe::AffinityWord(thread.tid)];
-    let all = (0..LIMITS)
-        .map(Probe::Limit)
-        .chain([Probe::System])
-        .chain(affinity.into_iter().filter(|_| !is_wide));
+    let threads = newborn.into_iter().chain([thread.tid]).filter(|_| !is_wide);
+    let affinities = threads.flat_map(|tid| [Probe::Affinity(tid), Probe::AffinityWord(tid)]);
     // Only the standard streams: to any other device `TCGETS` may mean something else.
-    let all = Vec::from_iter(all.chain((0..3).map(Probe::Terminal)));
-    take(thread, mailbox, &all)
-}
-
-/// Samples thread `tid`, which `thread` has just made.
-pub(super) fn of_thread(thread: &DeputyThread, mailbox: &mut Mailbox, tid: i32) -> Vec<Probed> {
-    let all = [Probe::Affinity(tid), Probe::AffinityWord(tid)];
-    take(thread, mailbox, &all)
-}
-
-fn take(thread: &DeputyThread, mailbox: &mut Mailbox, all: &[Probe]) -> Vec<Probed> {
+    let streams = (0..3).flat_map(|fd| [Probe::Terminal(fd), Probe::Flags(fd)]);
+    let all = (0..LIMITS).map(Probe::Limit).chain([Probe::System]);
+    let all = Vec::from_iter(all.chain(affinities).chain(streams));
     let base = thread.place.address + mailbox.data_offset() + AT as u64;
     let affinity = |tid: i32, bytes: usize, at| {
         Call::new(libc::SYS_sched_getaffinity, &[tid as u64, bytes as u64, at])
@@ -42,6 +32,10 @@ fn take(thread: &DeputyThread, mailbox: &mut Mailbox, all: &[Probe]) -> Vec<Prob
         Probe::System => (Call::new(libc::SYS_sysinfo, &[at]), 112),
         Probe::Affinity(tid) => (affinity(tid, ROOM_BYTES, at), 0),
         Probe::AffinityWord(tid) => (affinity(tid, 8, at), 0),
+        Probe::Flags(fd) => (
+            Call::new(libc::SYS_fcntl, &[fd as u64, libc::F_GETFL as u64]),
+            0,
+        ),
         Probe::Terminal(fd) => (
             Call::new(libc::SYS_ioctl, &[fd as u64, libc::TCGETS as _, at]),
             36,
@@ -59,6 +53,7 @@ fn take(thread: &DeputyThread, mailbox: &mut Mailbox, all: &[Probe]) -> Vec<Prob
     let answer = |index: usize| {
         let (probe, result) = (all[index], mailbox.result(index));
         let bytes = match usize::try_from(result) {
+            Ok(_) if matches!(probe, Probe::Flags(_)) => 0,
             Ok(0) => lengths[index],
             // The length of a set of processors. One that fills the room may be cut.
             Ok(bytes @ ..ROOM_BYTES) => bytes,

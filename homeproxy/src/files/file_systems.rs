@@ -13,7 +13,12 @@ pub(crate) fn is_local(file: impl AsFd) -> bool {
 
 /// The same for the file at `path`.
 pub(crate) fn is_local_at(path: &Path) -> bool {
-    statfs(path).is_ok_and(|system| file_systems::is_local(system.filesystem_type().0 as u64))
+    kind_at(path).is_some_and(file_systems::is_local)
+}
+
+/// Returns `f_type` of the file system of the file at `path`.
+pub(crate) fn kind_at(path: &Path) -> Option<u64> {
+    Some(statfs(path).ok()?.filesystem_type().0 as u64)
 }
 
 /// Returns the room that an ordinary user has on the file system of `file`.

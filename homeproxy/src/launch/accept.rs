@@ -15,7 +15,7 @@ use sys::thread::SMALL_STACK_BYTES;
 
 use super::heartbeat;
 use crate::accounting::fact::Fact;
-use crate::delegations::log;
+use crate::delegations::{log, replay};
 use crate::files::{parts, pipes};
 use crate::forwarding::server;
 use crate::hosts::host::{Abilities, Host};
@@ -102,7 +102,10 @@ fn admit(
 
 /// Serves a lane for the purpose that its first frame names.
 fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open) {
-    let (sender, mut receiver) = lane;
+    let (mut sender, mut receiver) = lane;
+    if let Some(round_trip) = host.tunnel.get() {
+        sender.mind_tunnel(*round_trip);
+    }
     if let Some(traffic) = job.journal.traffic_of(host.node) {
         sender.count_in(traffic);
     }
@@ -244,6 +247,12 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 if is_here || job.deputies.thread(pid).is_none() {
                     pass_on(ToHome::Running { body });
                 }
+            }
+            Ok(message @ ToHome::ThreadExited { tid, .. }) => {
+                if let Some(thread) = job.deputies.thread_at(host, tid) {
+                    replay::catch_up_before_end(job, &thread);
+                }
+                pass_on(message);
             }
             Ok(message) => pass_on(message),
             Err(error) => break error.to_string(),

@@ -4,6 +4,7 @@
 //!
 //! * The next write, fsync or close of that open file reports it, by any descriptor and in any process of the job.
 //! * So does the writer's own next such call, even if another process was first.
+//! * If the file is closed before any of them has, the writer's next rename or link fails: that could put it in the place of a sound one.
 //! * A writer that no call has told ends with [`STATUS`] instead of 0.
 //!
 //! The job keeps the errors, so no fork, execve or move has to pass them on. Calls of guests are checked by their lanes, those at
@@ -34,6 +35,14 @@ const REPORTING: [i64; 8] = [
     libc::SYS_fsync,
     libc::SYS_fdatasync,
     libc::SYS_close,
+];
+/// Calls that give a file another name.
+const PUBLISHING: [i64; 5] = [
+    libc::SYS_rename,
+    libc::SYS_renameat,
+    libc::SYS_renameat2,
+    libc::SYS_link,
+    libc::SYS_linkat,
 ];
 /// Calls that may close the last descriptor of a file.
 const CLOSING: [i64; 4] = [
@@ -139,6 +148,16 @@ impl WriteErrors {
     /// Takes the error that call `nr` about descriptor `fd` reports, as its result. Thread `tid` of process `pid` is about to
     /// make the call. Only a close is made all the same.
     pub(crate) fn take(&self, (pid, tid): (i32, i32), nr: i64, fd: i32) -> Option<i64> {
+        if self.has_any() && PUBLISHING.contains(&nr) {
+            return self.change(|failures| {
+                let is_due = |of: &&mut Failure| {
+                    of.writer == Some(pid) && of.file.is_none() && !of.is_reported
+                };
+                let failure = failures.iter_mut().find(is_due)?;
+                failure.is_reported = true;
+                Some(-i64::from(failure.errno))
+            });
+        }
         if !self.has_any() || !REPORTING.contains(&nr) {
             return None;
         }

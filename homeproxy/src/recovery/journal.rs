@@ -251,7 +251,7 @@ impl Journal {
             | DeputyCall::SetCloexec { fd, .. } => (Some(fd), None),
             DeputyCall::Ignore { .. } | DeputyCall::Name { .. } => (None, None),
             DeputyCall::Write { fd, .. } => return self.prints_to(fd) || self.owns(fd),
-            DeputyCall::Replace { .. } => return false,
+            DeputyCall::Replace { .. } | DeputyCall::CloseOutput(_) => return false,
         };
         self.opened.extend(made);
         let Some(fd) = used.filter(|fd| !self.owns(*fd)) else {

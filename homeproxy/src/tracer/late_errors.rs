@@ -10,8 +10,8 @@ use crate::user_message;
 /// A call under way that is to fail.
 pub(super) struct LateError {
     result: i64,
-    /// Its first argument, as the program has set it.
-    descriptor: u64,
+    /// Its first two arguments, as the program has set them.
+    arguments: [u64; 2],
 }
 
 impl Tracer {
@@ -21,8 +21,8 @@ impl Tracer {
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return Ok(false);
         };
-        if let Some(LateError { result, descriptor }) = tracee.late_error.take() {
-            (regs.rax, regs.rdi) = (result as u64, descriptor);
+        if let Some(LateError { result, arguments }) = tracee.late_error.take() {
+            (regs.rax, [regs.rdi, regs.rsi]) = (result as u64, arguments);
             ptrace::set_registers(tid, &regs)?;
         }
         if regs.rax as i64 != -i64::from(libc::ENOSYS) {
@@ -34,14 +34,14 @@ impl Tracer {
             regs.rdi = STATUS as u64;
             return ptrace::set_registers(tid, &regs).map(|()| false);
         }
-        let descriptor = regs.rdi;
-        let Some(result) = errors.take((tracee.pid, tid), nr, descriptor as i32) else {
+        let arguments = [regs.rdi, regs.rsi];
+        let Some(result) = errors.take((tracee.pid, tid), nr, regs.rdi as i32) else {
             return Ok(false);
         };
-        tracee.late_error = Some(LateError { result, descriptor });
+        tracee.late_error = Some(LateError { result, arguments });
         if nr != libc::SYS_close {
-            // EBADF: the call has no effect. Another number of the call might offend the program's seccomp filter.
-            regs.rdi = u64::MAX;
+            // EBADF or EFAULT: the call has no effect. Another number of the call might offend the program's seccomp filter.
+            [regs.rdi, regs.rsi] = [u64::MAX; 2];
             ptrace::set_registers(tid, &regs)?;
         }
         Ok(true)

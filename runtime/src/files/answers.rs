@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use sys::thread::lock;
 use syscalls::{GuestMemory, Row};
+use vfs::Client;
 use vfs::call::Call;
 use vfs::client::{Answer, Caller, Forwarded, Missing, Piece};
 use vfs::messages::{Ask, DATA_MAX};
@@ -111,7 +112,13 @@ fn answer_once(
             Answer::Writable => {
                 worker.piece.resize(bytes as usize, 0);
                 memory.read(at, &mut worker.piece).map_err(bad_buffer)?;
-                delegations.with(|client| client.write(caller, fd, offset, &worker.piece))?;
+                let write = |client: &mut Client| {
+                    client.write(caller, fd, offset, &worker.piece)?;
+                    Ok::<_, Ask>(client.is_urgent())
+                };
+                if delegations.with(write)? {
+                    delegations.flush_soon();
+                }
                 return Ok(bytes as i64);
             }
             Answer::Data { pieces, from } => {
@@ -224,6 +231,14 @@ pub(crate) fn around_forwarded(
     Miss { ask, call, .. }: Miss,
     execute: impl FnOnce(&mut Worker) -> Verdict,
 ) -> Verdict {
+    let shares_memory = match i64::from(row.nr) {
+        libc::SYS_mmap => args[3] as i32 & libc::MAP_SHARED != 0,
+        nr => nr == libc::SYS_shmat,
+    };
+    if shares_memory {
+        // The mapping may be gone again at its next call.
+        worker.supervisor.files.connect_to_guests(thread);
+    }
     let verdict = with_ticket(worker, thread, (row, args), (ask, call.as_ref()), execute);
     if verdict.result().is_some() && row.may_inform(args) {
         worker.supervisor.files.inform(thread, call.as_ref());

@@ -12,7 +12,7 @@ use protocol::{Fixed, Frame, Kind, Lane, LaneError, Receiver, Sender};
 use sys::patience::{Patience, UNDER_WAY};
 use syscalls::CALL_BYTES_MAX;
 use syscalls::marshal::Marshalled;
-use vfs::client::TableId;
+use vfs::client::{Scope, TableId};
 use vfs::messages::{Ask, Granted};
 
 use crate::call::latency::Stopwatch;
@@ -124,7 +124,7 @@ impl CallLane {
 
     /// Has the deputy make those calls, without waiting for it.
     pub(crate) fn catch_up(&mut self) {
-        self.fences.put_after_log(&mut self.sender);
+        self.fences.put_after_log(&mut self.sender, Scope::Process);
         // The next request reports a lost connection.
         let _ = self.sender.flush();
     }
@@ -161,14 +161,18 @@ impl CallLane {
     }
 
     fn begin_request(&mut self) {
-        self.fences.put_after_log(&mut self.sender);
+        self.begin_request_after(Scope::Host);
+    }
+
+    fn begin_request_after(&mut self, scope: Scope) {
+        self.fences.put_after_log(&mut self.sender, scope);
         self.stopwatch.asks(&mut self.sender);
         self.request += 1;
     }
 
     /// Sends a call without waiting for its answer; in parts if it may be longer than a frame.
     pub(crate) fn send_call(&mut self, kind: Kind, call: &Marshalled) -> Result<(), LaneError> {
-        self.begin_request();
+        self.begin_request_after(Scope::Process);
         let sender = &mut self.sender;
         if !call.wants_own_mapping() {
             call.encode(sender.begin());

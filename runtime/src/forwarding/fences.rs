@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use protocol::messages::fixed::Number;
 use protocol::{Fixed, Frame, Kind, LaneError, Sender};
-use vfs::client::TableId;
+use vfs::client::{Fence, Scope, TableId};
 
 use crate::files::delegations::Delegations;
 use crate::files::shared_objects::SharedObjects;
@@ -19,6 +19,8 @@ pub(crate) struct Fences {
     pub(crate) table: TableId,
     /// After which entry of the log the next frame follows. `None`: the lane is bound to no thread.
     log_told: Option<u64>,
+    /// What the last request has followed.
+    followed: Fence,
 }
 
 impl Fences {
@@ -29,29 +31,31 @@ impl Fences {
             delegations: Arc::clone(delegations),
             table: 0,
             log_told: None,
+            followed: Fence::default(),
         }
     }
 
     /// The lane gets another thread.
     pub(crate) fn bind(&mut self) {
-        (self.table, self.log_told) = (0, Some(0));
+        (self.table, self.log_told, self.followed) = (0, Some(0), Fence::default());
     }
 
     /// Sends the log with the changes of the thread's table, and has home apply it before the next frame of `sender`.
-    pub(crate) fn put_after_log(&mut self, sender: &mut Sender) {
+    pub(crate) fn put_after_log(&mut self, sender: &mut Sender, scope: Scope) {
         let (table, Some(told)) = (self.table, self.log_told) else {
             return;
         };
-        let (last, has_unsent) = self
-            .delegations
-            .with(|client| (client.sync(table), client.has_unsent()));
-        if has_unsent {
+        self.followed = self.delegations.with(|client| client.sync(table, scope));
+        let Fence {
+            entry, is_unsent, ..
+        } = self.followed;
+        if is_unsent {
             self.delegations.flush();
         }
-        if last != told {
-            self.log_told = Some(last);
+        if entry > told {
+            self.log_told = Some(entry);
             // The next frame fails, too.
-            let _ = sender.queue(Kind::After, last);
+            let _ = sender.queue(Kind::After, entry);
         }
     }
 
@@ -82,6 +86,6 @@ impl Fences {
     /// An answer has arrived.
     pub(crate) fn answered(&self) {
         self.delegations
-            .with(|client| client.end_transient(self.table));
+            .with(|client| client.confirm(self.table, self.followed));
     }
 }

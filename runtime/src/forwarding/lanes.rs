@@ -1,18 +1,24 @@
 //! Makes the lanes of guests' threads, and keeps some for the next births.
 
 use std::sync::{Arc, Mutex};
+use std::thread::Builder;
 
 use protocol::LaneError;
 use sys::thread::lock;
 
 use super::client::CallLane;
 use super::fences::Fences;
+use super::round_trip;
+use crate::background::STACK_BYTES;
 use crate::files::delegations::Delegations;
 use crate::files::shared_objects::SharedObjects;
 use crate::home::Home;
 
-/// Most unbound lanes that are kept.
+/// Most unbound lanes that are kept, and the same if home is far.
 const SPARE_MAX: usize = 4;
+const FAR_SPARE_MAX: usize = 64;
+/// Most threads that open lanes for one process.
+const OPENERS_MAX: usize = 48;
 
 pub(crate) struct Lanes {
     home: Arc<Home>,
@@ -62,10 +68,40 @@ impl Lanes {
         Ok(lane)
     }
 
+    /// Returns a lane for each of these threads. They are opened side by side.
+    pub(crate) fn bound_to_each(&self, tids: &[i32]) -> Result<Vec<CallLane>, LaneError> {
+        let bind = |tids: &[i32]| -> Result<Vec<_>, _> {
+            tids.iter().map(|tid| self.bound_to(*tid)).collect()
+        };
+        if !round_trip::is_long() {
+            return bind(tids);
+        }
+        std::thread::scope(|scope| {
+            let start = |part| {
+                let opener = Builder::new()
+                    .name("lane-opener".into())
+                    .stack_size(STACK_BYTES);
+                (part, opener.spawn_scoped(scope, move || bind(part)))
+            };
+            let parts = tids.chunks(tids.len().div_ceil(OPENERS_MAX).max(1));
+            let mut all = Vec::new();
+            for (part, opener) in Vec::from_iter(parts.map(start)) {
+                let opened = opener.ok().and_then(|opener| opener.join().ok());
+                all.extend(opened.unwrap_or_else(|| bind(part))?);
+            }
+            Ok(all)
+        })
+    }
+
     /// Takes back the lane of a thread that has ended.
     pub(crate) fn recycle(&self, lane: CallLane) {
         let mut spare = lock(&self.spare);
-        if spare.len() < SPARE_MAX {
+        let most = if round_trip::is_long() {
+            FAR_SPARE_MAX
+        } else {
+            SPARE_MAX
+        };
+        if spare.len() < most {
             spare.push(lane);
         }
     }

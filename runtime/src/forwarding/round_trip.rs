@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// Longest RTT that is followed.
 const RTT_MAX: Duration = Duration::from_millis(200);
+/// RTT from which round trips cost more than the CPU time of a handshake.
+const RTT_LONG: Duration = Duration::from_micros(500);
 
 static MICROS: AtomicU64 = AtomicU64::new(0);
 
@@ -27,4 +29,9 @@ pub(crate) fn measure(socket: impl AsFd) {
 /// Returns the RTT.
 pub(crate) fn time() -> Duration {
     Duration::from_micros(MICROS.load(Relaxed))
+}
+
+/// Whether lanes are worth being kept ready.
+pub(crate) fn is_long() -> bool {
+    time() >= RTT_LONG
 }

@@ -45,9 +45,8 @@ impl Arrival {
         let copy = |wanted| supervisor.files.copy_of(&mut link, wanted);
         let files = image.files.iter().map(copy).collect::<Result<_, _>>()?;
         let mut links = vec![link];
-        for thread in &image.threads[1..] {
-            links.push(supervisor.lanes.bound_to(thread.tid)?);
-        }
+        let others = Vec::from_iter(image.threads[1..].iter().map(|thread| thread.tid));
+        links.extend(supervisor.lanes.bound_to_each(&others)?);
         let is_apart = header.runs_apart || image.paged_objects().next().is_some();
         if is_apart {
             let coherence = supervisor.shared_memory.start_coherence()?;

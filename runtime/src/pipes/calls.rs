@@ -66,16 +66,13 @@ pub(crate) fn answer(worker: &mut Worker, call: Syscall) -> Option<Result<i64, M
             continue;
         };
         // Write-back is faster for a burst of small writes.
-        let is_burst = supervisor
-            .files
-            .stream(thread)
-            .is_some_and(|(fd, _)| fd == end.fd);
+        let is_burst = supervisor.files.stream(thread) == Some(end.fd);
         let transfer = Transfer::of(row.nr, args, &memory);
         let Some(transfer) = transfer.filter(|it| it.writes == end.writes && !is_burst) else {
             shortcut.end();
             continue;
         };
-        supervisor.files.end_transient(thread);
+        supervisor.files.before_shortcut(thread, end.fd);
         if !shortcut.enter(thread.tid, |gathered| {
             is_quiet(supervisor, &shortcut, gathered)
         }) {
@@ -106,7 +103,8 @@ fn is_quiet(supervisor: &Supervisor, shortcut: &Arc<Shortcut>, gathered: &[i32])
         let is_at_home = making.is_some_and(|(row, args)| may_use(row, &args, end.fd));
         let knows = |known: &Arc<Shortcut>| Arc::ptr_eq(known, shortcut);
         (gathered.contains(&thread.tid) || !is_at_home)
-            && files.stream(thread).is_none_or(|(fd, is_used)| fd != end.fd && !is_used)
+            && files.stream(thread) != Some(end.fd)
+            && !files.has_unconfirmed(thread)
             && !files.delegations.with(|client| client.has_deferred_duplicates(table))
             // A process that runs apart could tell another host of writes that are still in the log.
             && process.memory.apart().is_none()

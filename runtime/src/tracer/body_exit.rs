@@ -69,11 +69,10 @@ impl Tracer {
         process.pool.leave();
         process.shortcuts.disturb();
         // A worker that still waits at home keeps the lane until home answers.
-        let stream = self.supervisor.files.stream(&thread);
-        let has_written =
-            stream.is_some_and(|(_, is_used)| is_used) && thread.call.request().is_none();
-        if !has_written && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take())
-        {
+        let has_legacy = !process.has_threads()
+            && self.supervisor.files.has_legacy(&thread)
+            && thread.call.request().is_none();
+        if !has_legacy && let Some(link) = thread.link.try_lock().and_then(|mut link| link.take()) {
             self.supervisor.lanes.recycle(link);
         }
         // A process that has left may be on its way back, with objects that its next body is about to map.
@@ -85,6 +84,7 @@ impl Tracer {
         }
         if outer != process.outer {
             if !process.migration.is_superseded() {
+                self.supervisor.files.log_unconfirmed(&thread);
                 self.tell(&ToHome::ThreadExited {
                     body: process.body,
                     tid: thread.tid,
@@ -126,16 +126,16 @@ impl Tracer {
                 );
                 self.tell(&ToHome::Say { pid, text });
             }
-            match has_written {
-                true => self.report_after_writes(thread, wait_status),
+            match has_legacy {
+                true => self.report_after_calls(thread, wait_status),
                 false => self.tell(&ToHome::BodyExited { body, wait_status }),
             }
             protocol::fault_injection::crash_point("exited");
         }
     }
 
-    /// Reports the end of a process when home has made the deferred writes on its lane.
-    fn report_after_writes(&self, thread: Arc<Thread>, wait_status: i32) {
+    /// Reports the end of a process when home has made the deferred calls on its lane.
+    fn report_after_calls(&self, thread: Arc<Thread>, wait_status: i32) {
         let body = thread.process.body;
         let (supervisor, (done, is_done)) = (Arc::clone(&self.supervisor), mpsc::channel());
         self.supervisor.helpers.run(Box::new(move || {

@@ -1,19 +1,20 @@
-//! Compression of large payloads (LZ4 blocks), where that makes them arrive sooner.
+//! Compression of large payloads, by the method with which they arrive soonest: none, LZ4 or zstd.
 //!
 //! That depends on the connection and on the content, and both change. So three figures are
 //! measured as frames are sent: the time to transfer a byte, the time to compress it, and the
 //! remaining size.
 //!
-//! A compressed payload is its original length, four bytes, little-endian, then one block. The
+//! A compressed payload is its original length, four bytes, little-endian, then the number of its method, then one block. The
 //! length of the record reveals how well the content compresses to whoever sees the connection:
 //! only payloads sent with [`send_packed`](crate::Sender::send_packed) are compressed, memory of
 //! processes and content of files.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lz4_flex::block::{
     CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size,
 };
+use zstd::bulk::{Compressor, decompress_to_buffer};
 
 use crate::error::LaneError;
 use crate::transport::frame::PAYLOAD_BYTES_MAX;
@@ -28,115 +29,133 @@ const FRAMES_BETWEEN_TRIES: u32 = 32;
 const UNPACKING: f64 = 0.5;
 /// Weight of what was just measured, against what was measured before.
 const WEIGHT: f64 = 0.25;
+const ZSTD_LEVEL: i32 = 1;
 
-const LENGTH_BYTES: usize = 4;
+/// Bytes of the length and the method.
+const HEADER_BYTES: usize = 5;
 
-/// Measurements of one direction of a connection: all in nanoseconds a byte, but for `left`.
-#[derive(Debug, Clone, Copy, PartialEq)]
-struct Measured {
-    /// To encrypt and send; of what travels.
-    sending: f64,
-    /// To pack.
-    packing: f64,
-    /// Compressed size of a byte, in bytes.
-    left: f64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    Lz4 = 0,
+    Zstd = 1,
 }
 
-impl Measured {
-    fn pays(&self) -> bool {
-        let packed = self.packing * (1.0 + UNPACKING) + self.left * self.sending;
-        packed < self.sending
-    }
-}
-
-/// Decides which payloads of one direction are packed, and packs them.
-pub(crate) struct Packer {
-    measured: Option<Measured>,
-    /// Frames since one was packed.
-    plain: u32,
-    table: CompressTable,
-    packed: Vec<u8>,
-}
-
-impl Packer {
-    pub(crate) fn new() -> Packer {
-        Packer {
-            measured: None,
-            plain: 0,
-            table: CompressTable::default(),
-            packed: Vec::new(),
+impl Method {
+    /// Its usual time and remaining size, relative to those of LZ4.
+    fn factors(self) -> (f64, f64) {
+        match self {
+            Method::Lz4 => (1.0, 1.0),
+            Method::Zstd => (2.0, 0.7),
         }
     }
+}
 
-    /// Whether the next payload, of [`PAYLOAD_BYTES_MIN`] or more, is to be packed.
-    pub(crate) fn wants(&mut self) -> bool {
-        let pays = self.measured.is_none_or(|measured| measured.pays());
-        self.plain = match pays || self.plain >= FRAMES_BETWEEN_TRIES {
+/// Chooses the methods for one direction of a connection. Times are in nanoseconds a byte.
+#[derive(Debug, Default)]
+pub(crate) struct Chooser {
+    /// To encrypt a record and hand it to the kernel. That shows the link only once the socket's buffer is full.
+    sending: Option<f64>,
+    /// To cross the link, as far as that is known.
+    crossing: f64,
+    /// To pack with LZ4, and the part of the content that is left then.
+    packing: Option<(f64, f64)>,
+    /// Frames since one was packed.
+    plain: u32,
+}
+
+impl Chooser {
+    /// Returns the method for the next payload, of [`PAYLOAD_BYTES_MIN`] or more.
+    pub(crate) fn choose(&mut self) -> Option<Method> {
+        let (Some((packing, left)), Some(sending)) = (self.packing, self.sending) else {
+            return Some(Method::Lz4);
+        };
+        let plain = sending.max(self.crossing);
+        let time = |method: Method| {
+            let (slower, smaller) = method.factors();
+            packing * slower * (1.0 + UNPACKING) + left * smaller * plain
+        };
+        let best = match time(Method::Zstd) < time(Method::Lz4) {
+            true => Method::Zstd,
+            false => Method::Lz4,
+        };
+        self.plain = match time(best) < plain || self.plain >= FRAMES_BETWEEN_TRIES {
             true => 0,
             false => self.plain + 1,
         };
-        self.plain == 0
+        (self.plain == 0).then_some(best)
     }
 
-    /// Packs what is in `buffer` from `start` on, unless nothing is gained by that. Returns whether
-    /// it is packed.
-    pub(crate) fn pack(&mut self, buffer: &mut Vec<u8>, start: usize) -> bool {
-        let begun = std::time::Instant::now();
-        let payload = &buffer[start..];
-        let bytes = payload.len();
-        let room = start + LENGTH_BYTES + get_maximum_output_size(bytes);
-        self.packed.resize(room, 0);
-        let at = start + LENGTH_BYTES;
-        let block = compress_into_with_table(payload, &mut self.packed[at..], &mut self.table)
-            .unwrap_or(bytes);
-        let packed_bytes = LENGTH_BYTES + block;
-        let left = packed_bytes as f64 / bytes as f64;
-        self.note_packed(begun.elapsed(), bytes, left);
-        if packed_bytes >= bytes {
-            return false;
-        }
-        // At most PAYLOAD_BYTES_MAX.
-        self.packed[start..at].copy_from_slice(&(bytes as u32).to_le_bytes());
-        self.packed.truncate(at + block);
-        std::mem::swap(buffer, &mut self.packed);
-        true
-    }
-
-    fn note_packed(&mut self, took: Duration, bytes: usize, left: f64) {
-        let packing = took.as_nanos() as f64 / bytes as f64;
-        match &mut self.measured {
-            Some(measured) => {
-                mix(&mut measured.packing, packing);
-                // As the content is now.
-                measured.left = left;
-            }
-            // The connection's speed is unknown until it has been used.
-            None => {
-                self.measured = Some(Measured {
-                    sending: f64::INFINITY,
-                    packing,
-                    left,
-                });
-            }
-        }
+    fn note_packed(&mut self, method: Method, took: Duration, bytes: usize, left: f64) {
+        let (slower, smaller) = method.factors();
+        let time = took.as_nanos() as f64 / bytes as f64 / slower;
+        // The size is that of the content as it is now.
+        self.packing = Some((mix(self.packing.map(|(old, _)| old), time), left / smaller));
     }
 
     /// Records that a record of `record_bytes` has been encrypted and sent.
     pub(crate) fn note_sent(&mut self, took: Duration, record_bytes: usize) {
-        let sending = took.as_nanos() as f64 / record_bytes.max(1) as f64;
-        if record_bytes >= PAYLOAD_BYTES_MIN
-            && let Some(measured) = &mut self.measured
-        {
-            match measured.sending.is_finite() {
-                true => mix(&mut measured.sending, sending),
-                false => measured.sending = sending,
-            }
+        if record_bytes >= PAYLOAD_BYTES_MIN || self.sending.is_none() {
+            let time = took.as_nanos() as f64 / record_bytes.max(PAYLOAD_BYTES_MIN) as f64;
+            self.sending = Some(mix(self.sending, time));
+        }
+    }
+
+    /// Records that the link carries so many bytes a second.
+    pub(crate) fn note_rate(&mut self, rate: u64) {
+        if rate > 0 {
+            self.crossing = 1e9 / rate as f64;
         }
     }
 }
 
-fn mix(old: &mut f64, new: f64) {
-    *old += WEIGHT * (new - *old);
+fn mix(old: Option<f64>, new: f64) -> f64 {
+    old.map_or(new, |old| old + WEIGHT * (new - old))
+}
+
+/// The memory in which payloads are packed.
+#[derive(Default)]
+pub(crate) struct Packer {
+    table: CompressTable,
+    zstd: Option<Compressor<'static>>,
+    packed: Vec<u8>,
+}
+
+impl Packer {
+    /// Packs what is in `buffer` from `start` on, unless nothing is gained by that, and tells `chooser`. Returns whether it is packed.
+    pub(crate) fn pack(
+        &mut self,
+        method: Method,
+        (buffer, start): (&mut Vec<u8>, usize),
+        chooser: &mut Chooser,
+    ) -> bool {
+        let (begun, payload, at) = (Instant::now(), &buffer[start..], start + HEADER_BYTES);
+        let bytes = payload.len();
+        self.packed.resize(at + get_maximum_output_size(bytes), 0);
+        let room = &mut self.packed[at..];
+        let block = match method {
+            Method::Lz4 => compress_into_with_table(payload, room, &mut self.table).ok(),
+            Method::Zstd => {
+                self.zstd = self
+                    .zstd
+                    .take()
+                    .or_else(|| Compressor::new(ZSTD_LEVEL).ok());
+                let zstd = self.zstd.as_mut();
+                zstd.and_then(|zstd| zstd.compress_to_buffer(payload, room).ok())
+            }
+        };
+        let packed_bytes = HEADER_BYTES + block.unwrap_or(bytes);
+        let left = packed_bytes as f64 / bytes as f64;
+        chooser.note_packed(method, begun.elapsed(), bytes, left);
+        if packed_bytes >= bytes {
+            return false;
+        }
+        // At most PAYLOAD_BYTES_MAX.
+        self.packed[start..at - 1].copy_from_slice(&(bytes as u32).to_le_bytes());
+        self.packed[at - 1] = method as u8;
+        self.packed.truncate(start + packed_bytes);
+        std::mem::swap(buffer, &mut self.packed);
+        true
+    }
 }
 
 /// Decompresses a payload into `out`, replacing its content.
@@ -145,17 +164,22 @@ fn mix(old: &mut f64, new: f64) {
 /// [`LaneError::Refused`]: the payload is damaged, or would be larger than a payload may be; no
 /// memory was allocated for that.
 pub fn unpack(packed: &[u8], out: &mut Vec<u8>) -> Result<(), LaneError> {
-    let Some((length, block)) = packed.split_first_chunk::<LENGTH_BYTES>() else {
+    let Some((&[length @ .., method], block)) = packed.split_first_chunk::<HEADER_BYTES>() else {
         return Err(LaneError::Refused("packed payload without its length"));
     };
-    let bytes = u32::from_le_bytes(*length) as usize;
+    let bytes = u32::from_le_bytes(length) as usize;
     if bytes > PAYLOAD_BYTES_MAX {
         return Err(LaneError::Refused("packed payload longer than allowed"));
     }
     out.resize(bytes, 0);
-    match decompress_into(block, out) {
-        Ok(unpacked) if unpacked == bytes => Ok(()),
-        _ => Err(LaneError::Refused("packed payload that is damaged")),
+    let unpacked = match method {
+        _ if method == Method::Lz4 as u8 => decompress_into(block, out).ok(),
+        _ if method == Method::Zstd as u8 => decompress_to_buffer(block, out.as_mut_slice()).ok(),
+        _ => None,
+    };
+    match unpacked == Some(bytes) {
+        true => Ok(()),
+        false => Err(LaneError::Refused("packed payload that is damaged")),
     }
 }
 
@@ -167,13 +191,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn compressed_payloads_are_restored(start in 0usize..40, runs in prop::collection::vec((any::<u8>(), 1usize..3000), 0..40)) {
+        fn compressed_payloads_are_restored(method in prop::sample::select(&[Method::Lz4, Method::Zstd]), start in 0usize..40, runs in prop::collection::vec((any::<u8>(), 1usize..3000), 0..40)) {
             let payload: Vec<u8> = runs.iter().flat_map(|(byte, count)| std::iter::repeat_n(*byte, *count)).collect();
             let mut buffer = vec![7; start];
             buffer.extend_from_slice(&payload);
-            let mut packer = Packer::new();
             let mut out = vec![1; 5];
-            match packer.pack(&mut buffer, start) {
+            match Packer::default().pack(method, (&mut buffer, start), &mut Chooser::default()) {
                 true => unpack(&buffer[start..], &mut out).unwrap(),
                 false => out = buffer[start..].to_vec(),
             }
@@ -181,8 +204,10 @@ mod tests {
         }
 
         #[test]
-        fn no_damage_makes_unpacking_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn no_damage_makes_unpacking_panic(method in 0..3u8, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = unpack(&bytes, &mut Vec::new());
+            let zstd_magic = [0x28, 0xb5, 0x2f, 0xfd];
+            let _ = unpack(&[&[99, 0, 0, 0, method], &zstd_magic[..], &bytes].concat(), &mut Vec::new());
         }
     }
 
@@ -198,29 +223,23 @@ mod tests {
     fn payloads_are_compressed_where_that_is_faster() {
         let ms = Duration::from_millis;
         let bytes = 1 << 20;
-        let mut packer = Packer::new();
+        let mut chooser = Chooser::default();
         // The first is tried. It packs well, but the connection takes half of what packing takes.
-        assert!(packer.wants());
-        packer.note_packed(ms(2), bytes, 0.5);
-        packer.note_sent(ms(1), bytes);
-        let mut tried = 0;
-        for _ in 0..10 * (FRAMES_BETWEEN_TRIES + 1) {
-            match packer.wants() {
-                true => {
-                    tried += 1;
-                    packer.note_packed(ms(2), bytes, 0.5);
-                }
-                false => packer.note_sent(ms(1), bytes),
-            }
-        }
-        assert_eq!(tried, 10);
+        assert_eq!(chooser.choose(), Some(Method::Lz4));
+        chooser.note_packed(Method::Lz4, ms(2), bytes, 0.5);
+        chooser.note_sent(ms(1), bytes);
+        let frames = 0..10 * (FRAMES_BETWEEN_TRIES + 1);
+        assert_eq!(frames.filter_map(|_| chooser.choose()).count(), 10);
         // The connection becomes slow.
         for _ in 0..20 {
-            packer.note_sent(ms(9), bytes);
+            chooser.note_sent(ms(9), bytes);
         }
-        assert!((0..100).all(|_| packer.wants()));
+        assert!((0..100).all(|_| chooser.choose() == Some(Method::Lz4)));
+        // The socket's buffer hides that the link is slower still.
+        chooser.note_rate(25_000_000);
+        assert_eq!(chooser.choose(), Some(Method::Zstd));
         // The content no longer compresses.
-        packer.note_packed(ms(2), bytes, 1.0);
-        assert!(!packer.wants());
+        chooser.note_packed(Method::Zstd, ms(4), bytes, 1.0);
+        assert_eq!(chooser.choose(), None);
     }
 }

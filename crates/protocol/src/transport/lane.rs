@@ -145,6 +145,11 @@ impl Lane {
         peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 
+    /// See [`Sender::mind_tunnel`].
+    pub fn mind_tunnel(&mut self, round_trip: Duration) {
+        self.sender.mind_tunnel(round_trip);
+    }
+
     /// The buffer for the next payload: see [`Sender::begin`].
     pub fn begin(&mut self) -> &mut Vec<u8> {
         self.sender.begin()

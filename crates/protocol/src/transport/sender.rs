@@ -1,14 +1,15 @@
 //! The sending direction of a lane.
 
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use zerocopy::IntoBytes;
 
 use crate::error::LaneError;
-use crate::transport::compression::{PACKED, PAYLOAD_BYTES_MIN, Packer};
+use crate::transport::compression::{Chooser, PACKED, PAYLOAD_BYTES_MIN, Packer};
 use crate::transport::connection::Connection;
 use crate::transport::frame::{
     FrameHeader, Kind, LENGTH_BYTES, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, TAG_BYTES, VERSION,
@@ -22,6 +23,10 @@ const INITIAL_BYTES: usize = 2048;
 
 /// Number of consecutive frames within [`KEPT_BYTES`] after which a larger buffer is released.
 const SMALL_FRAMES_BEFORE_SHRINK: u32 = 256;
+
+/// A tunnel with such a round-trip time leaves the local network. It is taken to carry at most so many bytes a second.
+const FAR_TUNNEL: Duration = Duration::from_millis(1);
+const FAR_TUNNEL_RATE: u64 = 50_000_000;
 
 /// The sending half of a [`Lane`](crate::Lane). The connection ends when both halves are dropped.
 pub struct Sender {
@@ -37,6 +42,9 @@ pub struct Sender {
     small_frames: u32,
     /// Made when it is first of use.
     packer: Option<Box<Packer>>,
+    chooser: Chooser,
+    /// Most bytes a second that its link can carry, whatever the kernel has measured.
+    rate_max: u64,
 }
 
 impl Sender {
@@ -50,12 +58,24 @@ impl Sender {
             failed: false,
             small_frames: 0,
             packer: None,
+            chooser: Chooser::default(),
+            rate_max: u64::MAX,
         }
     }
 
     /// The present TCP connection, to ask the kernel about it.
     pub fn stream(&self) -> Arc<TcpStream> {
         self.connection.stream().0
+    }
+
+    /// Records that a connection on this machine leads to a tunnel with this `round_trip` time. The kernel sees only the way to that.
+    pub fn mind_tunnel(&mut self, round_trip: Duration) {
+        let peer = self.stream().peer_addr();
+        if round_trip >= FAR_TUNNEL && peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
+        {
+            self.rate_max = FAR_TUNNEL_RATE;
+            self.chooser.note_rate(FAR_TUNNEL_RATE);
+        }
     }
 
     /// Adds the bytes of this lane, both ways, to `traffic` from now on. Only the first call has an effect.
@@ -126,17 +146,20 @@ impl Sender {
         if !is_sound || payload_bytes < PAYLOAD_BYTES_MIN {
             return self.send(kind, request);
         }
-        let mut packer = self
-            .packer
-            .take()
-            .unwrap_or_else(|| Box::new(Packer::new()));
+        let carried = sys::tcp::carried(self.stream().as_fd());
+        if let Some(rate) = carried.ok().and_then(|carried| carried.rate) {
+            self.chooser.note_rate(rate.min(self.rate_max));
+        }
+        let mut packer = self.packer.take().unwrap_or_default();
         let mut number = kind.number();
-        if packer.wants() && packer.pack(&mut self.buffer, PAYLOAD_START) {
+        if let Some(method) = self.chooser.choose()
+            && packer.pack(method, (&mut self.buffer, PAYLOAD_START), &mut self.chooser)
+        {
             number |= PACKED;
         }
         let (begun, bytes) = (Instant::now(), self.buffer.len());
         let sent = self.send_number(number, request);
-        packer.note_sent(begun.elapsed(), bytes);
+        self.chooser.note_sent(begun.elapsed(), bytes);
         self.packer = Some(packer);
         sent
     }

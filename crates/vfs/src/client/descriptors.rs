@@ -3,7 +3,9 @@
 use super::fd_table::FdTable;
 use super::{Answer, Caller, Client, Shared, Source, TableId};
 use crate::call::Command;
-use crate::messages::{Ask, Content, DelegationId, DeputyCall, Digest, Kind, Locks, Op, Probe};
+use crate::messages::{
+    Ask, Content, DelegationId, DeputyCall, Digest, Kind, Locks, Op, Opened, Probe,
+};
 
 /// Offsets up to this are valid on every file system that is delegated.
 pub(super) const OFFSET_MAX: u64 = 1 << 34;
@@ -41,7 +43,7 @@ impl FdTable {
                 self.set_cloexec(fd, cloexec).map(|()| Answer::Value(0))
             }
             Command::IsTerminal
-                if self.file(fd).is_some()
+                if self.is_delegated_as(fd, Opened::File)
                     || self.description(fd).is_some_and(|of| of.is_no_terminal) =>
             {
                 Some(Answer::Value(-i64::from(libc::ENOTTY)))
@@ -49,7 +51,13 @@ impl FdTable {
             Command::IsTerminal if (0..=2).contains(&fd) => {
                 return self.probe(caller, Probe::Terminal(fd), u64::MAX);
             }
-            _ => self.about_file(shared, fd, command),
+            _ if self.is_delegated_as(fd, Opened::File) => self
+                .about_file(shared, fd, command)
+                .or_else(|| self.preview_directory(caller, fd, command)),
+            Command::GetFlags if (0..=2).contains(&fd) && is_own => {
+                return self.probe(caller, Probe::Flags(fd), u64::MAX);
+            }
+            _ => None,
         };
         answer
             .inspect(|_| self.touch(shared))
@@ -75,13 +83,7 @@ impl FdTable {
             {
                 ask.descriptors = self.miss(fd, 0).file.is_some();
             }
-            Command::Close => {
-                let written = self
-                    .description(fd)
-                    .filter(|of| of.fds == [fd])
-                    .and_then(|of| of.written.as_ref());
-                ask.output = written.filter(|written| !written.is_empty()).map(|_| fd);
-            }
+            Command::Close => ask.output = self.ends_output(fd).then_some(fd),
             _ => {}
         }
         ask

@@ -1,9 +1,9 @@
-//! dup(2) and close(2). The host makes them where they change nothing but the table.
+//! dup(2) and close(2). The host makes them where they cannot fail.
 
 use super::fd_table::FdTable;
 use super::{Caller, Client, Shared, TableId};
 use crate::call::Target;
-use crate::messages::{DeputyCall, Locks};
+use crate::messages::{DeputyCall, Locks, Opened};
 
 impl DeputyCall {
     fn names(&self, named: i32) -> bool {
@@ -12,6 +12,7 @@ impl DeputyCall {
             Dup { from, fd, .. } | Replace { from, fd, .. } => [from, fd].contains(&named),
             Open { fd, .. }
             | Close(fd)
+            | CloseOutput(fd)
             | Seek { fd, .. }
             | SetCloexec { fd, .. }
             | Write { fd, .. } => fd == named,
@@ -60,6 +61,7 @@ impl FdTable {
             !is_replaced || self.is_private_input(fd) || self.is_redundant(shared, fd);
         (is_harmless && self.may_defer() && (is_undoable || shared.options.may_expose))
             .then_some(())?;
+        self.end_pipe_credit(shared, from);
         if !is_undoable {
             self.duplicated_after = Some(self.last_ticket);
         }
@@ -89,23 +91,48 @@ impl FdTable {
         self.open.as_mut().map(|open| open.insert(fd));
     }
 
-    /// Closes a descriptor, unless that may fail, or has an effect that others could wait for.
+    /// Whether `fd` is the last descriptor of a file whose content the host has, because the process has written it.
+    pub(super) fn ends_output(&self, fd: i32) -> bool {
+        let description = self.description(fd).filter(|of| of.fds == [fd]);
+        let written = description.and_then(|of| of.written.as_ref());
+        written.is_some_and(|written| !written.is_empty())
+    }
+
+    /// Whether the close of `fd` may be deferred although others can notice it.
+    fn may_close_late(&mut self, shared: &Shared, caller: &Caller, fd: i32) -> bool {
+        // The first close of a written file is made at home: it tells a process whose writes fail.
+        let is_written = self.has_closed_output
+            && self.is_delegated_as(fd, Opened::File)
+            && self.file(fd).is_some_and(|file| file.credit.is_some());
+        let is_due = self.description(fd).is_some_and(|of| {
+            let is_output = is_written && of.is_private && of.fds == [fd];
+            of.is_pipe && caller.isolation.if_alone().is_some()
+                || is_output && caller.isolation.if_private().is_some()
+        });
+        // Home could not undo it.
+        is_due && caller.may_write && shared.options.may_expose
+    }
+
+    /// Closes a descriptor, unless that may fail.
     pub(super) fn close(&mut self, shared: &mut Shared, caller: &Caller, fd: i32) -> Option<()> {
         let (is_pipe, is_flushed) = self.description(fd).map(|of| (of.is_pipe, of.is_flushed))?;
         let cannot_fail = is_pipe || is_flushed || self.file(fd).is_some();
+        let mut call = DeputyCall::Close(fd);
         if !(self.is_private_input(fd) || cannot_fail && self.is_redundant(shared, fd)) {
-            // Home could not undo the close of a pipe.
-            let may_defer = caller.may_write && shared.options.may_expose;
-            if !(is_pipe && may_defer && caller.isolation.if_alone().is_some()) {
+            if !self.may_close_late(shared, caller, fd) {
                 return None;
             }
-            self.close_like_write(caller, fd);
+            if self.ends_output(fd) {
+                call = DeputyCall::CloseOutput(fd);
+            }
+            self.return_file(shared, self.key(fd)?);
+            self.deferred.add_to_deputy();
             shared.log.hurry();
         }
         let is_unused = self.is_at_home(fd) && self.file(fd).is_some_and(|file| !file.is_used);
         self.unused_opens = self.unused_opens.saturating_add(is_unused.into());
         if self.remove(shared, fd) {
-            self.pending.push(DeputyCall::Close(fd));
+            self.pending.push(call);
         }
         Some(())
     }
@@ -121,7 +148,8 @@ impl FdTable {
         {
             is_at_home = matches!(self.pending.remove(last), DeputyCall::Replace { .. });
         }
-        self.end_stream_credit(fd);
+        self.stream.take_if(|stream| stream.fd == fd);
+        self.sample.take_if(|_| fd <= libc::STDERR_FILENO);
         self.detach(shared, fd);
         self.open.as_mut().map(|open| open.remove(&fd));
         self.in_flight

@@ -8,16 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::HashMap;
 
 use super::caller::Heard;
+use super::fences::Deferred;
 use super::forwarded::InFlight;
 use super::log::Log;
 use super::observations::Observer;
+use super::previews::Previewed;
 use super::readahead::Readahead;
 use super::sample::Sample;
 use super::writes::{Credit, Stream};
 use super::written::Exclusive;
 use super::{Shared, TableId};
 use crate::messages::{
-    Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Locks, Op, View,
+    Ask, AskFile, DATA_MAX, DelegationId, DeputyCall, Descriptors, Locks, Op, Opened, View, Writers,
 };
 
 /// Misses from which a descriptor is worth a search for other users of its offset.
@@ -39,6 +41,10 @@ pub(super) struct Description {
     pub(super) is_input: bool,
     /// It is an end of a pipe that the process or its parent has made.
     pub(super) is_pipe: bool,
+    /// It is the only descriptor in any process by which its pipe can be written.
+    pub(super) is_only_writer: bool,
+    /// It reads a [generated](Opened::Generated) file.
+    pub(super) is_generated: bool,
     pub(super) is_epoll: bool,
     pub(super) is_no_terminal: bool,
     /// Its last use at home was the close of a duplicate, so another close has nothing to flush.
@@ -53,18 +59,33 @@ pub(super) struct Description {
     pub(super) idle: Option<DelegationId>,
 }
 
+impl Description {
+    /// Whether it is still as unshared as it was when home was `asked` for it.
+    pub(super) fn is_as_asked(&self, asked: &AskFile) -> bool {
+        let is_only_writer = match asked.writers {
+            Some(Writers::OnlyThis) => self.is_only_writer,
+            Some(Writers::Unknown) | None => true,
+        };
+        is_only_writer && (self.is_private || !asked.is_private)
+    }
+}
+
 /// The rights over a delegated description.
 #[derive(Default)]
 pub(super) struct OpenFile {
     /// `F_GETFL` of fcntl(2).
     pub(super) flags: i32,
+    pub(super) kind: Opened,
     pub(super) inode: Option<DelegationId>,
     /// `None`: an unknown descriptor may share it.
     pub(super) offset: Option<u64>,
+    /// See [`messages::OpenFile::is_offset_lent`](crate::messages::OpenFile::is_offset_lent).
+    pub(super) is_offset_lent: bool,
     /// `None`: the deputy has not opened it.
     pub(super) offset_at_home: Option<u64>,
     pub(super) credit: Option<Credit>,
     pub(super) exclusive: Option<Exclusive>,
+    pub(super) preview: Option<Previewed>,
     /// It has served for more than to be closed.
     pub(super) is_used: bool,
     /// Home has been told that the process maps it.
@@ -108,6 +129,11 @@ pub(super) struct FdTable {
     last_key: Key,
     pub(super) stream: Option<Stream>,
     pub(super) sample: Option<Sample>,
+    pub(super) deferred: Deferred,
+    /// It has had shared memory or a shortcut.
+    pub(super) hears_guests: bool,
+    /// Home has closed a file that it has written, without an error.
+    pub(super) has_closed_output: bool,
     /// Number of replies to its threads.
     pub(super) replies: u64,
     /// Calls for the deputy that are not logged yet.
@@ -182,7 +208,9 @@ impl FdTable {
     /// Has `fd`, which refers to nothing, refer to description `key`.
     pub(super) fn attach(&mut self, fd: i32, key: Key, cloexec: Option<bool>) {
         self.descriptors.insert(fd, Descriptor { key, cloexec });
-        self.descriptions.entry(key).or_default().fds.push(fd);
+        let description = self.descriptions.entry(key).or_default();
+        description.fds.push(fd);
+        description.is_only_writer = false;
     }
 
     /// Forgets `fd`, and its description with its last descriptor.
@@ -212,6 +240,11 @@ impl FdTable {
 
     pub(super) fn file(&mut self, fd: i32) -> Option<&mut OpenFile> {
         self.files.get_mut(&self.key(fd)?)
+    }
+
+    /// Whether `fd` is delegated as a `kind` of file.
+    pub(super) fn is_delegated_as(&mut self, fd: i32, kind: Opened) -> bool {
+        self.file(fd).is_some_and(|file| file.kind == kind)
     }
 
     /// Returns the delegated file of `fd` with its description, and counts it as used.
@@ -267,11 +300,12 @@ impl FdTable {
     }
 
     /// Counts a call that is forwarded because `fd` is remote. Asks for its delegation ever more rarely, and at once if
-    /// the call transfers many `bytes`.
+    /// the call transfers many `bytes` or may fix a generated text.
     pub(super) fn miss(&mut self, fd: i32, bytes: u64) -> Ask {
         let of = self.meet(fd);
         of.misses = of.misses.wrapping_add(1);
-        let is_due = (of.misses >= 2 || bytes >= DATA_MAX) && of.misses.is_power_of_two();
+        let is_early = bytes >= DATA_MAX || of.is_generated;
+        let is_due = (of.misses >= 2 || is_early) && of.misses.is_power_of_two();
         Ask {
             file: is_due.then(|| self.ask_for(fd)),
             ..Ask::default()
@@ -361,12 +395,27 @@ impl FdTable {
             .for_each(|id| shared.release(id));
     }
 
-    /// Drops the table. Only its writes still matter.
+    /// Whether the deputy has calls to make that matter even if the process ends now.
+    pub(super) fn has_legacy(&self) -> bool {
+        self.deferred.is_deputy_behind() || self.has_lent_offset()
+    }
+
+    fn has_lent_offset(&self) -> bool {
+        self.files
+            .values()
+            .any(|file| file.is_offset_lent && file.is_used)
+    }
+
+    /// Drops the table. Only its writes and lent offsets still matter.
     pub(super) fn end(mut self, shared: &mut Shared) {
         shared.dirty.remove(&self.id);
+        if self.has_lent_offset() {
+            self.log_changes(&mut shared.log);
+        }
         self.pending
             .retain(|call| matches!(call, DeputyCall::Write { .. }));
         self.log_pending(&mut shared.log);
         self.detach_all(shared);
+        shared.log.forget_process(self.pid);
     }
 }

@@ -10,7 +10,7 @@ use super::writes::{Credit, Stream};
 use super::written::{Exclusive, Refresh};
 use super::{Caller, Client, Shared, TableId};
 use crate::call::{Call, Command};
-use crate::messages::{self, Ask, Granted, Locks, Opened};
+use crate::messages::{self, Ask, Granted, Locks, Opened, Preview};
 
 /// Most descriptors of overlapping calls that are told apart.
 const NAMED_MAX: usize = 16;
@@ -117,7 +117,11 @@ impl FdTable {
             (_, Some(result), _) if RESTARTS.contains(&result) => {}
             (Effect::Closes, Some(result), _) => {
                 for &fd in &call.named {
-                    self.meet(fd).is_flushed = result == 0 && !call.overlaps.has(fd);
+                    let of = self.meet(fd);
+                    of.is_flushed = result == 0 && !call.overlaps.has(fd);
+                    if of.credit > 0 && of.fds == [fd] {
+                        self.has_closed_output = result == 0;
+                    }
                     self.detach(shared, fd);
                     self.open.as_mut().map(|open| open.remove(&fd));
                 }
@@ -167,7 +171,8 @@ impl FdTable {
             self.key(fd)
                 .into_iter()
                 .for_each(|key| self.return_file(shared, key));
-            self.meet(fd).is_private = false;
+            let of = self.meet(fd);
+            (of.is_private, of.is_only_writer) = (false, false);
             self.detach(shared, fd);
         }
     }
@@ -196,6 +201,7 @@ impl FdTable {
                 .and_modify(|of| of.cloexec = None);
             let of = self.meet(fd);
             (of.is_private, of.is_flushed) = (of.is_private && keeps_private, false);
+            of.is_only_writer &= keeps_private;
         }
     }
 
@@ -205,7 +211,7 @@ impl FdTable {
         shared: &mut Shared,
         caller: &Caller,
         (fd, cloexec): (i32, Option<bool>),
-        granted: &messages::OpenFile,
+        granted: messages::OpenFile,
     ) -> Option<()> {
         (granted.credit == 0 || self.ids().is_ok()).then_some(())?;
         if granted.kind == Opened::Stream {
@@ -218,7 +224,18 @@ impl FdTable {
         let credit = (granted.credit > 0).then(|| Credit::new(fd, granted.credit, granted.offset));
         self.file(fd).is_none().then_some(())?;
         let held = inode.and_then(|id| shared.dentries.inode(id));
+        let preview = granted.preview.map(|of| self.previewed(caller, of));
         let description = self.meet(fd);
+        match granted.kind {
+            Opened::Generated if preview.is_none() => {
+                (description.is_generated, description.is_input) = (true, true);
+                return Some(());
+            }
+            // Its reader has ended, or it has been duplicated meanwhile.
+            Opened::Pipe if inode.is_none() || description.fds != [fd] => return None,
+            Opened::Pipe => description.is_only_writer = true,
+            _ => {}
+        }
         if granted.kind == Opened::Idle {
             std::mem::replace(&mut description.idle, inode)
                 .into_iter()
@@ -228,11 +245,14 @@ impl FdTable {
         let exclusive = credit
             .as_ref()
             .and(held)
+            .filter(|_| granted.kind == Opened::File)
             .map(|inode| Exclusive::new(inode.attrs));
         if exclusive.is_some() {
             description.written = Some(Vec::new());
         }
-        description.credit = granted.credit;
+        if granted.kind == Opened::File {
+            description.credit = granted.credit;
+        }
         // Without its offset a file that is read and written goes on missing.
         let is_served = granted.offset.is_some() || granted.flags & libc::O_ACCMODE != libc::O_RDWR;
         if is_served && (inode.is_some() || credit.is_some()) {
@@ -240,11 +260,14 @@ impl FdTable {
         }
         let file = OpenFile {
             flags: granted.flags,
+            kind: granted.kind,
             inode,
             offset: granted.offset,
+            is_offset_lent: granted.is_offset_lent,
             offset_at_home: Some(granted.offset.unwrap_or(0)),
             credit,
             exclusive,
+            preview,
             ..OpenFile::default()
         };
         self.install(fd, file, cloexec);
@@ -275,6 +298,10 @@ impl Client {
         let (Some(table), shared) = (self.tables.get_mut(&caller.table), &mut self.shared) else {
             return Ticket(0);
         };
+        table.note_isolation(caller);
+        if ask.updates || caller.isolation.if_private().is_none() {
+            shared.log.know_all(table.pid);
+        }
         if matches!(call, Some(Call::OpenAtHome { .. } | Call::Write { .. }))
             || call.is_none() && matches!(effect, Effect::Opens | Effect::Transfers)
         {
@@ -283,7 +310,7 @@ impl Client {
         if effect.shares_all() {
             table.return_files(shared, |_| true);
             for of in table.descriptions.values_mut() {
-                of.is_private = false;
+                (of.is_private, of.is_only_writer) = (false, false);
                 of.idle.take().into_iter().for_each(|id| shared.release(id));
             }
         } else if effect.changes_view() {
@@ -358,21 +385,25 @@ impl Client {
             table
                 .duplicated_after
                 .take_if(|after| is_caught_up && *after < call.ticket);
-            if let Some((ask, granted, true)) = reply.filter(|_| shared.options.is_on) {
+            if let Some((ask, mut granted, true)) = reply.filter(|_| shared.options.is_on) {
                 table.seen = table.seen.max(granted.seen);
                 if granted.view.is_some() && !call.overlaps.view {
                     table.view = granted.view;
                 }
                 if table.replies <= call.replies + 1 && !call.overlaps.descriptors {
                     table.set_sample(caller, granted.sample);
+                } else if let Some(file) = &mut granted.file {
+                    // Another reply may have told of a later state.
+                    file.preview
+                        .take_if(|of| matches!(of, Preview::Directory(..)));
                 }
                 table.end_refresh(&call.refreshed, &granted.attrs);
                 table.set_descriptors(granted.descriptors.filter(|_| !call.overlaps.descriptors));
-                if let (Some(asked), Some(file)) = (ask.file, &granted.file)
+                if let (Some(asked), Some(file)) = (ask.file, granted.file)
                     && let Some(fd) = asked.fd.or_else(|| i32::try_from(result?).ok())
                     && !call.overlaps.has(fd)
                     // The descriptor may have been shared between the question and the call.
-                    && table.description(fd).is_some_and(|of| of.is_private || !asked.is_private)
+                    && table.description(fd).is_some_and(|of| of.is_as_asked(&asked))
                     && table.accept(shared, caller, (fd, asked.cloexec), file).is_some()
                 {
                     unused = None;

@@ -17,8 +17,14 @@ const USED_MAX: usize = 128 << 10;
 pub(super) struct Log {
     unsent: Vec<Op>,
     last: u64,
+    /// For each process, the last entry that is its own or that it may know of.
+    known: HashMap<i32, u64>,
+    /// The last entry that concerns all processes, and the last write.
+    last_common: u64,
+    last_write: u64,
     bytes: usize,
-    has_read: bool,
+    /// A process waits for an entry.
+    is_due: bool,
     /// See [`Backlog::Awaited`](super::Backlog::Awaited).
     pub(super) is_awaited: bool,
     /// Hashes of the paths that programs have used, and those of them that are not logged yet.
@@ -28,13 +34,49 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn push(&mut self, op: Op) {
-        self.has_read |= matches!(op, Op::Read { .. });
+        self.is_due |= matches!(op, Op::Read { .. });
         self.is_awaited |= matches!(
             op,
             Op::Forget(_) | Op::ReturnCredit { .. } | Op::Map { .. } | Op::Unmap { .. }
         );
-        self.unsent.push(op);
         self.last += 1;
+        match op {
+            Op::Barrier | Op::Stamp(_) => self.last_common = self.last,
+            Op::Write { pid, .. } => {
+                self.last_write = self.last;
+                self.know_all(pid);
+            }
+            Op::Truncate { pid, .. }
+            | Op::ReturnCredit { pid, .. }
+            | Op::Map { pid, .. }
+            | Op::Unmap { pid, .. }
+            | Op::Deputy { pid, .. }
+            | Op::Observed { pid, .. } => self.know_all(pid),
+            Op::Want(_) | Op::Read { .. } | Op::Forget(_) | Op::Used { .. } => {}
+        }
+        self.unsent.push(op);
+    }
+
+    /// Records that process `pid` may know of all entries so far.
+    pub(super) fn know_all(&mut self, pid: i32) {
+        self.known.insert(pid, self.last);
+    }
+
+    pub(super) fn forget_process(&mut self, pid: i32) {
+        self.known.remove(&pid);
+    }
+
+    /// Returns the entry that a call of process `pid` has to follow: the last one, unless that is behind writes of which it cannot know.
+    pub(super) fn last_for(&self, pid: i32) -> u64 {
+        let known = self.known.get(&pid).map(|own| self.last_common.max(*own));
+        known
+            .filter(|known| *known < self.last_write)
+            .unwrap_or(self.last)
+    }
+
+    /// Has the log sent without waiting for more.
+    pub(super) fn send_now(&mut self) {
+        self.is_due = true;
     }
 
     /// Records that another process may be waiting for what has just been done.
@@ -92,12 +134,17 @@ impl Log {
         self.unsent.is_empty()
     }
 
+    /// Whether entry `number` has been taken.
+    pub(super) fn has_sent(&self, number: u64) -> bool {
+        number + self.unsent.len() as u64 <= self.last
+    }
+
     pub(super) fn is_urgent(&self) -> bool {
-        self.has_read || self.bytes >= URGENT_BYTES
+        self.is_due || self.bytes >= URGENT_BYTES
     }
 
     pub(super) fn take(&mut self) -> Vec<Op> {
-        (self.bytes, self.has_read) = (0, false);
+        (self.bytes, self.is_due) = (0, false);
         std::mem::take(&mut self.unsent)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::fd_table::FdTable;
 use super::{Answer, Client, Shared};
-use crate::messages::{Ask, Kind};
+use crate::messages::{Ask, Kind, Opened};
 
 impl FdTable {
     /// Answers a poll of `fds` with nothing but `output`, if none of them is ready. `by_epoll`: they must be epoll sets.
@@ -13,7 +13,7 @@ impl FdTable {
         by_epoll: bool,
         output: &[u8],
     ) -> Result<Answer, Ask> {
-        if self.has_streamed() {
+        if self.deferred.is_unconfirmed() {
             return Err(Ask::default());
         }
         let is_idle = |fd: i32| {
@@ -39,10 +39,9 @@ impl FdTable {
     /// Answers epoll_ctl(2) about a regular file or a directory, which only FUSE lets anybody poll.
     pub(super) fn watch(&mut self, shared: &Shared, epoll: i32, fd: i32) -> Result<Answer, Ask> {
         let is_local = self.file(fd).is_some_and(|file| {
-            file.credit.is_some()
-                || file
-                    .inode
-                    .is_some_and(|id| shared.dentries.validity(id).is_none())
+            let is_watched = |id| shared.dentries.validity(id).is_none();
+            file.kind == Opened::File
+                && (file.credit.is_some() || file.inode.is_some_and(is_watched))
         });
         match is_local && self.description(epoll).is_some_and(|of| of.is_epoll) {
             true => Ok(Answer::Value(-i64::from(libc::EPERM))),

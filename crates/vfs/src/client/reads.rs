@@ -53,6 +53,7 @@ impl FdTable {
         };
         self.touch(shared);
         self.try_read(shared, caller, fd, offset, bytes)
+            .or_else(|| offset.is_none().then(|| self.preview_text(fd, bytes))?)
             .ok_or_else(|| match has_credit {
                 true => self.renewal(fd),
                 false => Ask::default(),

@@ -1,5 +1,5 @@
-//! Answers that nothing at home can be watched for: resource limits, affinity, sysinfo(2), and whether the standard streams are
-//! terminals. Most programs ask for some of them when they start, and many threads for their affinity.
+//! Answers that nothing at home can be watched for: resource limits, affinity, sysinfo(2), and the flags and terminals of the standard
+//! streams. Most programs ask for some of them when they start, and many threads for their affinity.
 //!
 //! A sample is what the program would have got by asking a moment earlier. It ends before the program can have learned
 //! of a change: with the next reply or signal to any of its threads, and it serves only a process without shared memory.
@@ -10,18 +10,45 @@ use super::fd_table::FdTable;
 use super::{Answer, Caller, SignalCount};
 use crate::messages::{Ask, Probe, Probed};
 
+/// Lifetimes of answers, besides the RTT: a program may poll.
+const SHORT_TERM: Duration = Duration::from_millis(10);
+const LONG_TERM: Duration = Duration::from_millis(500);
+
 pub(super) struct Sample {
     answers: Vec<Probed>,
-    taken: Duration,
+    taken: Moment,
+}
+
+/// A time in the life of a process without shared memory.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    time: Duration,
     signals: SignalCount,
 }
 
-/// Lifetime of an answer, besides the RTT: a program may poll.
+impl Moment {
+    pub(super) fn of(caller: &Caller) -> Option<Moment> {
+        let signals = caller.isolation.if_private()?;
+        let time = caller.now;
+        Some(Moment { time, signals })
+    }
+
+    /// Whether it is less than `term` and the RTT ago, and no signal has come since.
+    fn is_within(self, term: Duration, caller: &Caller) -> bool {
+        caller.isolation.if_private() == Some(self.signals)
+            && caller.now < self.time + term + caller.rtt
+    }
+
+    pub(super) fn is_recent(self, caller: &Caller) -> bool {
+        self.is_within(SHORT_TERM, caller)
+    }
+}
+
 fn term(probe: Probe) -> Duration {
-    Duration::from_millis(match probe {
-        Probe::System | Probe::Terminal(_) => 10,
-        Probe::Limit(_) | Probe::Affinity(_) | Probe::AffinityWord(_) => 500,
-    })
+    match probe {
+        Probe::System | Probe::Terminal(_) | Probe::Flags(_) => SHORT_TERM,
+        Probe::Limit(_) | Probe::Affinity(_) | Probe::AffinityWord(_) => LONG_TERM,
+    }
 }
 
 impl FdTable {
@@ -34,25 +61,18 @@ impl FdTable {
                 self.meet(fd).is_no_terminal = true;
             }
         }
-        let signals = caller.isolation.if_private();
-        self.sample = signals
+        self.sample = Moment::of(caller)
             .filter(|_| !answers.is_empty())
-            .map(|signals| Sample {
-                answers,
-                taken: caller.now,
-                signals,
-            });
+            .map(|taken| Sample { answers, taken });
     }
 
     pub(super) fn probe(&self, caller: &Caller, probe: Probe, room: u64) -> Result<Answer, Ask> {
-        let signals = caller.isolation.if_private();
-        let sample = self.sample.as_ref().filter(|of| {
-            Some(of.signals) == signals && caller.now < of.taken + term(probe) + caller.rtt
-        });
+        let sample = self.sample.as_ref();
+        let sample = sample.filter(|of| of.taken.is_within(term(probe), caller));
         let fits = |answer: &&Probed| answer.probe == probe && answer.data.len() as u64 <= room;
         let found = sample.and_then(|of| of.answers.iter().find(fits));
         let ask = Ask {
-            sample: sample.is_none() && signals.is_some(),
+            sample: sample.is_none() && caller.isolation.if_private().is_some(),
             ..Ask::default()
         };
         found

@@ -1,30 +1,33 @@
 //! Write-back, within the credit that home has granted.
 //!
-//! A write to a regular file is logged, and the home proxy makes it: home has reserved room for it. A write to a pipe or
-//! a terminal may block, so the deputy makes it and only its own process waits. Nobody else may learn of such a write
-//! earlier: the process has one thread and no shared memory, and its next request follows the write.
+//! A write is logged, and the home proxy makes it, if its room is certain: home has reserved that for a regular file, and has
+//! found it in a pipe that nobody else can write.
+//!
+//! A write to any other pipe or to a terminal may block, so the deputy makes it and only its own process waits. Nobody else may
+//! learn of such a write earlier: the process has one thread and no shared memory, and its next request follows the write.
 
 use std::time::Duration;
 
 use super::descriptors::OFFSET_MAX;
 use super::fd_table::FdTable;
-use super::written::Exclusive;
-use super::{Answer, Caller, Client, SignalCount, TableId};
-use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, PIPE_BUF};
+use super::{Answer, Caller, Client, Shared, SignalCount, TableId};
+use crate::messages::{Ask, AskFile, DATA_MAX, DeputyCall, Opened, PIPE_BUF, Writers};
 
 /// First and largest credit for a regular file. Each renewal is four times the last one.
 const CREDIT_MIN: u64 = DATA_MAX;
 const CREDIT_MAX: u64 = 256 << 20;
 /// What a write costs besides its bytes if it does not continue the last one: it may begin and end in new blocks.
 const SEEK_COST: u64 = 8 << 10;
-/// Longest write to a pipe or a terminal that is deferred.
+/// Longest write to a [`Stream`] that is deferred.
 const STREAM_WRITE_MAX: u64 = 1024;
 /// Forwarded writes after which credit for a pipe or a terminal is asked for.
 const STREAM_MISSES_MIN: u32 = 8;
-/// Lifetime of such credit, besides the RTT: a tick of the scheduler, which a writer may lose natively.
+/// Those after which home is to search for other writers of a pipe.
+const SEARCH_MISSES_MIN: u32 = 32;
+/// Lifetime of a [`Stream`], besides the RTT: a tick of the scheduler, which a writer may lose natively.
 const STREAM_TERM: Duration = Duration::from_millis(4);
 
-/// Credit for a regular file.
+/// Credit for a regular file, or for a pipe that nobody else can write.
 pub(super) struct Credit {
     /// The descriptor by which home writes.
     pub(super) fd: i32,
@@ -54,9 +57,9 @@ impl Credit {
     }
 }
 
-/// Credit for a pipe or a terminal. It ends with the next reply, which may say that the reader has ended.
+/// Credit for a terminal, or for a pipe that others may write. It ends with the next reply, which may say that the reader has ended.
 pub(super) struct Stream {
-    fd: i32,
+    pub(super) fd: i32,
     left: u64,
     until: Duration,
     /// Those of the process when it got the credit, which the next signal ends.
@@ -78,23 +81,14 @@ impl Stream {
 }
 
 impl FdTable {
-    /// Whether the deputy may have yet to write to a pipe or a terminal, or to close a pipe.
-    pub(super) fn has_streamed(&self) -> bool {
-        self.stream.as_ref().is_some_and(|stream| stream.is_used)
-    }
-
-    pub(super) fn end_stream_credit(&mut self, fd: i32) {
-        if let Some(stream) = self.stream.as_mut().filter(|stream| stream.fd == fd) {
-            stream.left = 0;
+    /// Returns the credit of `fd` to home if that is for a pipe, which is about to get another writer.
+    pub(super) fn end_pipe_credit(&mut self, shared: &mut Shared, fd: i32) {
+        if let Some(key) = self
+            .key(fd)
+            .filter(|_| self.is_delegated_as(fd, Opened::Pipe))
+        {
+            self.return_file(shared, key);
         }
-    }
-
-    /// Prepares for the close of an end of a pipe. That cannot fail, and others learn of it as of a write.
-    pub(super) fn close_like_write(&mut self, caller: &Caller, fd: i32) {
-        let stream = self
-            .stream
-            .get_or_insert_with(|| Stream::new(fd, 0, caller));
-        (stream.left, stream.is_used) = (0, true);
     }
 
     /// Asks for the file that an open with these `flags` makes at home.
@@ -159,31 +153,38 @@ impl FdTable {
         {
             return Ok(Answer::Writable);
         }
-        // The log would overtake what the deputy has yet to write.
-        let streamed = self
+        let is_streaming = self
             .stream
             .as_ref()
-            .filter(|stream| stream.is_used)
-            .map(|stream| stream.fd);
+            .is_some_and(|of| of.fd == fd && of.is_used);
+        let is_deputy_behind = self.deferred.is_deputy_behind();
         let mut renewed = None;
         if let Some((file, description)) = self.use_file(fd)
             && let Some(credit) = &file.credit
         {
             let at = offset.or(file.offset);
-            if offset.is_some_and(|offset| offset > OFFSET_MAX) {
+            let is_possible = match file.kind {
+                // A guest that shares the memory may hold the other end as idle.
+                Opened::Pipe => offset.is_none() && caller.isolation.if_private().is_some(),
+                _ => offset.is_none_or(|offset| offset <= OFFSET_MAX),
+            };
+            if !is_possible {
                 return Err(Ask::default());
             }
             let cost = credit.cost(at, bytes.min(DATA_MAX), file.content(description));
             let is_covered = cost <= credit.left;
-            if is_covered && streamed.is_none() {
+            if is_covered && !is_deputy_behind {
                 return Ok(Answer::Writable);
             }
             renewed = Some(description.credit * if is_covered { 1 } else { 4 });
         }
-        let mut ask = match renewed.is_some() || streamed == Some(fd) {
+        let is_small = bytes <= PIPE_BUF as u64 && caller.isolation.if_private().is_some();
+        let is_only_writer = is_small && self.meet(fd).is_only_writer;
+        let mut ask = match renewed.is_some() || is_streaming || is_only_writer {
             true => self.renewal(fd),
             false => self.miss(fd, bytes),
         };
+        let misses = self.meet(fd).misses;
         if let Some(file) = &mut ask.file {
             let wanted = renewed.unwrap_or(file.credit).max(2 * bytes);
             // A writer needs no offset.
@@ -191,7 +192,12 @@ impl FdTable {
             file.credit = wanted.clamp(CREDIT_MIN, CREDIT_MAX);
             file.streams = caller.isolation.if_alone().is_some()
                 && bytes <= STREAM_WRITE_MAX
-                && self.meet(fd).misses >= STREAM_MISSES_MIN;
+                && misses >= STREAM_MISSES_MIN;
+            let is_search_due = is_small && misses >= SEARCH_MISSES_MIN && misses.is_power_of_two();
+            file.writers = match is_only_writer {
+                true => Some(Writers::OnlyThis),
+                false => is_search_due.then_some(Writers::Unknown),
+            };
             ask.view = self.view.is_none();
         }
         Err(ask)
@@ -230,6 +236,7 @@ impl Client {
             && stream.left >= bytes
         {
             (stream.left, stream.is_used) = (stream.left - bytes, true);
+            table.deferred.add_to_deputy();
             shared.log.hurry();
             match table.pending.last_mut() {
                 Some(DeputyCall::Write { data: last, .. })
@@ -253,10 +260,17 @@ impl Client {
         if offset.is_none() {
             file.offset = credit.end;
         }
-        if file.exclusive.as_mut().is_none_or(Exclusive::change) {
+        if file.exclusive.as_mut().is_none_or(|of| of.change(caller)) {
             shared.log.hurry();
         }
         shared.log.push_write((pid, credit.fd), at, data);
+        if file.kind == Opened::Pipe {
+            table.deferred.add_to_log();
+            // Another thread may be waiting at home for the reader's answer, and sends no request that would take the log along.
+            if !table.in_flight.is_empty() {
+                shared.log.send_now();
+            }
+        }
         table.note_write(fd, at, data);
         Ok(())
     }
@@ -267,9 +281,15 @@ impl Client {
         file.is_some_and(|file| file.credit.is_some() && file.offset.is_none())
     }
 
-    /// Returns the pipe or terminal for which a process has credit, and whether it has used that.
-    pub fn stream(&self, table: TableId) -> Option<(i32, bool)> {
-        let stream = self.tables.get(&table)?.stream.as_ref()?;
-        Some((stream.fd, stream.is_used))
+    /// Returns the descriptor for which a process has a [`Stream`].
+    pub fn stream(&self, table: TableId) -> Option<i32> {
+        Some(self.tables.get(&table)?.stream.as_ref()?.fd)
+    }
+
+    /// Ends the credit for pipe `fd`, which gets content by a shortcut.
+    pub fn end_pipe_credit(&mut self, table: TableId, fd: i32) {
+        if let Some(table) = self.tables.get_mut(&table) {
+            table.end_pipe_credit(&mut self.shared, fd);
+        }
     }
 }

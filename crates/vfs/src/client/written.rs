@@ -1,6 +1,7 @@
 //! What a host knows of files because its guests have written them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::fd_table::{Description, FdTable, Key};
 use super::{Caller, Client, Piece, Shared};
@@ -17,13 +18,17 @@ const OUTPUTS_MAX: usize = 1024;
 const CANDIDATES_MAX: usize = 16;
 /// Longest hole that a copy fills with zeros.
 const HOLE_MAX: u64 = 1 << 20;
+/// Granularity of the times of an empty file without a name: so many RTTs, and at most that long.
+const GRAIN_ROUND_TRIPS: u32 = 20;
+const GRAIN_MAX: Duration = Duration::from_millis(500);
 
 /// A written file that nobody else has open: [`Description::written`] is all its content.
 pub(super) struct Exclusive {
     /// `None`: it has changed since home has sent them. Only home's kernel knows the new times.
     attrs: Option<Attrs>,
-    /// Number of those changes.
+    /// Number of those changes, and the time of the last.
     version: u64,
+    changed_at: Option<Duration>,
     /// The process has read the attributes since.
     is_examined: bool,
     /// Without a name nobody else can set its times.
@@ -35,6 +40,7 @@ impl Exclusive {
         Exclusive {
             attrs,
             version: 0,
+            changed_at: None,
             is_examined: false,
             is_unlinked: attrs.is_some_and(|attrs| attrs.links() == 0),
         }
@@ -46,7 +52,8 @@ impl Exclusive {
     }
 
     /// Records a change. Returns whether another process may be waiting for it, as for the first line of a pid file.
-    pub(super) fn change(&mut self) -> bool {
+    pub(super) fn change(&mut self, caller: &Caller) -> bool {
+        self.changed_at = Some(caller.now);
         (self.attrs, self.version) = (None, self.version + 1);
         self.version == 1 && !self.is_unlinked
     }
@@ -112,12 +119,19 @@ impl FdTable {
         let (pid, (file, description)) = (self.pid, self.use_file(fd)?);
         let fd = file.credit.as_ref()?.fd;
         let exclusive = file.exclusive.as_mut().filter(|file| file.is_unlinked)?;
-        description
-            .written
-            .as_mut()
-            .filter(|written| length <= written.len() as u64)?
-            .truncate(length as usize);
-        exclusive.change();
+        let written = description.written.as_mut();
+        let written = written.filter(|written| length <= written.len() as u64)?;
+        // This changes nothing but the times, which a coarser clock would leave as they are.
+        let grain = GRAIN_MAX.min(GRAIN_ROUND_TRIPS * caller.rtt);
+        if written.is_empty()
+            && exclusive
+                .changed_at
+                .is_some_and(|at| caller.now < at + grain)
+        {
+            return Some(());
+        }
+        written.truncate(length as usize);
+        exclusive.change(caller);
         shared.log.push(Op::Truncate { pid, fd, length });
         Some(())
     }

@@ -7,10 +7,12 @@
 //! * A deputy has the guest's descriptors and offsets, and its writes, whenever it executes a call.
 //! * Home keeps no file open in the end.
 //!
-//! `network.rs` has a network file system, and `scratch.rs` truncation, polls and moves.
+//! `network.rs` has a network file system, `scratch.rs` truncation, polls and moves, and `neighbours.rs` pipes, closes and two
+//! processes on one host.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
 mod disk;
+mod neighbours;
 mod network;
 mod scratch;
 mod world;
@@ -76,6 +78,27 @@ fn truncations_and_polls_hold_across_moves_and_lost_hosts() {
     ] {
         assert!(
             (0..100).any(|seed| scratch::run(seed, 3000, Some(neglect)).is_err()),
+            "{neglect:?} is not found"
+        );
+    }
+}
+
+#[test]
+fn a_request_follows_all_that_its_process_knows_of() {
+    use neighbours::Neglect;
+    let run =
+        |seed| neighbours::run(seed, 4000, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let all = Vec::from_iter((0..100).map(run));
+    let sum = |count: fn(&neighbours::Hits) -> usize| all.iter().map(count).sum::<usize>();
+    let sums = [
+        sum(|of| of.pipe_writes),
+        sum(|of| of.closes),
+        sum(|of| of.overtaken),
+    ];
+    assert!(sums.iter().all(|sum| *sum > 500), "{sums:?}");
+    for neglect in [Neglect::Shortcut, Neglect::RecallOfPipe, Neglect::Room] {
+        assert!(
+            (0..100).any(|seed| neighbours::run(seed, 4000, Some(neglect)).is_err()),
             "{neglect:?} is not found"
         );
     }

@@ -15,7 +15,7 @@ use syscalls::effects::Effect;
 use vfs::Server;
 use vfs::attrs::{Attrs, Format};
 use vfs::call::{Call, Command};
-use vfs::client::{Answer, Forwarded};
+use vfs::client::{Answer, Forwarded, Scope};
 use vfs::messages::{
     Ask, AskFile, Content, DelegationId, Granted, Inode, Kind, Op, OpenFile, Opened, Update,
 };
@@ -112,7 +112,9 @@ impl Simulation {
     }
 
     fn flush(&mut self) {
-        self.host.client.sync(self.host.caller.table);
+        self.host
+            .client
+            .sync(self.host.caller.table, Scope::Process);
         self.apply_log(usize::MAX);
     }
 
@@ -139,10 +141,7 @@ impl Simulation {
     fn grant(&mut self, asked: AskFile) -> Option<OpenFile> {
         let file = OpenFile {
             flags: libc::O_RDWR,
-            inode: None,
-            offset: None,
-            credit: 0,
-            kind: Opened::File,
+            ..OpenFile::default()
         };
         if asked.only_idle && !self.is_ready {
             let inode = self.delegate(Kind::Idle { is_epoll: false }, None);

@@ -8,9 +8,11 @@ use rand::{RngExt, SeedableRng};
 use syscalls::effects::Effect;
 use vfs::attrs::Format;
 use vfs::call::{Call, Command, Query, Target};
-use vfs::client::{Answer, Caller, Forwarded, Isolation, Missing, NewsCount, Options, Ticket};
+use vfs::client::{
+    Answer, Caller, Forwarded, Isolation, Missing, NewsCount, Options, Scope, Ticket,
+};
 use vfs::messages::{
-    Ask, DeputyCall, Descriptors, Granted, Locks, Need, Op, OpenFile, Opened, Update, View,
+    Ask, DeputyCall, Descriptors, Granted, Locks, Need, Op, OpenFile, Update, View,
 };
 use vfs::{Client, Server};
 
@@ -142,7 +144,7 @@ enum Thread {
     Awaits {
         call: Call,
         ticket: Ticket,
-        reply: (Ask, Granted),
+        reply: Box<(Ask, Granted)>,
         after: u64,
         state: usize,
     },
@@ -319,7 +321,7 @@ impl World {
 
     fn flush(&mut self, at: usize) -> u64 {
         let host = &mut self.hosts[at];
-        let last = host.client.sync(host.caller.table);
+        let last = host.client.sync(host.caller.table, Scope::Process).entry;
         host.log.extend(host.client.take_log());
         last
     }
@@ -464,10 +466,11 @@ impl World {
             Thread::Awaits {
                 call,
                 ticket,
-                reply: (ask, granted),
+                reply,
                 after,
                 state,
             } if after <= host.received => {
+                let (ask, granted) = *reply;
                 let (result, _) = self.check(at, &call, None, state)?;
                 let host = &mut self.hosts[at];
                 host.client.end(
@@ -618,16 +621,7 @@ impl World {
             ..Granted::default()
         };
         granted.file = ask.file.and_then(|asked| {
-            let (fd, mut file) = (
-                asked.fd.unwrap_or(result as i32),
-                OpenFile {
-                    flags: 0,
-                    inode: None,
-                    offset: None,
-                    credit: 0,
-                    kind: Opened::File,
-                },
-            );
+            let (fd, mut file) = (asked.fd.unwrap_or(result as i32), OpenFile::default());
             if fd == OUTPUT {
                 return Some(OpenFile {
                     flags: libc::O_WRONLY,
@@ -663,7 +657,7 @@ impl World {
         Ok(Thread::Awaits {
             call,
             ticket,
-            reply: (ask, granted),
+            reply: Box::new((ask, granted)),
             after,
             state: self.server.files.states.len() - 1,
         })

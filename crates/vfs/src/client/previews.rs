@@ -1,0 +1,71 @@
+//! Reads of open files that home does not watch, from a [`Preview`] that has come with a reply.
+
+use super::fd_table::FdTable;
+use super::sample::Moment;
+use super::{Answer, Caller};
+use crate::call::Command;
+use crate::messages::Preview;
+
+pub(super) struct Previewed {
+    content: Preview,
+    /// When it has arrived, unless the process shares memory; and [`FdTable::replies`] then.
+    taken: Option<Moment>,
+    replies: u64,
+}
+
+impl FdTable {
+    pub(super) fn previewed(&self, caller: &Caller, content: Preview) -> Previewed {
+        Previewed {
+            content,
+            taken: Moment::of(caller),
+            replies: self.replies,
+        }
+    }
+
+    /// Answers fstat(2) or getdents64(2) as home would have a moment ago.
+    pub(super) fn preview_directory(
+        &mut self,
+        caller: &Caller,
+        fd: i32,
+        command: Command,
+    ) -> Option<Answer> {
+        let (replies, (file, _)) = (self.replies, self.use_file(fd)?);
+        let is_fresh = |of: &&Previewed| {
+            of.replies == replies && of.taken.is_some_and(|taken| taken.is_recent(caller))
+        };
+        let Preview::Directory(attrs, listing) = &file.preview.as_ref().filter(is_fresh)?.content
+        else {
+            return None;
+        };
+        match command {
+            Command::Attrs(format) => Some(Answer::Output(0, attrs.encode(format))),
+            // Only whole: on some file systems the offset of an entry changes when others are removed.
+            Command::List(room) if listing.0.len() <= room => {
+                let from = file.offset?;
+                let (records, next) = listing.read(from, room)?;
+                file.offset = Some(next);
+                Some(Answer::Data {
+                    pieces: vec![records.to_vec().into()],
+                    from: Some(from),
+                })
+            }
+            _ => None,
+        }
+    }
+
+    /// Answers a read that continues a text. The read that finds its end is the last one.
+    pub(super) fn preview_text(&mut self, fd: i32, bytes: u64) -> Option<Answer> {
+        let (file, _) = self.use_file(fd)?;
+        let (Preview::Text(text), from) = (&file.preview.as_ref()?.content, file.offset?) else {
+            return None;
+        };
+        let rest = text.get(usize::try_from(from).ok()?..)?;
+        let part = rest[..rest.len().min(bytes as usize)].to_vec();
+        file.offset = Some(from + part.len() as u64);
+        file.preview.take_if(|_| part.is_empty());
+        Some(Answer::Data {
+            pieces: vec![part.into()],
+            from: Some(from),
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! Write credit for pipes and terminals, and the writes that the home proxy makes under it.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Instant;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::{PollFd, PollFlags, poll};
+use vfs::messages::{AskFile, OpenFile, Opened, Writers};
+
+use super::idle::Readiness;
+use super::private_descriptors::Others;
+use crate::job::Job;
+use crate::process::deputy::Deputy;
+
+/// Most credit: that fits into the buffers of a connection.
+pub(super) const CREDIT_MAX: usize = 16 << 10;
+/// Time between two attempts to write to a full pipe.
+const RETRY_MILLISECONDS: u8 = 100;
+
+/// Adds credit to `file`, which `deputy` has open as `fd` and we have as `theirs`.
+pub(super) fn grant(
+    job: &Job,
+    deputy: &Deputy,
+    (fd, theirs): (i32, &File),
+    file: OpenFile,
+    asked: AskFile,
+) -> Option<OpenFile> {
+    let credit = |room: io::Result<usize>| {
+        let room = room.ok().filter(|room| *room > 0)?;
+        Some(room.min(CREDIT_MAX) as u64)
+    };
+    let is_only_writer = |writers| match writers {
+        Writers::OnlyThis => true,
+        Writers::Unknown => job.delegations.inherited.others(deputy.pid, fd) == Others::Nobody,
+    };
+    if job.setup.write_behind
+        && asked.writers.is_some()
+        && reopen(theirs).is_ok()
+        && asked.writers.is_some_and(is_only_writer)
+    {
+        let (credit, host) = (credit(sys::room::in_pipe(theirs))?, &deputy.host);
+        let readiness = Readiness::of_broken_pipe(theirs)?;
+        let id = job.delegations.grant(host, |server| {
+            server.grant_open(host.number, |files, id| files.examine_idle(id, readiness))
+        })?;
+        return Some(OpenFile {
+            inode: Some(id),
+            credit,
+            kind: Opened::Pipe,
+            ..file
+        });
+    }
+    asked.streams.then_some(())?;
+    Some(OpenFile {
+        credit: credit(sys::room::of(theirs))?,
+        kind: Opened::Stream,
+        ..file
+    })
+}
+
+/// Whether `file` is the end of a pipe without a name by which that is written.
+pub(super) fn is_pipe(file: &File) -> bool {
+    let link = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    let flags = fcntl(file, FcntlArg::F_GETFL);
+    link.is_ok_and(|link| link.to_string_lossy().starts_with("pipe:"))
+        && flags.is_ok_and(|flags| flags & libc::O_ACCMODE == libc::O_WRONLY)
+}
+
+/// Opens a pipe anew, for writes that do not block.
+fn reopen(pipe: &File) -> io::Result<File> {
+    if !is_pipe(pipe) {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let mut options = File::options();
+    options.write(true).custom_flags(libc::O_NONBLOCK);
+    options.open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))
+}
+
+/// Makes a write from a host's log. Without a reader the data are lost, as they are natively when it ends before it has read them.
+pub(super) fn write(theirs: &File, mut data: &[u8]) -> io::Result<()> {
+    let since = Instant::now();
+    let written = reopen(theirs).and_then(|mut pipe| {
+        while !data.is_empty() {
+            match pipe.write(data) {
+                Ok(bytes) => data = &data[bytes..],
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) if since.elapsed() > protocol::SILENCE_MAX => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                Err(_) => make_room(&pipe),
+            }
+        }
+        Ok(())
+    });
+    written.or_else(|error| match error.raw_os_error() {
+        Some(libc::EPIPE | libc::ENXIO) => Ok(()),
+        _ => Err(error),
+    })
+}
+
+/// Somebody has opened the pipe by `/proc` and has filled it. It grows if it may, because its reader may be waiting for the log.
+fn make_room(pipe: &File) {
+    let size = fcntl(pipe, FcntlArg::F_GETPIPE_SZ);
+    let grown = size.and_then(|size| fcntl(pipe, FcntlArg::F_SETPIPE_SZ(size.saturating_mul(2))));
+    if grown.is_err() {
+        let mut ready = [PollFd::new(pipe.as_fd(), PollFlags::POLLOUT)];
+        // The next write tells.
+        let _ = poll(&mut ready, RETRY_MILLISECONDS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::fd::OwnedFd;
+
+    use super::*;
+
+    #[test]
+    fn a_write_neither_waits_for_a_full_pipe_nor_fails_without_a_reader() -> io::Result<()> {
+        let (mut reader, writer) = io::pipe()?;
+        let writer = File::from(OwnedFd::from(writer));
+        let (mut stranger, mut filled) = (reopen(&writer)?, 0);
+        while let Ok(bytes) = stranger.write(&[0; 4096]) {
+            filled += bytes;
+        }
+        write(&writer, b"last")?;
+        let mut all = vec![0; filled + 4];
+        reader.read_exact(&mut all)?;
+        assert!(all.ends_with(b"\0last"));
+        drop(reader);
+        write(&writer, b"lost")
+    }
+}

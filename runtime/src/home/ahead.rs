@@ -1,0 +1,117 @@
+//! Lanes that are opened before they are needed. To open one takes three round trips.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use sys::thread::{lock, spawn};
+
+use crate::background::STACK_BYTES;
+
+/// Lanes that are kept ready: one thread that starts others needs one in each round trip.
+const READY_MIN: usize = 4;
+/// The number doubles up to this whenever none is ready.
+const READY_MAX: usize = 16;
+/// Most handshakes at once. Home refuses more than 64 of one address.
+const OPENING_MAX: usize = 48;
+
+pub(super) struct Ahead<T> {
+    state: Mutex<State<T>>,
+    opened: Condvar,
+}
+
+struct State<T> {
+    ready: Vec<T>,
+    /// How many are to be ready, and how many threads are opening one for that.
+    wanted: usize,
+    coming: usize,
+    /// Handshakes under way, also for callers that wait.
+    opening: usize,
+}
+
+impl<T: Send + 'static> Ahead<T> {
+    pub(super) fn new() -> Arc<Ahead<T>> {
+        let state = State {
+            ready: Vec::new(),
+            wanted: 0,
+            coming: 0,
+            opening: 0,
+        };
+        Arc::new(Ahead {
+            state: state.into(),
+            opened: Condvar::new(),
+        })
+    }
+
+    /// Takes a lane if one is ready, and has threads `open` the next ones.
+    pub(super) fn take(
+        self: &Arc<Self>,
+        open: impl Fn() -> Option<T> + Clone + Send + 'static,
+    ) -> Option<T> {
+        let mut state = lock(&self.state);
+        let taken = state.ready.pop();
+        if taken.is_none() {
+            state.wanted = (2 * state.wanted).clamp(READY_MIN, READY_MAX);
+        }
+        for _ in state.ready.len() + state.coming..state.wanted {
+            let (own, open) = (Arc::clone(self), open.clone());
+            let started = spawn("lane-ahead", STACK_BYTES, move || {
+                let lane = own.in_turn(open);
+                let mut state = lock(&own.state);
+                state.ready.extend(lane);
+                state.coming -= 1;
+            });
+            state.coming += usize::from(started.is_ok());
+        }
+        taken
+    }
+
+    /// Calls `open` as soon as there are few enough handshakes.
+    pub(super) fn in_turn<R>(&self, open: impl FnOnce() -> R) -> R {
+        let is_full = |state: &mut State<T>| state.opening >= OPENING_MAX;
+        let state = self.opened.wait_while(lock(&self.state), is_full);
+        state.unwrap_or_else(PoisonError::into_inner).opening += 1;
+        let opened = open();
+        lock(&self.state).opening -= 1;
+        self.opened.notify_one();
+        opened
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use super::*;
+
+    #[test]
+    fn each_lane_that_is_taken_is_replaced() {
+        let (ahead, count) = (Ahead::new(), Arc::new(AtomicUsize::new(0)));
+        let counted = Arc::clone(&count);
+        let open = move || Some(counted.fetch_add(1, SeqCst));
+        assert_eq!(ahead.take(open.clone()), None);
+        for taken in 0..20 {
+            while lock(&ahead.state).coming > 0 {
+                std::thread::yield_now();
+            }
+            assert_eq!(count.load(SeqCst), READY_MIN + taken);
+            assert!(ahead.take(open.clone()).is_some());
+        }
+    }
+
+    #[test]
+    fn handshakes_wait_for_their_turn() {
+        let (ahead, now, most) = (Ahead::<()>::new(), AtomicUsize::new(0), AtomicUsize::new(0));
+        let open = || {
+            most.fetch_max(now.fetch_add(1, SeqCst) + 1, SeqCst);
+            while most.load(SeqCst) < OPENING_MAX {
+                std::thread::yield_now();
+            }
+            now.fetch_sub(1, SeqCst);
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..2 * OPENING_MAX {
+                scope.spawn(|| ahead.in_turn(open));
+            }
+        });
+        assert_eq!(most.load(SeqCst), OPENING_MAX);
+    }
+}
