@@ -164,6 +164,16 @@ def standard_streams():
     os.set_blocking(0, True)
 
 
+def discarded():
+    """As a quiet program does. The number may name another file later."""
+    (near, far), fd = os.pipe(), os.open("/dev/null", os.O_WRONLY)
+    for _ in range(TIMES):
+        assert os.write(fd, b"lost") == 4
+    os.dup2(far, fd)
+    os.write(fd, b"kept")
+    assert os.read(near, 9) == b"kept"
+
+
 def duplicate():
     for _ in range(TIMES):
         os.close(os.dup(1))

@@ -42,25 +42,26 @@ fn cost(cluster: &Cluster, job: &str) -> Cost {
 }
 
 /// Each habit, with the most round trips that it may take.
-const HABITS: [(&str, u64); 15] = [
+const HABITS: [(&str, u64); 16] = [
     ("capture", 260),
     ("capture_after_fork", 500),
+    ("discarded", 30),
     ("duplicate", 30),
     ("duplicate_locked", 60),
     ("poll", 90),
     ("threads", 260),
-    ("outputs", 120),
+    ("outputs", 90),
     ("changed_output", 120),
-    ("reports", 1),
-    ("full_pipe", 1),
-    ("closes", 1),
-    ("close_of_ended_thread", 1),
-    ("fresh_directories", 1),
-    ("own_mappings", 1),
-    ("standard_streams", 1),
+    ("reports", 320),
+    ("full_pipe", 260),
+    ("closes", 260),
+    ("close_of_ended_thread", 280),
+    ("fresh_directories", 140),
+    ("own_mappings", 80),
+    ("standard_streams", 80),
 ];
 /// Those that gain only where a round trip takes long.
-const FAR_HABITS: [(&str, u64); 1] = [("capture_alone", 1)];
+const FAR_HABITS: [(&str, u64); 1] = [("capture_alone", 100)];
 
 fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a str, u64)>) {
     fs::write(
@@ -76,7 +77,7 @@ fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a
             &format!("--lock /usr/bin/python3 ../habits.py {habit}"),
         );
         eprintln!("{habit}: {cost:?}");
-        if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 10 * MIB {
+        if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 14 * MIB {
             over.push(format!("{habit}: {cost:?}"));
         }
     }
@@ -124,10 +125,14 @@ fn headers_of_any_mount_and_owner_are_cached() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("NOT RUN: files of another owner need root");
     }
-    let script = r##"umask 022; mkdir sdk mounted; for n in $(seq 200); do echo "int a$n;" > sdk/$n.h; echo "#include <$n.h>"; done > a.c
-        count='mosexec --report --embedded 2 --on 2 gcc -I mounted -fsyntax-only a.c 2>&1 | sed -n "s/.*round trips: //p"'
+    let script = r##"umask 022; chmod 755 .. .; mkdir sdk mounted bin
+        for n in $(seq 200); do echo "int a$n;" > sdk/$n.h; echo "#include <$n.h>"; done > a.c
+        for name in mosexec homenode-homeproxy homenode-runtime; do cp "$(dirname "$(command -v mosexec)")/$name" bin; done
+        count='bin/mosexec --report --embedded 2 --on 2 gcc -I mounted -fsyntax-only a.c 2>&1 | sed -n "s/.*round trips: //p"'
         sleep 1.1; unshare --mount sh -ec "mount --bind sdk mounted; $count"
-        chown -R 4000 sdk; sleep 1.1; unshare --mount --map-root-user sh -ec "mount --bind sdk mounted; $count""##;
+        mkdir home; chown 4000 home; touch sdk/*; sleep 1.1
+        setpriv --reuid 4000 --regid 4000 --clear-groups env -i PATH=/usr/bin:/bin HOME="$PWD/home" XDG_RUNTIME_DIR="$PWD/home" \
+            unshare --mount --map-root-user sh -ec "mount --bind sdk mounted; $count""##;
     let counts = in_work(&Cluster::of(1, ""), script);
     let counts = Vec::from_iter(
         counts

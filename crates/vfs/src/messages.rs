@@ -425,6 +425,8 @@ pub enum Opened {
     Pipe,
     /// A terminal or any other pipe, whose credit expires.
     Stream,
+    /// `/dev/null`, open for writing.
+    Null,
     /// See [`Kind::Idle`].
     Idle,
 }

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::Seek;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -38,6 +38,8 @@ const SMALL_BYTES: u64 = 4096;
 const ELF_BYTES: usize = 4096;
 /// Fewest unread bytes that are worth a search of all processes for other users of an offset.
 const SEARCHED_BYTES_MIN: u64 = 256 << 10;
+/// The number of `/dev/null`, null(4).
+const NULL_DEVICE: u64 = libc::makedev(1, 3);
 /// Flags with which only home may read or write.
 const AT_HOME: i32 = libc::O_PATH | libc::O_DIRECT | libc::O_DSYNC | libc::O_ASYNC;
 
@@ -148,6 +150,10 @@ fn open_file(job: &Job, deputy: &Deputy, fd: i32, asked: AskFile) -> Option<Open
         ..OpenFile::default()
     };
     match attrs.kind() {
+        libc::S_IFCHR if writes && theirs.metadata().ok()?.rdev() == NULL_DEVICE => {
+            let kind = Opened::Null;
+            return Some(OpenFile { kind, ..file });
+        }
         libc::S_IFIFO | libc::S_IFCHR if writes && !job.setup.survive => {
             return streams::grant(job, deputy, (fd, &theirs), file, asked);
         }
@@ -214,7 +220,6 @@ fn for_reading(
     let path = path
         .filter(|path| path.is_absolute() && job.setup.path_cache && host.may_resolve.load(SeqCst));
     let (id, ours, is_hashed, writer) = job.delegations.grant(host, |server| {
-        server.files.mounts.count_open(attrs.mount());
         let named = path
             .and_then(|path| server.grant(host.number, path.as_os_str().as_bytes(), Need::Open));
         let named = named

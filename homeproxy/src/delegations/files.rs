@@ -473,6 +473,9 @@ impl FileSystem for Files {
             found => (found.ok()?, false),
         };
         let mount = self.mounts.get(before.mount())?;
+        if need == Need::Open && before.kind() == libc::S_IFREG && mount.term.is_none() {
+            self.mounts.count_open(before.mount());
+        }
         let (mut is_recent, is_busy) =
             (age(&before) < SETTLED, self.mounts.is_busy(before.mount()));
         let mut on_network = None;
@@ -648,6 +651,18 @@ impl FileSystem for Files {
             return vec![Change::All];
         }
         let mut changes = Vec::from_iter(reports.ready.into_iter().map(Change::Inode));
+        for mount in self.mounts.take_newly_busy() {
+            // They are to be examined anew, and kept open.
+            let is_closed = |(id, of): &(&DelegationId, &Watched)| {
+                of.attrs.mount() == mount && !self.open.contains_key(id)
+            };
+            changes.extend(
+                self.watched
+                    .iter()
+                    .filter(is_closed)
+                    .map(|(id, _)| Change::Inode(*id)),
+            );
+        }
         // Joined, so that a file is checked once.
         let mut own = HashMap::new();
         for event in reports.events {

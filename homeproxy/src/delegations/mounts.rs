@@ -38,8 +38,9 @@ pub(super) struct Mounts {
     known: HashMap<u64, Option<Mount>>,
     /// Mounts that are busy anyway, so that files may stay open there after guests have closed them.
     busy: HashSet<u64>,
-    /// How many files guests have opened at home, by mount.
+    /// How many files guests have opened, by mount.
     opens: HashMap<u64, u32>,
+    newly_busy: Vec<u64>,
     servers: RefCell<FileServers>,
     /// The time of the last search for writable mappings, and the inodes that it has found.
     written: Option<(Instant, HashSet<u64>)>,
@@ -104,14 +105,22 @@ impl Mounts {
         self.busy.insert(id);
     }
 
-    /// Records that a guest has opened a file on a mount.
+    /// Records that a guest opens a file on a mount.
     pub(super) fn count_open(&mut self, id: u64) {
         let count = self.opens.entry(id).or_default();
         *count = count.saturating_add(1);
+        if *count == OPENS_BEFORE_BUSY && self.busy.insert(id) {
+            self.newly_busy.push(id);
+        }
+    }
+
+    /// Returns the mounts that have become busy by such opens since the last call.
+    pub(super) fn take_newly_busy(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.newly_busy)
     }
 
     pub(super) fn is_busy(&self, id: u64) -> bool {
-        self.busy.contains(&id) || self.opens.get(&id) >= Some(&OPENS_BEFORE_BUSY)
+        self.busy.contains(&id)
     }
 
     /// Whether somebody may write `inode` through a mapping, though no lease shows it. The file has changed `age` ago.

@@ -231,6 +231,10 @@ impl FdTable {
                 (description.is_generated, description.is_input) = (true, true);
                 return Some(());
             }
+            Opened::Null => {
+                description.is_null = true;
+                return Some(());
+            }
             // Its reader has ended, or it has been duplicated meanwhile.
             Opened::Pipe if inode.is_none() || description.fds != [fd] => return None,
             Opened::Pipe => description.is_only_writer = true,

@@ -125,6 +125,9 @@ impl FdTable {
         offset: Option<u64>,
         bytes: u64,
     ) -> Result<Answer, Ask> {
+        if caller.may_write && self.description(fd).is_some_and(|of| of.is_null) {
+            return Ok(Answer::Value(bytes as i64));
+        }
         match caller.may_write
             && self
                 .use_file(fd)
