@@ -123,7 +123,7 @@ fn redirected_input_is_read_ahead() {
 #[test]
 fn headers_of_any_mount_and_owner_are_cached() {
     if !nix::unistd::geteuid().is_root() {
-        return eprintln!("NOT RUN: files of another owner need root");
+        return eprintln!("NOT RUN: mounts need root");
     }
     let script = r##"umask 022; chmod 755 .. .; mkdir sdk mounted bin
         for n in $(seq 200); do echo "int a$n;" > sdk/$n.h; echo "#include <$n.h>"; done > a.c

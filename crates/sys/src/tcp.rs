@@ -114,6 +114,16 @@ pub fn carried(socket: BorrowedFd<'_>) -> io::Result<Carried> {
     })
 }
 
+/// Returns a throughput to the other side that the connection has reached lately, in bytes a second. If it had little to send, the
+/// link may carry more.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn reached_rate(socket: BorrowedFd<'_>) -> io::Result<u64> {
+    let info = info::<{ DELIVERY_RATE + 2 }>(socket)?;
+    Ok(u64::from(info[DELIVERY_RATE]) | u64::from(info[DELIVERY_RATE + 1]) << 32)
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};

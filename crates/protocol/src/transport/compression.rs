@@ -9,11 +9,12 @@
 //! only payloads sent with [`send_packed`](crate::Sender::send_packed) are compressed, memory of
 //! processes and content of files.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lz4_flex::block::{
     CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size,
 };
+use nix::time::ClockId;
 use zstd::bulk::{Compressor, decompress_to_buffer};
 
 use crate::error::LaneError;
@@ -25,8 +26,8 @@ pub(crate) const PACKED: u16 = 1 << 15;
 pub(crate) const PAYLOAD_BYTES_MIN: usize = 16 * 1024;
 /// After a try that did not pay, one in this many frames is tried all the same.
 const FRAMES_BETWEEN_TRIES: u32 = 32;
-/// Time to decompress a byte, as a part of the time to compress it.
-const UNPACKING: f64 = 0.5;
+/// What the CPU time of packing and unpacking costs the job, as a part of the time to pack.
+const CPU_PRICE: f64 = 0.5;
 /// Weight of what was just measured, against what was measured before.
 const WEIGHT: f64 = 0.25;
 const ZSTD_LEVEL: i32 = 1;
@@ -72,7 +73,8 @@ impl Chooser {
         let plain = sending.max(self.crossing);
         let time = |method: Method| {
             let (slower, smaller) = method.factors();
-            packing * slower * (1.0 + UNPACKING) + left * smaller * plain
+            // The link carries one frame while the next is packed.
+            (packing * slower).max(left * smaller * plain) + CPU_PRICE * packing * slower
         };
         let best = match time(Method::Zstd) < time(Method::Lz4) {
             true => Method::Zstd,
@@ -108,6 +110,12 @@ impl Chooser {
     }
 }
 
+/// That of this thread. On a busy core the time that passes would make packing seem slow.
+fn cpu_time() -> Duration {
+    let now = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    now.map(Duration::from).unwrap_or_default()
+}
+
 fn mix(old: Option<f64>, new: f64) -> f64 {
     old.map_or(new, |old| old + WEIGHT * (new - old))
 }
@@ -128,7 +136,7 @@ impl Packer {
         (buffer, start): (&mut Vec<u8>, usize),
         chooser: &mut Chooser,
     ) -> bool {
-        let (begun, payload, at) = (Instant::now(), &buffer[start..], start + HEADER_BYTES);
+        let (begun, payload, at) = (cpu_time(), &buffer[start..], start + HEADER_BYTES);
         let bytes = payload.len();
         self.packed.resize(at + get_maximum_output_size(bytes), 0);
         let room = &mut self.packed[at..];
@@ -145,7 +153,7 @@ impl Packer {
         };
         let packed_bytes = HEADER_BYTES + block.unwrap_or(bytes);
         let left = packed_bytes as f64 / bytes as f64;
-        chooser.note_packed(method, begun.elapsed(), bytes, left);
+        chooser.note_packed(method, cpu_time().saturating_sub(begun), bytes, left);
         if packed_bytes >= bytes {
             return false;
         }
@@ -232,7 +240,7 @@ mod tests {
         assert_eq!(frames.filter_map(|_| chooser.choose()).count(), 10);
         // The connection becomes slow.
         for _ in 0..20 {
-            chooser.note_sent(ms(9), bytes);
+            chooser.note_sent(ms(6), bytes);
         }
         assert!((0..100).all(|_| chooser.choose() == Some(Method::Lz4)));
         // The socket's buffer hides that the link is slower still.

@@ -146,8 +146,7 @@ impl Sender {
         if !is_sound || payload_bytes < PAYLOAD_BYTES_MIN {
             return self.send(kind, request);
         }
-        let carried = sys::tcp::carried(self.stream().as_fd());
-        if let Some(rate) = carried.ok().and_then(|carried| carried.rate) {
+        if let Ok(rate) = sys::tcp::reached_rate(self.stream().as_fd()) {
             self.chooser.note_rate(rate.min(self.rate_max));
         }
         let mut packer = self.packer.take().unwrap_or_default();
