@@ -7,8 +7,9 @@ use serde_json::Value;
 use testbed::programs::output;
 
 /// Licences that let programs under Apache-2.0 include a crate. `docs/development.md` says what MPL-2.0 demands.
-const ALLOWED: [&str; 7] = [
+const ALLOWED: [&str; 8] = [
     "Apache-2.0",
+    "BSD-2-Clause",
     "BSD-3-Clause",
     "ISC",
     "MIT",

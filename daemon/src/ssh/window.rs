@@ -12,14 +12,23 @@ const EPOCH: Duration = Duration::from_secs(2);
 const TERM_ROUND_TRIPS: u32 = 10;
 const TERM_MIN: Duration = Duration::from_millis(200);
 
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Cruising,
+    /// The window is narrowed until our queues are empty, to probe the round-trip time.
+    Draining,
+    /// Until the pong it only fills the link: all of it at once would be a burst.
+    Refilling,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
     /// Shortest round-trip time of this connection.
     pub(super) round_trip: Option<Duration>,
     /// The round-trip time lately, without our own queues, and when it was last probed. On Wi-Fi it is several times the shortest.
     recent: (Duration, Duration),
-    /// The window is narrowed until our queues are empty, to probe that again.
-    is_draining: bool,
+    phase: Phase,
     /// Highest delivery rate lately, in bytes a second, and when it was seen.
     rate: (f64, Duration),
 }
@@ -27,6 +36,9 @@ pub(super) struct Window {
 impl Window {
     /// Records the `time` of a ping. `is_clear`: neither it nor its pong has waited behind data.
     pub(super) fn add_round_trip(&mut self, time: Duration, is_clear: bool) {
+        if self.phase == Phase::Refilling {
+            self.phase = Phase::Cruising;
+        }
         if is_clear || self.round_trip.is_none() || time < self.recent.0 {
             self.recent.0 = time;
         }
@@ -41,10 +53,12 @@ impl Window {
     /// Returns whether a ping is to probe the round-trip time `now`, with so many bytes `in_flight`.
     pub(super) fn takes_probe(&mut self, in_flight: u64, now: Duration) -> bool {
         let (time, probed) = self.recent;
-        self.is_draining |= now > probed + TERM_MIN.max(time.saturating_mul(TERM_ROUND_TRIPS));
-        let is_due = self.is_draining && self.is_clear(in_flight);
+        if now > probed + TERM_MIN.max(time.saturating_mul(TERM_ROUND_TRIPS)) {
+            self.phase = Phase::Draining;
+        }
+        let is_due = self.phase == Phase::Draining && self.is_clear(in_flight);
         if is_due {
-            (self.is_draining, self.recent.1) = (false, now);
+            (self.phase, self.recent.1) = (Phase::Refilling, now);
         }
         is_due
     }
@@ -68,10 +82,12 @@ impl Window {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        if self.is_draining {
-            return self.drained_bytes();
-        }
-        ((2.0 * self.product()) as usize)
+        let gain = match self.phase {
+            Phase::Draining => return self.drained_bytes(),
+            Phase::Refilling => 1.0,
+            Phase::Cruising => 2.0,
+        };
+        ((gain * self.product()) as usize)
             .saturating_add(BYTES_MIN)
             .min(BYTES_MAX)
     }
@@ -90,7 +106,7 @@ mod tests {
             let bytes = window.bytes();
             *now += delay(bytes);
             window.add_delivery(bytes as u64, delay(bytes), *now);
-            if !window.is_draining {
+            if window.phase == Phase::Cruising {
                 last = bytes;
             }
             let is_probe = window.takes_probe(bytes as u64, *now);

@@ -284,7 +284,7 @@ impl Client {
         file.is_some_and(|file| file.credit.is_some() && file.offset.is_none())
     }
 
-    /// Returns the descriptor for which a process has a [`Stream`].
+    /// Returns the descriptor for which a process has credit until the next reply.
     pub fn stream(&self, table: TableId) -> Option<i32> {
         Some(self.tables.get(&table)?.stream.as_ref()?.fd)
     }
