@@ -125,6 +125,10 @@ pub(crate) fn note(
             let is_named = |link: PathBuf| Named::parse(&link.to_string_lossy()).is_some();
             let counts_cpus = || procfs.cpus.file(thread, fd).is_some();
             files.note(fd, is_proc && link().is_ok_and(is_named) || counts_cpus());
+            if files.is_noted(fd) {
+                // The text of an earlier file with this number, which was not read to its end here.
+                lock(&files.texts).retain(|(of, ..)| *of != fd);
+            }
         }
         Family::Duplicates => files.note(fd, files.is_noted(call.args[0] as i32)),
         _ => {}

@@ -147,6 +147,11 @@ def own_mappings():
         fd = os.open("/proc/self/maps", os.O_RDONLY)
         assert read(fd).count(b"[stack]\n") == 1
         os.close(fd)
+    with open("/etc/group") as file:
+        mapped = mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
+    assert os.open("/proc/self/maps", os.O_RDONLY) == fd
+    assert b"/etc/group" in os.pread(fd, 1 << 15, 1)
+    os.close(fd)
     fd = os.open("/proc/self/maps", os.O_RDONLY)
     os.read(fd, 256)
     with open("/etc/passwd") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ):

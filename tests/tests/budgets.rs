@@ -77,7 +77,7 @@ fn check_habits<'a>(cluster: &Cluster, habits: impl IntoIterator<Item = &'a (&'a
             &format!("--lock /usr/bin/python3 ../habits.py {habit}"),
         );
         eprintln!("{habit}: {cost:?}");
-        if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 14 * MIB {
+        if !(1..=*round_trips).contains(&cost.round_trips) || cost.bytes_from_home >= 10 * MIB {
             over.push(format!("{habit}: {cost:?}"));
         }
     }

@@ -17,6 +17,8 @@ use crate::process::deputy::Deputy;
 
 /// Most credit: that fits into the buffers of a connection.
 pub(super) const CREDIT_MAX: usize = 16 << 10;
+/// Size up to which a full pipe grows. The kernel sets root no limit.
+const PIPE_BYTES_MAX: i32 = 1 << 20;
 /// Time between two attempts to write to a full pipe.
 const RETRY_MILLISECONDS: u8 = 100;
 
@@ -103,9 +105,11 @@ pub(super) fn write(theirs: &File, mut data: &[u8]) -> io::Result<()> {
 
 /// Somebody has opened the pipe by `/proc` and has filled it. It grows if it may, because its reader may be waiting for the log.
 fn make_room(pipe: &File) {
-    let size = fcntl(pipe, FcntlArg::F_GETPIPE_SZ);
-    let grown = size.and_then(|size| fcntl(pipe, FcntlArg::F_SETPIPE_SZ(size.saturating_mul(2))));
-    if grown.is_err() {
+    let size = fcntl(pipe, FcntlArg::F_GETPIPE_SZ).ok();
+    let grown = size
+        .filter(|size| *size < PIPE_BYTES_MAX)
+        .and_then(|size| fcntl(pipe, FcntlArg::F_SETPIPE_SZ(2 * size)).ok());
+    if grown.is_none() {
         let mut ready = [PollFd::new(pipe.as_fd(), PollFlags::POLLOUT)];
         // The next write tells.
         let _ = poll(&mut ready, RETRY_MILLISECONDS);
@@ -131,6 +135,8 @@ mod tests {
         let mut all = vec![0; filled + 4];
         reader.read_exact(&mut all)?;
         assert!(all.ends_with(b"\0last"));
+        (0..8).for_each(|_| make_room(&writer));
+        assert_eq!(fcntl(&writer, FcntlArg::F_GETPIPE_SZ)?, PIPE_BYTES_MAX);
         drop(reader);
         write(&writer, b"lost")
     }

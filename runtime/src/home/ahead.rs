@@ -8,7 +8,7 @@ use crate::background::STACK_BYTES;
 
 /// Lanes that are kept ready: one thread that starts others needs one in each round trip.
 const READY_MIN: usize = 4;
-/// The number doubles up to this whenever none is ready.
+/// The number doubles up to this whenever the last one is taken.
 const READY_MAX: usize = 16;
 /// Most handshakes at once. Home refuses more than 64 of one address.
 const OPENING_MAX: usize = 48;
@@ -31,7 +31,7 @@ impl<T: Send + 'static> Ahead<T> {
     pub(super) fn new() -> Arc<Ahead<T>> {
         let state = State {
             ready: Vec::new(),
-            wanted: 0,
+            wanted: READY_MIN,
             coming: 0,
             opening: 0,
         };
@@ -48,8 +48,8 @@ impl<T: Send + 'static> Ahead<T> {
     ) -> Option<T> {
         let mut state = lock(&self.state);
         let taken = state.ready.pop();
-        if taken.is_none() {
-            state.wanted = (2 * state.wanted).clamp(READY_MIN, READY_MAX);
+        if taken.is_some() && state.ready.is_empty() {
+            state.wanted = READY_MAX.min(2 * state.wanted);
         }
         for _ in state.ready.len() + state.coming..state.wanted {
             let (own, open) = (Arc::clone(self), open.clone());
@@ -87,6 +87,11 @@ mod tests {
         let (ahead, count) = (Ahead::new(), Arc::new(AtomicUsize::new(0)));
         let counted = Arc::clone(&count);
         let open = move || Some(counted.fetch_add(1, SeqCst));
+        // Lanes that a job needs before any is ready do not raise their number.
+        (0..3).for_each(|_| assert_eq!(ahead.take(|| None), None));
+        while lock(&ahead.state).coming > 0 {
+            std::thread::yield_now();
+        }
         assert_eq!(ahead.take(open.clone()), None);
         for taken in 0..20 {
             while lock(&ahead.state).coming > 0 {
