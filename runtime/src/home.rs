@@ -243,12 +243,12 @@ impl Home {
         Ok((home, receiver))
     }
 
-    /// Sends a message on the control lane.
+    /// Sends a message on the control lane. The large ones carry what guests have written to shared objects.
     pub(crate) fn send(&self, message: &ToHome) -> Result<(), LaneError> {
         recorder::event!("tell home {message:?}");
         let mut control = lock(&self.control);
         control::encode(message, control.begin())?;
-        control.send(Kind::Control, self.delegations.flush_soon())
+        control.send_packed(Kind::Control, self.delegations.flush_soon())
     }
 
     /// Sends a message on the control lane. An error is only logged: it means that home is lost,

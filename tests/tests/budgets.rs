@@ -98,6 +98,33 @@ fn the_same_holds_with_a_delay() {
     check_habits(&pair.cluster, HABITS.iter().chain(&FAR_HABITS));
 }
 
+/// Short writes go into the log, long ones are forwarded, and a linker writes through a shared mapping.
+#[test]
+fn a_file_is_compressed_on_a_slow_link_however_it_is_written() {
+    if !nix::unistd::geteuid().is_root() {
+        return eprintln!("NOT RUN: a cable needs root, to make network namespaces");
+    }
+    let pair = Rack::pair(Shape::new(2.0, 20.0)).expect("two nodes");
+    for writes in [
+        "[os.write(fd, data[at:at + 65536]) for at in range(0, len(data), 65536)]",
+        "os.write(fd, data)",
+        "os.ftruncate(fd, len(data)); mmap.mmap(fd, 0).write(data)",
+    ] {
+        let script = format!(
+            r#"rm -f output
+            mosexec --report --on n2 --lock /usr/bin/python3 -c 'import mmap, os
+data, fd = b"y\n" * (3 << 20), os.open("output", os.O_RDWR | os.O_CREAT)
+{writes}' 2> report
+            yes | head -c 6M | cmp - output
+            grep -q 'moves  *0,' report
+            awk '$2 == "carried" {{ print $7 $8 }}' report | numfmt --from auto --suffix B | tr -d B"#
+        );
+        let bytes = in_work(&pair.cluster, &script);
+        let bytes: u64 = bytes.trim().parse().expect("a count");
+        assert!(bytes < 2 * MIB, "{bytes} bytes for {writes}");
+    }
+}
+
 /// The shell keeps the file open while it waits, and goes on where the guest has stopped.
 #[test]
 fn redirected_input_is_read_ahead() {

@@ -205,6 +205,11 @@ impl Marshalled {
         self.is_whole = true;
     }
 
+    /// Whether [`set_whole`](Self::set_whole) holds: the call carries the content of a file.
+    pub fn is_whole(&self) -> bool {
+        self.is_whole
+    }
+
     /// Tells home whether the host would never interrupt this call.
     pub fn set_internal(&mut self, is_internal: bool) {
         self.is_internal = is_internal;

@@ -360,7 +360,7 @@ impl Host {
         }
         if let Some(sender) = lock(&self.control).as_mut() {
             let result = protocol::messages::control::encode(message, sender.begin())
-                .and_then(|()| sender.send(protocol::Kind::Control, self.outbox.recalled()));
+                .and_then(|()| sender.send_packed(protocol::Kind::Control, self.outbox.recalled()));
             if let Err(error) = result {
                 tracing::debug!("tell node {} {message:?}: {error}", self.name);
             }

@@ -174,20 +174,24 @@ impl CallLane {
     pub(crate) fn send_call(&mut self, kind: Kind, call: &Marshalled) -> Result<(), LaneError> {
         self.begin_request_after(Scope::Process);
         let sender = &mut self.sender;
+        let send = match call.is_whole() {
+            true => Sender::send_packed,
+            false => Sender::send,
+        };
         if !call.wants_own_mapping() {
             call.encode(sender.begin());
-            return sender.send(kind, self.request);
+            return send(sender, kind, self.request);
         }
         let mut encoded = Vec::new();
         call.encode(&mut encoded);
         let mut rest = encoded.as_slice();
         while let Some((part, after)) = rest.split_at_checked(CALL_BYTES_MAX) {
             sender.begin().extend_from_slice(part);
-            sender.send(Kind::Part, self.request)?;
+            send(sender, Kind::Part, self.request)?;
             rest = after;
         }
         sender.begin().extend_from_slice(rest);
-        sender.send(kind, self.request)
+        send(sender, kind, self.request)
     }
 
     /// Waits for the answer to the last call; polls at first if that has been worth it lately.

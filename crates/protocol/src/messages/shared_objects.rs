@@ -22,7 +22,7 @@ pub fn is_watchable(path: &str) -> bool {
 pub struct Changes {
     /// Offset of the block in the object.
     at: u64,
-    /// Offset in the block and length of each piece.
+    /// For each piece, its distance from the end of the one before, and its length. Distances compress far better than offsets.
     places: Vec<(u16, u16)>,
     /// Bytes of all pieces, in the same order.
     #[serde(with = "serde_bytes")]
@@ -44,13 +44,13 @@ impl Changes {
             let pairs = old[from..].iter().zip(&new[from..]);
             pairs.take_while(|(a, b)| (a == b) == is_equal).count()
         };
-        let mut from = count(0, true);
+        let (mut end, mut from) = (0, count(0, true));
         while from < new.len().min(old.len()) {
             let bytes = count(from, false);
-            changes.places.push((from as u16, bytes as u16));
-            changes.data.extend_from_slice(&new[from..from + bytes]);
-            from += bytes;
-            from += count(from, true);
+            changes.places.push(((from - end) as u16, bytes as u16));
+            end = from + bytes;
+            changes.data.extend_from_slice(&new[from..end]);
+            from = end + count(end, true);
         }
         Some(changes)
     }
@@ -58,11 +58,12 @@ impl Changes {
     /// Returns the pieces: offset in the object, and bytes. They are untrusted input: what has no
     /// data is left out.
     pub fn pieces(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let mut rest = self.data.as_slice();
-        self.places.iter().map_while(move |(at, bytes)| {
-            let (piece, after) = rest.split_at_checked(usize::from(*bytes))?;
-            rest = after;
-            Some((self.at.checked_add(u64::from(*at))?, piece))
+        let (mut rest, mut end) = (self.data.as_slice(), 0u16);
+        self.places.iter().map_while(move |&(distance, bytes)| {
+            let (piece, after) = rest.split_at_checked(usize::from(bytes))?;
+            let from = end.checked_add(distance)?;
+            (rest, end) = (after, from.checked_add(bytes)?);
+            Some((self.at.checked_add(u64::from(from))?, piece))
         })
     }
 }

@@ -23,7 +23,9 @@ use crate::transport::frame::PAYLOAD_BYTES_MAX;
 /// Bit in the kind of a header: its payload is packed.
 pub(crate) const PACKED: u16 = 1 << 15;
 /// Smaller payloads are not worth it.
-pub(crate) const PAYLOAD_BYTES_MIN: usize = 16 * 1024;
+pub(crate) const PAYLOAD_BYTES_MIN: usize = 4 * 1024;
+/// The time to send a smaller record is mostly that of the system call.
+const TIMED_BYTES_MIN: usize = 16 * 1024;
 /// After a try that did not pay, one in this many frames is tried all the same.
 const FRAMES_BETWEEN_TRIES: u32 = 32;
 /// What the CPU time of packing and unpacking costs the job, as a part of the time to pack.
@@ -96,8 +98,8 @@ impl Chooser {
 
     /// Records that a record of `record_bytes` has been encrypted and sent.
     pub(crate) fn note_sent(&mut self, took: Duration, record_bytes: usize) {
-        if record_bytes >= PAYLOAD_BYTES_MIN || self.sending.is_none() {
-            let time = took.as_nanos() as f64 / record_bytes.max(PAYLOAD_BYTES_MIN) as f64;
+        if record_bytes >= TIMED_BYTES_MIN || self.sending.is_none() {
+            let time = took.as_nanos() as f64 / record_bytes.max(TIMED_BYTES_MIN) as f64;
             self.sending = Some(mix(self.sending, time));
         }
     }
