@@ -52,7 +52,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "changes the machine; tests/tests/package.rs does the same",
     ),
     ("tar ", "unpacks what was not built"),
-    ("export ", "is of no use without that"),
+    ("export PATH=", "is of no use without that"),
 ];
 
 /// Options in the text that belong to programs of others, or to `./test.sh`.
