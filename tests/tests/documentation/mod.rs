@@ -53,6 +53,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ),
     ("tar ", "unpacks what was not built"),
     ("export PATH=", "is of no use without that"),
+    (
+        "export HOMENODE_BIN_DIR=",
+        "is for commands that are not run",
+    ),
 ];
 
 /// Options in the text that belong to programs of others, or to `./test.sh`.
