@@ -227,7 +227,7 @@ impl Home {
         delegations: &Arc<Delegations>,
     ) -> anyhow::Result<(Home, Receiver)> {
         let ways = Arc::new(Ways::of(setup)?);
-        let lane = ways.lane().and_then(Lane::split);
+        let lane = ways.lane().map(minding_tunnel).and_then(Lane::split);
         let (sender, receiver) =
             lane.with_context(|| format!("connect to the home proxy at {ways}"))?;
         receiver.limit_silence().context("watch the home proxy")?;
@@ -294,10 +294,14 @@ impl Home {
         let ready = round_trip::is_long().then(|| self.ahead.take(open_ahead));
         let is_lost = || self.is_lost.load(Ordering::SeqCst);
         let open = || self.ahead.in_turn(|| self.ways.lane_patiently(is_lost));
-        let mut lane = ready.flatten().map_or_else(open, Ok)?;
-        if let Some(round_trip) = round_trip::TUNNEL.get() {
-            lane.mind_tunnel(*round_trip);
-        }
-        Ok(lane)
+        ready.flatten().map_or_else(open, Ok).map(minding_tunnel)
     }
+}
+
+/// Tells `lane` of the tunnel to home, if there is one: its compression depends on that.
+fn minding_tunnel(mut lane: Lane) -> Lane {
+    if let Some(round_trip) = round_trip::TUNNEL.get() {
+        lane.mind_tunnel(*round_trip);
+    }
+    lane
 }

@@ -149,17 +149,18 @@ impl Sender {
         if let Ok(rate) = sys::tcp::reached_rate(self.stream().as_fd()) {
             self.chooser.note_rate(rate.min(self.rate_max));
         }
-        let mut packer = self.packer.take().unwrap_or_default();
+        let mut packer = self.packer.take();
         let mut number = kind.number();
-        if let Some(method) = self.chooser.choose()
-            && packer.pack(method, (&mut self.buffer, PAYLOAD_START), &mut self.chooser)
-        {
-            number |= PACKED;
+        if let Some(method) = self.chooser.choose() {
+            let packer = packer.get_or_insert_default();
+            if packer.pack(method, (&mut self.buffer, PAYLOAD_START), &mut self.chooser) {
+                number |= PACKED;
+            }
         }
         let (begun, bytes) = (Instant::now(), self.buffer.len());
         let sent = self.send_number(number, request);
         self.chooser.note_sent(begun.elapsed(), bytes);
-        self.packer = Some(packer);
+        self.packer = packer;
         sent
     }
 
