@@ -101,8 +101,14 @@ fn a_command_whose_best_node_was_just_switched_off_runs_at_home() {
     let options = ["--best", "--verbose", "--", "sh", "-c", "echo runs"];
     let said = cluster.node(1).run("mosexec", &options);
     assert_eq!((said.status, &*said.stdout), (0, "runs\n"), "{said:?}");
-    let expected = "mosexec: the command runs at home: node n2 cannot take guests: ";
-    assert!(said.stderr.starts_with(expected), "{said:?}");
-    assert_eq!(said.stderr.lines().count(), 1, "{said:?}");
+    // The first line is of --verbose; the job would end with the second in any case.
+    let expected = [
+        "mosexec: the command runs at home: node n2 cannot take guests: ",
+        "mosexec: node n2 could not be used: node n2 is not reachable: ",
+    ];
+    assert_eq!(said.stderr.lines().count(), expected.len(), "{said:?}");
+    for (line, start) in said.stderr.lines().zip(expected) {
+        assert!(line.starts_with(start), "{said:?}");
+    }
     await_nothing_left(&cluster, &[1]);
 }
