@@ -36,6 +36,7 @@ section_real() { run homenode-bench-real; }
 section_alone() {
     run homenode-bench-real --nodes 2 --cable 10,200 --ways alone,first,again
     run homenode-bench-real debian --nodes 2 --ways alone,first
+    run homenode-bench-real linux leveldb --nodes 2 --ways alone,first,again,distcc,pump
 }
 section_server() {
     run homenode-bench-real --server --figures "$work/figures.json"
