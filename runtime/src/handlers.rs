@@ -24,6 +24,7 @@ mod mmap;
 pub(crate) mod mmsg;
 mod move_pages;
 pub(crate) mod paged_memory;
+mod personality;
 mod poll;
 mod prctl;
 mod process_vm;
@@ -53,6 +54,7 @@ fn of(nr: u32) -> Option<Handler> {
         libc::SYS_execve | libc::SYS_execveat => exec::execute,
         libc::SYS_exit => exit::exit,
         libc::SYS_kcmp => kcmp::compare,
+        libc::SYS_personality => personality::set,
         libc::SYS_prctl => prctl::control,
         libc::SYS_seccomp => seccomp::control,
         libc::SYS_setrlimit | libc::SYS_prlimit64 => rlimit::limit,

@@ -172,7 +172,7 @@ static void personalities(void)
     APART({
         TRY(personality, 0x0040000 /* ADDR_NO_RANDOMIZE */);
         TRY(personality, -1);
-        TRY(personality, 0x0400000 /* READ_IMPLIES_EXEC */ | 0x0100000 /* MMAP_PAGE_ZERO */);
+        TRY(personality, 0x4000000 /* STICKY_TIMEOUTS */ | 0x0100000 /* MMAP_PAGE_ZERO */);
         // Inherited, and kept by what is executed.
         fflush(stdout);
         execl("/bin/cat", "cat", "/proc/self/personality", NULL);

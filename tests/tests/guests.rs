@@ -92,7 +92,7 @@ guests! {
         threads_cancel threads_end threads_fork threads_fork_many threads_ids threads_io threads_sync timer_overrun tracing tty vfork_exec
         files_cached files_threads paths_change paths_threads pipe_busy write_bursts write_large_signal write_terminal write_vectors;
     needs_home:
-        namespaces rows_at_home rows_ioctl_home rows_network_home sealed shared_group shared_memory mmap_changes
+        namespaces personalities rows_at_home rows_ioctl_home rows_network_home sealed shared_group shared_memory mmap_changes
         vfork_waits;
     sees_moves:
         ahead_written clocks other_memory_rights poll_select rows_other_memory signal_timers;

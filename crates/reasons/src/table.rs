@@ -209,4 +209,6 @@ reasons! {
     // A call that is right only while the process is at home.
     Sealing => Lasting, "shared-memory", "a memfd that it has mapped is being sealed";
     MapFiles => Lasting, OTHER, "a directory /proc/PID/map_files is in use";
+
+    Personality => Lasting, "personality", "its personality (setarch) changes how memory is mapped";
 }

@@ -224,7 +224,7 @@ impl Taking<'_> {
             image::ImageError::Stays { reason, .. } => anyhow::Error::msg(reason),
             other => other.into(),
         };
-        capture::may_leave(pid, self.sources.accounts.counts(pid)).map_err(in_words)?;
+        capture::may_be_captured(pid, self.sources.accounts.counts(pid)).map_err(in_words)?;
         ensure!(
             !self.sources.write_errors.is_untold(pid),
             "one of its writes has failed, and it has not learned that yet"

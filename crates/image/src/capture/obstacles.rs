@@ -15,6 +15,15 @@ use crate::proc_files::{auxiliary_vector, proc_string};
 /// # Errors
 /// [`ImageError::Stays`] with the reason why not.
 pub fn may_leave(pid: i32, is_counted: bool) -> Result<(), ImageError> {
+    may_be_captured(pid, is_counted)?;
+    refuse_personality(pid)
+}
+
+/// As [`may_leave`], for a process that is to be restored at home.
+///
+/// # Errors
+/// [`ImageError::Stays`] with the reason why it cannot.
+pub fn may_be_captured(pid: i32, is_counted: bool) -> Result<(), ImageError> {
     let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
     refuse_foreign(pid, &status, is_counted)?;
     match ties(pid) {
@@ -64,6 +73,23 @@ const ACTING_HERE: [(&str, Reason); 3] = [
     ("anon_inode:[perf_event]", Reason::PerfEvent),
     ("anon_inode:[userfaultfd]", Reason::Userfaultfd),
 ];
+
+/// Refuses a process if the personality of one of its threads acts on new mappings. A body has the personality of its runtime.
+pub(crate) fn refuse_personality(pid: i32) -> Result<(), ImageError> {
+    const ON_MAPPINGS: i32 =
+        libc::READ_IMPLIES_EXEC | libc::ADDR_NO_RANDOMIZE | libc::ADDR_COMPAT_LAYOUT;
+    let personality = |tid| {
+        let text = proc_string(tid, "personality").ok()?;
+        i32::from_str_radix(text.trim(), 16).ok()
+    };
+    let threads = sys::proc_text::numbers_in(format!("/proc/{pid}/task"));
+    let mut all = threads.into_iter().flatten().filter_map(personality);
+    let reason = Reason::Personality;
+    match all.any(|flags| flags & ON_MAPPINGS != 0) {
+        true => Err(ImageError::Stays { pid, reason }),
+        false => Ok(()),
+    }
+}
 
 /// Refuses programs that must stay: other ABIs, gained privileges, own filters.
 pub(crate) fn refuse_foreign(pid: i32, status: &str, is_counted: bool) -> Result<(), ImageError> {

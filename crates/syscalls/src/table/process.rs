@@ -17,6 +17,8 @@ const OTHER_MEMORY: &str = "between two guests on one host it is carried out the
 const PORTS: &str = "brings the process home: it opens the machine's ports";
 const NAMESPACE: &str = "brings the process home: its namespaces would have to be made on the host \
      too";
+const PERSONALITY: &str = "READ_IMPLIES_EXEC brings the process home; with ADDR_NO_RANDOMIZE or \
+     ADDR_COMPAT_LAYOUT its next program runs there";
 const CLONE: &str = "new namespaces bring the process home";
 
 pub(super) const ROWS: &[Row] = &[
@@ -82,7 +84,7 @@ pub(super) const ROWS: &[Row] = &[
         &[InOutAnyHead(bytes(8), 4), In(Size::Capabilities(0))],
         "",
     ).does(Effect::ChangesView),
-    home(135, "personality", &[Int32], "READ_IMPLIES_EXEC does not act on the mappings of a guest"),
+    special(135, "personality", &[Int32], PERSONALITY),
     home(140, "getpriority", &[Int32, Int32], "").replays(Replay::Repeats),
     home(
         141,
