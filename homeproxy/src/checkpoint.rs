@@ -3,6 +3,7 @@
 //! Each kind of open file has a module that saves it and makes it again.
 
 mod descriptors;
+mod ending;
 mod guests;
 mod held_guests;
 mod home_state;
@@ -130,6 +131,7 @@ impl Feature for Checkpoints {
     fn hear(&mut self, _: &mut Core, event: &Event) {
         match event {
             Event::ReservedSignal { pid, signal } => self.saver.save_on_signal(*pid, *signal),
+            Event::AskedToEnd => self.saver.ending.note_request(Instant::now()),
             Event::UnknownInstruction { pid } => self.note_unknown_instruction(*pid),
             Event::Resumed {
                 deputy,

@@ -4,6 +4,10 @@ pub(crate) mod pending;
 
 use sys::ptrace::{SignalFields, SignalInfo};
 
+/// Signals by which users, terminals and batch systems ask a program to end.
+pub(crate) const REQUESTS_TO_END: [i32; 4] =
+    [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+
 /// Whether a signal has not been sent by a process that `is_own`, by the home proxy, or by one of the job's timers.
 pub(crate) fn is_from_outside(info: &SignalInfo, is_own: impl Fn(i32) -> bool) -> bool {
     match info.code() {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sys::proc_text::status_field;
 
@@ -39,14 +39,22 @@ fn repeat(saver: &Saver, interval: Duration, file: &Path) {
     let mut has_said = false;
     loop {
         thread::sleep(interval);
+        // Only once: a job that outlives frequent requests must still be saved.
+        let now = Instant::now();
+        let due = now + saver.ending.grace_left(now);
+        thread::sleep(due - now);
         let pid = saver.command;
         // Another process may have its pid once it has ended.
         if !is_ours(pid) {
             return;
         }
-        match saver.save(pid, file, false) {
+        let goes_on = || !saver.ending.was_asked_since(due);
+        match saver.save_if(pid, file, false, goes_on) {
             Ok(_) => has_said = false,
-            Err(why) if has_said => tracing::debug!("no checkpoint of process {pid}: {why}"),
+            // A job that ends misses no checkpoint.
+            Err(why) if has_said || !goes_on() || !is_ours(pid) => {
+                tracing::debug!("no checkpoint of process {pid}: {why}")
+            }
             Err(why) => {
                 has_said = true;
                 let text = format!(

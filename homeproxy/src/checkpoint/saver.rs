@@ -8,6 +8,7 @@ use anyhow::Context;
 use node::api::job_setup::{Checkpoints, Setup};
 use sys::thread::{Ranked, lock};
 
+use super::ending::Ending;
 use super::write;
 use crate::hosts::Host;
 use crate::inbox::{Destination, Inbox, Movers, Order, Request, Taken};
@@ -23,6 +24,7 @@ pub(crate) struct Saver {
     turn: Ranked<()>,
     /// While the checkpoint of `--checkpoint-on` is taken: the processes that have not been given their signal.
     pub(super) signalled: Mutex<Option<Vec<i32>>>,
+    pub(super) ending: Ending,
 }
 
 /// Processes that stay stopped after their checkpoint. They resume when this is dropped.
@@ -43,6 +45,7 @@ impl Saver {
             wanted: setup.checkpoint.clone(),
             turn: Ranked::new(&SAVING, ()),
             signalled: Mutex::default(),
+            ending: Ending::default(),
         })
     }
 
@@ -60,6 +63,17 @@ impl Saver {
         pid: i32,
         path: &Path,
         hold: bool,
+    ) -> Result<Option<HeldProcesses>, String> {
+        self.save_if(pid, path, hold, || true)
+    }
+
+    /// As [`Saver::save`], but discards the checkpoint unless it `is_wanted` when it has been taken.
+    pub(super) fn save_if(
+        &self,
+        pid: i32,
+        path: &Path,
+        hold: bool,
+        is_wanted: impl FnOnce() -> bool,
     ) -> Result<Option<HeldProcesses>, String> {
         let _turn = lock(&self.turn);
         let unwritten = |error: anyhow::Error| format!("write {}: {error:#}", path.display());
@@ -81,6 +95,10 @@ impl Saver {
             outputs,
             mut guests,
         } = answer.recv().map_err(|_| "it has ended")?;
+        let outputs = outputs.and_then(|outputs| match is_wanted() {
+            true => Ok(outputs),
+            false => Err("it is no longer wanted".to_owned()),
+        });
         if !hold {
             self.send_back(std::mem::take(&mut guests));
         }

@@ -26,6 +26,7 @@ use sys::segments::Attached;
 
 use super::descriptors::OpenFiles;
 use super::descriptors::regular_files::Use;
+use super::ending::would_end;
 use super::guests::{Guest, Numbers};
 use super::home_state::{self, Outer, Stat};
 
@@ -246,11 +247,13 @@ impl Taking<'_> {
         // The file has a digest.
         image.sums.clear();
 
-        // A process that blocks it must not get it after a restart.
-        image.pending.retain(|pending| {
-            Some(pending.number()) != self.sources.trigger
-                || !is_from_outside(&pending.info, |pid| stopped.contains_key(&pid))
+        // These are meant for the job as it runs now, not for its restart.
+        let mut pending = std::mem::take(&mut image.pending);
+        pending.retain(|signal| {
+            let ends = Some(signal.number()) == self.sources.trigger || would_end(&image, signal);
+            !(ends && is_from_outside(&signal.info, |pid| stopped.contains_key(&pid)))
         });
+        image.pending = pending;
         image.group = vec![pid];
         Ok((image, timers))
     }

@@ -121,6 +121,8 @@ pub(crate) enum Event {
         pid: i32,
         signal: i32,
     },
+    /// A process is about to receive a [request to end](crate::signals::REQUESTS_TO_END) from outside the job.
+    AskedToEnd,
     /// A host is about to end, and takes no more guests.
     HostClosing {
         host: Arc<Host>,

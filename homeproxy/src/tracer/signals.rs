@@ -12,7 +12,7 @@ use sys::ptrace::SignalFields;
 use sys::ptrace::{self, Stop};
 use sys::thread::lock;
 
-use crate::signals::is_from_outside;
+use crate::signals::{REQUESTS_TO_END, is_from_outside};
 use crate::tracer::resume::Resume;
 use crate::tracer::tracee::PassingStop;
 use crate::tracer::{Event, Result, Tracer, core_file, cut_calls};
@@ -55,12 +55,10 @@ impl Tracer {
         }
     }
 
-    /// Whether `signal`, which thread `tid` is about to receive, is reserved for a feature.
-    fn is_reserved(&self, tid: i32, signal: i32) -> Result<bool> {
+    /// Whether the signal that thread `tid` is about to receive comes from outside the job.
+    fn is_signalled_from_outside(&self, tid: i32) -> Result<bool> {
         let is_own = |pid| self.processes.get(pid).is_some();
-        Ok(self.reserved_signal == Some(signal)
-            && self.tracees.contains_key(&tid)
-            && is_from_outside(&ptrace::signal_info(tid)?, is_own))
+        Ok(self.tracees.contains_key(&tid) && is_from_outside(&ptrace::signal_info(tid)?, is_own))
     }
 
     /// Handles a stop before a signal.
@@ -68,7 +66,7 @@ impl Tracer {
         if self.job.confined.is_some() {
             restart_if_only_waited(tid)?;
         }
-        if self.is_reserved(tid, signal)? {
+        if self.reserved_signal == Some(signal) && self.is_signalled_from_outside(tid)? {
             // Its call continues.
             if let Some(tracee) = self
                 .tracees
@@ -80,6 +78,9 @@ impl Tracer {
             let pid = self.process_of(tid);
             self.tell(Event::ReservedSignal { pid, signal });
             return self.resume_after_stop(tid);
+        }
+        if REQUESTS_TO_END.contains(&signal) && self.is_signalled_from_outside(tid)? {
+            self.tell(Event::AskedToEnd);
         }
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));

@@ -1,5 +1,6 @@
 //! Checkpoints: a process goes on after one, and a new one goes on from it.
 
+mod ending;
 mod files;
 mod jobs;
 

@@ -32,15 +32,20 @@ pub fn is_dying(tid: i32) -> bool {
         || stat::field::<u64>(tid, Field::Flags).is_none_or(|flags| flags & ENDING != 0)
 }
 
-/// Whether stopped thread `tid` ends by a signal as soon as it resumes.
-pub fn has_fatal_signal(tid: i32) -> bool {
+/// Whether the default action of `signal` ends a process.
+pub fn ends_by_default(signal: i32) -> bool {
     use libc::{SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
     let spare = [
         SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH,
     ];
+    !spare.contains(&signal)
+}
+
+/// Whether stopped thread `tid` ends by a signal as soon as it resumes.
+pub fn has_fatal_signal(tid: i32) -> bool {
     let pending = pending(tid);
     let mut due = (1..=64).filter(|signal| pending & 1 << (signal - 1) != 0);
-    due.any(|signal| !spare.contains(&signal) && is_unhandled(tid, signal))
+    due.any(|signal| ends_by_default(signal) && is_unhandled(tid, signal))
 }
 
 /// Returns the signals that are pending for thread `tid`, and that it does not block.
