@@ -5,6 +5,7 @@
 //! placed again, so nothing can oscillate. The caller reports events, and carries out the [`Step`]s.
 
 mod budget;
+mod demand;
 mod kinds;
 mod nodes;
 mod room;
@@ -20,6 +21,7 @@ use crate::distance;
 use crate::load::NodeId;
 use crate::program::{Executable, Program};
 pub use budget::{Budget, Group};
+use demand::Demand;
 pub use kinds::Usage;
 use kinds::{Expected, Kinds, STARTED_SECONDS};
 use nodes::{Counts, Nodes, Request};
@@ -125,6 +127,7 @@ struct Process {
     runnable: [u32; 2],
     /// When it was last seen to make progress; `None`: it sleeps.
     active: Option<Duration>,
+    demand: Demand,
 }
 
 impl Process {
@@ -149,6 +152,7 @@ impl Process {
 
     fn holds_slot(&self) -> bool {
         self.active.is_some()
+            && self.demand.needs_core()
             && !self.drives()
             && (self.state == State::Placed || self.is_admitted || self.usage.may_compute())
     }
@@ -235,6 +239,7 @@ impl Slots {
             has_forked: false,
             runnable: [1; 2],
             active: None,
+            demand: Demand::FULL,
         };
         self.processes.entry(pid).insert_entry(process).into_mut()
     }
@@ -393,9 +398,11 @@ impl Slots {
         else {
             return;
         };
+        let cpu = (usage.cpu - process.usage.cpu).max(0.0);
         if process.node != self.nodes.home {
-            self.nodes.computed += (usage.cpu - process.usage.cpu).max(0.0);
+            self.nodes.computed += cpu;
         }
+        process.demand.sample(cpu, &is_runnable, now);
         process.recent = process.recent.faded_with(&process.usage, &usage);
         let has_progressed = std::mem::replace(&mut process.usage, usage) != usage;
         let has_forked = take(&mut process.has_forked);

@@ -357,6 +357,10 @@ impl Nodes {
             .hosts()
             .map(|host| request.taken.on(host).min(self.cores(host)))
             .sum();
+        // The last second's guests have ended. Otherwise each program of a script would drive the next one away, by being served.
+        if busy == 0.0 {
+            return self.cores(self.home);
+        }
         (self.cores(self.home) - (busy * self.serving()).max(self.served_lately)).max(0.0)
     }
 

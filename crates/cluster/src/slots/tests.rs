@@ -460,6 +460,42 @@ fn the_load_of_a_script_does_not_drive_its_next_program_away() {
 }
 
 #[test]
+fn serving_counts_only_while_there_are_guests() {
+    let mut job = Job::on(2);
+    job.learn("perl", compiler());
+    assert_eq!(job.spawn([2, 3], "perl").spread(), [1, 1]);
+    job.0
+        .offer(&offers(2, Link::LOOPBACK), Terms::default(), 0.6);
+    job.0.ended(2);
+    assert_eq!(job.spawn([4], "perl").spread(), [0, 2]);
+    [3, 4].into_iter().for_each(|pid| job.0.ended(pid));
+    assert_eq!(job.spawn([5], "perl").spread(), [1, 0]);
+}
+
+/// Where a program starts beside a process at home that has used these `shares` of a core, a second each.
+fn start_beside(shares: &[f64], is_runnable: bool) -> Vec<Step> {
+    let mut job = Job::on(2);
+    job.learn("perl", compiler()).spawn([2], "server").steps();
+    let (mut cpu, mut now) = (0.0, NOW);
+    for share in shares {
+        (cpu, now) = (cpu + share, now + Duration::from_secs(1));
+        job.0.sampled(2, computed(cpu), || is_runnable, now);
+    }
+    job.steps();
+    job.spawn([3], "perl").steps()
+}
+
+#[test]
+fn a_process_that_mostly_sleeps_leaves_its_core_to_others() {
+    let on = |node| [Step::Start(3, Start::Slot(NodeId(node)))];
+    assert_eq!(start_beside(&[0.1; 6], false), on(0));
+    // It gets no more, pauses only briefly, or has begun to compute.
+    assert_eq!(start_beside(&[0.1; 6], true), on(1));
+    assert_eq!(start_beside(&[0.9, 0.9, 0.1, 0.1], false), on(1));
+    assert_eq!(start_beside(&[0.1, 0.1, 0.1, 0.1, 0.1, 0.9], false), on(1));
+}
+
+#[test]
 fn a_worker_that_mostly_waits_for_home_takes_the_core_of_one_that_sleeps_there() {
     let mut job = Job::new(&offers(2, Link::new(10.0, 200.0)), false);
     assert_eq!(
