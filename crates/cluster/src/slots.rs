@@ -171,6 +171,8 @@ pub struct Slots {
     candidates: BTreeSet<Pid>,
     last_placement: Option<Duration>,
     has_forked_since_offer: bool,
+    /// Whether a process has got a slot since then while another had one.
+    has_overlapped_since_offer: bool,
     /// CPU seconds of the computing runs that have ended.
     ended_cpu: f64,
     /// The memory that computing processes of commands have lately needed; `None`: none has ended yet.
@@ -191,6 +193,7 @@ impl Slots {
             candidates: BTreeSet::new(),
             last_placement: None,
             has_forked_since_offer: false,
+            has_overlapped_since_offer: false,
             ended_cpu: 0.0,
             command_bytes: None,
             no_room_since: None,
@@ -207,7 +210,13 @@ impl Slots {
         }
         self.nodes.offer(offers, &active);
         self.renew_reservations();
-        self.nodes.served_lately = served - self.nodes.served;
+        // Otherwise each program of a serial script would drive the next one away, by having been served.
+        let at_work = self.count(Process::holds_slot).all() + self.waiting.len() as f64;
+        let is_parallel = take(&mut self.has_overlapped_since_offer) || at_work > 1.0;
+        self.nodes.served_lately = match is_parallel {
+            true => served - self.nodes.served,
+            false => 0.0,
+        };
         (self.nodes.terms, self.nodes.served) = (terms, served);
     }
 
@@ -556,6 +565,8 @@ impl Slots {
     }
 
     fn give_slot(&mut self, pid: Pid, node: NodeId, memory: u64, now: Duration) {
+        let mut others = self.processes.iter().filter(|(other, _)| **other != pid);
+        self.has_overlapped_since_offer |= others.any(|(_, other)| other.holds_slot());
         self.set_state(pid, State::Placed, Some(now));
         self.last_placement = Some(now);
         self.reserve(pid, node, memory);

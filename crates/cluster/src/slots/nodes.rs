@@ -148,7 +148,7 @@ pub(super) struct Nodes {
     /// CPU seconds that home has spent on serving, and that guests have computed.
     pub(super) served: f64,
     pub(super) computed: f64,
-    /// The part of `served` from the last second. Hosts that wait for home are not busy.
+    /// The part of `served` from the last second, if the job was parallel then. Hosts that wait for home are not busy.
     pub(super) served_lately: f64,
     /// Hosts that have been started, and since when.
     starts: f64,
@@ -357,10 +357,6 @@ impl Nodes {
             .hosts()
             .map(|host| request.taken.on(host).min(self.cores(host)))
             .sum();
-        // The last second's guests have ended. Otherwise each program of a script would drive the next one away, by being served.
-        if busy == 0.0 {
-            return self.cores(self.home);
-        }
         (self.cores(self.home) - (busy * self.serving()).max(self.served_lately)).max(0.0)
     }
 

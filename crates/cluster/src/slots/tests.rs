@@ -460,15 +460,15 @@ fn the_load_of_a_script_does_not_drive_its_next_program_away() {
 }
 
 #[test]
-fn serving_counts_only_while_there_are_guests() {
-    let mut job = Job::on(2);
+fn serving_drives_programs_away_only_while_the_job_is_parallel() {
+    let (mut job, offers) = (Job::on(2), offers(2, Link::LOOPBACK));
     job.learn("perl", compiler());
     assert_eq!(job.spawn([2, 3], "perl").spread(), [1, 1]);
-    job.0
-        .offer(&offers(2, Link::LOOPBACK), Terms::default(), 0.6);
-    job.0.ended(2);
-    assert_eq!(job.spawn([4], "perl").spread(), [0, 2]);
-    [3, 4].into_iter().for_each(|pid| job.0.ended(pid));
+    [2, 3].into_iter().for_each(|pid| job.0.ended(pid));
+    job.0.offer(&offers, Terms::default(), 0.6);
+    assert_eq!(job.spawn([4], "perl").spread(), [0, 1]);
+    job.0.offer(&offers, Terms::default(), 1.2);
+    job.0.ended(4);
     assert_eq!(job.spawn([5], "perl").spread(), [1, 0]);
 }
 
