@@ -21,8 +21,8 @@ use crate::capture::mappings::add_mappings;
 pub use crate::capture::mappings::{Behind, Surroundings, Unidentified};
 use crate::capture::maps::Line;
 use crate::capture::memory_survey::Survey;
-pub use crate::capture::obstacles::{may_be_captured, may_leave};
-use crate::capture::obstacles::{refuse_foreign, refuse_personality};
+use crate::capture::obstacles::refuse_foreign;
+pub use crate::capture::obstacles::{may_be_captured, may_leave, refuse_personality};
 pub use crate::capture::prologue::Prologue;
 pub use crate::capture::threads::StoppedThread;
 use crate::capture::threads::capture_threads;
@@ -53,7 +53,6 @@ pub fn after_exec(
     let step = |doing| ImageError::step(doing, pid);
     let status = proc_string(pid, "status").map_err(step("read the status"))?;
     refuse_foreign(pid, &status, is_counted)?;
-    refuse_personality(pid)?;
     let heap_end = match prologue {
         Prologue::Here => prologue::run(pid)?,
         Prologue::There => None,

@@ -569,6 +569,19 @@ END
 }
 
 #[test]
+fn a_job_without_random_addresses_is_saved_and_restarted() {
+    passes(
+        r#"
+        start setarch -R mosexec -- sh -c 'echo ready; until [ -e over ]; do :; done; cat /proc/self/personality'
+        await 'grep -qs ready out'
+        migrate $job checkpoint saved
+        crash
+        touch over
+        [ "$(setarch -R mosexec --restart saved)" = 00040000 ]"#,
+    );
+}
+
+#[test]
 fn the_former_checkpoint_is_kept_if_another_fails() {
     passes(
         r#"
