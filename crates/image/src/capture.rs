@@ -21,8 +21,8 @@ use crate::capture::mappings::add_mappings;
 pub use crate::capture::mappings::{Behind, Surroundings, Unidentified};
 use crate::capture::maps::Line;
 use crate::capture::memory_survey::Survey;
-use crate::capture::obstacles::refuse_foreign;
-pub use crate::capture::obstacles::{may_be_captured, may_leave, refuse_personality};
+pub use crate::capture::obstacles::{may_be_captured, may_leave};
+use crate::capture::obstacles::{refuse_foreign, refuse_personality};
 pub use crate::capture::prologue::Prologue;
 pub use crate::capture::threads::StoppedThread;
 use crate::capture::threads::capture_threads;
@@ -50,9 +50,31 @@ pub fn after_exec(
     is_counted: bool,
     prologue: Prologue,
 ) -> Result<Image, ImageError> {
-    let step = |doing| ImageError::step(doing, pid);
-    let status = proc_string(pid, "status").map_err(step("read the status"))?;
+    let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
     refuse_foreign(pid, &status, is_counted)?;
+    // This comes second, because the kernel itself gives READ_IMPLIES_EXEC to some 32-bit programs.
+    refuse_personality(pid)?;
+    new_program(pid, &status, digests, prologue)
+}
+
+/// As [`after_exec`], for a process that stays at home, where it keeps its personality.
+///
+/// # Errors
+/// [`ImageError::Stays`] with the reason why this program cannot be captured.
+pub fn after_exec_at_home(pid: i32, digests: &Digests) -> Result<Image, ImageError> {
+    let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
+    refuse_foreign(pid, &status, false)?;
+    new_program(pid, &status, digests, Prologue::There)
+}
+
+/// Captures a process that has just executed a program. `status` is its `/proc/PID/status`.
+fn new_program(
+    pid: i32,
+    status: &str,
+    digests: &Digests,
+    prologue: Prologue,
+) -> Result<Image, ImageError> {
+    let step = |doing| ImageError::step(doing, pid);
     let heap_end = match prologue {
         Prologue::Here => prologue::run(pid)?,
         Prologue::There => None,
@@ -61,7 +83,7 @@ pub fn after_exec(
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     let mut image = empty(pid, pid)?;
     image.mm.brk = heap_end.unwrap_or(image.mm.brk);
-    image.actions = ignored_signals(&status);
+    image.actions = ignored_signals(status);
     image.threads.push(Thread {
         tid: pid,
         registers: to_words(&regs),

@@ -47,8 +47,7 @@ impl Checkpoints {
         mut restarted: Restarted,
         born: &mut Vec<i32>,
     ) -> Result<(Checkpoint, Vec<Vec<i32>>), ImageError> {
-        let image =
-            capture::after_exec(pid, &self.sources.digests, false, capture::Prologue::There)?;
+        let image = capture::after_exec_at_home(pid, &self.sources.digests)?;
 
         let deputy = deputy::deputise(pid, &image, None)?;
         let resources = Resources {

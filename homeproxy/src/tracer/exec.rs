@@ -280,7 +280,6 @@ impl Tracer {
             // The deputy lacks those filters, so the calls of a prologue would escape them.
             true => return Err(stays(pid, Reason::FilteredPrologue)),
         };
-        capture::refuse_personality(pid)?;
         let is_counted = self.job.accounts.counts(pid);
         let mut image = capture::after_exec(pid, &self.job.digests, is_counted, prologue)?;
         image.filters = filters;

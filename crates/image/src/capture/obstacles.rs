@@ -75,10 +75,7 @@ const ACTING_HERE: [(&str, Reason); 3] = [
 ];
 
 /// Refuses a process if the personality of one of its threads acts on new mappings. A body has the personality of its runtime.
-///
-/// # Errors
-/// [`ImageError::Stays`] if it does.
-pub fn refuse_personality(pid: i32) -> Result<(), ImageError> {
+pub(crate) fn refuse_personality(pid: i32) -> Result<(), ImageError> {
     const ON_MAPPINGS: i32 =
         libc::READ_IMPLIES_EXEC | libc::ADDR_NO_RANDOMIZE | libc::ADDR_COMPAT_LAYOUT;
     let personality = |tid| {
