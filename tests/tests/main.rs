@@ -53,6 +53,7 @@ mod parallelism;
 mod peers;
 mod placement;
 mod planned_ends;
+mod processors;
 mod programs;
 mod races;
 mod read_ahead;

@@ -43,14 +43,6 @@ pub fn has_xsave() -> bool {
     __cpuid_count(LEAF, 0).ecx & OSXSAVE != 0
 }
 
-/// Whether this processor has the instruction XSAVEC, which saves only registers that are in use.
-pub fn has_xsavec() -> bool {
-    /// CPUID leaf and subleaf that tell of it.
-    const LEAF: (u32, u32) = (0xd, 1);
-    const XSAVEC: u32 = 1 << 1;
-    __cpuid_count(LEAF.0, LEAF.1).eax & XSAVEC != 0
-}
-
 /// Flags of `/proc/cpuinfo` that stand for something a program can use without the kernel's help. Flags
 /// that only the kernel or a virtual machine minds are left out: they need not agree.
 const OF_PROGRAMS: &[&str] = &[

@@ -1,40 +1,25 @@
 //! Room on the stack where the C library saves registers.
 //!
-//! The loader of glibc looks up many functions when they are first called (ld.so(8), `LD_BIND_NOW`), and
-//! saves the extended registers meanwhile. It has asked the processor how much room that takes when the
-//! program started. But the instruction XSAVE fills more room on a processor that has further registers, used
-//! or not, and so would overwrite the stack. XSAVEC, which the loader prefers, does not; it is missing
-//! in processors before 2015.
+//! glibc saves the extended registers while it looks up a function at its first call (ld.so(8), `LD_BIND_NOW`), and
+//! while it allocates a thread's variables. It has asked the processor how much room that takes when the program
+//! started. A processor with further registers fills more, and would overwrite the stack: XSAVE always, and XSAVEC
+//! once those registers are in use. So a process that is captured gets enough room for every processor.
 
-use std::ops::Range;
+mod loaders;
+mod trampoline;
 
-use sys::{processor, ptrace, vm};
+use std::io;
+
+use sys::{ptrace, vm};
 use zerocopy::IntoBytes;
 
 use crate::ImageError;
 use crate::capture::maps::Line;
 use crate::process_state::step_out::step_out;
+use trampoline::Trampoline;
 
-/// `sub rsp, [rip + distance]`, without the distance.
-const TAKE_ROOM: &[u8] = &[0x48, 0x2b, 0x25];
-/// `xsave [rsp + distance]`, without the distance.
-const XSAVE: &[u8] = &[0x0f, 0xae, 0x64, 0x24];
-/// Most bytes between the two.
-const BETWEEN_MAX: usize = 256;
-/// Room for all registers that the loader saves, on every processor: up to the end of AVX-512 in the layout
-/// of XSAVE, and some words of the loader.
-const ENOUGH: u64 = 2688 + 192;
-/// Room that processors before 2015 need: what is outside is no such number.
-const PLAUSIBLE: Range<u64> = 576..ENOUGH;
-
-/// How a loader takes room for registers.
-#[derive(Debug, PartialEq, Eq)]
-struct Saving {
-    /// Addresses of its code between asking for the room and filling it.
-    code: Range<u64>,
-    /// Address where it keeps how many bytes that takes.
-    bytes_at: u64,
-}
+/// Size of the smallest area of XSAVE. glibc's variable is below that until it has asked the processor.
+const ROOM_BYTES_MIN: u64 = 576;
 
 /// Makes the room sufficient for all processors in process `pid`, whose `threads` are stopped.
 ///
@@ -45,59 +30,45 @@ pub(crate) fn enlarge(
     threads: impl Iterator<Item = i32>,
     lines: &[Line],
 ) -> Result<(), ImageError> {
-    if processor::has_xsavec() {
-        return Ok(());
+    let step = |source| ImageError::step("make room for registers", pid)(source);
+    let trampolines = loaders::trampolines(pid, lines);
+    if may_be_measuring(pid).map_err(step)? {
+        // The variable may still be overwritten. This way costs a private page of code, so it is not the usual one.
+        let fix = |of: &Trampoline| ptrace::poke(pid, of.start, &of.taking_enough());
+        return trampolines.iter().try_for_each(fix).map_err(step);
     }
-    let Some(saving) = of_loader(pid, lines) else {
-        return Ok(());
-    };
-    let mut bytes = 0u64;
-    if vm::read_exact(pid, saving.bytes_at, bytes.as_mut_bytes()).is_err()
-        || !PLAUSIBLE.contains(&bytes)
-    {
+    let is_short = |of: &&Trampoline| (ROOM_BYTES_MIN..of.enough).contains(&room(pid, of));
+    let short = Vec::from_iter(trampolines.iter().filter(is_short));
+    if short.is_empty() {
         return Ok(());
     }
     for tid in threads {
+        let is_inside = |rip| short.iter().any(|of| of.has_taken_room(rip));
         let doing = "let a thread save its registers";
-        step_out(pid, tid, doing, |rip| saving.code.contains(&rip), |_| None)?;
+        step_out(pid, tid, doing, is_inside, |_| None)?;
     }
-    ptrace::poke(pid, saving.bytes_at, &ENOUGH.to_le_bytes())
-        .map_err(ImageError::step("make room for registers", pid))
+    // Trampolines share variables, so each is checked again.
+    let grow = |of: &Trampoline| ptrace::poke(pid, of.size_at, &of.enough.to_le_bytes());
+    let mut short = short.into_iter().filter(is_short);
+    short.try_for_each(grow).map_err(step)
 }
 
-/// Finds the loader of process `pid`, and how it takes room. `None`: it is another C library's, or the
-/// program is static.
-fn of_loader(pid: i32, lines: &[Line]) -> Option<Saving> {
-    let is_loader = |line: &&Line| {
-        let name = line.name.rsplit('/').next().unwrap_or_default();
-        // A host maps copies of files that it does not have itself.
-        let is_named = name.starts_with("ld") || line.name.starts_with("/memfd:homenode-file");
-        line.inode != 0 && line.prot & libc::PROT_EXEC != 0 && is_named
-    };
-    lines.iter().filter(is_loader).find_map(|line| {
-        let mut code = vec![0; (line.end - line.start).min(1 << 20) as usize];
-        vm::read(pid, line.start, &mut code).ok()?;
-        saving(&code, line.start)
-    })
+/// Reads how many bytes a trampoline takes; 0: its variable is not mapped.
+fn room(pid: i32, trampoline: &Trampoline) -> u64 {
+    let mut bytes = 0u64;
+    vm::read_exact(pid, trampoline.size_at, bytes.as_mut_bytes()).map_or(0, |()| bytes)
 }
 
-/// Finds how code that lies at this address takes room.
-fn saving(code: &[u8], at: u64) -> Option<Saving> {
-    let starts = code.windows(TAKE_ROOM.len()).enumerate();
-    let starts = starts.filter(|(_, bytes)| *bytes == TAKE_ROOM);
-    starts.map(|(start, _)| start).find_map(|start| {
-        let distance = code.get(start + TAKE_ROOM.len()..)?.first_chunk::<4>()?;
-        let next = start + TAKE_ROOM.len() + 4;
-        let following = &code[next..code.len().min(next + BETWEEN_MAX)];
-        let length = following
-            .windows(XSAVE.len())
-            .position(|bytes| bytes == XSAVE)?;
-        Some(Saving {
-            // At its first instruction the room is not taken yet, at the last one not filled.
-            code: at + next as u64..at + (next + length) as u64 + 1,
-            bytes_at: (at + next as u64).wrapping_add_signed(i32::from_le_bytes(*distance).into()),
-        })
-    })
+/// Whether the C library may be between asking the processor and storing the size. It does both before it sets the
+/// thread pointer, with no system call between them.
+fn may_be_measuring(pid: i32) -> io::Result<bool> {
+    const SYSCALL: [u8; 2] = [0x0f, 0x05];
+    let regs = ptrace::registers(pid)?;
+    let mut next = [0; 2];
+    Ok(regs.fs_base == 0
+        && (regs.orig_rax as i64) < 0
+        && vm::read_exact(pid, regs.rip, &mut next).is_ok()
+        && next != SYSCALL)
 }
 
 #[cfg(test)]
@@ -109,26 +80,13 @@ mod tests {
     fn the_loader_of_this_program_takes_room_for_the_registers_of_this_processor() {
         let pid = std::process::id() as i32;
         let lines = maps::read(pid).unwrap();
-        let saving = of_loader(pid, &lines).expect("glibc");
-        let mut bytes = [0; 8];
-        vm::read(pid, saving.bytes_at, &mut bytes).unwrap();
-        let bytes = u64::from_le_bytes(bytes);
-        assert!((576..=ENOUGH).contains(&bytes), "{bytes}");
-        let inside = saving.code.end - saving.code.start;
-        assert!((10..BETWEEN_MAX as u64).contains(&inside), "{saving:x?}");
-    }
-
-    #[test]
-    fn other_code_takes_none() {
-        assert_eq!(saving(&[0x90; 1000], 0x1000), None);
-        assert_eq!(saving(TAKE_ROOM, 0x1000), None);
-        let far = [TAKE_ROOM, &[0; 4 + BETWEEN_MAX], XSAVE].concat();
-        assert_eq!(saving(&far, 0x1000), None);
-        let near = [TAKE_ROOM, &[0x10, 0, 0, 0, 0x90], XSAVE].concat();
-        let expected = Saving {
-            code: 0x1007..0x1009,
-            bytes_at: 0x1017,
-        };
-        assert_eq!(saving(&near, 0x1000), Some(expected));
+        let found = loaders::trampolines(pid, &lines);
+        assert!(found.len() >= 2, "one for XSAVE, one for XSAVEC: {found:?}");
+        for trampoline in &found {
+            let bytes = room(pid, trampoline);
+            let plausible = ROOM_BYTES_MIN..=trampoline.enough;
+            assert!(plausible.contains(&bytes), "{bytes}");
+        }
+        assert_eq!(loaders::trampolines(pid, &lines), found, "from the cache");
     }
 }

@@ -10,12 +10,14 @@ use super::Resources;
 use super::descriptors::{self, Parked};
 use super::tree::Nursery;
 use crate::ImageError;
+use crate::capture::maps;
 use crate::checkpoint::credentials::{Credentials, add_capset};
 use crate::checkpoint::schema::{OpenFile, Process, SignalDriven};
 use crate::deputy::{GEOMETRY, Standing, WINDOW_STRIDE};
 use crate::inject::batches::Maker;
 use crate::precopy::Came;
 use crate::proc_files::proc_file;
+use crate::process_state::register_room;
 use crate::process_state::vdso::{self, Vdso};
 use crate::restore::at_home::{DeputyThread, Returning};
 use crate::restore::init::{THREAD_FLAGS, give_birth, start_stub};
@@ -106,6 +108,9 @@ impl Restoration<'_> {
             ptrace::poke(pid, address, &code)
                 .map_err(ImageError::step("write the former vDSO", pid))?;
         }
+        // Earlier releases have saved the room that their own processor needed.
+        let lines = maps::read(pid).map_err(ImageError::step("read the mappings", pid))?;
+        register_room::enlarge(pid, std::iter::empty(), &lines)?;
         Ok(signals)
     }
 
