@@ -33,7 +33,7 @@ pub use case::{BOUND_TO_HOME, Case, Status};
 pub use check::check;
 pub use guest::{guest, guest_names, guest_program};
 pub use holds::Holds;
-pub use processes::Process;
+pub use processes::{Process, kill_together};
 pub use random::{Random, seed};
 pub use run::{Outcome, Running, migrate};
 pub use testbed::PATIENCE;

@@ -27,7 +27,9 @@ pub struct Process {
 }
 
 impl Process {
-    pub(crate) fn read(pid: i32) -> Option<Process> {
+    /// The process with this pid, unless it has gone.
+    #[must_use]
+    pub fn read(pid: i32) -> Option<Process> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (before, after) = (stat.find('(')?, stat.rfind(')')?);
         let mut fields = stat[after + 1..].split_whitespace();
@@ -56,6 +58,24 @@ impl Process {
     #[must_use]
     pub fn is(&self, program: &str) -> bool {
         self.name == program || (program.len() > 15 && self.name == program[..15])
+    }
+}
+
+/// Kills these processes in order. The end of one can end the others before their turn, as a
+/// deputy's ends its body.
+///
+/// # Panics
+/// If there are none, or if the first has gone already.
+pub fn kill_together(processes: &[Process]) {
+    let strike = |process: &Process| kill(Pid::from_raw(process.pid), Signal::SIGKILL);
+    let (first, others) = processes.split_first().expect("a process to kill");
+    assert_eq!(strike(first), Ok(()), "{first:?}");
+    for other in others {
+        let result = strike(other);
+        assert!(
+            matches!(result, Ok(()) | Err(Errno::ESRCH)),
+            "{other:?}: {result:?}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use homenode_tests::{Case, Outcome, Running, Status, Way, mosexec};
+use homenode_tests::{Case, Outcome, Running, Status, Way, kill_together, mosexec};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -183,9 +183,7 @@ fn wrong_command_lines() {
 fn ends_when_killed(program: &str) {
     let running = Running::start(&Case::script("sh", WAITING), Way::Elsewhere);
     running.await_output("ready\n");
-    for process in running.await_processes(program) {
-        kill(Pid::from_raw(process.pid), Signal::SIGKILL).expect("a process of this run");
-    }
+    kill_together(&running.await_processes(program));
     let outcome = running.finish();
     let text = stderr(&outcome);
     assert!(
@@ -217,9 +215,7 @@ fn home_proxy_is_killed_while_all_log() {
     let case = Case::script("sh", WAITING);
     let running = Running::start(&case.env("HOMENODE_LOG", "trace"), Way::AmongThree);
     running.await_output("ready\n");
-    for process in running.await_processes(HOME_PROXY) {
-        kill(Pid::from_raw(process.pid), Signal::SIGKILL).expect("a process of this run");
-    }
+    kill_together(&running.await_processes(HOME_PROXY));
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     assert_eq!(outcome.status.as_shell(), 137);

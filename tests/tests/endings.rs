@@ -1,17 +1,20 @@
 //! A run leaves nothing behind, however it ends: no process, mount or temporary file; and its
 //! parent sees the true status. [`Running::finish`] searches for leftovers.
 
-use homenode_tests::{Case, Outcome, Process, Running, Status, Way};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use std::os::unix::process::ExitStatusExt;
+use std::process::Command;
+
+use homenode_tests::{Case, Outcome, Process, Running, Status, Way, kill_together};
 
 const SIGKILL: i32 = 9;
 const SIGINT: i32 = 2;
 /// Two processes that wait, one of them for the other, and say when they do.
 const WAITING: &str = "sleep 300 & echo ready; wait; echo went on";
 
-fn strike(process: &Process) {
-    kill(Pid::from_raw(process.pid), Signal::SIGKILL).expect("a process of one's own");
+/// Kills all processes that execute one of these programs.
+fn strike(running: &Running, programs: &[&str]) {
+    let processes = programs.iter().flat_map(|name| running.processes(name));
+    kill_together(&processes.collect::<Vec<_>>());
 }
 
 /// Runs two waiting processes on another node, strikes, and sees the end.
@@ -37,10 +40,7 @@ fn says_that_the_node_is_lost(outcome: &Outcome) {
 #[test]
 fn the_end_of_the_runtime() {
     says_that_the_node_is_lost(&ended_by(|running| {
-        running
-            .processes("homenode-runtime")
-            .iter()
-            .for_each(strike);
+        strike(running, &["homenode-runtime"]);
     }));
 }
 
@@ -50,18 +50,15 @@ fn the_end_of_the_namespaces_init() {
         let runtime = running.processes("homenode-runtime");
         let inits = running.processes("homenode-init");
         assert_eq!(runtime.len(), 1);
-        let init = inits.iter().find(|init| init.parent == runtime[0].pid);
-        strike(init.expect("an init, a child of the runtime"));
+        let init = inits.into_iter().find(|init| init.parent == runtime[0].pid);
+        kill_together(&[init.expect("an init, a child of the runtime")]);
     }));
 }
 
 #[test]
 fn the_end_of_the_home_proxy() {
     let outcome = ended_by(|running| {
-        running
-            .processes("homenode-homeproxy")
-            .iter()
-            .for_each(strike);
+        strike(running, &["homenode-homeproxy"]);
     });
     assert_eq!(outcome.status, Status::Killed(SIGKILL));
 }
@@ -69,9 +66,7 @@ fn the_end_of_the_home_proxy() {
 #[test]
 fn the_end_of_all_of_ours_at_once() {
     let outcome = ended_by(|running| {
-        for name in ["homenode-homeproxy", "homenode-runtime"] {
-            running.processes(name).iter().for_each(strike);
-        }
+        strike(running, &["homenode-homeproxy", "homenode-runtime"]);
     });
     assert_eq!(outcome.status, Status::Killed(SIGKILL));
 }
@@ -79,10 +74,8 @@ fn the_end_of_all_of_ours_at_once() {
 #[test]
 fn the_end_of_the_command_and_its_child() {
     let outcome = ended_by(|running| {
-        // The deputies: children of ours and of the first of them.
-        for name in ["dash", "sh", "sleep"] {
-            running.processes(name).iter().for_each(strike);
-        }
+        // The deputies and their bodies.
+        strike(running, &["dash", "sh", "sleep"]);
     });
     assert_eq!(outcome.status, Status::Killed(SIGKILL));
 }
@@ -108,5 +101,19 @@ fn success_and_failure() {
             (outcome.status, outcome.problems),
             (Status::Exited(code), vec![])
         );
+    }
+}
+
+#[test]
+fn a_process_that_ends_before_its_turn_does_not_fail_the_strike() {
+    let mut children = [(); 3].map(|()| Command::new("sleep").arg("300").spawn().unwrap());
+    let listed = children
+        .each_ref()
+        .map(|child| Process::read(child.id().cast_signed()).unwrap());
+    children[1].kill().unwrap();
+    children[1].wait().unwrap();
+    kill_together(&listed);
+    for mut child in children {
+        assert_eq!(child.wait().unwrap().signal(), Some(SIGKILL));
     }
 }

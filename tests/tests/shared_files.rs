@@ -2,9 +2,9 @@
 
 use homenode_tests::{
     Case, InSuite, Outcome, Running, Way, check, guest, guest_program, in_both_suites,
+    kill_together,
 };
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
+use nix::unistd::geteuid;
 
 /// The guest program, one half of which runs at home, started by `script`. In it `$other` is that
 /// half, and `"$@"` the other one.
@@ -202,9 +202,7 @@ fn the_user_learns_what_a_lost_host_had_not_sent() {
     let case = Case::script("python3", script);
     let running = Running::start(&case, Way::Elsewhere);
     running.await_output("ready");
-    for runtime in running.processes("homenode-runtime") {
-        kill(Pid::from_raw(runtime.pid), Signal::SIGKILL).expect("a process of one's own");
-    }
+    kill_together(&running.processes("homenode-runtime"));
     let outcome = running.finish();
     assert_eq!(outcome.problems, Vec::<String>::new());
     let said = stderr(&outcome);
