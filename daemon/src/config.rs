@@ -59,7 +59,7 @@ pub struct Config {
     /// and the daemon's cgroup, limit it as well.
     #[serde(deserialize_with = "memory")]
     pub memory: Option<u64>,
-    /// What programs that start here may use of processors; all if `None`.
+    /// What programs that start here may use of processors; `None`: what this node's has.
     pub processor: Option<String>,
     /// Whether jobs that start here run as with `mosexec --survive`.
     pub survive: bool,

@@ -7,6 +7,7 @@ mod ending;
 mod guests;
 mod held_guests;
 mod home_state;
+mod needed_host;
 mod on_signal;
 mod origin;
 mod owners;

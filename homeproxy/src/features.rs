@@ -37,7 +37,7 @@ impl Features {
             attachers: Attachers::new(&job.mapped.shared),
             trials: Trials::new(&job.mapped.shared, &job.templates),
             checkpoints: Checkpoints::new(job, core, saver, restart),
-            evacuations: Evacuations::new(&job.mapped.shared.coherence),
+            evacuations: Evacuations::new(&job.mapped.shared.coherence, &job.hosts),
             losses: Losses::new(job),
             snapshots: Snapshots::new(job),
             shuffle: Shuffle::new(job),

@@ -7,6 +7,7 @@ pub(crate) mod log;
 pub(crate) mod logins;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
+pub(crate) mod processor;
 pub(crate) mod silence;
 
 use std::collections::BTreeMap;

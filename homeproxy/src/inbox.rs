@@ -32,6 +32,8 @@ pub(crate) struct Inbox {
 /// Requests of other threads to the tracer.
 #[derive(Debug)]
 pub(crate) enum Order {
+    /// Check whether a guest could return home, and then drop `done`.
+    Examine { pid: i32, done: Sender<()> },
     /// Interrupt the thread's system call, if `request` is still under way.
     Interrupt { tid: i32, request: u64 },
     /// Interrupts a call for an internal reason: the host makes it again.

@@ -11,6 +11,7 @@ use anyhow::Context;
 use cluster::load::JOBS_VERSION;
 use image::process_state::vdso::Vdso;
 use node::api::job::HOME_NODE;
+use protocol::messages::processor::Interception;
 use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
@@ -155,6 +156,7 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         gid: ids.gid,
         log: setup.log.clone(),
         processor: sys::processor::features(),
+        home_processor: crate::hosts::processor::of_home(setup),
         vdso: Vdso::own().map(|own| own.code).unwrap_or_default(),
         guard_pages: sys::guard_pages::are_supported(),
         cpus_below: job.procfs.cpus.bound(),
@@ -201,6 +203,13 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
     if let Err(Reason::SharesNoPages(_)) = host.check_shares_pages() {
         job.journal
             .record(setup.target, Fact::SharesNoPages { node: host.node });
+    }
+    if host
+        .abilities()
+        .is_some_and(|can| can.processor.interception == Interception::Patching)
+    {
+        job.journal
+            .record(setup.target, Fact::PatchesCpuid { node: host.node });
     }
     if let Some(line) = job.procfs.cpus.remark_on(host) {
         job.narrator.say(|| line);

@@ -38,7 +38,7 @@ use crate::inbox::Done;
 use crate::inbox::Seen;
 use crate::job::Job;
 use crate::launch::Launcher;
-use crate::parallelism::Parallelism;
+use crate::parallelism::{Parallelism, QuietNumpy};
 use crate::shared_memory::spawned_pools::SpawnedPools;
 use crate::tracer::{Core, Event, Feature, Gone, Program};
 use job_node::JobNode;
@@ -68,6 +68,8 @@ pub(crate) struct Placement {
     placer: Option<Placer>,
     /// `None`: the job does not have `--jobs`.
     parallelism: Option<Parallelism>,
+    /// `None`: `--processor` hides nothing from the job.
+    numpy: Option<QuietNumpy>,
     /// CPU time and memory that its programs have used.
     needs: Needs,
     /// Programs that wait for a slot or for the budget of `--jobs`, by pid.
@@ -103,6 +105,8 @@ impl Placement {
                 &job.inbox,
                 &job.hosts.demand,
             ),
+            numpy: (job.setup.processor.is_some() || job.setup.restart.is_some())
+                .then(|| QuietNumpy::new(job.cache.as_deref())),
             needs: Needs::new(job.setup.cluster.is_some()),
             waiting: HashMap::new(),
             helpers: HashSet::new(),

@@ -101,8 +101,8 @@ pub(crate) struct Args {
     )]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     allowed: Option<Vec<String>>,
-    /// CPU features that programs may use: all, common (those of all nodes), a level such as x86-64-v3, or names
-    /// from /proc/cpuinfo
+    /// CPU features that programs may use instead of this machine's: all (those of their host), common (those of all nodes), a level
+    /// such as x86-64-v3, or names from /proc/cpuinfo
     #[arg(long, value_name = "WHAT,...", value_parser = Baseline::parse)]
     #[arg(help_heading = WHERE, hide_short_help = true)]
     processor: Option<Baseline>,
@@ -318,6 +318,7 @@ impl Args {
             (Err(_), None) => return self.private_place(),
         };
         let withheld = self.withheld(Some(&status));
+        let exceeds_home = self.exceeds_home(Some(&status));
         let others = status.nodes.iter().map(|node| node.name.clone());
         let others: Vec<String> = others.filter(|name| *name != status.name).collect();
         let node = match self.on() {
@@ -345,17 +346,29 @@ impl Args {
                 daemon,
             }),
             withheld,
+            exceeds_home,
             survive: self.survive || status.survive,
             spares_home: self.spare_home || status.spares_home && self.best(),
         })
     }
 
+    /// What the option or else the configuration allows of processors, in a cluster with this state.
+    fn baseline(&self, status: Option<&Status>) -> Option<Baseline> {
+        // The daemon has checked the configuration.
+        self.processor
+            .or_else(|| Baseline::parse(status?.processor.as_deref()?).ok())
+    }
+
+    /// Whether that includes features which this processor lacks.
+    fn exceeds_home(&self, status: Option<&Status>) -> bool {
+        let own = || baseline::features(&sys::processor::features());
+        self.baseline(status)
+            .is_some_and(|allowed| allowed.exceeds(own()))
+    }
+
     /// Features of processors that programs are to do without, in a cluster with this state.
     pub(crate) fn withheld(&self, status: Option<&Status>) -> Features {
-        let configured = status.and_then(|status| status.processor.as_deref());
-        // The daemon has checked the configuration.
-        let configured = configured.and_then(|text| Baseline::parse(text).ok());
-        let Some(baseline) = self.processor.or(configured) else {
+        let Some(baseline) = self.baseline(status) else {
             return Features::default();
         };
         let own = baseline::features(&sys::processor::features());
@@ -403,6 +416,7 @@ impl Args {
             node,
             cluster: None,
             withheld: self.withheld(None),
+            exceeds_home: self.exceeds_home(None),
             survive: self.survive,
             spares_home: self.spare_home,
         })
@@ -423,6 +437,8 @@ pub(crate) struct Place {
     pub(crate) cluster: Option<Cluster>,
     /// Features of processors that programs are to do without.
     pub(crate) withheld: Features,
+    /// Whether they may use features that home's processor lacks.
+    pub(crate) exceeds_home: bool,
     /// Whether the job keeps snapshots, by its options or the node's configuration.
     pub(crate) survive: bool,
     /// Whether only other nodes compute, by its options or because home is outside of its Slurm job.

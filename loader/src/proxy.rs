@@ -58,6 +58,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         node,
         cluster,
         withheld,
+        exceeds_home,
         survive,
         spares_home,
     } = args.place(held.as_ref().map(|held| held.name.clone()))?;
@@ -118,6 +119,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         restart: args.restart.as_deref().map(in_words).transpose()?,
         keeps_ids,
         processor: args.level(withheld),
+        exceeds_home,
         checkpoint: checkpoint.map(|file| Checkpoints {
             file,
             every_s: args.checkpoint_every,

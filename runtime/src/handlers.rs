@@ -8,6 +8,7 @@
 //!    [internal calls](Worker::internal_call) at home, or let the kernel here execute it ([`Verdict::Native`]).
 //! 3. Name it in [`of`]. A test fails if such a row has no handler.
 
+mod arch_prctl;
 mod cpu_time;
 mod deadline;
 mod exec;
@@ -56,6 +57,7 @@ fn of(nr: u32) -> Option<Handler> {
         libc::SYS_kcmp => kcmp::compare,
         libc::SYS_personality => personality::set,
         libc::SYS_prctl => prctl::control,
+        libc::SYS_arch_prctl => arch_prctl::control,
         libc::SYS_seccomp => seccomp::control,
         libc::SYS_setrlimit | libc::SYS_prlimit64 => rlimit::limit,
         libc::SYS_setuid | libc::SYS_setreuid | libc::SYS_setresuid => rlimit::set_user,

@@ -21,6 +21,7 @@
 //! | `home.rs`, `home_messages.rs` | the connection to the home proxy |
 //! | `procfs.rs` | home's questions for `/proc/PID` |
 //! | `cpus.rs` | the CPUs on which guests run |
+//! | `processor.rs` | the processor that guests see |
 //! | `nobody.rs` | giving up root |
 //! | `oom_kills.rs` | guests that the kernel kills for lack of memory |
 //! | `closing.rs` | the planned end: guests go home first |
@@ -46,6 +47,7 @@ mod migration;
 mod nobody;
 mod oom_kills;
 mod pipes;
+mod processor;
 mod procfs;
 mod settings;
 mod shared_memory;
@@ -103,6 +105,7 @@ fn run() -> anyhow::Result<()> {
     if let Some(tunnel) = setup.hosting.as_ref().and_then(|hosting| hosting.tunnel) {
         forwarding::round_trip::TUNNEL.get_or_init(|| tunnel.round_trip);
     }
+    let processor = processor::Processor::new(&setup);
     oom_kills::begin();
     let bell = sys::ready::Bell::new().context("prepare to wait for processes")?;
     let inside = Ids {
@@ -124,7 +127,7 @@ fn run() -> anyhow::Result<()> {
         sys::privileges::drop_all().context("drop the capabilities of root")?;
     }
     let (supervisor, receiver) =
-        supervisor::Supervisor::connect(&setup, outside, bell, userfaults, cpus)?;
+        supervisor::Supervisor::connect(&setup, outside, bell, userfaults, cpus, processor)?;
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;

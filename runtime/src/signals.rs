@@ -31,8 +31,7 @@ pub(crate) use incoming::{Incoming, Sent, info_of_kill, is_from_outside, is_limi
 pub(crate) use inject::{inject, inject_from_home, prepare_exit};
 use order::Wakeups;
 pub(crate) use order::await_sent;
-use pending::bit;
-pub(crate) use pending::{Sets, blocked, sets};
+pub(crate) use pending::{Sets, bit, blocked, sets};
 use receivers::Receivers;
 
 /// The signals of one process.
@@ -53,6 +52,8 @@ pub(crate) struct ProcessSignals {
     is_owed: AtomicBool,
     /// The soft RLIMIT_SIGPENDING of the deputy, once that was needed.
     queue_limit: Mutex<Option<u64>>,
+    /// A signal mask with SIGSEGV that a thread is known to have had.
+    mask_with_faults: AtomicU64,
 }
 
 /// Threads that are in execve. Signals are deferred until it returns, as natively: a signal that is
@@ -68,6 +69,7 @@ impl ProcessSignals {
         ProcessSignals {
             dispositions: Dispositions::of(&image.actions).into(),
             held: image.held.into(),
+            mask_with_faults: image.threads.first().map_or(0, |leader| leader.mask).into(),
             ..ProcessSignals::default()
         }
     }
@@ -109,13 +111,29 @@ impl ProcessSignals {
     }
 
     /// Records an rt_sigaction(2) with these `flags`. Returns whether home has to know of it.
-    pub(crate) fn set_disposition(
-        &self,
-        signal: i32,
-        disposition: Disposition,
-        flags: u64,
-    ) -> bool {
-        lock(&self.dispositions).set(signal, disposition, flags)
+    pub(crate) fn set_disposition(&self, signal: i32, handler: u64, flags: u64) -> bool {
+        lock(&self.dispositions).set(signal, handler, flags)
+    }
+
+    /// Records that the handler of `signal` is about to run.
+    pub(crate) fn note_handled(&self, signal: i32) {
+        lock(&self.dispositions).note_handled(signal);
+    }
+
+    /// The `sa_handler` that the program has set for SIGSEGV.
+    pub(crate) fn fault_handler(&self) -> u64 {
+        lock(&self.dispositions).fault_handler
+    }
+
+    /// Records that a thread blocks SIGSEGV together with the signals in `mask`.
+    pub(crate) fn note_blocked_faults(&self, mask: u64) {
+        self.mask_with_faults
+            .store(mask | bit(libc::SIGSEGV), SeqCst);
+    }
+
+    /// Whether that was the last such mask, or the one with which the process has arrived.
+    pub(crate) fn has_blocked_faults_under(&self, mask: u64) -> bool {
+        self.mask_with_faults.load(SeqCst) == mask | bit(libc::SIGSEGV)
     }
 
     /// Number of signals that were ever sent into the body.

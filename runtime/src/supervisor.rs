@@ -9,7 +9,6 @@ use protocol::Receiver;
 use protocol::messages::control::ToHome;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use sys::process::Ids;
-use sys::processor;
 use sys::ready::Bell;
 
 use crate::background::Helpers;
@@ -22,6 +21,7 @@ use crate::home::Home;
 use crate::migration::clock_sync::ClockSync;
 use crate::migration::templates::Templates;
 use crate::pipes::Shortcuts;
+use crate::processor::Processor;
 use crate::settings::Settings;
 use crate::shared_memory::SharedMemory;
 use crate::signals::SenderUid;
@@ -40,6 +40,7 @@ pub(crate) struct Supervisor {
     pub(crate) workers: Helpers,
     pub(crate) clocks: ClockSync,
     pub(crate) cpus: GuestCpus,
+    pub(crate) processor: Processor,
     pub(crate) sender_uid: SenderUid,
     pub(crate) files: Files,
     pub(crate) shared_memory: SharedMemory,
@@ -57,13 +58,14 @@ impl Supervisor {
         bell: Bell,
         userfaults: Option<File>,
         cpus: GuestCpus,
+        processor: Processor,
     ) -> anyhow::Result<(Supervisor, Receiver)> {
         let threads = Arc::new(Threads::default());
         let files = Files::new(setup, bodies, &threads);
         let settings = Settings::new(setup, userfaults, &files.local)?;
         let (home, receiver) = Home::connect(setup, &files.delegations)?;
         let home = Arc::new(home);
-        home.send(&ready(setup, &settings, &cpus))
+        home.send(&ready(setup, &settings, &cpus, &processor))
             .context("report to home that this node is ready")?;
         let shared_memory = SharedMemory::new(&home, &threads, &files, setup.survive);
         let objects = &shared_memory.objects;
@@ -77,6 +79,7 @@ impl Supervisor {
             workers: Helpers::new("worker"),
             clocks: ClockSync::default(),
             cpus,
+            processor,
             sender_uid: SenderUid::new(setup.uid),
             files,
             shared_memory,
@@ -88,23 +91,18 @@ impl Supervisor {
 }
 
 /// Describes this node to home.
-fn ready(setup: &RuntimeSetup, settings: &Settings, cpus: &GuestCpus) -> ToHome {
-    let mut features = processor::features();
-    let mut has_better_processor = processor::is_better(&features, &setup.processor);
-    if protocol::fault_injection::point("processor").is_err() {
-        features.truncate(1);
-    }
-    if protocol::fault_injection::point("same-processor").is_err() {
-        features.push("another".to_owned());
-        has_better_processor = true;
-    }
+fn ready(
+    setup: &RuntimeSetup,
+    settings: &Settings,
+    cpus: &GuestCpus,
+    processor: &Processor,
+) -> ToHome {
     ToHome::Ready {
         node: setup.node,
         pid: std::process::id(),
         post_copy: settings.userfaults.is_some() && cpu_quota::allows_post_copy(),
-        has_better_processor,
         shares_pages: coherence::is_possible(),
-        processor: features,
+        processor: processor.description.clone(),
         cpus: cpus.describe(),
     }
 }

@@ -21,6 +21,16 @@ fn a_program_that_starts_on_a_better_processor_runs_on_at_home() {
 }
 
 #[test]
+fn campaign_a_lesser_laptop_uses_this_machine_as_it_is() {
+    run_script("laptop", &[], &[], &[]);
+}
+
+#[test]
+fn campaign_a_lesser_laptop_uses_this_machine_without_cpuid_faulting() {
+    run_script("laptop", &[], &[], &[("SERVER_FAULT", "cpuid-faulting")]);
+}
+
+#[test]
 fn campaign_more_programs_move_between_machines_that_differ() {
     run(&[
         "threads_sync",
@@ -103,9 +113,18 @@ fn run(guests: &[&str]) {
 
 /// `files`: the scenario, and what else of `machines/` it needs. Returns its output; `None`: there can be no machines.
 fn run_scenario(files: &[&str], guests: &[&str], environment: &[(&str, &str)]) -> Option<String> {
+    run_script("run", files, guests, environment)
+}
+
+fn run_script(
+    script: &str,
+    files: &[&str],
+    guests: &[&str],
+    environment: &[(&str, &str)],
+) -> Option<String> {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("machines");
     let programs = mosexec();
-    let done = Command::new(scripts.join("run"))
+    let done = Command::new(scripts.join(script))
         .args(files.iter().map(|name| scripts.join(name)))
         .args(guests.iter().copied().map(guest_program))
         .envs(environment.iter().copied())

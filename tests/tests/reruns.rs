@@ -13,7 +13,7 @@ fn lose_host(case: Case) -> Outcome {
 }
 
 /// Kills the runtime of `case` when the file `ready` is there, between `meanwhile` and making the file `over`.
-/// The host has a better processor than home, so the program starts again behind its prologue.
+/// The host has a better processor than home, so it answers the program's CPUID.
 fn lose_host_after(case: Case, meanwhile: impl FnOnce(&Running)) -> Outcome {
     let case = case.env("HOMENODE_FAULT", "same-processor");
     let running = Running::start(&case, Way::Elsewhere);

@@ -64,7 +64,17 @@ impl Findings {
     /// Adds the outcome of [`try_program`] on `node`.
     fn add_program(&mut self, what: impl Into<String>, node: &str, tried: anyhow::Result<Host>) {
         let lacks_pages = tried.as_ref().is_ok_and(|host| !host.shares_pages);
+        let cpuid = tried.as_ref().ok().map(|host| match host.patches_cpuid {
+            true => "patching programs and libraries, since CPUID cannot fault there",
+            false => "CPUID faulting",
+        });
         self.add_any(what, tried.map(drop));
+        if let Some(way) = cpuid {
+            self.add(
+                format!("{node} shows guests the processor of their home by {way}"),
+                Ok(()),
+            );
+        }
         if lacks_pages {
             self.add_optional(
                 &format!("pools can spread to {node}"),
@@ -327,6 +337,7 @@ fn test_link(link: &Link, status: &Status, config: &Config, findings: &mut Findi
 /// What a node that has run a program can do.
 struct Host {
     shares_pages: bool,
+    patches_cpuid: bool,
 }
 
 /// Runs a program that does nothing with these options of mosexec.
@@ -349,6 +360,7 @@ fn try_program(cli: &Cli, config: &Config, options: &[&str]) -> anyhow::Result<H
     }
     Ok(Host {
         shares_pages: statistics["without_shared_pages"].is_null(),
+        patches_cpuid: !statistics["without_cpuid_faulting"].is_null(),
     })
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn expel(client: Client, within: Option<u64>) -> anyhow::Result<()> {
         named => named,
     };
     bail!(
-        "still here after {seconds} s: {which}. A guest leaves as soon as it can: not while it is stopped, or its home does \
-         not answer. Wait longer, or see `mosps --why PID` at its home"
+        "still here after {seconds} s: {which}. A guest leaves as soon as it can: not while it is stopped, its home does \
+         not answer, or it uses registers that its home lacks. Wait longer, or see `mosps --why PID` at its home"
     )
 }

@@ -6,7 +6,6 @@ pub(crate) mod memory_survey;
 mod obstacles;
 pub(crate) mod pagemap;
 pub mod peak_memory;
-mod prologue;
 mod threads;
 
 use std::fs::File;
@@ -23,7 +22,6 @@ use crate::capture::maps::Line;
 use crate::capture::memory_survey::Survey;
 pub use crate::capture::obstacles::{may_be_captured, may_leave};
 use crate::capture::obstacles::{refuse_foreign, refuse_personality};
-pub use crate::capture::prologue::Prologue;
 pub use crate::capture::threads::StoppedThread;
 use crate::capture::threads::capture_threads;
 use crate::inject::Loan;
@@ -44,17 +42,12 @@ use crate::schema::{FileIdentity, Image, MmFields, SignalAction, Thread, VERSION
 ///
 /// # Errors
 /// [`ImageError::Stays`] with the reason why this program cannot run elsewhere.
-pub fn after_exec(
-    pid: i32,
-    digests: &Digests,
-    is_counted: bool,
-    prologue: Prologue,
-) -> Result<Image, ImageError> {
+pub fn after_exec(pid: i32, digests: &Digests, is_counted: bool) -> Result<Image, ImageError> {
     let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
     refuse_foreign(pid, &status, is_counted)?;
     // This comes second, because the kernel itself gives READ_IMPLIES_EXEC to some 32-bit programs.
     refuse_personality(pid)?;
-    new_program(pid, &status, digests, prologue)
+    new_program(pid, &status, digests)
 }
 
 /// As [`after_exec`], for a process that stays at home, where it keeps its personality.
@@ -64,25 +57,15 @@ pub fn after_exec(
 pub fn after_exec_at_home(pid: i32, digests: &Digests) -> Result<Image, ImageError> {
     let status = proc_string(pid, "status").map_err(ImageError::step("read the status", pid))?;
     refuse_foreign(pid, &status, false)?;
-    new_program(pid, &status, digests, Prologue::There)
+    new_program(pid, &status, digests)
 }
 
 /// Captures a process that has just executed a program. `status` is its `/proc/PID/status`.
-fn new_program(
-    pid: i32,
-    status: &str,
-    digests: &Digests,
-    prologue: Prologue,
-) -> Result<Image, ImageError> {
+fn new_program(pid: i32, status: &str, digests: &Digests) -> Result<Image, ImageError> {
     let step = |doing| ImageError::step(doing, pid);
-    let heap_end = match prologue {
-        Prologue::Here => prologue::run(pid)?,
-        Prologue::There => None,
-    };
     let regs = ptrace::registers(pid).map_err(step("read the registers"))?;
     let lines = maps::read(pid).map_err(step("read the mappings"))?;
     let mut image = empty(pid, pid)?;
-    image.mm.brk = heap_end.unwrap_or(image.mm.brk);
     image.actions = ignored_signals(status);
     image.threads.push(Thread {
         tid: pid,

@@ -1,9 +1,10 @@
 //! One file for each thing that is read when a process is captured and set when it is restored.
 
 pub mod clocks;
+mod compacted_area;
 pub mod cpu_time;
 pub mod cpu_timers;
-pub(crate) mod extended_registers;
+pub mod extended_registers;
 pub mod fatal_signals;
 pub mod guard_pages;
 pub mod landlock;
@@ -13,12 +14,14 @@ pub mod memory_policy;
 pub mod own_filters;
 pub mod pending_signals;
 pub mod prctl;
+pub mod processor_faults;
 pub mod protection_keys;
 pub(crate) mod record_locks;
-pub(crate) mod register_room;
+pub mod register_room;
 pub(crate) mod registers;
 pub mod resend_signals;
 pub mod rlimits;
 pub mod shared_memory;
+pub mod signal_frames;
 mod step_out;
 pub mod vdso;

@@ -44,8 +44,14 @@ pub const POINTS: &[&str] = &[
     "answers", //
     // The kernel of a host lets signals interrupt notified calls: calls are traced instead.
     "killable", //
-    // The processors of a host can do more than home's: the prologues of its programs run at home.
+    // The processors of a host can do more than home's: it answers the CPUID of its guests.
     "same-processor",
+    //
+    // A host makes CPUID fault: it patches code instead.
+    "cpuid-faulting",
+    //
+    // Home has the registers of AVX and later ones: guests see none of them, and one that has data there cannot return.
+    "home-registers",
     //
     // The processors of a host lack what home's have: a process that needs it comes home.
     "processor",

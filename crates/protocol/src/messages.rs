@@ -11,6 +11,7 @@ pub mod hello;
 pub mod map_query;
 pub mod pages;
 pub mod pipes;
+pub mod processor;
 pub mod procfs;
 pub mod shared_objects;
 pub mod supervisor_setup;

@@ -60,7 +60,8 @@ fn to_host() -> impl Strategy<Value = ToHost> {
         (body(), any::<u64>(), apart()).prop_map(|(body, recall, apart)| ToHost::CallHome {
             body,
             recall,
-            apart
+            apart,
+            intent: protocol::messages::control::Intent::Return,
         }),
         (body(), any::<Option<u64>>(), refusal()).prop_map(|(body, recall, refusal)| {
             ToHost::Remain {
@@ -90,14 +91,17 @@ fn to_home() -> impl Strategy<Value = ToHome> {
             any::<bool>(),
             prop::collection::vec(".*", 0..4)
         )
-            .prop_map(|(node, pid, post_copy, has_better_processor, processor)| {
+            .prop_map(|(node, pid, post_copy, passes_for_home, features)| {
                 ToHome::Ready {
                     shares_pages: true,
                     node,
                     pid,
                     post_copy,
-                    has_better_processor,
-                    processor,
+                    processor: protocol::messages::processor::HostProcessor {
+                        features,
+                        passes_for_home,
+                        ..Default::default()
+                    },
                     cpus: Default::default(),
                 }
             }),
@@ -264,6 +268,7 @@ fn numbers_of_messages_do_not_change() {
             body,
             recall,
             apart: Apart::default(),
+            intent: Default::default(),
         },
         ToHost::Remain {
             body,
@@ -284,9 +289,8 @@ fn numbers_of_messages_do_not_change() {
             node: 0,
             pid: 0,
             post_copy: false,
-            has_better_processor: false,
             shares_pages: true,
-            processor: Vec::new(),
+            processor: Default::default(),
             cpus: Default::default(),
         },
         ToHome::Interrupt { tid, request: 0 },

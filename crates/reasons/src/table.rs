@@ -135,8 +135,9 @@ reasons! {
     NoProcessor => Transient, "cpu-features", "no node of the job has a processor that executes its instruction";
     LacksInstruction(node: String) => Lasting, "cpu-features", "the processors of node {node} lack an instruction of its program";
     RefusedBy(nodes: String) => Lasting, "cpu-features", "its program uses instructions that the processors of node {nodes} lack";
-    LacksRegisters(why: String) => Lasting, "cpu-features", "its registers cannot be restored at home: {why}";
-    FilteredPrologue => Lasting, "cpu-features", "it starts under a seccomp filter, and the CPU of its host has features that home's lacks";
+    LacksRegisters(which: String) => Lasting, "cpu-features", "it has data in {which}, which home's processor lacks, so it cannot return home";
+    InHandler => Lasting, "cpu-features", "it is in a signal handler, and the other processor could not restore the registers that the signal has saved";
+    CompilesForHome => Lasting, "cpu-features", "it compiles for home's processor (=native), which its host cannot show exactly";
 
     // Its memory.
     FillsPages => Lasting, "userfaultfd", "it has pages that the program itself fills (userfaultfd) in its memory";

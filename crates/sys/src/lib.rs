@@ -7,6 +7,7 @@
 
 pub mod atomic_words;
 pub mod confinement;
+pub mod cpuid;
 pub mod errno;
 pub mod events;
 pub mod exec;

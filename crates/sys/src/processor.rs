@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::LazyLock;
 
+use serde::{Deserialize, Serialize};
+
 /// A part of the registers that XSAVE saves, and where in its area.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Component {
     /// Bit of the component in XCR0 and XSTATE_BV.
     pub number: u32,
@@ -21,10 +23,11 @@ pub struct Component {
 pub fn xsave_components() -> &'static [Component] {
     /// CPUID leaf that tells of them: 0 for one that there is not.
     const LEAF: u32 = 0xd;
-    const OF_KERNEL: u32 = 1;
     static COMPONENTS: LazyLock<Vec<Component>> = LazyLock::new(|| {
-        let told = (2..63).map(|number| (number, __cpuid_count(LEAF, number)));
-        told.filter(|(_, told)| told.eax != 0 && told.ecx & OF_KERNEL == 0)
+        let enabled = crate::cpuid::enabled_components();
+        let numbers = (2..63).filter(|number| enabled >> number & 1 == 1);
+        let told = numbers.map(|number| (number, __cpuid_count(LEAF, number)));
+        told.filter(|(_, told)| told.eax != 0)
             .map(|(number, told)| Component {
                 number,
                 offset: told.ebx as usize,
@@ -148,18 +151,6 @@ fn features_of(cpuinfo: &str) -> Vec<String> {
     of_programs.map(str::to_owned).collect()
 }
 
-/// Of those, what the C library looks for to choose its functions when a program starts: nearly every
-/// program uses them.
-const OF_LIBRARIES: &[&str] = &[
-    "ssse3", "sse4_1", "sse4_2", "popcnt", "movbe", "avx", "avx2", "fma", "fma4", "bmi1", "bmi2",
-    "abm", "rtm", "xsave", "xsavec", "avx512f", "avx512bw", "avx512vl",
-];
-
-/// Whether a C library that has chosen its functions by the features `here` may be unable to run at `home`.
-pub fn is_better(here: &[String], home: &[String]) -> bool {
-    missing(here, home, OF_LIBRARIES).is_some()
-}
-
 /// Features without which an instruction does something else, and is not refused: LZCNT and TZCNT are BSR
 /// and BSF then.
 const UNNOTICED: &[&str] = &["abm", "bmi1"];
@@ -198,8 +189,6 @@ mod tests {
             |flags: &str| features_of(&format!("processor\t: 0\nflags\t\t: {flags}\nbugs\t: x\n"));
         let home = of("fpu sse avx512f avx2 hypervisor pti");
         assert_eq!(home, ["avx2", "avx512f", "sse"]);
-        assert!(!is_better(&of("avx2 vaes"), &of("avx2")));
-        assert!(is_better(&home, &of("sse")) && !is_better(&of("sse"), &home));
         let better = of("sse avx2 abm bmi1");
         assert_eq!(agrees(&better, &of("sse abm bmi1")), Ok(()));
         let error = agrees(&better, &of("sse avx2")).expect_err("two are missing");

@@ -43,6 +43,9 @@ const MREMAP_DONTUNMAP: u64 = 4;
 const MADVISE: u32 = 28;
 /// Set in the numbers of advice about guard pages, and in hardly any others.
 const ADVICE_ON_GUARDS: u64 = 0x40;
+const ARCH_PRCTL: u32 = 158;
+/// Set in the codes of arch_prctl(2) that concern CPUID, and in no others.
+const CODE_ON_CPUID: u64 = 0x10;
 const CLONE_FAMILY: [u32; 4] = [56, 57, 58, 435];
 /// Calls about the policy of the caller's memory. Home checks them, and then the body makes them
 /// with replaced arguments.
@@ -182,6 +185,7 @@ fn rule(nr: u32, route: Route) -> Option<Rule> {
         MREMAP => [unless(1, 0), only_if(3, MREMAP_DONTUNMAP, 0)].concat(),
         // A program knows guard pages if home does: the handler of madvise sees to that.
         MADVISE => only_if(2, ADVICE_ON_GUARDS, 0),
+        ARCH_PRCTL => only_if(0, CODE_ON_CPUID, 0),
         _ if CLOCK_CALLS.contains(&nr) => only_if(0, CLOCK_SIGN, 0),
         _ if route == Route::Here => Vec::new(),
         _ => return None,

@@ -63,6 +63,8 @@ pub(crate) enum Fact<'a> {
     Used(CpuUse),
     /// The guests of the host on `node` cannot share memory with those of other hosts. The process does not matter.
     SharesNoPages { node: u32 },
+    /// The host on `node` cannot make CPUID fault. The process does not matter.
+    PatchesCpuid { node: u32 },
     /// A private node has `used` of its `limit` of memory, in bytes. The process does not matter.
     Memory { node: u32, limit: u64, used: u64 },
 }

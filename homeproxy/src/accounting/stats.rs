@@ -35,6 +35,9 @@ pub(crate) struct Statistics {
     /// Nodes whose guests cannot share memory with those of other nodes.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     without_shared_pages: BTreeSet<u32>,
+    /// Nodes that patch code to show home's processor.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    without_cpuid_faulting: BTreeSet<u32>,
     /// Indices of processes by pid; the latest of a pid.
     #[serde(skip)]
     index: HashMap<i32, usize>,
@@ -156,6 +159,7 @@ impl Statistics {
         match entry.event {
             Fact::Memory { node, limit, used } => self.memory(node, limit, used),
             Fact::SharesNoPages { node } => _ = self.without_shared_pages.insert(node),
+            Fact::PatchesCpuid { node } => _ = self.without_cpuid_faulting.insert(node),
             Fact::Born { parent, node } => self.born(entry.pid, parent, node, entry.now_us()),
             Fact::Ended { status, .. } => self.end(entry.pid, status, entry.now_us()),
             _ => {

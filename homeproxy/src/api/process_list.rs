@@ -15,7 +15,7 @@ use node::api::job::{Description, Kept, Listing, PROCESSES_MAX, Process, Stay, T
 use reasons::Reason;
 
 use crate::hosts::Host;
-use crate::inbox::{Inbox, Request, Seen};
+use crate::inbox::{Inbox, Order, Request, Seen};
 use crate::job::Job;
 use crate::procfs::status::{self, TICKS_PER_SECOND, Usage};
 
@@ -67,6 +67,14 @@ pub(crate) fn of(job: &Job) -> Result<Listing, String> {
             .collect(),
         cost: cpu_of_thread().saturating_sub(began).as_secs_f64(),
     })
+}
+
+/// Has it checked whether process `pid` could return home, and waits for that.
+pub(crate) fn examine(job: &Job, pid: i32) {
+    let (done, dropped) = mpsc::channel();
+    job.inbox.order(Order::Examine { pid, done });
+    // Nothing is ever sent.
+    let _ = dropped.recv_timeout(TRACER_TIMEOUT);
 }
 
 /// Describes what process `pid` has done so far.
@@ -186,9 +194,10 @@ fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
     }
     if seen.deputy.is_some() {
         let locked = job.setup.kept == Kept::Locked;
-        return locked
-            .then_some(Reason::Locked)
-            .or_else(|| seen.refused.clone())
+        return seen
+            .refused
+            .clone()
+            .or(locked.then_some(Reason::Locked))
             .or_else(|| refused.cloned());
     }
     if let Some(refusal) = job.hosts.refusal() {

@@ -123,6 +123,10 @@ fn serve(job: &Arc<Job>, saver: &Saver, mut stream: UnixStream) -> anyhow::Resul
             }
             Ok(Reply::Revoked)
         }
+        Ok(Request::Examine { pid }) => {
+            process_list::examine(job, pid);
+            Ok(Reply::Examined)
+        }
         Ok(Request::List) => process_list::of(job).map(Reply::Listed),
         Ok(Request::Describe { pid }) => process_list::describe_one(job, pid).map(Reply::Described),
         Ok(Request::Dump { last }) => Ok(Reply::Dumped(dump(job, last))),

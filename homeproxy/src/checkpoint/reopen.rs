@@ -30,6 +30,7 @@ use super::descriptors::sockets::{datagrams, endpoints, tcp, unix};
 use super::descriptors::{events, pipes, pseudo_terminals, regular_files};
 use super::home_state::Stat;
 use super::{as_path, duplicate, link_to, owners, segments, shown, temporary};
+use crate::hosts::Host;
 use crate::job::Job;
 
 /// Flags that are set when a file is opened again; the others act only at the first opening.
@@ -47,6 +48,8 @@ pub(crate) struct Restarted {
     pub(crate) file: Box<dyn Deref<Target = [u8]>>,
     pub(crate) open: Vec<Option<Arc<File>>>,
     pub(crate) mapped: Vec<Vec<Arc<File>>>,
+    /// Where the processes resume that have data in registers which home lacks.
+    pub(crate) host: Option<Arc<Host>>,
     /// Keeps segments that are marked for removal until the processes have attached them.
     _segments: Vec<Attached>,
 }
@@ -67,14 +70,15 @@ impl Restarted {
     ///
     /// # Errors
     /// What is missing or has changed, by name.
-    pub(crate) fn prepare(path: &Path, job: &Job) -> anyhow::Result<Restarted> {
+    pub(crate) fn prepare(path: &Path, job: &Arc<Job>) -> anyhow::Result<Restarted> {
         let (checkpoint, file) = read(path).map_err(anyhow::Error::msg)?;
         Restarted::open(checkpoint, &file, job)
             .with_context(|| format!("restart from {}", path.display()))
     }
 
-    fn open(mut checkpoint: Checkpoint, file: &File, job: &Job) -> anyhow::Result<Restarted> {
+    fn open(mut checkpoint: Checkpoint, file: &File, job: &Arc<Job>) -> anyhow::Result<Restarted> {
         let mosexec = job.setup.target;
+        let host = super::needed_host::find(&checkpoint, job)?;
         // mosexec has checked that the processor meets these needs.
         checkpoint.features =
             processor::within(&checkpoint.features, job.setup.processor.as_deref());
@@ -119,6 +123,7 @@ impl Restarted {
             file: Box::new(file),
             open,
             mapped,
+            host,
             _segments: segments,
         })
     }

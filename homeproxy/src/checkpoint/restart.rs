@@ -2,9 +2,11 @@
 
 use image::checkpoint::restart::{Resources, restart};
 use image::checkpoint::schema::Checkpoint;
+use image::process_state::extended_registers;
 use image::{ImageError, capture, deputy};
 
 use super::{Checkpoints, Restarted};
+use crate::hosts::processor::registers_at_home;
 use crate::tracer::{Core, Program};
 use crate::user_message;
 
@@ -24,16 +26,19 @@ impl Checkpoints {
         let (pid, mut pids) = (program.pid(), Vec::new());
         // The process is about to get other descriptors.
         let stderr = user_message::standard_error(pid);
-        core.replace_program(program, |born| match self.remake(pid, restarted, born) {
-            Ok((checkpoint, signals)) => {
-                pids.extend(checkpoint.processes.iter().map(|of| of.image.pid));
-                Some((checkpoint, signals))
-            }
-            Err(error) => {
-                let text = format!("the checkpoint cannot be restarted: {error}");
-                // Fails if nobody reads it.
-                let _ = stderr.and_then(|to| user_message::write_to(&to, &text));
-                None
+        let host = restarted.host.clone();
+        core.replace_program(program, host.as_ref(), |born| {
+            match self.remake(pid, restarted, born) {
+                Ok((checkpoint, signals)) => {
+                    pids.extend(checkpoint.processes.iter().map(|of| of.image.pid));
+                    Some((checkpoint, signals))
+                }
+                Err(error) => {
+                    let text = format!("the checkpoint cannot be restarted: {error}");
+                    // Fails if nobody reads it.
+                    let _ = stderr.and_then(|to| user_message::write_to(&to, &text));
+                    None
+                }
             }
         });
         pids
@@ -56,7 +61,24 @@ impl Checkpoints {
             mapped: &restarted.mapped,
             keeps_ids: self.sources.keeps_ids,
         };
-        let signals = restart(pid, deputy, &mut restarted.checkpoint, &resources, born)?;
+        let checkpoint = &mut restarted.checkpoint;
+        let fit = |own: &mut Vec<u8>| {
+            std::mem::replace(own, extended_registers::loadable(own, registers_at_home()))
+        };
+        let saved = Vec::from_iter(registers(checkpoint).map(fit));
+        let signals = restart(pid, deputy, checkpoint, &resources, born)?;
+        registers(checkpoint)
+            .zip(saved)
+            .for_each(|(own, saved)| *own = saved);
         Ok((restarted.checkpoint, signals))
     }
+}
+
+/// Returns the extended registers of all threads.
+fn registers(checkpoint: &mut Checkpoint) -> impl Iterator<Item = &mut Vec<u8>> {
+    let threads = checkpoint
+        .processes
+        .iter_mut()
+        .flat_map(|of| &mut of.image.threads);
+    threads.map(|thread| &mut thread.xstate)
 }

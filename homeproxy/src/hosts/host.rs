@@ -10,17 +10,20 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use image::process_state::extended_registers;
 use nix::sys::socket::{Shutdown, shutdown};
 use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
 use protocol::messages::control::ToHost;
 use protocol::messages::cpus::HostCpus;
+use protocol::messages::processor::HostProcessor;
 use protocol::messages::shared_objects::FromHome;
 use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
 use protocol::{SILENCE_MAX, Secret};
 use reasons::Reason;
+use sys::processor::Component;
 use sys::thread::{Ranked, lock};
 
 use super::body_queries::Inspector;
@@ -91,12 +94,9 @@ pub(crate) struct Host {
 pub(crate) struct Abilities {
     /// Whether pages may follow a process that migrates there.
     pub(crate) post_copy: bool,
-    /// Whether its processors have a feature that the C library uses and home's lack.
-    pub(crate) has_better_processor: bool,
     /// Whether its guests can share memory with guests of other hosts.
     pub(crate) shares_pages: bool,
-    /// Features of its processors, by the names of `/proc/cpuinfo`.
-    pub(crate) processor: Vec<String>,
+    pub(crate) processor: HostProcessor,
     pub(crate) cpus: HostCpus,
 }
 
@@ -210,9 +210,14 @@ impl Host {
         self.abilities().is_some_and(|can| can.post_copy)
     }
 
-    /// Whether its processors have a feature that the C library uses and home's lack.
-    pub(crate) fn has_better_processor(&self) -> bool {
-        self.abilities().is_some_and(|can| can.has_better_processor)
+    /// The extended registers of its processor.
+    pub(crate) fn registers(&self) -> &[Component] {
+        self.abilities().map_or(&[], |can| &can.processor.registers)
+    }
+
+    /// Whether home's processor lacks some of those.
+    pub(crate) fn has_further_registers(&self) -> bool {
+        extended_registers::exceed(self.registers(), super::processor::registers_at_home())
     }
 
     /// Whether this is the *near host*: a runtime on the home node, for processes that share memory with guests

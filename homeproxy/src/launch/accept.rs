@@ -175,7 +175,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         node,
         pid,
         post_copy,
-        has_better_processor,
         shares_pages,
         processor,
         cpus,
@@ -183,7 +182,6 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     {
         let abilities = Abilities {
             post_copy,
-            has_better_processor,
             shares_pages,
             processor,
             cpus,

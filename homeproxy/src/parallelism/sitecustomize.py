@@ -2,6 +2,7 @@
 
 While hosts may still join, HOMENODE_CORES says instead where to ask for the number: see questions.rs.
 An affinity gets that length, but names only real cores, so that any program can be pinned to them.
+Under mosexec --processor it filters a warning of NumPy: see quiet_numpy.rs.
 counters.rs puts this text between three single quotes, and sets _path to that of the file.
 """
 import os
@@ -33,23 +34,49 @@ def _replace(owner, name, function):
     setattr(owner, name, new)
 
 
-def _after_import(name, change):
+def _before_load(is_meant, change):
+    """Has `change` edit the loaders of the modules whose names are meant."""
+
     class Finder:
         def find_spec(self, wanted, path=None, target=None):
-            if wanted != name:
+            if not is_meant(wanted):
                 return None
             others = (finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec"))
             spec = next(filter(None, (finder.find_spec(wanted, path, target) for finder in others)), None)
             # Other kinds of loaders serve many modules.
-            if spec and getattr(spec.loader, "name", None) == name:
-                execute = spec.loader.exec_module
-                spec.loader.exec_module = lambda module: execute(module) or change(module)
+            if spec and getattr(spec.loader, "name", None) == wanted:
+                change(spec.loader)
             return spec
+
+    sys.meta_path.insert(0, Finder())
+
+
+def _after_import(name, change):
+    def extend(loader):
+        execute = loader.exec_module
+        loader.exec_module = lambda module: execute(module) or change(module)
 
     if name in sys.modules:
         change(sys.modules[name])
     else:
-        sys.meta_path.insert(0, Finder())
+        _before_load(name.__eq__, extend)
+
+
+def _quiet_numpy():
+    def filtered(step):
+        def run(argument):
+            import warnings
+
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", ".*NPY_DISABLE_CPU_FEATURES")
+                return step(argument)
+
+        return run
+
+    def extend(loader):
+        loader.create_module, loader.exec_module = filtered(loader.create_module), filtered(loader.exec_module)
+
+    _before_load(lambda name: name.startswith("numpy.") and name.endswith(("._multiarray_umath", "._umath_tests", "._simd")), extend)
 
 
 def _asking(least, most, questions, answers):
@@ -144,7 +171,10 @@ def _counter():
     return _asking(*where) if len(where) == 4 else None
 
 
-_cores = _counter()
+_numpy = os.environ.pop("HOMENODE_QUIET_NUMPY", None)
+if _numpy:
+    _quiet_numpy()
+_cores = _numpy != "only" and _counter()
 if _cores and hasattr(os, "sched_getaffinity"):
     _count(_cores)
 elif _cores and hasattr(os, "cpu_count"):

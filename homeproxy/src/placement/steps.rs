@@ -140,7 +140,11 @@ impl Placement {
                 .parallelism
                 .as_mut()
                 .and_then(|all| all.starts(pid, host.map(|host| host.node)));
-            (told, self.pools.first_parts(parent, host))
+            let quiet = self
+                .numpy
+                .as_ref()
+                .and_then(|numpy| numpy.starts(pid, told.as_ref()));
+            (quiet.or(told), self.pools.first_parts(parent, host))
         });
     }
 

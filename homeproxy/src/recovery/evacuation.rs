@@ -1,5 +1,8 @@
 //! A host that is about to end: its guests come home, also those of `--lock`, and then its runtime is ended.
+//!
+//! A guest that cannot run on home's processor goes to another host of the job. If none takes it, its user is told once.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,8 +10,10 @@ use protocol::messages::control::ToHost;
 use reasons::Reason;
 
 use crate::coherence::Coherence;
-use crate::hosts::Host;
+use crate::hosts::{Host, Hosts};
+use crate::inbox::Destination;
 use crate::tracer::{Core, Event, Feature, Gone};
+use crate::user_message;
 
 /// Bounds of the time between two attempts, which grows: a guest may be unable to move for a moment, or for good.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -17,6 +22,7 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The hosts that are about to end.
 pub(crate) struct Evacuations {
     coherence: Arc<Coherence>,
+    hosts: Arc<Hosts>,
     all: Vec<Evacuation>,
 }
 
@@ -25,12 +31,46 @@ struct Evacuation {
     host: Arc<Host>,
     since: Instant,
     next: Instant,
+    /// For each stranded guest, the hosts that are left to try; `None`: its user has been told.
+    stranded: HashMap<i32, Option<Vec<Arc<Host>>>>,
+}
+
+impl Evacuation {
+    /// Makes the next attempt to move guest `pid` away.
+    fn advance(&mut self, core: &mut Core, hosts: &Hosts, pid: i32) {
+        if let Some(why) = core.why_stranded(pid) {
+            let needs_registers = matches!(why, Reason::LacksRegisters(_));
+            let may_fit = |host: &Arc<Host>| !needs_registers || host.has_further_registers();
+            let others = || Some(hosts.others_ready().into_iter().filter(may_fit).collect());
+            let untried = self.stranded.entry(pid).or_insert_with(others);
+            if let Some(other) = untried.as_mut().and_then(Vec::pop) {
+                // After a refusal the next one is tried.
+                return drop(core.migrate(pid, &Destination::Host(other)));
+            }
+            if untried.take().is_some() {
+                let text = format!(
+                    "node {} sends its guests away, but process {pid} will end with it: {why}. To keep its work, move it to a node \
+                     with such a processor (migrate {pid} NODE), or save it (migrate {} checkpoint FILE)",
+                    self.host.name,
+                    core.command()
+                );
+                _ = user_message::write(core.command(), &text) || user_message::write(pid, &text);
+            }
+            // Registers may become empty, but at home it would get SIGILL.
+            if !needs_registers {
+                return;
+            }
+        }
+        // It binds, so that all its memory comes at once.
+        core.recall_home(pid, Reason::NodeClosing(self.host.name.clone()), true);
+    }
 }
 
 impl Evacuations {
-    pub(crate) fn new(coherence: &Arc<Coherence>) -> Evacuations {
+    pub(crate) fn new(coherence: &Arc<Coherence>, hosts: &Arc<Hosts>) -> Evacuations {
         Evacuations {
             coherence: Arc::clone(coherence),
+            hosts: Arc::clone(hosts),
             all: Vec::new(),
         }
     }
@@ -44,11 +84,18 @@ impl Feature for Evacuations {
                 host,
                 since: now,
                 next: now,
+                stranded: HashMap::new(),
             });
         }
     }
 
-    fn forget(&mut self, _: Gone) {}
+    fn forget(&mut self, gone: Gone) {
+        if let Gone::Process { pid, .. } = gone {
+            self.all
+                .iter_mut()
+                .for_each(|of| _ = of.stranded.remove(&pid));
+        }
+    }
 
     fn poll(&mut self, core: &mut Core) -> Option<Instant> {
         let now = Instant::now();
@@ -62,8 +109,7 @@ impl Feature for Evacuations {
             }
             for pid in guests {
                 if core.can_be_recalled(pid) {
-                    // It binds, so that all its memory comes at once.
-                    core.recall_home(pid, Reason::NodeClosing(host.name.clone()), true);
+                    evacuation.advance(core, &self.hosts, pid);
                 }
             }
             evacuation.next =

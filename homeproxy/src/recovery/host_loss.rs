@@ -263,11 +263,11 @@ impl Losses {
             Ok(Progress::Busy) => "its last call does not end".to_owned(),
             Err(why) => why,
         };
-        self.end_with_host(&deputy, loss, &why);
+        self.end_with_host(core, &deputy, loss, &why);
         None
     }
 
-    fn end_with_host(&self, deputy: &Deputy, loss: &mut Loss, why: &str) {
+    fn end_with_host(&self, core: &Core, deputy: &Deputy, loss: &mut Loss, why: &str) {
         let pid = deputy.pid;
         tracing::debug!("process {pid} cannot be recovered: {why}");
         loss.killed.push(pid);
@@ -284,7 +284,7 @@ impl Losses {
                 files.join(", ")
             ),
         };
-        let remedy = match self.services.survives {
+        let remedy = match self.services.survives || core.why_stranded(pid).is_some() {
             true => "",
             false => ". With --survive a job outlives its hosts",
         };

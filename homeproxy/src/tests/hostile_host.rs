@@ -84,6 +84,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         restart: None,
         keeps_ids: false,
         processor: None,
+        exceeds_home: false,
         checkpoint: None,
         read_ahead: true,
         path_cache: true,
@@ -280,9 +281,8 @@ fn control(host: &Host) -> Lane {
         node: 2,
         pid: 1,
         post_copy: true,
-        has_better_processor: false,
         shares_pages: true,
-        processor: Vec::new(),
+        processor: Default::default(),
         cpus: Default::default(),
     };
     protocol::messages::control::encode(&ready, control.begin()).expect("a message");

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use image::ImageError;
-use image::capture::{self, Prologue};
+use image::capture;
 use image::deputy::{self, Deputised};
 use image::process_state::mapped_files::Pinned;
 use image::process_state::own_filters;
@@ -26,7 +26,7 @@ use crate::accounting::fact::Fact;
 use crate::process::parts::{Handover, Parts};
 use crate::user_message;
 
-use crate::hosts::Host;
+use crate::hosts::{Host, processor};
 
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
@@ -274,14 +274,9 @@ impl Tracer {
                 .map_err(|fault| stays(pid, Reason::failed(fault)))?;
         }
         let filters = caller.map_or_else(Vec::new, |caller| lock(&caller.deputy.filters).clone());
-        let prologue = match host.has_better_processor() {
-            false => Prologue::There,
-            true if filters.is_empty() => Prologue::Here,
-            // The deputy lacks those filters, so the calls of a prologue would escape them.
-            true => return Err(stays(pid, Reason::FilteredPrologue)),
-        };
+        processor::check_native(&self.job.setup, pid, host).map_err(|reason| stays(pid, reason))?;
         let is_counted = self.job.accounts.counts(pid);
-        let mut image = capture::after_exec(pid, &self.job.digests, is_counted, prologue)?;
+        let mut image = capture::after_exec(pid, &self.job.digests, is_counted)?;
         image.filters = filters;
         // Timers end with an execve, signalfds need not.
         image.held = match caller {

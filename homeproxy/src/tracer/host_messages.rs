@@ -126,6 +126,9 @@ impl Tracer {
             }
             ToHome::Running { body } => {
                 let pid = body.pid;
+                if let Some(process) = self.processes.get_mut(pid) {
+                    process.owed_registers.clear();
+                }
                 // If it has to leave already, those who wait for its migration wait for that.
                 // A snapshot may have begun, after the first call of its body.
                 let recall = self.processes.recall(pid);

@@ -134,13 +134,15 @@ impl Core {
     }
 
     /// Has `make` turn a program into the processes of a checkpoint, and resumes them with the signals that it returns for each.
-    /// `make` lists the children that it has made: they and the program are killed if it returns `None`.
+    /// `make` lists the children that it has made: they and the program are killed if it returns `None`. Processes
+    /// with registers that home lacks resume on `host`.
     pub(crate) fn replace_program(
         &mut self,
         program: Program,
+        host: Option<&Arc<Host>>,
         make: impl FnOnce(&mut Vec<i32>) -> Option<(Checkpoint, Vec<Vec<i32>>)>,
     ) {
-        self.0.replace_program(program.pid, make);
+        self.0.replace_program(program.pid, host, make);
     }
 }
 
@@ -191,6 +193,12 @@ impl Core {
     /// Recalls guest `pid` for the same purpose as the recalled guest `with`.
     pub(crate) fn recall_along(&mut self, pid: i32, with: i32) {
         self.0.recall_along(pid, with);
+    }
+
+    /// Why a guest could not run on home's processor, as far as that is known.
+    pub(crate) fn why_stranded(&self, pid: i32) -> Option<Reason> {
+        let by_registers = self.0.processes.get(pid)?.stranded.clone();
+        by_registers.or_else(|| self.0.check_processor(pid, &Destination::Home).err())
     }
 
     /// Why the process has last been bound to its home, and for how long.

@@ -27,7 +27,10 @@ impl Tracer {
                     is_tied: false,
                     better: None,
                     rests: bound.and_then(Bound::rests),
-                    refused: self.refusing_nodes(process),
+                    refused: process
+                        .stranded
+                        .clone()
+                        .or_else(|| self.refusing_nodes(process)),
                     is_stopped: leader.stopped,
                     is_moving: arrives || process.is_busy() && !process.is_in_snapshot(),
                     deputy,

@@ -11,6 +11,7 @@ pub(super) mod refused_instructions;
 mod requests;
 pub(super) mod splitting;
 mod stopping;
+mod stranded;
 mod to_home;
 pub(super) mod to_host;
 mod without_host;

@@ -43,6 +43,7 @@ impl Tracer {
             Order::FileChanges { pid, .. } => self.job.mapped.give_up(pid),
             Order::Recall { pid, why } => self.recall_home(pid, why, true),
             Order::Move { who, to, done } => self.move_asked(who, &to, &done),
+            Order::Examine { pid, done } => self.examine(pid, done),
             Order::Feature(request) => self.ask(Question::Request(request)),
             Order::HoldSignals { pid } => self.block_signals(pid),
             Order::SetMask { tid, program, done } => {

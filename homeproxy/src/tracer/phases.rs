@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Instant;
 
 use image::capture::StoppedThread;
@@ -131,6 +132,8 @@ pub(super) struct Recall {
     pub(super) snapshot: Option<Instant>,
     /// Most bytes of written pages for which such a snapshot is taken now.
     pub(super) bytes_max: u64,
+    /// Who waits to learn whether it could return, if the snapshot is only for that.
+    pub(super) examiner: Option<Sender<()>>,
     /// Whether it may first run on until most of its memory has been copied.
     pub(super) can_wait: bool,
     /// Threads whose signals are not deferred yet.
@@ -156,6 +159,7 @@ impl Recall {
             purpose,
             snapshot: None,
             bytes_max: u64::MAX,
+            examiner: None,
             can_wait: false,
             open: HashSet::new(),
             number: 0,

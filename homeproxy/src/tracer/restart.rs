@@ -1,5 +1,7 @@
 //! Processes that a feature has made of the command, from a checkpoint.
 
+use std::sync::Arc;
+
 use image::checkpoint::schema::Checkpoint;
 use image::process_state::resend_signals::resend;
 use node::api::job::HOME_NODE;
@@ -9,12 +11,14 @@ use sys::ptrace::{self, options};
 
 use super::{Tracer, home_options};
 use crate::accounting::fact::Fact;
+use crate::hosts::Host;
 
 impl Tracer {
     /// See [`Core::replace_program`](super::Core::replace_program).
     pub(super) fn replace_program(
         &mut self,
         pid: i32,
+        host: Option<&Arc<Host>>,
         make: impl FnOnce(&mut Vec<i32>) -> Option<(Checkpoint, Vec<Vec<i32>>)>,
     ) {
         self.has_started = true;
@@ -26,7 +30,7 @@ impl Tracer {
         );
         let mut born = Vec::new();
         match make(&mut born) {
-            Some((checkpoint, signals)) => self.resume_restarted(&checkpoint, &signals),
+            Some((checkpoint, signals)) => self.resume_restarted(&checkpoint, &signals, host),
             None => {
                 born.into_iter().chain([pid]).for_each(end);
                 self.ended(pid, libc::SIGKILL);
@@ -34,7 +38,12 @@ impl Tracer {
         }
     }
 
-    fn resume_restarted(&mut self, checkpoint: &Checkpoint, signals: &[Vec<i32>]) {
+    fn resume_restarted(
+        &mut self,
+        checkpoint: &Checkpoint,
+        signals: &[Vec<i32>],
+        host: Option<&Arc<Host>>,
+    ) {
         for (process, signals) in checkpoint.processes.iter().zip(signals) {
             let pid = process.image.pid;
             for thread in &process.image.threads {
@@ -55,6 +64,9 @@ impl Tracer {
             self.check(pid, "give it its signals", resend(pid, signals));
         }
         let images = || checkpoint.processes.iter().map(|process| &process.image);
+        if let Some(host) = host {
+            images().for_each(|image| self.send_stranded(image, host));
+        }
         for thread in images().flat_map(|image| &image.threads) {
             self.attempt(thread.tid, "resume it", |tracer| {
                 ptrace::set_options(thread.tid, home_options(&tracer.job))?;

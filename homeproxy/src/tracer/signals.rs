@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use image::interrupted_calls::{self, resume};
-use image::process_state::{fatal_signals, vdso};
+use image::process_state::{fatal_signals, processor_faults, vdso};
 use image::schema::PendingSignal;
 use protocol::messages::control::ToHost;
 use sys::errno::{ERESTARTNOINTR, ERESTARTSYS};
@@ -86,6 +86,12 @@ impl Tracer {
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));
         if asked && signal == libc::SIGTRAP {
             return self.add_cpu_time(tid);
+        }
+        // Code that a guest has copied, or has written beside, keeps the patches of its host.
+        let cpuid =
+            |regs: &ptrace::Registers| sys::cpuid::execute(regs.rax as u32, regs.rcx as u32);
+        if signal == libc::SIGSEGV && processor_faults::mend(tid, false, cpuid)? {
+            return self.resume(tid, Resume::Run);
         }
         if signal == libc::SIGILL && self.handle_refused_instruction(tid)? {
             return Ok(());

@@ -145,6 +145,10 @@ pub(super) struct Process {
     pub(super) bound: Option<Bound>,
     /// Instructions of its program that processors have refused.
     pub(super) refused: RefusedInstructions,
+    /// Why it could not return from its present host, when its registers were last checked.
+    pub(super) stranded: Option<Reason>,
+    /// The extended registers of its threads that a restart could not load at home, until it runs on a host.
+    pub(super) owed_registers: HashMap<i32, Vec<u8>>,
     /// [`MemorySettings::AMX`] if its program has had that permission on any node.
     amx: u64,
     /// Whether its program can trace others; `None`: not checked yet.
@@ -172,6 +176,8 @@ impl Process {
             phase,
             bound: None,
             refused: RefusedInstructions::default(),
+            stranded: None,
+            owed_registers: HashMap::new(),
             can_trace: None,
             left: None,
             executed_from: None,
@@ -301,6 +307,7 @@ impl Processes {
             (process.bound, process.can_trace, process.left) = (None, None, None);
             process.refused = RefusedInstructions::default();
             process.amx = 0;
+            process.stranded = None;
             process.tables.executed();
         }
     }
@@ -324,6 +331,7 @@ impl Processes {
         );
         tracing::debug!("process {pid}: {from} -> {to} ({why})");
         recorder::event!("phase {pid} {from} -> {to}");
+        process.stranded.take_if(|_| !next.is_away());
         match next.is_at_rest() {
             true => self.busy.remove(&pid),
             false => self.busy.insert(pid),

@@ -109,6 +109,7 @@ fn map_file(worker: &mut Worker, call: Syscall) -> Result<Verdict, Verdict> {
         if worker.supervisor.shared_memory.objects.is_timed(object));
     let file = match described {
         Ok(Mappable::Copied(identity)) => copy(worker, thread, &identity)
+            .map(|file| executed_instead(worker, &identity, &file, wanted).unwrap_or(file))
             .inspect(|_| thread.mapping.note_copy(&identity, flags as i32)),
         Ok(Mappable::Shared {
             object,
@@ -267,6 +268,22 @@ fn copy(worker: &Worker, thread: &Thread, wanted: &FileIdentity) -> Result<Arc<F
             ),
             error => worker.lost(thread, &error),
         })
+}
+
+/// Returns the file that takes the place of `file` in a mapping with these `flags`, if another one does.
+fn executed_instead(
+    worker: &Worker,
+    identity: &FileIdentity,
+    file: &File,
+    flags: MapFlags,
+) -> Option<Arc<File>> {
+    let (processor, contents) = (
+        &worker.supervisor.processor,
+        &worker.supervisor.files.contents,
+    );
+    flags
+        .contains(MapFlags::EXECUTED)
+        .then(|| processor.code_of(contents, identity, file))?
 }
 
 /// Returns the copy of a shared object.

@@ -33,7 +33,7 @@ pub(super) fn set(worker: &mut Worker, call: Syscall) -> Verdict {
     let mut differs = thread
         .process
         .signals
-        .set_disposition(signal as i32, now, flags);
+        .set_disposition(signal as i32, handler, flags);
     if differs && defer(worker, thread, signal as i32, ignored) {
         return Verdict::Native;
     }

@@ -43,7 +43,10 @@ impl Arrival {
         }
         let granted = link.take_granted().unwrap_or_default();
         let copy = |wanted| supervisor.files.copy_of(&mut link, wanted);
-        let files = image.files.iter().map(copy).collect::<Result<_, _>>()?;
+        let mut files = image.files.iter().map(copy).collect::<Result<_, _>>()?;
+        supervisor
+            .processor
+            .replace_code(&supervisor.files.contents, &mut image, &mut files);
         let mut links = vec![link];
         let others = Vec::from_iter(image.threads[1..].iter().map(|thread| thread.tid));
         links.extend(supervisor.lanes.bound_to_each(&others)?);

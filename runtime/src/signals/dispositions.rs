@@ -36,6 +36,10 @@ pub(super) struct Dispositions {
     of: [Disposition; 65],
     /// The flags of SIGCHLD that the deputy has too.
     child_flags: u64,
+    /// The `sa_handler` of SIGSEGV, which the runtime puts back after a fault of its own making.
+    pub(super) fault_handler: u64,
+    /// Whether it has SA_RESETHAND.
+    handles_one_fault: bool,
 }
 
 impl Default for Dispositions {
@@ -43,6 +47,8 @@ impl Default for Dispositions {
         Dispositions {
             of: [Disposition::Default; 65],
             child_flags: 0,
+            fault_handler: 0,
+            handles_one_fault: false,
         }
     }
 }
@@ -53,7 +59,7 @@ impl Dispositions {
         let mut all = Dispositions::default();
         for SignalAction { signal, action } in actions {
             let [handler, flags, ..] = *action;
-            all.set(*signal, Disposition::of(handler), flags);
+            all.set(*signal, handler, flags);
         }
         all
     }
@@ -63,7 +69,12 @@ impl Dispositions {
     }
 
     /// Returns whether the deputy's disposition differs now: it ignores the same signals, and has the same flags for SIGCHLD.
-    pub(super) fn set(&mut self, signal: i32, now: Disposition, flags: u64) -> bool {
+    pub(super) fn set(&mut self, signal: i32, handler: u64, flags: u64) -> bool {
+        if signal == libc::SIGSEGV {
+            self.fault_handler = handler;
+            self.handles_one_fault = flags as i32 & libc::SA_RESETHAND != 0;
+        }
+        let now = Disposition::of(handler);
         let before = std::mem::replace(&mut self.of[signal.clamp(0, 64) as usize], now);
         let mut differs = (before == Disposition::Ignored) != (now == Disposition::Ignored);
         if signal == libc::SIGCHLD {
@@ -73,8 +84,18 @@ impl Dispositions {
         differs
     }
 
+    /// Records that the handler of `signal` is about to run.
+    pub(super) fn note_handled(&mut self, signal: i32) {
+        if signal == libc::SIGSEGV && self.handles_one_fault {
+            self.set(signal, libc::SIG_DFL as u64, 0);
+        }
+    }
+
     /// Resets handled signals to their default action, as CLONE_CLEAR_SIGHAND does.
     pub(super) fn clear_handlers(&mut self) {
+        if self.get(libc::SIGSEGV) == Disposition::Handled {
+            self.set(libc::SIGSEGV, libc::SIG_DFL as u64, 0);
+        }
         for of in &mut self.of {
             if *of == Disposition::Handled {
                 *of = Disposition::Default;
@@ -102,12 +123,13 @@ mod tests {
 
     #[test]
     fn home_hears_only_of_ignored_signals_and_of_the_flags_for_children() {
+        let [default, ignore, handler] = [0, 1, 0x1000];
         let (mut all, no_zombies) = (Dispositions::default(), libc::SA_NOCLDWAIT as u64);
-        assert!(!all.set(libc::SIGINT, Handled, no_zombies));
-        assert!(all.set(libc::SIGINT, Ignored, 0) && all.set(libc::SIGINT, Handled, 0));
-        assert!(!all.set(libc::SIGCHLD, Handled, libc::SA_RESTART as u64));
-        assert!(all.set(libc::SIGCHLD, Handled, no_zombies));
-        assert!(!all.set(libc::SIGCHLD, Disposition::Default, no_zombies));
+        assert!(!all.set(libc::SIGINT, handler, no_zombies));
+        assert!(all.set(libc::SIGINT, ignore, 0) && all.set(libc::SIGINT, handler, 0));
+        assert!(!all.set(libc::SIGCHLD, handler, libc::SA_RESTART as u64));
+        assert!(all.set(libc::SIGCHLD, handler, no_zombies));
+        assert!(!all.set(libc::SIGCHLD, default, no_zombies));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Instant;
 use image::interrupted_calls::Unfinished;
 use image::interrupted_calls::wait_start::Seen;
 use image::schema::PageRun;
-use protocol::messages::control::Apart;
+use protocol::messages::control::{Apart, Intent};
 use reasons::Reason;
 use sys::ptrace::SignalInfo;
 
@@ -40,6 +40,7 @@ pub(crate) struct Recall {
     pub(crate) number: u64,
     /// Which memory may be copied apart from the image.
     pub(crate) apart: Apart,
+    pub(crate) intent: Intent,
 }
 
 /// One attempt of a body to migrate home.

@@ -150,11 +150,13 @@ impl Tracer {
                 body,
                 recall,
                 apart,
+                intent,
             } => self.recall(
                 body.pid,
                 Recall {
                     number: recall,
                     apart,
+                    intent,
                 },
             ),
             ToHost::Withdraw { departure } => {

@@ -1,6 +1,7 @@
 //! Signals of bodies: deferred, sent into the body, and delivered.
 
 pub(super) mod from_home;
+mod processor_faults;
 mod strangers;
 pub(super) mod suspension;
 
@@ -44,6 +45,9 @@ impl Tracer {
     /// A thread is about to receive a signal.
     pub(crate) fn signal(&mut self, outer: HostTid, signal: i32) -> Result<()> {
         if signal == libc::SIGTRAP && self.shortenings.stopped(outer.raw())? {
+            return self.resume(outer, Resume::Run);
+        }
+        if signal == libc::SIGSEGV && self.mend_fault(outer)? {
             return self.resume(outer, Resume::Run);
         }
         if self.discard_strange(outer, signal)? {
@@ -140,6 +144,7 @@ impl Tracer {
                 return Ok(());
             }
             end_call(thread);
+            process.signals.note_handled(signal);
             let place = || process.memory.vdso();
             vdso::leave_before_signal(process.outer.raw(), outer.raw(), signal, place)?;
         }

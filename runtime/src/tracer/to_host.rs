@@ -205,6 +205,7 @@ impl Tracer {
                 })
                 .map_err(ImageError::Refused)?,
             is_traced: self.supervisor.settings.traces_calls,
+            faults_cpuid: self.supervisor.processor.faults(),
             userfaults: self.supervisor.settings.userfaults.as_ref(),
             locks,
         };

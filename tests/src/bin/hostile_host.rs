@@ -215,9 +215,11 @@ fn main() {
         node,
         pid: 1,
         post_copy: false,
-        has_better_processor: false,
         shares_pages: false,
-        processor,
+        processor: protocol::messages::processor::HostProcessor {
+            features: processor,
+            ..Default::default()
+        },
         cpus: Default::default(),
     };
     send(&mut control, Kind::Control, 0, &encoded(&ready));

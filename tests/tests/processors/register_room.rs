@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use homenode_tests::{Case, Running, Status, Way, migrate};
+use homenode_tests::{Case, Running, Way, migrate};
 
-use super::built_by;
+use super::{built_by, output_of};
 
 const LIBRARY: &str = "gcc -O1 -DLIBRARY -shared -fPIC -mtls-dialect=gnu2 -Wl,-z,lazy -o library.so \"$SOURCES/register_room.c\"";
 const PROGRAM: &str = "gcc -O1 -Wl,-z,now -o program \"$SOURCES/register_room.c\"";
@@ -54,9 +54,9 @@ fn in_a_loader_of_any_name_that_is_the_command() {
 
 #[test]
 fn in_a_c_library_that_moves_before_it_has_stored_the_size() {
-    let build = "gcc -nostdlib -static -o program \"$SOURCES/late_room.s\"";
-    let case = built_by(Case::new(["./program"]), build).env("HOMENODE_FAULT", "same-processor");
-    let status = |way| Running::start(&case, way).finish().status;
-    assert_eq!(status(Way::Native), Status::Exited(1));
-    assert_eq!(status(Way::Elsewhere), Status::Exited(0));
+    let script = r#"gcc -nostdlib -static -o program "$SOURCES/late_room.s"
+        mosexec --embedded 2 --on 1 ./program > out & await grep -q ready out
+        await awk '{ exit $14 < 10 }' /proc/$!/stat; migrate $! 2; touch moved; wait $!
+        ./program > out || echo $?"#;
+    assert_eq!(output_of("", script), "1\n");
 }

@@ -53,12 +53,8 @@ fn checked(path: &Path) -> Result<(Checkpoint, File), String> {
     }
     let threads = checkpoint.processes.iter().flat_map(|of| &of.image.threads);
     for thread in threads {
-        extended_registers::check(&thread.xstate).map_err(|why| {
-            format!(
-                "thread {} has data in registers that do not exist here: {why}",
-                thread.tid
-            )
-        })?;
+        extended_registers::check_form(&thread.xstate)
+            .map_err(|why| format!("thread {}: {why}", thread.tid))?;
     }
     Ok((checkpoint, file))
 }

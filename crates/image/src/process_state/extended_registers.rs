@@ -15,16 +15,18 @@ use std::io;
 use sys::processor::{Component, xsave_components};
 use sys::ptrace;
 
+use crate::schema::Thread;
+
 const LEGACY_BYTES: usize = 464;
 const MAGIC: [u8; 8] = *b"HNXSTATE";
 /// Start and end of the header in an area of XSAVE; it begins with XSTATE_BV.
-const HEADER: usize = 512;
-const HEADER_END: usize = 576;
+pub(super) const HEADER: usize = 512;
+pub(super) const HEADER_END: usize = 576;
 /// Components x87 and SSE, which lie in the first 512 bytes.
-const LEGACY: u64 = 0b11;
+pub(super) const LEGACY: u64 = 0b11;
 /// Access rights of a thread by memory protection keys. A process that has allocated keys cannot
 /// migrate to a processor without them; for others the component has no effect.
-const PKRU: u32 = 9;
+pub(super) const PKRU: u32 = 9;
 /// Tiles of AMX. The kernel loads them only into a thread that has used them before.
 pub(crate) const TILES: u32 = 18;
 
@@ -56,17 +58,61 @@ pub(crate) fn load(tid: i32, packed: &[u8]) -> io::Result<()> {
     ptrace::set_xstate(tid, &area)
 }
 
-/// Checks that this processor has all components that are in use in these registers.
-///
-/// # Errors
-/// In words, what it lacks.
-pub(crate) fn check(packed: &[u8]) -> Result<(), String> {
-    let own = xsave_components();
-    let bytes = own.iter().map(|part| part.offset + part.bytes).max();
-    unpack(packed, own, bytes.unwrap_or(0)).map(drop)
+/// Whether a thread can have data in the components `here` for which those `there` have no place.
+pub fn exceed(here: &[Component], there: &[Component]) -> bool {
+    let is_lacking = |own: &Component| there.iter().all(|other| other.number != own.number);
+    here.iter().any(|own| own.number != PKRU && is_lacking(own))
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u64> {
+/// Checks that a processor with the components `there` has all in which these `threads` have data.
+///
+/// # Errors
+/// The name of registers that it lacks.
+pub fn check_threads(threads: &[Thread], there: &[Component]) -> Result<(), String> {
+    threads
+        .iter()
+        .try_for_each(|thread| check(&thread.xstate, there))
+}
+
+/// The same for stopped thread `tid`. One that has ended needs no registers.
+///
+/// # Errors
+/// As [`check_threads`].
+pub fn check_stopped(tid: i32, there: &[Component]) -> Result<(), String> {
+    of(tid).map_or(Ok(()), |packed| check(&packed, there))
+}
+
+fn check(packed: &[u8], there: &[Component]) -> Result<(), String> {
+    let is_packed = word(packed, LEGACY_BYTES) == Some(u64::from_le_bytes(MAGIC));
+    let in_use = word(packed, LEGACY_BYTES + MAGIC.len()).filter(|_| is_packed);
+    let is_lacking = |number: &u32| *number != PKRU && there.iter().all(|of| of.number != *number);
+    let mut used = (2..u64::BITS).filter(|number| in_use.unwrap_or(0) >> number & 1 == 1);
+    used.rfind(is_lacking)
+        .map_or(Ok(()), |number| Err(name(number)))
+}
+
+/// Checks that registers from outside are well-formed, if they are meant for this processor.
+///
+/// # Errors
+/// In words, what is wrong.
+pub(crate) fn check_form(packed: &[u8]) -> Result<(), String> {
+    let own = xsave_components();
+    let bytes = own.iter().map(|part| part.offset + part.bytes).max();
+    match check(packed, own) {
+        Ok(()) => unpack(packed, own, bytes.unwrap_or(0)).map(drop),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Returns registers that a processor with the components `there` can load: these, or only their x87 and SSE.
+pub fn loadable(packed: &[u8], there: &[Component]) -> Vec<u8> {
+    match check(packed, there) {
+        Ok(()) => packed.to_vec(),
+        Err(_) => [&packed[..LEGACY_BYTES], &MAGIC, &LEGACY.to_le_bytes()].concat(),
+    }
+}
+
+pub(super) fn word(bytes: &[u8], at: usize) -> Option<u64> {
     let word = bytes.get(at..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*word))
 }
@@ -164,7 +210,7 @@ fn name(number: u32) -> String {
         2 => "AVX registers".into(),
         3 | 4 => "MPX registers".into(),
         5..=7 => "AVX-512 registers".into(),
-        17 | 18 => "AMX registers, or the process may not use them".into(),
+        17 | 18 => "AMX registers".into(),
         19 => "APX registers".into(),
         _ => format!("extended registers {number}"),
     }
@@ -255,7 +301,12 @@ mod tests {
     #[test]
     fn registers_that_this_processor_lacks_are_noticed_before_they_are_loaded() {
         let future = (vec![component(40, 576, 64)], 640);
-        let checked = |in_use| check(&pack(&area(&future, in_use), &future.0).unwrap());
+        let checked = |in_use| {
+            check(
+                &pack(&area(&future, in_use), &future.0).unwrap(),
+                xsave_components(),
+            )
+        };
         assert_eq!(checked(LEGACY), Ok(()));
         assert!(
             checked(1 << 40)

@@ -57,7 +57,7 @@ fn pending(tid: i32) -> u64 {
 
 /// Whether a signal gets its default action. The kernel may have reset the disposition itself, for a
 /// fault that could not be handled.
-fn is_unhandled(tid: i32, signal: i32) -> bool {
+pub fn is_unhandled(tid: i32, signal: i32) -> bool {
     let status = sys::proc_text::status(tid);
     let has = |set| {
         let set = set_field(&status, set);

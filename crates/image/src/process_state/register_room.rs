@@ -25,7 +25,7 @@ const ROOM_BYTES_MIN: u64 = 576;
 ///
 /// # Errors
 /// A thread has ended.
-pub(crate) fn enlarge(
+pub fn enlarge(
     pid: i32,
     threads: impl Iterator<Item = i32>,
     lines: &[Line],

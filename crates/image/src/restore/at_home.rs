@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use reasons::Reason;
 use sys::pidfd;
+use sys::processor::xsave_components;
 use sys::userfault::Userfault;
 use sys::window::Mailbox;
 
@@ -121,11 +122,12 @@ impl Returning<'_> {
             ));
         }
         // Registers are loaded last, when the process cannot return to its host any more.
+        if let Err(which) = extended_registers::check_threads(&image.threads, xsave_components()) {
+            let reason = Reason::LacksRegisters(which);
+            return Err(ImageError::Stays { pid, reason });
+        }
         for thread in &image.threads {
-            extended_registers::check(&thread.xstate).map_err(|why| ImageError::Stays {
-                pid,
-                reason: Reason::LacksRegisters(why),
-            })?;
+            extended_registers::check_form(&thread.xstate).map_err(ImageError::Refused)?;
         }
         let kept = self.kept();
         let is_in_the_way =

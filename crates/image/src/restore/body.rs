@@ -61,6 +61,8 @@ pub struct Ground<'a> {
     pub filter: &'a [[u8; 8]],
     /// Whether calls are to be [traced](sys::seccomp::traced) instead of notified.
     pub is_traced: bool,
+    /// Whether CPUID is to fault.
+    pub faults_cpuid: bool,
     /// An open [`sys::userfault::DEVICE`]; without it no pages can arrive later.
     pub userfaults: Option<&'a Arc<File>>,
     /// Which memory locks (mlock) of the process are held here.
@@ -223,6 +225,10 @@ impl Builder {
             limits::raise(pid, limits::RLIMIT_MEMLOCK, UNLIMITED)
                 .map_err(step("raise the limits"))?;
             memory_locks::restore(leader, image, ground.locks);
+        }
+        if ground.faults_cpuid {
+            let args = [sys::cpuid::ARCH_SET_CPUID, 0];
+            leader.add(libc::SYS_arch_prctl, &args, "make CPUID fault");
         }
         set_process_state(leader, image)?;
         self.make_threads(init, leader, &image.threads[1..])?;

@@ -91,6 +91,11 @@ pub enum Request {
         /// Which one.
         pid: i32,
     },
+    /// Find out for the next list whether a process could return home. That stops it for a moment.
+    Examine {
+        /// Which one.
+        pid: i32,
+    },
     /// Show what the flight recorders of its nodes have.
     Dump {
         /// Number of events, and of calls.
@@ -110,6 +115,8 @@ pub enum Reply {
     Revoked,
     /// To [`Request::List`].
     Listed(Listing),
+    /// To [`Request::Examine`].
+    Examined,
     /// To [`Request::Describe`].
     Described(Description),
     /// To [`Request::Dump`]: lines of text.

@@ -110,6 +110,9 @@ pub struct Setup {
     /// The features of processors that its programs may use, by the names of `/proc/cpuinfo`; `None`: all.
     #[serde(default)]
     pub processor: Option<Vec<String>>,
+    /// Whether the user allows features that home's processor lacks, as by `--processor all`.
+    #[serde(default)]
+    pub exceeds_home: bool,
     /// Checkpoints that are taken of the command without a tool.
     pub checkpoint: Option<Checkpoints>,
     /// The command and its arguments, for the statistics; no more of them than

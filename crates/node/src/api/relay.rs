@@ -62,6 +62,7 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
         | Request::Migrate { job: true, .. } => {}
         Request::Migrate { pid, .. }
         | Request::Checkpoint { pid, .. }
+        | Request::Examine { pid }
         | Request::Describe { pid } => {
             let wanted = command_of(*pid).unwrap_or(*pid);
             let found = outer.iter().find(|(_, outer)| **outer == wanted);
@@ -84,7 +85,11 @@ fn pass_on(init: i32, user: u32, line: &str) -> anyhow::Result<Reply> {
         Reply::Listed(listing) => listing.processes.retain_mut(|process| {
             translate(&outer, &mut process.pid) && translate(&outer, &mut process.parent)
         }),
-        Reply::Saved | Reply::Revoked | Reply::Described(_) | Reply::Dumped(_) => {}
+        Reply::Saved
+        | Reply::Revoked
+        | Reply::Examined
+        | Reply::Described(_)
+        | Reply::Dumped(_) => {}
     }
     Ok(reply)
 }

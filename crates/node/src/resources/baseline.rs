@@ -168,6 +168,11 @@ impl Baseline {
         Ok(baseline)
     }
 
+    /// Whether it allows features that a processor with these lacks.
+    pub fn exceeds(self, features: Features) -> bool {
+        self.named.missing_in(features) != Features(0)
+    }
+
     /// Returns what programs are to do without if they may run on `nodes`, with these features each.
     pub fn withheld(self, nodes: &[Features]) -> Features {
         let all = nodes

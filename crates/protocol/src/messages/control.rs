@@ -117,6 +117,8 @@ pub enum ToHost {
         recall: u64,
         /// Memory that need not travel with the image.
         apart: Apart,
+        /// What home wants of it.
+        intent: Intent,
     },
     /// This process continues where it is.
     Remain {
@@ -172,6 +174,18 @@ pub enum ToHost {
     Heartbeat,
 }
 
+/// Why home recalls a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Intent {
+    /// For its image: to keep it, or for another host.
+    #[default]
+    Image,
+    /// To run it. The host refuses with [`Reason::LacksRegisters`] before it sends any page.
+    Return,
+    /// Only to learn whether it could return. The host refuses with [`Reason::Snapshot`] if so.
+    Examination,
+}
+
 /// Memory of a process on its way home that travels apart from its image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Apart {
@@ -224,12 +238,10 @@ pub enum ToHome {
         pid: u32,
         /// Whether pages may follow a process that comes here.
         post_copy: bool,
-        /// Whether its processors have a feature that the C library uses and home's lack.
-        has_better_processor: bool,
         /// Whether its guests can share memory with guests of other hosts.
         shares_pages: bool,
-        /// Features of this node's processors, by the names of `/proc/cpuinfo`.
-        processor: Vec<String>,
+        /// Its processor.
+        processor: super::processor::HostProcessor,
         /// Its CPUs.
         cpus: super::cpus::HostCpus,
     },

@@ -30,6 +30,9 @@ pub struct RuntimeSetup {
     pub log: Option<String>,
     /// Features of home's processors, by the names of `/proc/cpuinfo`.
     pub processor: Vec<String>,
+    /// What guests are shown of them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub home_processor: super::processor::HomeProcessor,
     /// Code of home's vDSO.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vdso: Vec<u8>,

@@ -54,7 +54,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Int32, Addr, Int],
         "brings the process home: a local descriptor table does not travel",
     ),
-    here(158, "arch_prctl", &[Int32, Addr], ""),
+    here(158, "arch_prctl", &[Int32, Addr], "ARCH_SET_CPUID brings the process home from a host with another processor"),
     here(202, "futex", &[Addr, Int32, Int32, Addr, Addr, Int32], "").timed(Wait::Timespec(3)),
     go_home(
         216,

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use image::process_state::resend_signals::resend;
-use protocol::messages::control::{Apart, Before, Follow, ToHost};
+use protocol::messages::control::{Apart, Before, Follow, Intent, ToHost};
 use reasons::Reason;
 use sys::thread::lock;
 
@@ -118,6 +118,11 @@ impl Tracer {
         }
         let (job, number) = (&self.job, self.job.next_placement());
         (recall.number, recall.asked) = (number, Some(Instant::now()));
+        let intent = match () {
+            () if recall.examiner.is_some() => Intent::Examination,
+            () if recall.snapshot.is_none() && recall.purpose.to.is_none() => Intent::Return,
+            () => Intent::Image,
+        };
         // Only pages that come with the image can be compared with a template.
         let pages = match (pages, &recall.purpose.to, &recall.precopy) {
             (WantedPages::Any, Some(to), None) if job.templates.cover(pid, to) => WantedPages::All,
@@ -152,6 +157,7 @@ impl Tracer {
             body: deputy.body,
             recall: number,
             apart: Apart { later, before },
+            intent,
         });
     }
 
@@ -161,7 +167,16 @@ impl Tracer {
             return;
         };
         let was_snapshot = recall.snapshot.is_some();
-        if let Some(deputy) = self.deputy(pid).cloned() {
+        let was_examined = recall.examiner.is_some();
+        let is_stranded = matches!(reason, Reason::LacksRegisters(_));
+        if let Some(process) = self
+            .processes
+            .get_mut(pid)
+            .filter(|_| is_stranded || was_examined)
+        {
+            process.stranded = is_stranded.then(|| reason.clone());
+        }
+        if let Some(deputy) = self.deputy(pid).filter(|_| !was_examined).cloned() {
             let reason = reason.clone();
             self.tell(Event::Resumed {
                 deputy,
@@ -173,7 +188,7 @@ impl Tracer {
             let stops = self.cancel_recall(pid, recall, reason);
             return self.resume_on_host(pid, &stops);
         }
-        if *reason == Reason::TooLarge && self.job.setup.survive {
+        if was_examined || *reason == Reason::TooLarge && self.job.setup.survive {
             // Its host was asked for a snapshot before it had to leave.
             let purpose = recall.purpose.clone();
             let stops = self.cancel_recall(pid, recall, reason);

@@ -113,7 +113,7 @@ impl Tracer {
             HOME_NODE => Some(HOME.as_slice()),
             node => {
                 let host = hosts.iter().find(|host| host.node == node)?;
-                Some(host.abilities()?.processor.as_slice())
+                Some(host.abilities()?.processor.features.as_slice())
             }
         };
         let here = of(node)?;

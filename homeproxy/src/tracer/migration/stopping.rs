@@ -77,11 +77,13 @@ impl Tracer {
     /// Returns whether thread `tid` is to stop for a migration, but has to receive a signal first: the call that this interrupts
     /// must return on this node. `mask` replaces its own. One that is held keeps the signal pending instead.
     pub(in crate::tracer) fn lets_signal_first(&mut self, tid: i32, mask: Option<u64>) -> bool {
+        let may_run = !self.is_owed_registers(self.process_of(tid));
         let Some(tracee) = self.tracees.get_mut(&tid) else {
             return false;
         };
         let stopping = self.processes.stopping(tracee.pid);
-        tracee.has_signal_first = stopping.is_some_and(|of| !matches!(of.goal, Goal::Hold))
+        tracee.has_signal_first = may_run
+            && stopping.is_some_and(|of| !matches!(of.goal, Goal::Hold))
             && set::has_due_signal(tid, mask);
         tracee.has_signal_first
     }

@@ -19,6 +19,7 @@ use image::capture::maps::{self, Line};
 use image::capture::{self, Behind, Surroundings, Unidentified};
 use image::deputy::{self, Standing, Stood};
 use image::process_state::shared_memory::{self, Group};
+use image::process_state::signal_frames;
 use image::{Image, ImageError};
 use protocol::messages::control::{BodyId, ToHost};
 use reasons::Reason;
@@ -26,7 +27,7 @@ use sys::pidfd;
 use sys::ptrace::{self, options};
 
 use crate::accounting::fact::Fact;
-use crate::hosts::Host;
+use crate::hosts::{Host, processor};
 use crate::process::captured::{Captured, Contents};
 use crate::process::deputy::{Deputy, DeputyThread, Place};
 use crate::process::kin::twin;
@@ -104,6 +105,7 @@ impl Tracer {
         if self.is_in_group_stop(pid) {
             return Err(Reason::Stopped);
         }
+        processor::check_native(&self.job.setup, pid, to)?;
         self.job
             .deputies
             .check_room(self.processes.threads_of(pid).len())?;
@@ -319,7 +321,15 @@ impl Tracer {
             pid,
             reason: Reason::failed(error),
         })?;
-        capture::running(&stopped, &mut surroundings).map_err(|error| error.leaves_whole(pid))
+        let tids = stopped.iter().map(|thread| thread.tid);
+        let fitted = stopping
+            .host()
+            .map_or(Ok(()), |to| signal_frames::fit(pid, tids, to.registers()));
+        let mut image = fitted
+            .and_then(|()| capture::running(&stopped, &mut surroundings))
+            .map_err(|error| error.leaves_whole(pid))?;
+        self.add_owed_registers(&mut image);
+        Ok(image)
     }
 
     /// Returns what is behind a shared mapping of process `pid`, which leaves with the processes

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use image::capture::{self, Behind, StoppedThread, Surroundings, Unidentified, maps};
 use image::process_state::shared_memory::Group;
-use image::process_state::{guard_pages, rlimits, vdso};
+use image::process_state::{guard_pages, rlimits, signal_frames, vdso};
 use image::schema::{PendingSignal, READ_ONLY};
 use image::{Image, ImageError};
 use sys::thread::lock;
@@ -63,6 +63,11 @@ pub(super) fn capture(
     };
     protocol::fault_injection::point("capture")
         .map_err(ImageError::step("inspect the threads", process.pid))?;
+    let (tids, at_home) = (
+        stopped.iter().map(|of| of.tid),
+        &supervisor.processor.registers_at_home,
+    );
+    signal_frames::fit(process.outer.raw(), tids, at_home)?;
     let mut image = capture::running(&stopped, &mut surroundings)?;
 
     vdso::as_at_home(&mut image);

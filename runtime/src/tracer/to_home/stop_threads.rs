@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use image::interrupted_calls::wait_start;
 use image::interrupted_calls::{self, Unfinished};
-use protocol::messages::control::{Before, ToHome};
+use image::process_state::extended_registers;
+use protocol::messages::control::{Before, Intent, ToHome};
+use reasons::Reason;
+use sys::processor::xsave_components;
 
 use crate::guest::{Process, Thread};
 use crate::migration::phase::Phase;
@@ -83,6 +86,9 @@ impl Tracer {
         let Some(process) = self.process(pid) else {
             return;
         };
+        if let Some(refusal) = self.refusal_by_registers(pid) {
+            return self.give_up(&[pid], &refusal);
+        }
         if let Some(late) = self.late_sharers_of(pid)
             && let Some(body) = self.bodies.get_mut(&pid)
         {
@@ -115,6 +121,25 @@ impl Tracer {
                 });
             }
         }
+    }
+
+    /// Returns why stopped process `pid` is not sent, if its registers decide that.
+    fn refusal_by_registers(&self, pid: i32) -> Option<Reason> {
+        let departure = &self.bodies.get(&pid)?.departure;
+        let (intent, home) = (
+            departure.recall.intent,
+            &self.supervisor.processor.registers_at_home,
+        );
+        if intent != Intent::Image
+            && extended_registers::exceed(xsave_components(), home)
+            && let Err(which) = departure
+                .held
+                .keys()
+                .try_for_each(|outer| extended_registers::check_stopped(outer.raw(), home))
+        {
+            return Some(Reason::LacksRegisters(which));
+        }
+        (intent == Intent::Examination).then_some(Reason::Snapshot)
     }
 
     /// Returns the processes that are captured with `process`, itself included, in the order of their pids.

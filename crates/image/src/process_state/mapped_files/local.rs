@@ -30,6 +30,19 @@ fn shown(file: &File) -> io::Result<Shown> {
     Ok((inode, name.to_string_lossy().into_owned()))
 }
 
+/// Opens a copy for reading only: otherwise mprotect(2) would let a guest write what all of them map.
+fn read_only(file: &File) -> io::Result<File> {
+    File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// Returns the key of a changed copy of `file`: no content has its digest.
+fn variant_of(file: &FileIdentity) -> FileIdentity {
+    FileIdentity {
+        digest: file.digest.map(|byte| !byte),
+        ..file.clone()
+    }
+}
+
 /// A file of this node that stands for one at home.
 struct Local {
     file: Arc<File>,
@@ -194,9 +207,18 @@ impl LocalFiles {
                 wanted.path
             )));
         }
-        // For reading only: otherwise mprotect(2) would let a guest write the copy that all of them map.
-        let file = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-        self.insert(wanted, file, true)
+        self.insert(wanted, read_only(&file)?, true)
+    }
+
+    /// Adopts a changed copy of `wanted`. A capture takes it for that file, but only [`find_variant`](Self::find_variant) finds it.
+    pub fn adopt_variant(&self, wanted: &FileIdentity, file: &File) -> io::Result<Arc<File>> {
+        let file = self.insert(&variant_of(wanted), read_only(file)?, true)?;
+        self.stands_for(&file, wanted.clone()).map(|()| file)
+    }
+
+    /// Finds the changed copy of `wanted`, unless it has been evicted.
+    pub fn find_variant(&self, wanted: &FileIdentity) -> Option<Arc<File>> {
+        self.find_copy(&variant_of(wanted))
     }
 
     /// Has `file` stand for `wanted`. Fails if it is the node's own, and still stands for another file with that content.

@@ -13,6 +13,7 @@ use zerocopy::IntoBytes;
 
 use super::trampoline::{self, Trampoline};
 use crate::capture::maps::Line;
+use crate::process_state::processor_faults::PATCHED_NAME;
 
 /// Bytes at the start of a file that hold its program headers and its build id.
 const HEADER_BYTES: usize = 4096;
@@ -27,8 +28,10 @@ const CACHED_MAX: usize = 1024;
 pub(super) fn trampolines(pid: i32, lines: &[Line]) -> Vec<Trampoline> {
     let (mut found, mut first) = (Vec::new(), None);
     for line in lines.iter().filter(|line| line.inode != 0 && !line.shared) {
+        let is_patched_part =
+            line.offset != 0 && line.name.contains(&*PATCHED_NAME.to_string_lossy());
         // Two segments can begin in the first page of a file.
-        let is_same_file = |first: &&Line| first.mapped() == line.mapped();
+        let is_same_file = |first: &&Line| first.mapped() == line.mapped() || is_patched_part;
         first = (first.filter(is_same_file)).or((line.offset == 0).then_some(line));
         if let Some(first) = first.filter(|_| line.prot & libc::PROT_EXEC != 0) {
             let own = of_mapping(pid, first.start, line).unwrap_or_default();

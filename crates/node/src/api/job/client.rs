@@ -310,6 +310,14 @@ impl Client {
             _ => anyhow::bail!("unexpected reply from the job"),
         }
     }
+
+    /// Has the job find out whether process `pid` could return home. Its next list says so.
+    ///
+    /// # Errors
+    /// The job refuses, or has ended.
+    pub fn examine(self, pid: i32) -> anyhow::Result<()> {
+        self.ask(&Request::Examine { pid }).map(drop)
+    }
 }
 
 /// Moves process `pid` of the job of home proxy `proxy`, for a reason that the job may tell its user.
