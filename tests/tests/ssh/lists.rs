@@ -87,7 +87,7 @@ fn short_jobs_count_a_host_again_when_it_is_back() {
 #[test]
 fn the_list_is_a_cluster_to_mosctl_and_to_on() {
     prints(
-        "mosctl nodes | grep -c '^box .* up '; mosctl doctor | grep box
+        "mosctl nodes | grep -c '^box .* up '; mosctl doctor | grep 'runs on.*box'
          { cat /bin/true; head -c 1M /dev/urandom; } > program; chmod 700 program; mosexec -v --on box ./program 2>&1
          until mosctl cache | grep -q ^box; do sleep 0.1; done; mosctl cache --clear | tail -n 1
          login 'echo No route >&2; exit 255'; mosctl doctor | grep -c '^FAILS.*box: No route'; mosexec --on box true || echo $?",
