@@ -32,6 +32,8 @@ pub(crate) struct Body {
     /// The last snapshot that home has of it.
     pub(crate) baseline: Option<Baseline>,
     pub(crate) refused: RefusedInstructions,
+    /// Whether the room of its C library for saved registers has been enlarged since the program's start here.
+    pub(crate) has_register_room: bool,
 }
 
 /// Home's order to send an image.
@@ -76,6 +78,7 @@ impl Body {
             precopy: None,
             baseline: None,
             refused: RefusedInstructions::default(),
+            has_register_room: false,
         }
     }
 

@@ -114,6 +114,14 @@ fn the_doctor_names_the_way(way: &str) {
 }
 
 #[test]
+fn faulting_leaves_all_code_as_it_is_in_its_files() {
+    if can_fault() {
+        let case = homenode_tests::guest("files_cached").env("HOMENODE_FAULT", "same-processor");
+        homenode_tests::check(homenode_tests::Way::Elsewhere, &case);
+    }
+}
+
+#[test]
 fn numpy_does_not_warn_of_a_level() {
     let script = r#"for jobs in '' -j3; do mosexec $jobs --processor x86-64-v2 sh -c '/usr/bin/python3 -B -W error -c "$0"' '
 import os, numpy

@@ -25,18 +25,34 @@ const ROOM_BYTES_MIN: u64 = 576;
 ///
 /// # Errors
 /// A thread has ended.
-pub fn enlarge(
+pub(crate) fn enlarge(
+    pid: i32,
+    threads: impl Iterator<Item = i32>,
+    lines: &[Line],
+) -> Result<(), ImageError> {
+    let step = |source| ImageError::step("make room for registers", pid)(source);
+    if may_be_measuring(pid).map_err(step)? {
+        // The variable may still be overwritten. This way costs a private page of code, so it is not the usual one.
+        let fix = |of: &Trampoline| ptrace::poke(pid, of.start, &of.taking_enough());
+        return loaders::trampolines(pid, lines)
+            .iter()
+            .try_for_each(fix)
+            .map_err(step);
+    }
+    enlarge_stored(pid, threads, lines)
+}
+
+/// Raises the sizes that the C library of process `pid` has stored. Its `threads` are stopped.
+///
+/// # Errors
+/// A thread has ended.
+pub fn enlarge_stored(
     pid: i32,
     threads: impl Iterator<Item = i32>,
     lines: &[Line],
 ) -> Result<(), ImageError> {
     let step = |source| ImageError::step("make room for registers", pid)(source);
     let trampolines = loaders::trampolines(pid, lines);
-    if may_be_measuring(pid).map_err(step)? {
-        // The variable may still be overwritten. This way costs a private page of code, so it is not the usual one.
-        let fix = |of: &Trampoline| ptrace::poke(pid, of.start, &of.taking_enough());
-        return trampolines.iter().try_for_each(fix).map_err(step);
-    }
     let is_short = |of: &&Trampoline| (ROOM_BYTES_MIN..of.enough).contains(&room(pid, of));
     let short = Vec::from_iter(trampolines.iter().filter(is_short));
     if short.is_empty() {

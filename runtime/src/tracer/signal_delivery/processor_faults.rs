@@ -14,8 +14,8 @@ use crate::signals::{Disposition, bit};
 use crate::tracer::injection::inject;
 use crate::tracer::{Result, Tracer};
 
-/// The leaf and subleaf of CPUID with which glibc begins to compute its room for registers.
-const XSAVE_SIZE: (u32, u32) = (0xd, 0);
+/// The leaves about caches, for Intel and AMD. glibc asks for them when it has stored its room for registers.
+const CACHES: [u32; 5] = [2, 4, 0x8000_0005, 0x8000_0006, 0x8000_001d];
 /// A program that blocks these is taken to block SIGSEGV too.
 const OTHER_FAULTS: u64 = bit(libc::SIGBUS) | bit(libc::SIGILL) | bit(libc::SIGFPE);
 /// Bytes below the stack pointer that a function may use, by the ABI.
@@ -23,7 +23,7 @@ const RED_ZONE: u64 = 128;
 
 impl Tracer {
     /// Thread `outer` is about to receive SIGSEGV. Returns whether its fault was Homenode's, and is mended.
-    pub(super) fn mend_fault(&self, outer: HostTid) -> Result<bool> {
+    pub(super) fn mend_fault(&mut self, outer: HostTid) -> Result<bool> {
         let Some(thread) = self.thread(outer) else {
             return Ok(false);
         };
@@ -31,10 +31,14 @@ impl Tracer {
         let answer = |regs: &Registers| {
             // The C library asks before it sets the thread pointer.
             let (leaf, ecx, is_libc) = (regs.rax as u32, regs.rcx as u32, regs.fs_base == 0);
-            if is_libc && (leaf, ecx) == XSAVE_SIZE {
+            if is_libc
+                && CACHES.contains(&leaf)
+                && let Some(body) = self.bodies.get_mut(&thread.process.pid)
+                && !std::mem::replace(&mut body.has_register_room, true)
+            {
                 // It gets answers of two processors, so its sum is not relied on. An error: the thread has ended.
                 let lines = maps::read(outer.raw()).unwrap_or_default();
-                let _ = register_room::enlarge(outer.raw(), std::iter::empty(), &lines);
+                let _ = register_room::enlarge_stored(outer.raw(), std::iter::empty(), &lines);
             }
             processor.answer(outer, leaf, ecx, is_libc)
         };
