@@ -51,7 +51,7 @@ pub(crate) fn be_outside(init: i32, socket: UnixStream) -> ! {
 fn await_command(init: i32, socket: UnixStream) -> io::Result<[u8; 2]> {
     let (mut socket, signals) = keep_only(socket)?;
     // Without it the job runs all the same.
-    let _ = node::api::relay::start(init);
+    let _relay = node::api::relay::start(init);
     while !await_either(&signals, Some(&socket))? {
         while let Some(info) = signals.read_signal()? {
             if info.ssi_signo != libc::SIGCHLD as u32 {

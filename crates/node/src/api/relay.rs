@@ -10,6 +10,8 @@
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -23,19 +25,37 @@ use crate::supervisor_process::children;
 /// Generations from a home proxy up to its relay.
 const GENERATIONS: usize = 3;
 
+/// Longest time that a job which has ended waits for answers under way.
+const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Waits for the answers under way when it is dropped. The job may end by what a tool has asked for.
+pub struct Relay(Arc<()>);
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        let since = Instant::now();
+        while Arc::strong_count(&self.0) > 1 && since.elapsed() < LAST_ANSWERS_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
 /// Starts to serve tools for the job below this process's child `init`.
 ///
 /// # Errors
 /// The address is taken, or there is no thread.
-pub fn start(init: i32) -> std::io::Result<()> {
+pub fn start(init: i32) -> std::io::Result<Relay> {
     let listener = job::listen(std::process::id().cast_signed())?;
+    let relay = Relay(Arc::default());
+    let answers = Arc::downgrade(&relay.0);
     let serve = move |stream, _place| {
+        let _under_way = answers.upgrade();
         if let Err(error) = serve(init, stream) {
             tracing::debug!("a tool: {error:#}");
         }
     };
     let listen = move || serve_each(listener.incoming(), TOOLS, || true, serve);
-    sys::thread::spawn("relay", SMALL_STACK_BYTES, listen).map(drop)
+    sys::thread::spawn("relay", SMALL_STACK_BYTES, listen).map(|_| relay)
 }
 
 fn serve(init: i32, stream: UnixStream) -> anyhow::Result<()> {
