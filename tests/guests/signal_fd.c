@@ -174,6 +174,22 @@ static void in_a_loop(void)
     EQUAL(OKAY(read(fd, &info, sizeof info)), sizeof info);
     EQUAL(info.ssi_signo, SIGCHLD);
     EQUAL(info.ssi_status, SIGTERM);
+    /* So it is for more children than a host has spare lanes. */
+    pid_t many[24];
+    for (int i = 0; i < 24; i++) {
+        many[i] = CHILD({
+            sigset_t one = set_of(SIGTERM, 0);
+            OKAY(sigprocmask(SIG_UNBLOCK, &one, NULL));
+            for (;;)
+                pause();
+        });
+        await_state(many[i], 'S');
+    }
+    for (int i = 0; i < 24; i++) {
+        OKAY(kill(many[i], SIGTERM));
+        DIES(many[i], SIGTERM);
+    }
+    EQUAL(OKAY(read(fd, &info, sizeof info)), sizeof info);
     OKAY(close(poller));
     OKAY(close(fd));
     OKAY(sigprocmask(SIG_UNBLOCK, &set, NULL));

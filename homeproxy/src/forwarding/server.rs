@@ -433,8 +433,14 @@ fn joined<'a>(parts: &'a mut Vec<u8>, last: &'a [u8]) -> &'a [u8] {
 
 /// Returns thread `tid` for its lane, if its body is on `host`.
 fn bind(job: &Job, host: &Arc<Host>, tid: i32) -> Option<Arc<DeputyThread>> {
-    let thread = job.deputies.thread_at(host, tid);
-    thread.inspect(|thread| thread.deputy.lacks_body.store(false, Ordering::SeqCst))
+    let thread = job.deputies.thread_at(host, tid)?;
+    thread.deputy.lacks_body.store(false, Ordering::SeqCst);
+    let waiting = thread.deputy.waiting();
+    if waiting.set() != 0 && waiting.watch.get().is_none() {
+        // A child, which has its parent's signalfds.
+        job.signal_watch.watch(&thread, &mut thread.own_mailbox());
+    }
+    Some(thread)
 }
 
 /// Returns the thread id in a Bind frame; 0: none.

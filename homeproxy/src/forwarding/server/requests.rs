@@ -115,14 +115,6 @@ impl Server<'_> {
     fn bind(&mut self, frame: &Frame<'_>) -> Result<(), End> {
         let tid = bound_thread(frame);
         self.thread = bind(self.job, self.host, tid);
-        if let Some(thread) = &self.thread
-            && thread.deputy.waiting().set() != 0
-        {
-            // A child, which has its parent's signalfds.
-            self.job
-                .signal_watch
-                .watch(thread, &mut thread.own_mailbox());
-        }
         Ok(())
     }
 
