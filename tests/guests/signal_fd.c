@@ -157,16 +157,22 @@ static void in_a_loop(void)
     EQUAL(readable(fd, 0), 1);
     OKAY(read(fd, &info, sizeof info));
     /* A child's signals are its own, and it has the descriptor. */
+    int told[2];
+    OKAY(pipe(told));
     pid_t child = CHILD({
         EQUAL(readable(fd, 0), 0);
         OKAY(kill(getpid(), SIGHUP));
         OKAY(read(fd, &info, sizeof info));
         EQUAL(info.ssi_pid, getpid());
         sigset_t one = set_of(SIGTERM, 0);
+        EQUAL(write(told[1], "", 1), 1);
         OKAY(sigprocmask(SIG_UNBLOCK, &one, NULL));
         for (;;)
             pause();
     });
+    /* A guest also sleeps while home makes a call for it. */
+    OKAY(close(told[1]));
+    EQUAL(read(told[0], &info, 1), 1);
     await_state(child, 'S');
     OKAY(kill(child, SIGTERM));
     DIES(child, SIGTERM);
