@@ -50,7 +50,7 @@ pub fn fit(
         for frame in std::iter::from_fn(|| context.leave_handler(pid, &lines)).take(NESTED_MAX) {
             let is_short = there
                 .iter()
-                .any(|of| frame.area.len() <= of.offset + of.bytes + MAGIC[1].len());
+                .any(|of| frame.area.len() - MAGIC[1].len() <= of.offset.saturating_add(of.bytes));
             let has_no_data = |new: &[u8]| {
                 word(new, HEADER).is_some_and(|used| used & !(LEGACY | 1 << PKRU) == 0)
             };
