@@ -17,6 +17,8 @@ use crate::hardware;
 use crate::hosts::{self, Network};
 use crate::programs::{CleanEnvironment, PATH, mosexec};
 
+/// In a node's directory, where the scripts of tests write files of their own, such as `log`.
+const DAEMON_LOG: &str = "mosd.log";
 /// Port of all nodes' daemons.
 const PORT: u16 = 7746;
 
@@ -511,7 +513,7 @@ impl Node {
         let log = std::fs::File::options()
             .append(true)
             .create(true)
-            .open(self.directory.join("log"))
+            .open(self.directory.join(DAEMON_LOG))
             .expect("a file of our own");
         let mut command = self.command("mosd");
         command
@@ -582,7 +584,7 @@ impl Node {
     /// Log of the node's daemon.
     #[must_use]
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.directory.join(DAEMON_LOG)).unwrap_or_default()
     }
 
     /// Directory of the node. A test may use names in it that the node does not: not `mosd.toml`,

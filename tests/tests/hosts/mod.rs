@@ -131,7 +131,7 @@ fn nodes_join_and_run_programs_over_their_links() {
     files.sort();
     assert_eq!(
         files,
-        ["cache", "lines", "log", "mosd.toml", "socket", "state"]
+        ["cache", "lines", "mosd.log", "mosd.toml", "socket", "state"]
     );
 }
 
