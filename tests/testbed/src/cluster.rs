@@ -588,7 +588,7 @@ impl Node {
     }
 
     /// Directory of the node. A test may use names in it that the node does not: not `mosd.toml`,
-    /// `state`, `socket`, `log`.
+    /// `state`, `socket`, `mosd.log`.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
