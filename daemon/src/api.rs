@@ -240,6 +240,7 @@ fn check(request: &Request, user: u32) -> anyhow::Result<()> {
         | Request::Place { .. }
         | Request::Cores { .. }
         | Request::Why { .. }
+        | Request::FindRuntime { .. }
         | Request::Recovered { .. }
         | Request::Ran { .. } => Ok(()),
         _ => bail!("user {user} may not do this: ask root"),
@@ -315,6 +316,13 @@ fn answer(daemon: &Arc<Daemon>, request: Request, user: u32) -> anyhow::Result<R
                 hosts.log_in();
             }
             Ok(Reply::Done)
+        }
+        Request::Unheard { node } => match &daemon.purpose {
+            Purpose::SshHome(hosts) => Ok(Reply::Unheard(hosts.unheard_for(&node))),
+            _ => bail!("node {node} has no tunnel"),
+        },
+        Request::FindRuntime { node, pid } => {
+            Ok(Reply::Found(peers::find_runtime(daemon, &node, pid)))
         }
         Request::Why { pid } => Ok(Reply::Why(
             balancer::explain(daemon, pid).filter(|_| balancer::owner(pid).is_some_and(may_see)),
@@ -489,6 +497,7 @@ pub(crate) fn status(daemon: &Daemon) -> anyhow::Result<Status> {
         lanes: daemon.config.listen.ip(),
         processor: daemon.config.processor.clone(),
         survive: daemon.config.survive,
+        host_timeout_s: daemon.config.host_timeout,
         spares_home: daemon.spares_home(),
         nodes,
     })

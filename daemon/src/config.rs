@@ -63,6 +63,9 @@ pub struct Config {
     pub processor: Option<String>,
     /// Whether jobs that start here run as with `mosexec --survive`.
     pub survive: bool,
+    /// Seconds for which they wait for a silent host, as with `mosexec --host-timeout`.
+    #[serde(deserialize_with = "host_timeout")]
+    pub host_timeout: Option<u64>,
     /// Nodes that only confined jobs may use; `*`: all.
     pub confine: Vec<String>,
     /// What confined jobs get. mosexec reads that itself.
@@ -133,6 +136,7 @@ impl Default for Config {
             memory: None,
             processor: None,
             survive: false,
+            host_timeout: None,
             confine: Vec::new(),
             ssh: Vec::new(),
             tool: Vec::new(),
@@ -285,6 +289,13 @@ fn memory<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> 
         .map_err(|_| D::Error::custom(format!("memory is {LIMIT_WORDS}: \"2G\"")))?;
     let limit = limit(&text).map_err(|error| D::Error::custom(format!("memory: {error:#}")))?;
     Ok(Some(limit))
+}
+
+fn host_timeout<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    let seconds = node::host_timeout::parse(&String::deserialize(value).unwrap_or_default());
+    seconds
+        .map(Some)
+        .map_err(|why| D::Error::custom(format!("host_timeout: {why}, in quotes")))
 }
 
 /// Number of the first line that sets `key`.

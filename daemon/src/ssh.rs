@@ -8,25 +8,23 @@
 mod bundle;
 mod command;
 mod connect;
+mod dialling;
 mod farewell;
 pub(crate) mod home;
 pub(crate) mod host;
+mod kept_programs;
 mod prompts;
 pub(crate) mod session;
 mod tunnel;
 mod window;
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::membership::identity::PublicKey;
 pub use command::assist;
-
-/// Silence after which home gives a host up.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// What the two daemons say to each other.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

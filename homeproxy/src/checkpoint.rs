@@ -132,7 +132,7 @@ impl Feature for Checkpoints {
     fn hear(&mut self, _: &mut Core, event: &Event) {
         match event {
             Event::ReservedSignal { pid, signal } => self.saver.save_on_signal(*pid, *signal),
-            Event::AskedToEnd => self.saver.ending.note_request(Instant::now()),
+            Event::AskedToEnd { .. } => self.saver.ending.note_request(Instant::now()),
             Event::UnknownInstruction { pid } => self.note_unknown_instruction(*pid),
             Event::Resumed {
                 deputy,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoints, Restarted, Saver};
 use crate::inbox::{Request, Returned};
 use crate::job::Job;
+use crate::outages::Interrupts;
 use crate::placement::{Placement, Shuffle};
 use crate::recovery::{Evacuations, Losses, Snapshots};
 use crate::shared_memory::{Attachers, Trials};
@@ -19,6 +20,7 @@ pub(crate) struct Features {
     checkpoints: Checkpoints,
     evacuations: Evacuations,
     losses: Losses,
+    interrupts: Interrupts,
     snapshots: Snapshots,
     shuffle: Shuffle,
 }
@@ -39,13 +41,14 @@ impl Features {
             checkpoints: Checkpoints::new(job, core, saver, restart),
             evacuations: Evacuations::new(&job.mapped.shared.coherence, &job.hosts),
             losses: Losses::new(job),
+            interrupts: Interrupts::new(&job.narrator),
             snapshots: Snapshots::new(job),
             shuffle: Shuffle::new(job),
         }
     }
 
     /// Every feature. The pattern has no `..`, so a new one cannot be left out.
-    fn all(&mut self) -> [&mut dyn Feature; 8] {
+    fn all(&mut self) -> [&mut dyn Feature; 9] {
         let Features {
             job: _,
             placement,
@@ -54,6 +57,7 @@ impl Features {
             checkpoints,
             evacuations,
             losses,
+            interrupts,
             snapshots,
             shuffle,
         } = self;
@@ -64,6 +68,7 @@ impl Features {
             checkpoints,
             evacuations,
             losses,
+            interrupts,
             snapshots,
             shuffle,
         ]
@@ -156,6 +161,12 @@ impl Features {
                 cores,
                 expected,
             } => self.placement.offered(&offers, terms, cores, expected),
+            Request::HostSilent {
+                host,
+                unheard,
+                stake,
+            } => self.interrupts.check(core, &host, unheard, stake),
+            Request::NodeBack { node } => self.placement.regain_node(node),
             Request::Tokens => self.placement.distribute_tokens(),
             Request::Prepared { node, executable } => self.placement.prepared(node, executable),
             Request::TemplatesSent { pool } => self.placement.templates_sent(pool),

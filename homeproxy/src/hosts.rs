@@ -8,7 +8,7 @@ pub(crate) mod logins;
 pub(crate) mod nodes;
 pub(crate) mod open_lanes;
 pub(crate) mod processor;
-pub(crate) mod silence;
+pub(crate) mod timeout;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -60,6 +60,14 @@ impl Hosts {
         let host = lock(&self.known).by_node.get(&node).cloned();
         let host = host.ok_or_else(|| Reason::NodeNotStarted(self.nodes.name(node)))?;
         host.check().map(|()| host)
+    }
+
+    /// Whether no other host has been started on the node of `host` since.
+    pub(crate) fn is_latest(&self, host: &Host) -> bool {
+        lock(&self.known)
+            .by_node
+            .get(&host.node)
+            .is_some_and(|latest| latest.number == host.number)
     }
 
     /// Returns why no node but home may be used.

@@ -85,6 +85,14 @@ pub(crate) enum Order {
 /// Requests of other threads to the features of the tracer.
 #[derive(Debug)]
 pub(crate) enum Request {
+    /// A host has been `unheard` for so long. This is repeated while it is silent.
+    HostSilent {
+        host: Arc<Host>,
+        unheard: std::time::Duration,
+        stake: protocol::contact::Stake,
+    },
+    /// The node of a lost host answers again.
+    NodeBack { node: u32 },
     /// What the nodes offer the job now.
     Offers {
         offers: Vec<Offer>,

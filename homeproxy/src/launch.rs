@@ -1,7 +1,6 @@
 //! Starting a host when it is first used: its supervisor is started, and its lanes are taken.
 
 pub(crate) mod accept;
-pub(crate) mod heartbeat;
 pub(crate) mod start;
 
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use node::api::job::HOME_NODE;
 use protocol::messages::processor::Interception;
 use protocol::messages::supervisor_setup::{ByDaemon, RuntimeSetup, Storage};
 use reasons::Reason;
+use sys::limits;
 use sys::thread::SMALL_STACK_BYTES;
 
 use crate::accounting::fact::Fact;
@@ -166,6 +166,12 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         resolves_paths: setup.path_cache,
         write_behind: setup.write_behind,
         survive: job.takes_snapshots_on(host),
+        timeout_s: setup.host_timeout_s,
+        hard_limits: (0..limits::KINDS)
+            .map(|kind| {
+                limits::get(std::process::id().cast_signed(), kind).map_or(0, |limit| limit.hard)
+            })
+            .collect(),
         post_copy: setup.post_copy,
         user: None,
         hosting: None,
@@ -176,7 +182,10 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         },
     };
     let mut runtime = match job.hosts.nodes {
-        Nodes::Named { .. } if !host.is_near() => start::by_daemon(job, host, told)?,
+        Nodes::Named { .. } if !host.is_near() => {
+            crate::outages::watch(job, host).context("watch it")?;
+            start::by_daemon(job, host, told)?
+        }
         _ => start::on_this_machine(job, host, &told)?,
     };
     let (accepting, of) = (Arc::clone(job), Arc::clone(host));
@@ -191,11 +200,6 @@ fn start(job: &Arc<Job>, host: &Arc<Host>) -> anyhow::Result<()> {
         })
         .context("accept its connections through the daemon")?;
     }
-    let watched = Arc::clone(host);
-    sys::thread::spawn("silence", SMALL_STACK_BYTES, move || {
-        watched.watch_silence()
-    })
-    .context("watch it")?;
     if !await_ready(host, &mut runtime) {
         anyhow::bail!("{}", runtime.give_up());
     }

@@ -32,6 +32,7 @@ mod job;
 mod launch;
 mod lock_order;
 mod migration;
+mod outages;
 mod parallelism;
 mod placement;
 mod process;

@@ -177,6 +177,11 @@ impl Placement {
         }
     }
 
+    /// Lets the job use a node again that it has lost. The slots and the balancer find it by themselves.
+    pub(crate) fn regain_node(&mut self, node: u32) {
+        self.node.regain(node);
+    }
+
     /// Sends processes at home to the node of the job, if that is another one.
     pub(crate) fn send_to_job_node(&self, core: &mut Core, pids: &[i32]) {
         for pid in pids.iter().filter(|_| !self.node.is_home()) {

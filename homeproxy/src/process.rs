@@ -4,6 +4,7 @@ pub(crate) mod captured;
 pub(crate) mod deputies;
 pub(crate) mod deputy;
 pub(crate) mod former_body;
+pub(crate) mod guest_clock;
 pub(crate) mod kin;
 pub(crate) mod parts;
 pub(crate) mod write_errors;

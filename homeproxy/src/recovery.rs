@@ -26,6 +26,7 @@ mod reruns;
 mod services;
 pub(crate) mod snapshot;
 mod stages;
+pub(crate) mod stake;
 mod subject;
 mod take_snapshots;
 
@@ -480,15 +481,15 @@ impl Recovery {
         }
     }
 
-    /// Takes what the effects of a program rest on, and the paths of its outputs. `None`: it does not start again, or has had no effect.
-    fn take_first_run(&self) -> Option<(Inputs, Vec<PathBuf>)> {
-        let mut state = lock(&self.state);
-        let journal = state.journal.as_mut()?;
+    /// Returns what the effects of a program rest on, and the paths of its outputs. `None`: it does not start again, or has had no effect.
+    fn first_run(&self) -> Option<(Inputs, Vec<PathBuf>)> {
+        let state = lock(&self.state);
+        let journal = state.journal.as_ref()?;
         let outputs = journal.outputs.paths();
         if outputs.is_empty() && journal.printed.as_ref()?.is_empty() {
             return None;
         }
-        Some((journal.observed.as_mut()?.take_inputs(), outputs))
+        Some((journal.observed.as_ref()?.inputs(), outputs))
     }
 
     /// Keeps a signal that goes to the host, to deliver it again.

@@ -112,6 +112,10 @@ pub(crate) struct Args {
     /// Keep snapshots at home, so that the job outlives a host
     #[arg(long, help_heading = SAFETY)]
     pub(crate) survive: bool,
+    /// Longest wait for a silent host whose guests would be lost, such as 90s, 2h or forever [default: 15m]
+    #[arg(long, value_name = "TIME", value_parser = node::host_timeout::parse)]
+    #[arg(help_heading = SAFETY, hide_short_help = true)]
+    host_timeout: Option<u64>,
     /// Write checkpoints of the whole job to FILE: from time to time, or at a signal
     #[arg(long, value_name = "FILE", requires = "checkpoint_when")]
     #[arg(help_heading = CHECKPOINTS, hide_short_help = true)]
@@ -348,6 +352,7 @@ impl Args {
             withheld,
             exceeds_home,
             survive: self.survive || status.survive,
+            host_timeout_s: self.host_timeout.or(status.host_timeout_s),
             spares_home: self.spare_home || status.spares_home && self.best(),
         })
     }
@@ -418,6 +423,7 @@ impl Args {
             withheld: self.withheld(None),
             exceeds_home: self.exceeds_home(None),
             survive: self.survive,
+            host_timeout_s: self.host_timeout,
             spares_home: self.spare_home,
         })
     }
@@ -441,6 +447,8 @@ pub(crate) struct Place {
     pub(crate) exceeds_home: bool,
     /// Whether the job keeps snapshots, by its options or the node's configuration.
     pub(crate) survive: bool,
+    /// Seconds for which it waits for a silent host, by the same.
+    pub(crate) host_timeout_s: Option<u64>,
     /// Whether only other nodes compute, by its options or because home is outside of its Slurm job.
     pub(crate) spares_home: bool,
 }

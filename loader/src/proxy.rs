@@ -59,6 +59,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         cluster,
         withheld,
         exceeds_home,
+        host_timeout_s,
         survive,
         spares_home,
     } = args.place(held.as_ref().map(|held| held.name.clone()))?;
@@ -120,6 +121,7 @@ pub(crate) fn start(args: &Args, keeps_ids: bool, held: Option<Held>) -> anyhow:
         keeps_ids,
         processor: args.level(withheld),
         exceeds_home,
+        host_timeout_s,
         checkpoint: checkpoint.map(|file| Checkpoints {
             file,
             every_s: args.checkpoint_every,

@@ -11,8 +11,8 @@ use crate::supervisor::Supervisor;
 
 /// Those of a shutdown and of a terminal, and those that batch systems send as a notice.
 fn ending() -> SigSet {
-    use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-    SigSet::from_iter([SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2])
+    use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU};
+    SigSet::from_iter([SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGXCPU])
 }
 
 /// Blocks these signals. Call this before there are threads, and before init: a body that is being made has its mask.

@@ -45,6 +45,7 @@ use syscalls::row::{Route, Row};
 
 use crate::call::{Syscall, Verdict};
 use crate::forwarding::worker::Worker;
+use crate::tracer::inbox::Decision;
 
 /// Decides what becomes of a call, while its thread waits.
 type Handler = fn(&mut Worker, Syscall) -> Verdict;
@@ -103,6 +104,16 @@ fn of(nr: u32) -> Option<Handler> {
 /// Has a call made by its handler, or where its row says.
 pub(crate) fn handle(worker: &mut Worker, call: Syscall) -> Verdict {
     let (thread, row) = (call.thread, call.row);
+    let supervisor = &worker.supervisor;
+    if let Some(limit) =
+        supervisor
+            .settings
+            .limits
+            .met_by_call(thread.outer, row.nr.into(), call.args)
+        && let Decision::Leaves = supervisor.inbox.migrate_home_for(&thread.process, limit)
+    {
+        return Verdict::Answer(sys::errno::ERESTARTNOINTR);
+    }
     let verdict = match (of(row.nr), row.route) {
         (Some(handler), _) => handler(worker, call),
         (None, Route::Here) => Verdict::Native,

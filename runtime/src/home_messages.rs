@@ -43,7 +43,6 @@ fn receive(supervisor: &Arc<Supervisor>, mut receiver: Receiver) {
                     .objects
                     .hear(object, news, files, home);
             }
-            Ok(ToHost::Heartbeat) => {}
             Ok(message) => supervisor.inbox.send(Order::Home(message)),
             Err(error) => {
                 tracing::debug!("control lane: {error}");

@@ -22,6 +22,7 @@
 //! | `procfs.rs` | home's questions for `/proc/PID` |
 //! | `cpus.rs` | the CPUs on which guests run |
 //! | `processor.rs` | the processor that guests see |
+//! | `host_limits.rs` | guests that near a resource limit of this node |
 //! | `nobody.rs` | giving up root |
 //! | `oom_kills.rs` | guests that the kernel kills for lack of memory |
 //! | `closing.rs` | the planned end: guests go home first |
@@ -42,6 +43,7 @@ mod guest_memory;
 mod handlers;
 mod home;
 mod home_messages;
+mod host_limits;
 mod lock_order;
 mod migration;
 mod nobody;
@@ -131,6 +133,10 @@ fn run() -> anyhow::Result<()> {
     let supervisor = Arc::new(supervisor);
     home_messages::start(&supervisor, receiver)?;
     closing::watch(&supervisor)?;
+    host_limits::watch(&supervisor)?;
+    if setup.hosting.is_some() {
+        signals::interrupts::report(&supervisor.threads, &supervisor.home)?;
+    }
     procfs::start(&supervisor)?;
     files::threads::start(&supervisor)?;
     let cache = supervisor.files.contents.cache.clone();

@@ -10,6 +10,7 @@ use protocol::fault_injection::point;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 
 use crate::call::trace;
+use crate::host_limits::HostLimits;
 
 pub(crate) struct Settings {
     /// Whether statistics are kept.
@@ -23,6 +24,7 @@ pub(crate) struct Settings {
     /// Home's vDSO, if it differs from this node's.
     pub(crate) vdso: Option<HomeVdso>,
     pub(crate) guard_pages: GuardPages,
+    pub(crate) limits: HostLimits,
     /// See [`sys::features::loses_answers`].
     pub(crate) loses_answers: bool,
     /// See [`sys::seccomp::traced`].
@@ -50,6 +52,7 @@ impl Settings {
             times_calls: setup.stats || trace::is_logged(),
             writes_behind: setup.write_behind && setup.read_ahead && !setup.survive,
             survive: setup.survive,
+            limits: HostLimits::of(setup),
             vdso: HomeVdso::new(&setup.vdso, files, is_other).context("copy home's vDSO")?,
             guard_pages: GuardPages {
                 at_home: setup.guard_pages,

@@ -9,6 +9,7 @@ mod due;
 mod held;
 mod incoming;
 mod inject;
+pub(crate) mod interrupts;
 mod order;
 pub(crate) mod pending;
 mod receivers;

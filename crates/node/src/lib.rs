@@ -27,6 +27,7 @@ pub mod at_once;
 pub mod cache;
 pub mod compilers;
 pub mod config_file;
+pub mod host_timeout;
 pub mod lacks;
 pub mod listen;
 pub mod progress;

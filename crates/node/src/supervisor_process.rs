@@ -102,6 +102,13 @@ pub fn of_node(node: &str) -> Vec<Runtime> {
     sys::proc_text::processes().filter_map(runtime).collect()
 }
 
+/// Whether process `pid` is a runtime that has not ended.
+pub fn is_runtime(pid: u32) -> bool {
+    let status = sys::proc_text::status(pid.cast_signed());
+    status_field(&status, "Name:") == Some("homenode-runtim")
+        && status_field(&status, "State:").is_some_and(|state| !state.starts_with('Z'))
+}
+
 /// Hands over what is logged line by line, until its end.
 pub fn each_line(log: impl Read, mut take: impl FnMut(&[u8])) {
     let mut log = BufReader::new(log);

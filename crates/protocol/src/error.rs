@@ -63,11 +63,20 @@ pub enum LaneError {
 impl LaneError {
     /// Whether nothing has answered, as opposed to an answer that says no.
     pub fn is_silence(&self) -> bool {
-        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        use io::ErrorKind::{
+            AddrNotAvailable, HostUnreachable, NetworkDown, NetworkUnreachable, PermissionDenied,
+            TimedOut,
+        };
         match self {
-            LaneError::Io { source, .. } => {
-                [TimedOut, HostUnreachable, NetworkUnreachable].contains(&source.kind())
-            }
+            LaneError::Io { source, .. } => [
+                TimedOut,
+                HostUnreachable,
+                NetworkUnreachable,
+                NetworkDown,
+                AddrNotAvailable,
+                PermissionDenied,
+            ]
+            .contains(&source.kind()),
             error => matches!(error, LaneError::Silent | LaneError::TimedOut),
         }
     }

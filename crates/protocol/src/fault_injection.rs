@@ -47,6 +47,9 @@ pub const POINTS: &[&str] = &[
     // The processors of a host can do more than home's: it answers the CPUID of its guests.
     "same-processor",
     //
+    // Home stays awake: the monotonic clock of its guests is ahead, as after a sleep.
+    "awake",
+    //
     // A host makes CPUID fault: it patches code instead.
     "cpuid-faulting",
     //

@@ -22,14 +22,16 @@
 //! | `transport/lane.rs`, `transport/sender.rs`, `transport/receiver.rs` | a lane and its two directions |
 //! | `transport/seal.rs`, `transport/compression.rs` | encryption and compression of frames |
 //! | `transport/connection.rs`, `transport/outgoing.rs` | going on over another TCP connection when one is lost |
-//! | `transport/keepalive.rs` | noticing that the other node, or a connection, is gone |
-//! | `transport/absence.rs` | noticing that this node has been away |
+//! | `transport/lasting.rs` | all such lanes to one node |
+//! | `transport/keepalive.rs` | noticing that a connection is lost |
+//! | `contact.rs` | how long a silent node is waited for |
 //! | `transport/datagram.rs` | sealed datagrams between nodes |
 //! | `messages/` | payloads, one file for each feature |
 //! | `fault_injection.rs`, `log.rs` | faults on demand for tests; the form of log lines |
 //!
-//! This crate knows no system call, interprets no payload and starts no thread.
+//! This crate knows no system call, and interprets no payload. It starts a thread only for a lane that has none.
 
+pub mod contact;
 mod error;
 pub mod fault_injection;
 pub mod log;
@@ -43,8 +45,8 @@ pub use transport::frame::{
     Frame, FrameHeader, Kind, MAGIC, PAYLOAD_BYTES_MAX, PAYLOAD_START, VERSION,
 };
 pub use transport::handshake::{HANDSHAKE_TIMEOUT, Handshake};
-pub use transport::keepalive::SILENCE_MAX;
 pub use transport::lane::{Closer, Lane};
+pub use transport::lasting::LastingLanes;
 pub use transport::receiver::Receiver;
 pub use transport::secret::Secret;
 pub use transport::sender::Sender;

@@ -1,6 +1,5 @@
 //! Authenticated, encrypted frames over TCP, and sealed datagrams.
 
-pub mod absence;
 pub mod compression;
 pub(crate) mod connection;
 pub mod datagram;
@@ -9,6 +8,7 @@ pub(crate) mod handshake;
 pub(crate) mod keepalive;
 pub mod key_bytes;
 pub(crate) mod lane;
+pub(crate) mod lasting;
 pub(crate) mod outgoing;
 pub(crate) mod receiver;
 pub(crate) mod seal;

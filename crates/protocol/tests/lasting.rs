@@ -3,13 +3,13 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
-use protocol::{Closer, Kind, Lane, LaneError, Receiver, Secret, Sender};
+use protocol::{Kind, Lane, LaneError, LastingLanes, Receiver, Secret, Sender};
 
 /// Size of each buffer for a connection.
 const ROOM_BYTES: usize = 100_000;
@@ -116,31 +116,24 @@ fn serve(secret: &Secret) -> (SocketAddr, mpsc::Receiver<(Sender, Receiver)>) {
     let (give, given) = mpsc::channel();
     let secret = secret.clone();
     thread::spawn(move || {
-        let open: Arc<Mutex<Vec<Closer>>> = Arc::default();
+        let open: Arc<LastingLanes> = Arc::default();
         for stream in listener.incoming() {
             let (open, secret, give) = (Arc::clone(&open), secret.clone(), give.clone());
             thread::spawn(move || {
                 // Fails if the connection was reset meanwhile.
                 let accepted = Lane::accept(narrow(stream.expect("a connection")), &secret);
-                let Ok(lane) = accepted.and_then(Lane::last) else {
+                let Ok(lane) = accepted.and_then(|lane| lane.last(&open)) else {
                     return;
                 };
-                let closer = lane.shutdown_handle().expect("a handle");
                 let (sender, mut receiver) = lane.split().expect("both halves");
                 let Ok(first) = receiver.recv() else {
                     return;
                 };
                 let (kind, request, payload) = (first.kind, first.request, first.payload.to_vec());
                 if kind != Kind::Resume {
-                    open.lock().expect("no panic").push(closer);
                     return give.send((sender, receiver)).expect("a test");
                 }
-                let meant = {
-                    let open = open.lock().expect("no panic");
-                    open.iter().find(|lane| lane.is_meant(&payload)).cloned()
-                };
-                let lane = meant.expect("a lane that was accepted");
-                let _ = lane.resume((sender, receiver), request, &payload);
+                let _ = open.resume((sender, receiver), request, &payload);
             });
         }
     });
@@ -154,9 +147,10 @@ fn connect(way: SocketAddr, secret: &Secret) -> Lane {
         let stream = TcpStream::connect(way).expect("a connection");
         Lane::over(narrow(stream), &secret)
     };
-    // The first attempt may be cut short.
-    let lane = (0..10).find_map(|_| again().ok()).expect("a lane");
-    lane.last_by(Arc::new(again), std::time::Duration::ZERO)
+    // An attempt may be cut short.
+    let again = move || (0..100).find_map(|_| again().ok()).ok_or(LaneError::Silent);
+    let lane = again().expect("a lane");
+    lane.last_by(Arc::new(again), &Arc::default())
         .expect("a lasting lane")
 }
 
@@ -331,5 +325,27 @@ fn a_lane_that_is_closed_stays_closed() {
             assert!(waits.join().expect("no panic").is_err());
         }
         drop(answers);
+    }
+}
+
+#[test]
+fn the_last_frame_and_the_end_of_a_dropped_lane_outlast_its_connection() {
+    let secret = Secret::random().expect("a secret");
+    let (server, accepted) = serve(&secret);
+    for by_client in [true, false] {
+        let (way, resets) = unreliable_way_to(server, [HANDSHAKE + EMPTY].into_iter());
+        let mut client = connect(way, &secret).split().expect("both halves");
+        client.0.send(Kind::Bind, 0).expect("a first frame");
+        let server = accepted.recv().expect("a lane");
+        let (mut leaving, mut staying) = if by_client {
+            (client, server)
+        } else {
+            (server, client)
+        };
+        send(&mut leaving.0, Kind::Call, 7).expect("a lane");
+        drop(leaving);
+        assert_eq!(staying.1.recv().expect("a frame").payload, content(7));
+        assert!(matches!(staying.1.recv(), Err(LaneError::Closed)));
+        assert_eq!(resets.load(Ordering::SeqCst), 1);
     }
 }

@@ -68,6 +68,9 @@ reasons! {
     // Hosts.
     NodeNotStarted(node: String) => Transient, OTHER, "node {node} has not been started";
     NodeStarting(node: String) => Transient, OTHER, "node {node} is starting";
+    NodeSilent(node: String) => Transient, "silent-host", "node {node} does not answer, and the job waits for it";
+    HostLimit(limit: String) => Lasting, "host-limit", "it was near its host's limit of {limit}";
+    ClockAhead(seconds: u64) => Lasting, "clock", "its monotonic clock is {seconds} s ahead, since home has slept, and it would have to pause for that long";
     NodeClosing(node: String) => Transient, "no-host", "node {node} sends its guests away";
     NodeUnable(node: String, why: String) => Transient, "no-host", "node {node} cannot take guests: {why}";
     NodeLost(node: String, why: String) => Transient, OTHER, "node {node} is lost ({why})";

@@ -1,12 +1,20 @@
 //! State of a TCP connection as the kernel knows it: `TCP_INFO`, tcp(7).
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, getsockopt, socket, sockopt,
+};
 
 /// Positions in `struct tcp_info`, in units of four bytes.
 const UNACKNOWLEDGED: usize = 6;
 const BACKLOG: usize = 7;
+const LAST_DATA_MS: usize = 13;
 const LAST_ACK_MS: usize = 14;
 const BYTES_ACKED: usize = 30;
 const BYTES_RECEIVED: usize = 32;
@@ -15,22 +23,52 @@ const MIN_RTT_US: usize = 37;
 const DELIVERY_RATE: usize = 40;
 /// State of a connection that has ended, in the first byte.
 const CLOSED: u8 = 7;
+const CLOSE_WAIT: u8 = 8;
 
 /// Reads the first `WORDS` words of `struct tcp_info`.
 fn info<const WORDS: usize>(socket: BorrowedFd<'_>) -> io::Result<[u32; WORDS]> {
     crate::socket::option(socket, libc::IPPROTO_TCP, libc::TCP_INFO)
 }
 
-/// For how long the other side has acknowledged nothing, while something that was sent to it is not
-/// acknowledged, or the kernel has given the connection up; `None`: everything is.
+/// Returns the time since data or an acknowledgement have arrived, also if the connection has been lost since.
 ///
 /// # Errors
 /// The kernel's: it is no TCP socket.
-pub fn unanswered_for(socket: BorrowedFd<'_>) -> io::Result<Option<Duration>> {
+pub fn unheard_for(socket: BorrowedFd<'_>) -> io::Result<Duration> {
     let info = info::<{ LAST_ACK_MS + 1 }>(socket)?;
-    let silence = Duration::from_millis(u64::from(info[LAST_ACK_MS]));
-    let is_over = info[0].to_ne_bytes()[0] == CLOSED;
-    Ok((is_over || info[UNACKNOWLEDGED] > 0).then_some(silence))
+    Ok(Duration::from_millis(
+        info[LAST_ACK_MS].min(info[LAST_DATA_MS]).into(),
+    ))
+}
+
+/// Whether the other side has closed the connection in an orderly way, and this side has not.
+///
+/// # Errors
+/// The kernel's: it is no TCP socket.
+pub fn is_closed_by_peer(socket: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(info::<1>(socket)?[0].to_ne_bytes()[0] == CLOSE_WAIT)
+}
+
+/// Whether the machine at `address` itself refuses a connection, within a second. ECONNREFUSED does not tell: a firewall on the way
+/// causes it too, but by an ICMP message, which stays in the socket's error queue.
+pub fn is_refused_by(address: SocketAddr) -> bool {
+    let family = if address.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    socket(family, SockType::Stream, flags, None).is_ok_and(|own| {
+        let mut polled = [PollFd::new(own.as_fd(), PollFlags::POLLOUT)];
+        connect(own.as_raw_fd(), &SockaddrStorage::from(address))
+            == Err(nix::errno::Errno::EINPROGRESS)
+            && poll(&mut polled, 1000_u16) == Ok(1)
+            && getsockopt(&own, sockopt::SocketError) == Ok(libc::ECONNREFUSED)
+            && poll(&mut polled, 0_u16).is_ok()
+            && polled[0]
+                .revents()
+                .is_some_and(|events| !events.contains(PollFlags::POLLERR))
+    })
 }
 
 /// Returns the shortest round-trip time of the last minutes, which includes neither queues nor delayed
@@ -132,14 +170,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_that_answers_is_not_silent() -> io::Result<()> {
-        use std::io::Write;
+    fn an_end_is_told_from_a_connection_in_use() -> io::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let mut stream = TcpStream::connect(listener.local_addr()?)?;
-        stream.write_all(b"x")?;
-        // The loopback network acknowledges before the call returns.
-        assert_eq!(unanswered_for(stream.as_fd())?, None);
-        assert!(unanswered_for(std::fs::File::open("/dev/null")?.as_fd()).is_err());
+        let address = listener.local_addr()?;
+        let stream = TcpStream::connect(address)?;
+        assert!(!is_closed_by_peer(stream.as_fd())? && !is_refused_by(address));
+        drop((listener.accept()?, listener));
+        assert_eq!(stream.peek(&mut [0])?, 0);
+        assert!(is_closed_by_peer(stream.as_fd())? && is_refused_by(address));
+        assert!(unheard_for(stream.as_fd()).is_ok());
+        assert!(unheard_for(std::fs::File::open("/dev/null")?.as_fd()).is_err());
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use sys::thread::lock;
 
 use crate::membership::members::Member;
 use crate::network::wire::{self, Answer};
-use crate::{Daemon, Purpose, ssh};
+use crate::{Daemon, Purpose};
 
 /// A runtime, and the node whose job it serves.
 #[derive(Debug, Clone)]
@@ -24,8 +24,8 @@ pub(crate) struct Running {
     pub(crate) home: String,
 }
 
-/// Returns what a runtime has to know of this daemon and of `home`.
-pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
+/// Returns what a runtime has to know of this daemon and of `home`, whose user may have set a timeout for hosts.
+pub(crate) fn hosting(daemon: &Daemon, home: &Member, timeout_s: Option<u64>) -> Hosting {
     Hosting {
         node: daemon.me.to_string(),
         socket: daemon.config.socket.clone(),
@@ -35,8 +35,8 @@ pub(crate) fn hosting(daemon: &Daemon, home: &Member) -> Hosting {
             .present()
             .filter_map(|member| Some((member.name.clone(), member.address?)))
             .collect(),
-        keep_s: match daemon.purpose {
-            Purpose::SshHost(_) => ssh::host::keep_time(&daemon.config).as_secs(),
+        keep_s: match &daemon.purpose {
+            Purpose::SshHost(home) => home.keep_at_least(timeout_s.unwrap_or(0)),
             _ => 60 * u64::from(daemon.config.guests.keep_minutes),
         },
         tunnel: match &daemon.purpose {
@@ -128,6 +128,11 @@ fn launch(
         given.context("this machine has none of the CPUs in guests.cpus of its configuration")?;
     }
     sys::priority::lower(guests.nice).context("give guests the priority of guests.nice")?;
+    if let Purpose::SshHost(home) = &daemon.purpose {
+        home.programs
+            .restore()
+            .context("write the programs again, which were removed from its cache")?;
+    }
     let (child, log) = supervisor_process::start(&daemon.programs, setup)?;
     runtimes.push(Running {
         pid: child.id(),

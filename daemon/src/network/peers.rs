@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use node::api::server::{Serving, serve_each};
 use protocol::Lane;
+use protocol::contact;
 use protocol::messages::hello::Id;
 use protocol::messages::supervisor_setup::RuntimeSetup;
 use protocol::transport::key_bytes::to_hex;
@@ -75,6 +76,10 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
     match wire::recv(&mut receiver)? {
         Question::Who => wire::send(&mut sender, &Answer::Who(examine::who(daemon, from))),
         Question::Reach => wire::send(&mut sender, &examine::reach(daemon, member)),
+        Question::HasRuntime(pid) => wire::send(
+            &mut sender,
+            &Answer::HasRuntime(node::supervisor_process::is_runtime(pid)),
+        ),
         Question::Throughput => link_probes::answer(&mut sender, &mut receiver),
         Question::Cache { clear } => {
             ensure!(
@@ -110,7 +115,7 @@ fn answer(daemon: &Arc<Daemon>, lane: Lane, member: &Member, from: IpAddr) -> an
             clock_ms,
         } => {
             daemon.compare_clock(&member.name, clock_ms);
-            let hosting = runtimes::hosting(daemon, member);
+            let hosting = runtimes::hosting(daemon, member, setup.timeout_s);
             if setup.home.ip().is_unspecified() && hosting.tunnel.is_none() {
                 setup.home.set_ip(from);
             }
@@ -173,6 +178,20 @@ pub(crate) fn who(daemon: &Daemon, member: &Member) -> anyhow::Result<(Who, Dura
     }
 }
 
+/// Asks the node with this `name` whether its runtime `pid` still lives.
+pub(crate) fn find_runtime(daemon: &Daemon, name: &str, pid: u32) -> contact::Answer {
+    let Some(member) = lock(&daemon.members).by_name(name).cloned() else {
+        return contact::Answer::None;
+    };
+    match ask(daemon, &member, &Question::HasRuntime(pid)) {
+        Ok(Answer::HasRuntime(false)) => contact::Answer::Gone,
+        Err(error) if matches!(error.downcast_ref(), Some(Unreachable::Refused(address) | Unreachable::Here(address)) if sys::tcp::is_refused_by(*address)) => {
+            contact::Answer::Refusal
+        }
+        _ => contact::Answer::None,
+    }
+}
+
 /// The address of this node, if another daemon with the same key answers there: then this machine
 /// was copied from that one.
 pub(crate) fn original(daemon: &Daemon) -> Option<SocketAddr> {
@@ -201,7 +220,7 @@ pub(crate) fn start(
     let (answer, receiver) = asked.with_context(|| format!("ask node {name}"))?;
     match answer {
         Answer::Started => {
-            receiver.limit_silence()?;
+            receiver.watch()?;
             Ok(receiver)
         }
         Answer::Refused(why) => bail!("{why}"),

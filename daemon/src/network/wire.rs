@@ -65,6 +65,8 @@ pub(crate) enum Question {
         /// Empty it first.
         clear: bool,
     },
+    /// Does the runtime with this pid still live?
+    HasRuntime(u32),
 }
 
 /// Facts about a daemon.
@@ -111,6 +113,8 @@ pub(crate) enum Answer {
         /// Whether a datagram has come.
         udp: bool,
     },
+    /// To [`Question::HasRuntime`].
+    HasRuntime(bool),
 }
 
 /// Introduction of a new node.

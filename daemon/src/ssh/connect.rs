@@ -16,6 +16,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 
 use super::bundle::Bundle;
 use super::command::{self, Attempt, VARIABLE};
+use super::dialling::{self, TcpState};
 use super::farewell::Farewell;
 use super::prompts::{Prompts, is_prompting, terminal};
 use super::tunnel::Pipes;
@@ -45,6 +46,9 @@ pub(super) struct Ssh {
     /// When it has last made progress, or waited for the user.
     active: Mutex<Instant>,
     has_prompted: Cell<bool>,
+    pub(super) began: Instant,
+    /// The time that the host's shell has taken to answer, once it has.
+    pub(super) login_time: Cell<Option<Duration>>,
     /// Bytes of the programs that have arrived there.
     uploaded: Cell<Option<usize>>,
     prompts: Option<Prompts>,
@@ -107,6 +111,8 @@ impl Ssh {
             said: Arc::default(),
             active: Mutex::new(Instant::now()),
             has_prompted: false.into(),
+            began: Instant::now(),
+            login_time: Cell::default(),
             uploaded: Cell::default(),
             prompts,
             farewell: None,
@@ -166,12 +172,17 @@ impl Ssh {
         // If ssh has ended, the next line shows it.
         let _ = pipes.output.write_all(script.as_bytes()).await;
         let mut next = next_line(&mut pipes.input, key).await;
-        for _ in 0..=bundle.files.len() {
+        for _ in 0..=bundle.files.len() + 1 {
             let Some(line) = next.take() else {
                 break;
             };
             let elsewhere = "make it a link to a directory elsewhere, or set XDG_CACHE_HOME there";
             match line.split_once(' ').unwrap_or((&line, "")) {
+                ("hello", _) => {
+                    self.login_time.set(Some(self.began.elapsed()));
+                    *lock(&self.active) = Instant::now();
+                    next = next_line(&mut pipes.input, key).await;
+                }
                 ("ready", _) => return Ok(true),
                 ("gone", _) => return Ok(false),
                 ("send", name) => {
@@ -257,12 +268,26 @@ impl Ssh {
         self.is_denied() || self.has_said(&["Host key verification"])
     }
 
-    /// Whether this machine has no network.
-    pub(super) fn is_offline(&self) -> bool {
-        self.has_said(&[
+    /// Whether it has reached no machine, so that another attempt troubles nobody.
+    pub(super) fn has_reached_nobody(&self) -> bool {
+        let causes = [
             "Network is unreachable",
-            "Temporary failure in name resolution",
-        ])
+            "No route to host",
+            "Connection timed out",
+            "Could not resolve hostname",
+        ];
+        // The latter comes from a jump host.
+        self.has_said(&causes) && !self.has_said(&["open failed"])
+            || self.has_socket(TcpState::SynSent)
+    }
+
+    /// Whether it has failed because the host, its sshd or the way there is down.
+    pub(super) fn finds_host_down(&self) -> bool {
+        self.has_reached_nobody() || self.has_said(&["Connection refused", "connect failed"])
+    }
+
+    pub(super) fn has_socket(&self, state: TcpState) -> bool {
+        dialling::has_socket(self.child.id(), state)
     }
 
     fn has_said(&self, any: &[&str]) -> bool {

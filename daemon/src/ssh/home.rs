@@ -2,10 +2,11 @@
 
 mod last_login;
 mod link;
+mod login;
 mod waiting;
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use super::bundle::Bundle;
 use super::command::has_askpass;
 use super::listen_on_loopback;
 use super::prompts::terminal;
+use super::tunnel::Tunnel;
 use crate::balancing::own_load::OwnLoad;
 use crate::balancing::program_profiles;
 use crate::config::Config;
@@ -34,6 +36,10 @@ const LOGINS_MAX: usize = 8;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Longest wait for a host to end.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time after the job in which a silent host is tried, to tell it of the end.
+const FAREWELL_WITHIN: Duration = protocol::contact::TIMEOUT;
+/// Time between two logins to a host that is down. Firewalls shut out who connects six times in 30 s, as `ufw limit` does.
+const LOGIN_EVERY: Duration = Duration::from_secs(7);
 
 /// The hosts that the user has named.
 pub(crate) struct Hosts {
@@ -46,6 +52,7 @@ pub(crate) struct Hosts {
     began: Instant,
     /// When the job has said that it needs the deferred hosts.
     demanded: OnceLock<Instant>,
+    is_over: AtomicBool,
     /// Notified when the status of one changes.
     changed: (Mutex<()>, Condvar),
     /// Where their tunnels lead.
@@ -63,6 +70,10 @@ struct Host {
     /// Bytes of the programs that it has received.
     uploaded: Mutex<Option<usize>>,
     status: Mutex<Status>,
+    /// Whether its login looks as if it will succeed, although the last one has failed.
+    is_promising: AtomicBool,
+    /// The tunnel of its present link.
+    tunnel: Mutex<Option<Arc<Tunnel>>>,
     end: Notify,
 }
 
@@ -103,6 +114,8 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
                 needs_no_warning: false.into(),
                 uploaded: Mutex::default(),
                 status: Mutex::default(),
+                is_promising: true.into(),
+                tunnel: Mutex::default(),
                 end: Notify::new(),
             });
         }
@@ -118,6 +131,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         memory: own.memory,
         processor: own.processor,
         survive: own.survive,
+        host_timeout: own.host_timeout,
         confine: own.confine,
         balance: own.balance,
         ..Config::default()
@@ -146,10 +160,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
             host.last.as_ref(),
             has_terminal || has_askpass(),
         );
-        // One that has failed is tried at once, so that the next job knows whether it is back.
-        if awaited == Awaited::Unknown && !host.is_awaited && host.last_failure().is_none() {
-            host.status = Status::Deferred.into();
-        }
+        host.status = host.first_status(awaited).into();
     }
     all.sort_by_key(|host| {
         let has_failed = host.last_failure().is_some();
@@ -163,6 +174,7 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
         last_logins,
         began: Instant::now(),
         demanded: OnceLock::new(),
+        is_over: false.into(),
         changed: Default::default(),
         exit: exit.local_addr()?,
         bundle: OnceLock::new(),
@@ -184,19 +196,20 @@ pub(super) fn run(job: &SshJob) -> anyhow::Result<()> {
     let ends = end.clone();
     daemon.spawn("needed", move |daemon| {
         daemon.holders.await_none();
-        hosts_of(daemon).await_returns();
+        let hosts = hosts_of(daemon);
+        hosts.await_returns();
+        program_profiles::keep(daemon);
+        if !hosts.end(END_TIMEOUT) {
+            // The directory of the job must not stay busy. If it cannot be left, it does.
+            let _ = std::env::set_current_dir("/");
+            hosts.end(FAREWELL_WITHIN);
+        }
         // Fails if the daemon is ending already.
         let _ = ends.send(());
     })?;
     let served = local.serve(&daemon, end, &ended);
-    let hosts = hosts_of(&daemon);
-    hosts.all.iter().for_each(|host| host.end.notify_one());
     program_profiles::keep(&daemon);
-    hosts.wait(END_TIMEOUT, || {
-        hosts
-            .statuses()
-            .all(|status| matches!(status, Status::Down(_) | Status::Deferred))
-    });
+    hosts_of(&daemon).end(END_TIMEOUT);
     served
 }
 
@@ -213,6 +226,41 @@ impl Hosts {
         match host.map(|host| lock(&host.status).clone()) {
             Some(Status::Up(route)) => route,
             _ => Route::default(),
+        }
+    }
+
+    /// Returns the time since something has come from a host that is connected.
+    pub(crate) fn unheard_for(&self, name: &str) -> Duration {
+        let host = self.all.iter().find(|host| host.name == name);
+        host.and_then(|host| Some(lock(&host.tunnel).as_ref()?.silent_for()))
+            .unwrap_or_default()
+    }
+
+    /// Tells the hosts that the job is over. Returns whether all know it `within` this time.
+    fn end(&self, within: Duration) -> bool {
+        self.is_over.store(true, SeqCst);
+        self.all.iter().for_each(|host| host.end.notify_one());
+        self.wait(within, || {
+            self.all.iter().all(|host| lock(&host.tunnel).is_none())
+        })
+    }
+
+    /// Keeps a link to `host` until the job is over, with a new login whenever the host has been down.
+    fn serve(&self, daemon: &Daemon, host: &Host) {
+        loop {
+            let tunnel = Tunnel::new(self.exit);
+            *lock(&host.tunnel) = Some(Arc::clone(&tunnel));
+            let (served, is_down) = link::serve(daemon, self, host, tunnel);
+            *lock(&host.tunnel) = None;
+            self.set(
+                host,
+                Status::Down(
+                    served.map_or_else(|why| format!("{why:#}"), |()| "the job is over".to_owned()),
+                ),
+            );
+            if !is_down || self.wait(LOGIN_EVERY, || self.is_over.load(SeqCst)) {
+                return;
+            }
         }
     }
 
@@ -243,6 +291,9 @@ impl Hosts {
     /// Starts the thread of each host.
     fn connect(&self, daemon: &Arc<Daemon>) {
         for (index, host) in self.all.iter().enumerate() {
+            if matches!(*lock(&host.status), Status::Down(_)) {
+                continue;
+            }
             if host.is_deferred() {
                 self.demanded.wait();
                 self.set(host, Status::Connecting);
@@ -255,13 +306,7 @@ impl Hosts {
             };
             let started = daemon.spawn("ssh", move |daemon| {
                 let hosts = hosts_of(daemon);
-                let why = link::serve(daemon, hosts, &hosts.all[index]).err();
-                hosts.set(
-                    &hosts.all[index],
-                    Status::Down(
-                        why.map_or_else(|| "the job is over".to_owned(), |why| format!("{why:#}")),
-                    ),
-                );
+                hosts.serve(daemon, &hosts.all[index]);
             });
             if let Err(error) = started {
                 self.set(host, Status::Down(format!("{error:#}")));

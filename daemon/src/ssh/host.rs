@@ -2,13 +2,13 @@
 //!
 //! After a lost connection home starts another `mosd` here, which hands its standard streams to this one.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self, UnixListener, UnixStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -16,12 +16,14 @@ use cluster::load::MEASURE_EVERY;
 use cluster::load_gossip::Aged;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use protocol::contact::SHORT_WAIT;
 use protocol::messages::supervisor_setup;
 use sys::thread::lock;
 use tokio::sync::{Notify, mpsc};
 
+use super::kept_programs::{KeptPrograms, remove_unused_beside};
 use super::tunnel::{Heard, Pipes, Tunnel};
-use super::{Message, SILENCE_MAX, listen_on_loopback};
+use super::{Message, listen_on_loopback};
 use crate::balancing::own_load::OwnLoad;
 use crate::config::Config;
 use crate::membership::identity::PublicKey;
@@ -31,22 +33,26 @@ use crate::network::peers;
 use crate::state::State;
 use crate::{Daemon, Purpose, api, block_on};
 
-/// Shortest silence of home after which nothing is left here: longer than home tries to come back.
-const KEEP_MIN: Duration = SILENCE_MAX.saturating_add(Duration::from_secs(3));
 /// Longest wait for the streams of a later connection.
 const HANDED_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait for runtimes to end by themselves after their job.
 const RUNTIMES_END_WITHIN: Duration = Duration::from_secs(1);
-/// Time after which a bundle that no job has used is removed.
-const BUNDLE_AGE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The way to home.
 pub(crate) struct Home {
     tunnel: Arc<Tunnel>,
     entrance: SocketAddr,
+    /// Seconds for which the daemon and its guests wait for a home that is silent: it may be a laptop that sleeps.
+    keep_s: Arc<AtomicU64>,
+    pub(crate) programs: KeptPrograms,
 }
 
 impl Home {
+    /// Raises that time to what home waits, and returns it.
+    pub(crate) fn keep_at_least(&self, seconds: u64) -> u64 {
+        self.keep_s.fetch_max(seconds, SeqCst).max(seconds)
+    }
+
     pub(crate) fn tunnel(&self) -> supervisor_setup::Tunnel {
         supervisor_setup::Tunnel {
             entrance: self.entrance,
@@ -92,9 +98,16 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     let later =
         UnixListener::bind_addr(&address(home, number)?).context("listen for later connections")?;
     let tunnel = Tunnel::new(exit.local_addr()?);
+    let keep_s = Arc::new(AtomicU64::new(
+        SHORT_WAIT
+            .as_secs()
+            .max(60 * u64::from(config.guests.keep_minutes)),
+    ));
     let purpose = Purpose::SshHost(Home {
         tunnel: Arc::clone(&tunnel),
         entrance: entrance.local_addr()?,
+        keep_s: Arc::clone(&keep_s),
+        programs: KeptPrograms::open(&bundle).context("open the programs")?,
     });
     let daemon = Daemon::new(config, State::of_job(), (key, members), None, purpose)?;
     let client = std::env::var("SSH_CONNECTION").unwrap_or_default();
@@ -133,9 +146,14 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     })?;
     let is_over = block_on(async {
         tunnel.open(entrance, 1)?;
+        let stays_away = async {
+            while tunnel.silent_for().as_secs() < keep_s.load(SeqCst) {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
         tokio::select! {
             is_over = keep(&tunnel, streams, arrived) => is_over,
-            () = tunnel.silence(keep_time(&daemon.config)) => Ok(false),
+            () = stays_away => Ok(false),
             () = end.notified() => Ok(false),
         }
     });
@@ -147,9 +165,18 @@ pub(super) fn run(home: PublicKey, number: &str) -> anyhow::Result<()> {
     is_over.map(drop)
 }
 
-/// Returns how long the daemon and its guests wait for a home that is silent: it may be a laptop that sleeps.
-pub(crate) fn keep_time(config: &Config) -> Duration {
-    KEEP_MIN.max(Duration::from_mins(config.guests.keep_minutes.into()))
+/// Ends this daemon in an orderly way before a limit of CPU time kills it, and the tunnel of its guests with it.
+fn mind_cpu_limit() {
+    let limit = sys::limits::get(std::process::id().cast_signed(), sys::limits::RLIMIT_CPU);
+    let used = nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID
+        .now()
+        .map(Duration::from);
+    if let (Ok(limit), Ok(used)) = (limit, used)
+        && used >= Duration::from_secs(limit.hard) / 4 * 3
+    {
+        // A process may always signal itself.
+        let _ = nix::sys::signal::kill(nix::unistd::getpid(), Signal::SIGTERM);
+    }
 }
 
 /// Sends this node's load now, and once a second.
@@ -172,6 +199,7 @@ fn report_load(daemon: &Arc<Daemon>, tunnel: Arc<Tunnel>) -> anyhow::Result<()> 
             let load = own.measure();
             if count == MEASURED_EACH {
                 report(load);
+                mind_cpu_limit();
             }
         }
     })
@@ -253,30 +281,5 @@ fn end_runtimes(daemon: &Daemon) {
             return;
         }
         std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
-/// Marks this `bundle` as used, and removes others that have not been for long. A failure costs only room.
-fn remove_unused_beside(bundle: &std::path::Path) {
-    let _ = File::open(bundle)
-        .and_then(|directory| directory.set_modified(std::time::SystemTime::now()));
-    let is_bundle = |entry: &std::fs::DirEntry| {
-        let name = entry.file_name();
-        name.len() == 32 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
-    };
-    let is_old = |entry: &std::fs::DirEntry| {
-        let age = entry
-            .metadata()
-            .ok()
-            .and_then(|meta| meta.modified().ok()?.elapsed().ok());
-        age.is_some_and(|age| age > BUNDLE_AGE_MAX)
-    };
-    for entry in std::fs::read_dir(bundle.join(".."))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|entry| is_bundle(entry) && is_old(entry))
-    {
-        let _ = std::fs::remove_dir_all(entry.path());
     }
 }

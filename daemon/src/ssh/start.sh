@@ -7,6 +7,7 @@ say() { printf '\n%s %s\n' "$key" "$*"; }
 fail() { say "$@"; exit 1; }
 intact() { LD_LIBRARY_PATH=. ./mosd --ssh-job check "$digest" $names; }
 
+say hello
 machine=$(uname -sm)
 [ "$machine" = 'Linux x86_64' ] || fail machine "$machine"
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/homenode
@@ -16,7 +17,7 @@ cd "$cache/programs/$digest" || fail full "$cache"
 unset LD_PRELOAD
 names=
 for file in $files; do names="$names ${file%:*}"; done
-if [ "$part" = host ] && ! intact 2> /dev/null; then
+if ! intact 2> /dev/null; then
     # Other hosts may share this directory, and run the programs in it.
     own=new.$key.$number
     mkdir "$own" || fail full "$cache"
@@ -38,4 +39,6 @@ if [ "$part" = host ] && ! intact 2> /dev/null; then
     trap - EXIT
     rm -rf "$own"; kill $teller; wait $teller 2> /dev/null
 fi
+# glibc reserves 64 MiB of addresses for the allocations of each thread.
+[ "$(ulimit -v 2> /dev/null)" = unlimited ] || export MALLOC_ARENA_MAX=1
 LD_LIBRARY_PATH=. exec ./mosd --ssh-job "$part" "$key" "$number"

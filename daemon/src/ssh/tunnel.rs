@@ -24,6 +24,8 @@ use super::farewell::is_farewell;
 use super::session::{CHUNK_BYTES, CREDIT_BYTES, Frame, Packet, Session, StreamId};
 
 const PING_EVERY: Duration = Duration::from_secs(1);
+/// Silence in which a ping has been missed.
+pub(super) const DOUBT_AFTER: Duration = Duration::from_secs(2);
 /// Number of [nudges](Tunnel::nudges), at growing intervals of at least the timer's millisecond.
 const NUDGES: u32 = 5;
 /// Most streams at once, as many as a job has lanes to a host.
@@ -146,16 +148,29 @@ impl Tunnel {
         let (entrance, tunnel) = (TcpListener::from_std(entrance)?, Arc::clone(self));
         tokio::spawn(async move {
             for id in (first..StreamId::MAX).step_by(2) {
-                let accepted = entrance.accept().await;
-                match accepted.is_ok_and(|(stream, _)| tunnel.add_stream(id, async { Ok(stream) }))
-                {
-                    true => tunnel.send(Frame::Open(id)),
+                match entrance.accept().await {
+                    Ok((stream, _)) => _ = tokio::spawn(Arc::clone(&tunnel).forward(id, stream)),
                     // Out of descriptors, mostly: some may come free.
-                    false => tokio::time::sleep(Duration::from_millis(20)).await,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         });
         Ok(())
+    }
+
+    /// Forwards a new connection as soon as the other end is heard. Otherwise the attempts of a long outage would pile up.
+    async fn forward(self: Arc<Self>, id: StreamId, stream: TcpStream) {
+        let since = Instant::now();
+        while self.silent_for() > DOUBT_AFTER {
+            // Its client has given up by then, and so does not take the end for a refusal.
+            if since.elapsed() > 2 * protocol::HANDSHAKE_TIMEOUT {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        if self.add_stream(id, async { Ok(stream) }) {
+            self.send(Frame::Open(id));
+        }
     }
 
     /// Starts the task of a stream. Returns `false` if there are too many.

@@ -56,7 +56,7 @@ impl Narrator {
             && !setup.is_profiled()
             && !setup.shows_progress
             && !setup.names_obstacles()
-            && setup.cluster.as_ref().is_none_or(|of| of.daemon.is_none())
+            && setup.cluster.is_none()
         {
             return Narrator(None);
         }

@@ -186,6 +186,11 @@ fn describe(job: &Job, seen: &Seen, away: &HashMap<i32, Usage>, uptime: f64) -> 
 
 /// Returns why the process cannot migrate, or not everywhere, or could not at the last attempt.
 fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
+    if let Some(Err(silent @ Reason::NodeSilent(_))) =
+        seen.deputy.as_ref().map(|deputy| deputy.host.check())
+    {
+        return Some(silent);
+    }
     if let Some(bound) = &seen.bound {
         return Some(bound.clone());
     }
@@ -198,6 +203,7 @@ fn why(job: &Job, seen: &Seen, refused: Option<&Reason>) -> Option<Reason> {
             .refused
             .clone()
             .or(locked.then_some(Reason::Locked))
+            .or_else(|| seen.deputy.as_ref()?.clock.check().err())
             .or_else(|| refused.cloned());
     }
     if let Some(refusal) = job.hosts.refusal() {

@@ -78,7 +78,22 @@ pub(super) fn take(
     members: &Members,
     spool: &Spool,
 ) -> anyhow::Result<Vec<File>> {
-    let (clocks, origin) = (Clocks::now(), &sources.origin);
+    let lead = members
+        .stopped
+        .values()
+        .filter_map(|stopped| match stopped {
+            Stopped::Guest(guest) => Some(guest.threads.first()?.deputy.clock.pause()),
+            Stopped::AtHome(_) => None,
+        });
+    let lead_ns = lead.max().unwrap_or_default().as_nanos() as i64;
+    let (clocks, origin) = (
+        Clocks::now()
+            + Clocks {
+                monotonic_ns: lead_ns,
+                boottime_ns: 0,
+            },
+        &sources.origin,
+    );
     let order = in_order(members)?;
     let mut taking = Taking {
         sources,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use protocol::messages::batch;
 use protocol::{Kind, Sender};
@@ -11,9 +11,12 @@ use vfs::messages::Update;
 use vfs::server::Batch;
 
 use crate::files::message_count::MessageCount;
+use crate::hosts::timeout;
 
 /// Bytes that may wait for a host before its log is read any further.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
+/// Longest time until a host that has logged something opens the lane.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// What an update without content counts for.
 const UPDATE_BYTES: u64 = 512;
 
@@ -99,12 +102,11 @@ impl Outbox {
 
     /// Waits until entry `number` of the log has been applied. Returns `false` if it never will be.
     pub(crate) fn await_applied(&self, number: u64) -> bool {
+        let mut since = None;
         while number > 0 && !self.applied.wait(number) {
-            // A host that has logged something opens the lane within a moment.
-            if self.is_closed.load(SeqCst)
-                || lock(&self.queued).is_some()
-                    && !self.applied.wait_for(number, protocol::SILENCE_MAX)
-            {
+            let is_late =
+                timeout::left(*since.get_or_insert_with(Instant::now), OPEN_TIMEOUT).is_zero();
+            if self.is_closed.load(SeqCst) || is_late && lock(&self.queued).is_some() {
                 return self.applied.count() >= number;
             }
         }

@@ -83,13 +83,15 @@ fn reopen(pipe: &File) -> io::Result<File> {
 
 /// Makes a write from a host's log. Without a reader the data are lost, as they are natively when it ends before it has read them.
 pub(super) fn write(theirs: &File, mut data: &[u8]) -> io::Result<()> {
+    /// Longest wait for room that others have taken.
+    const ROOM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
     let since = Instant::now();
     let written = reopen(theirs).and_then(|mut pipe| {
         while !data.is_empty() {
             match pipe.write(data) {
                 Ok(bytes) => data = &data[bytes..],
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) if since.elapsed() > protocol::SILENCE_MAX => {
+                Err(_) if since.elapsed() > ROOM_TIMEOUT => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 Err(_) => make_room(&pipe),

@@ -24,7 +24,7 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use image::Image;
 use image::process_state::mapped_files::{self, Digests, FileIdentity, Mappable};
@@ -38,6 +38,7 @@ use sys::thread::lock;
 use crate::files::file_systems::is_local;
 use crate::files::memfds;
 use crate::files::writers::{self, Identity};
+use crate::hosts::timeout;
 use crate::inbox::{Inbox, Order};
 use crate::shared_files::{Mapper, SharedFiles, Wanted};
 
@@ -448,11 +449,13 @@ impl Mapped {
         if !waits(&mut kept) {
             return false;
         }
-        let mut rest = WAIT_MAX;
-        while waits(&mut kept) && interrupt.load(Ordering::SeqCst) != request && !rest.is_zero() {
+        let since = Instant::now();
+        while waits(&mut kept)
+            && interrupt.load(Ordering::SeqCst) != request
+            && !timeout::left(since, WAIT_MAX).is_zero()
+        {
             let woken = self.changed.wait_timeout(kept, TICK);
             kept = woken.unwrap_or_else(PoisonError::into_inner).0;
-            rest = rest.saturating_sub(TICK);
         }
         true
     }

@@ -19,6 +19,7 @@ use syscalls::row::Arg;
 use syscalls::wire::WireCall;
 
 use crate::files::memfds;
+use crate::hosts::timeout;
 use crate::inbox::Order;
 use crate::job::Job;
 use crate::process::deputy::{Deputy, DeputyThread};
@@ -111,7 +112,7 @@ fn obstacle(job: &Job, guest: &Deputy, since: Instant) -> Option<Reason> {
     }
     let leader = job.deputies.thread(guest.pid)?;
     match leader.is_stopped.load(SeqCst) {
-        _ if since.elapsed() < TIMEOUT => None,
+        _ if !timeout::left(since, TIMEOUT).is_zero() => None,
         true => Some(Reason::Stopped),
         false => Some(Reason::DoesNotStop),
     }

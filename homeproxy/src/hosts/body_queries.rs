@@ -53,10 +53,14 @@ impl Inspector {
 
     fn await_lane(&self) -> MutexGuard<'_, State> {
         let awaited = |state: &mut State| matches!(state, State::Awaited);
-        let waited = self
-            .changed
-            .wait_timeout_while(lock(&self.lane), OFFER_TIMEOUT, awaited);
-        waited.unwrap_or_else(std::sync::PoisonError::into_inner).0
+        let wait = |left| {
+            let (state, waited) = self
+                .changed
+                .wait_timeout_while(lock(&self.lane), left, awaited)
+                .ok()?;
+            (!waited.timed_out()).then_some(state)
+        };
+        super::timeout::within(OFFER_TIMEOUT, wait).unwrap_or_else(|| lock(&self.lane))
     }
 
     /// Asks `question`; `data` are the bytes to write, if any. Returns `None` if the host is lost,

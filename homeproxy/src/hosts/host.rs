@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -15,13 +15,12 @@ use nix::sys::socket::{Shutdown, shutdown};
 use node::api::job::HOME_NODE;
 use node::api::lanes::Taker;
 use node::listen;
+use protocol::Secret;
 use protocol::messages::control::ToHost;
 use protocol::messages::cpus::HostCpus;
 use protocol::messages::processor::HostProcessor;
 use protocol::messages::shared_objects::FromHome;
-use protocol::transport::absence;
 use protocol::transport::key_bytes::{random_bytes, to_hex};
-use protocol::{SILENCE_MAX, Secret};
 use reasons::Reason;
 use sys::processor::Component;
 use sys::thread::{Ranked, lock};
@@ -30,7 +29,6 @@ use super::body_queries::Inspector;
 use super::body_usage::Bodies;
 use super::nodes::Nodes;
 use super::open_lanes::Lanes;
-use super::silence::Sent;
 use crate::delegations::outbox::Outbox;
 use crate::files::message_count::MessageCount;
 use crate::lock_order::CONTROL;
@@ -64,10 +62,14 @@ pub(crate) struct Host {
     pub(crate) lanes: Lanes,
     /// Inodes of the pipes that have had a shortcut there. Beyond [`PIPES_MAX`] every pipe counts as one.
     buffered_pipes: Mutex<HashSet<u64>>,
-    /// Whether it is lost because its node was revoked.
-    pub(crate) is_revoked: AtomicBool,
-    /// Whether its silence is to be looked at.
-    pub(crate) sent: Sent,
+    /// The limit for which a guest has last left it.
+    limit: Mutex<Option<Reason>>,
+    /// Why home has given it up, if it has.
+    pub(crate) given_up: OnceLock<String>,
+    /// Whether it has not been heard for some seconds.
+    pub(crate) is_silent: AtomicBool,
+    /// Its guests that SIGINT would not end, by its last report.
+    pub(crate) outlive_interrupts: Mutex<Vec<i32>>,
     /// The lane on which home asks about bodies.
     pub(crate) inspector: Arc<Inspector>,
     /// CPU time and memory of its bodies.
@@ -92,6 +94,8 @@ pub(crate) struct Host {
 /// What a host can do.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Abilities {
+    /// Pid of its runtime on its node.
+    pub(crate) pid: u32,
     /// Whether pages may follow a process that migrates there.
     pub(crate) post_copy: bool,
     /// Whether its guests can share memory with guests of other hosts.
@@ -163,8 +167,10 @@ impl Host {
             tunnel: OnceLock::new(),
             lanes: Lanes::default(),
             buffered_pipes: Mutex::default(),
-            is_revoked: false.into(),
-            sent: Sent::default(),
+            limit: Mutex::default(),
+            given_up: OnceLock::new(),
+            is_silent: false.into(),
+            outlive_interrupts: Mutex::default(),
             inspector: Arc::default(),
             bodies: Arc::default(),
             objects: ObjectMessages::default(),
@@ -244,6 +250,9 @@ impl Host {
     pub(crate) fn check(&self) -> Result<(), Reason> {
         match &*lock(&self.state) {
             State::Starting => Err(Reason::NodeStarting(self.name.clone())),
+            State::Ready if self.is_silent.load(Ordering::SeqCst) => {
+                Err(Reason::NodeSilent(self.name.clone()))
+            }
             State::Ready => Ok(()),
             State::Closing => Err(Reason::NodeClosing(self.name.clone())),
             State::Lost(why) => Err(why.clone()),
@@ -280,9 +289,14 @@ impl Host {
         files.any(|meta| meta.file_type().is_fifo() && is_buffered(meta.ino()))
     }
 
+    /// Records that a guest has left for this `limit`. Returns whether the last one had another.
+    pub(crate) fn is_new_limit(&self, limit: &Reason) -> bool {
+        lock(&self.limit).replace(limit.clone()).as_ref() != Some(limit)
+    }
+
     /// Gives the host up, because its node is no member any more.
     pub(crate) fn revoke(&self) {
-        self.is_revoked.store(true, Ordering::SeqCst);
+        self.give_up("it was revoked");
         self.lose(Reason::NodeRevoked(self.name.clone()));
     }
 
@@ -308,47 +322,22 @@ impl Host {
         }
         drop(state);
         self.changed.notify_all();
-        *lock(&self.control) = None;
         // Close the lanes: if the node is gone, threads would wait on them for ever.
         self.lanes.close();
+        *lock(&self.control) = None;
         self.outbox.close();
         // Shut the listeners down: that ends the threads which accept lanes.
         let _ = shutdown(self.listener.as_raw_fd(), Shutdown::Both);
         if let Some(taker) = &self.taker {
             taker.close();
         }
-        self.sent.notify();
     }
 
-    /// Closes the lanes when the host has not acknowledged for too long what was sent: then it is lost.
-    /// Returns when it is.
-    pub(crate) fn watch_silence(&self) {
-        let unanswered_for = || self.unanswered_for();
-        if self.sent.await_silence(unanswered_for, || self.is_lost()) {
-            self.lanes.close();
-        }
-    }
-
-    /// Closes the lanes if the host has not acknowledged for `limit` what was sent, and this node is not to blame.
-    pub(crate) fn limit_silence(&self, limit: Duration) {
-        let silence = self.unanswered_for().filter(|silence| *silence >= limit);
-        let stream = lock(&self.control).as_ref().map(|control| control.stream());
-        if silence
-            .zip(stream)
-            .is_some_and(|(silence, stream)| !absence::excuses(&stream, silence))
-        {
-            self.sent.give_up();
-            self.lanes.close();
-        }
-    }
-
-    /// For how long it has not acknowledged what was sent to it; `None`: it has, is lost, or this node has been away.
-    pub(crate) fn unanswered_for(&self) -> Option<Duration> {
-        let control = lock(&self.control);
-        let stream = control.as_ref()?.stream();
-        let asked = sys::tcp::unanswered_for(stream.as_fd());
-        let silence = asked.ok().flatten();
-        silence.filter(|silence| *silence < SILENCE_MAX || !absence::excuses(&stream, *silence))
+    /// Closes its lanes, whereupon the reader of its messages reports the loss.
+    pub(crate) fn give_up(&self, why: &str) {
+        self.given_up.get_or_init(|| why.to_owned());
+        self.lanes.close();
+        self.outbox.close();
     }
 
     /// Sends a message about a shared object. The caller sees to the order of these.
@@ -360,16 +349,13 @@ impl Host {
     /// Sends a message, which follows all recalls so far. Failures are not reported: the reader of the control lane notices a lost
     /// host.
     pub(crate) fn tell(&self, message: &ToHost) {
-        if *message != ToHost::Heartbeat {
-            recorder::event!("tell node {} {message:?}", self.node);
-        }
+        recorder::event!("tell node {} {message:?}", self.node);
         if let Some(sender) = lock(&self.control).as_mut() {
             let result = protocol::messages::control::encode(message, sender.begin())
                 .and_then(|()| sender.send_packed(protocol::Kind::Control, self.outbox.recalled()));
             if let Err(error) = result {
                 tracing::debug!("tell node {} {message:?}: {error}", self.name);
             }
-            self.sent.notify();
         }
     }
 }

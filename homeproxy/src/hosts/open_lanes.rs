@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use protocol::{Closer, Kind, LaneError, Receiver, Sender};
+use protocol::{Closer, LastingLanes};
 use sys::thread::lock;
 
 /// Bytes that a lane must have sent since the last sample for its throughput to count: slow start is over then.
@@ -14,7 +15,11 @@ const SAMPLED_MAX: usize = 32;
 
 /// The open lanes of one host.
 #[derive(Default)]
-pub(crate) struct Lanes(Arc<Mutex<State>>);
+pub(crate) struct Lanes {
+    state: Arc<Mutex<State>>,
+    /// Those that outlive their connections, until both ends have closed them.
+    pub(crate) lasting: Arc<LastingLanes>,
+}
 
 #[derive(Default)]
 struct State {
@@ -23,6 +28,8 @@ struct State {
     sent: BTreeMap<u64, u64>,
     /// Number of lanes so far.
     count: u64,
+    /// Number of the control lane.
+    control: u64,
     /// Whether the host is lost.
     is_closed: bool,
 }
@@ -30,7 +37,7 @@ struct State {
 impl Lanes {
     /// Adds a lane, unless there are `max`, or the host is lost.
     pub(crate) fn open(&self, closer: Closer, max: usize) -> Option<Open> {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         if state.is_closed || state.open.len() >= max {
             return None;
         }
@@ -38,35 +45,32 @@ impl Lanes {
         let number = state.count;
         state.open.insert(number, closer);
         drop(state);
-        let lanes = Arc::clone(&self.0);
+        let lanes = Arc::clone(&self.state);
         Some(Open { lanes, number })
     }
 
-    /// Lets a lane go on whose connection was lost, over that of another one, `by`, on which its host
-    /// has asked for it.
-    ///
-    /// # Errors
-    /// It has ended, or the request is malformed.
-    pub(crate) fn resume(
-        &self,
-        mut by: (Sender, Receiver),
-        request: u64,
-        payload: &[u8],
-    ) -> Result<(), LaneError> {
-        let meant = {
-            let state = lock(&self.0);
-            let mut open = state.open.values();
-            open.find(|lane| lane.is_meant(payload)).cloned()
-        };
-        match meant {
-            Some(lane) => lane.resume(by, request, payload),
-            None => by.0.send(Kind::Error, request),
+    /// Returns for how long the host's kernel has not been heard on direct connections, if that is `long`. Only the control lane is
+    /// probed often, so the result is zero if that passes through a tunnel.
+    pub(crate) fn unheard_for(&self, long: Duration) -> Duration {
+        let state = lock(&self.state);
+        match state.open.get(&state.control).and_then(Closer::unheard_for) {
+            Some(time) if time >= long => state
+                .open
+                .values()
+                .filter_map(Closer::unheard_for)
+                .fold(time, Duration::min),
+            time => time.unwrap_or_default(),
         }
+    }
+
+    /// Whether a lane ends on this machine, as at a tunnel.
+    pub(crate) fn use_loopback(&self) -> bool {
+        lock(&self.state).open.values().any(Closer::is_loopback)
     }
 
     /// Returns the throughput to the host in bytes a second, if transfers have filled the link since the last call.
     pub(crate) fn sample_throughput(&self) -> Option<f64> {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let latest = state.open.iter().rev().take(SAMPLED_MAX);
         let carried = |lane: &Closer| sys::tcp::carried(lane.stream()?.as_fd()).ok();
         let now: Vec<_> = latest
@@ -85,9 +89,11 @@ impl Lanes {
 
     /// Closes all lanes, and refuses new ones.
     pub(crate) fn close(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.is_closed = true;
         state.open.values().for_each(Closer::close);
+        drop(state);
+        self.lasting.close();
     }
 }
 
@@ -95,6 +101,13 @@ impl Lanes {
 pub(crate) struct Open {
     lanes: Arc<Mutex<State>>,
     number: u64,
+}
+
+impl Open {
+    /// Marks this as the host's control lane.
+    pub(crate) fn mark_as_control(&self) {
+        lock(&self.lanes).control = self.number;
+    }
 }
 
 impl Drop for Open {

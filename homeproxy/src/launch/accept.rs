@@ -3,7 +3,6 @@
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use node::api::server::{Place, Serving, serve_each};
 use protocol::messages::control::{ToHome, decode};
@@ -13,7 +12,6 @@ use protocol::{Fixed, Kind, Lane, LaneError, Receiver, Sender};
 use reasons::Reason;
 use sys::thread::SMALL_STACK_BYTES;
 
-use super::heartbeat;
 use crate::accounting::fact::Fact;
 use crate::delegations::{log, replay};
 use crate::files::{parts, pipes};
@@ -79,7 +77,7 @@ fn admit(
     let accepted = Lane::accept(stream, &host.secret);
     let accepted = accepted.and_then(|lane| match lane.is_loopback() {
         true => Ok(lane),
-        false => lane.last(),
+        false => lane.last(&host.lanes.lasting),
     });
     let accepted = accepted.and_then(|lane| Ok((lane.shutdown_handle()?, lane.split()?)));
     let (closer, lane) = match accepted {
@@ -120,7 +118,11 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
         Ok(frame) if frame.kind == Kind::Resume => {
             let (request, payload) = (frame.request, frame.payload.to_vec());
             drop(open);
-            if let Err(error) = host.lanes.resume((sender, receiver), request, &payload) {
+            if let Err(error) = host
+                .lanes
+                .lasting
+                .resume((sender, receiver), request, &payload)
+            {
                 tracing::debug!("a lane does not go on: {error}");
             }
             return;
@@ -181,6 +183,7 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
     }) = first
     {
         let abilities = Abilities {
+            pid,
             post_copy,
             shares_pages,
             processor,
@@ -193,16 +196,14 @@ fn greet(job: &Arc<Job>, host: &Arc<Host>, lane: (Sender, Receiver), open: Open)
             );
         }
         tracing::debug!("runtime {pid} of node {node} is ready");
-        if job.takes_snapshots_on(host) {
-            heartbeat::start(job, host);
-        }
+        open.mark_as_control();
         listen(job, host, receiver);
     }
 }
 
 /// Handles the host's messages until it is lost.
 fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
-    if let Err(error) = receiver.limit_silence() {
+    if let Err(error) = receiver.watch() {
         tracing::warn!("node {}: {error}", host.name);
     }
     let pass_on = |message| {
@@ -217,8 +218,6 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                     .then_some(message)
                     .ok_or(LaneError::Refused("its log is incomplete"))
             }),
-            Err(_) if host.is_revoked.load(Ordering::SeqCst) => break "it was revoked".to_owned(),
-            Err(_) if host.sent.is_over() => break LaneError::Silent.to_string(),
             Err(error) => break error.to_string(),
         };
         match message {
@@ -235,6 +234,9 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
                 },
             ),
             Ok(ToHome::Ready { .. }) => {}
+            Ok(ToHome::OutliveInterrupts { pids }) => {
+                *sys::thread::lock(&host.outlive_interrupts) = pids
+            }
             Ok(ToHome::Object { object, news }) => job.mapped.shared.hear(host, object, &news),
             Ok(ToHome::Running { body }) => {
                 let (pid, is_here) = (body.pid, job.deputies.body_runs(host, body));
@@ -256,7 +258,10 @@ fn listen(job: &Job, host: &Arc<Host>, mut receiver: Receiver) {
             Err(error) => break error.to_string(),
         }
     };
-    let reason = Reason::NodeLost(host.name.clone(), reason);
+    let reason = Reason::NodeLost(
+        host.name.clone(),
+        host.given_up.get().cloned().unwrap_or(reason),
+    );
     host.lose(reason.clone());
     let host = Arc::clone(host);
     job.inbox.order(Order::HostLost { host, reason });

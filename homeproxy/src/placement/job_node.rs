@@ -1,7 +1,7 @@
 //! The node of a job: where its programs start unless slots decide. Under `--survive` another node takes the place of a lost one.
 //!
 //! The guests of that are recovered at home, and [sent on](super::send_back) from there. No node is chosen that the job has lost
-//! before: a program that brings down its hosts ends up at home.
+//! before, unless it has been away since: a program that brings down its hosts ends up at home.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -105,6 +105,22 @@ impl JobNode {
         };
         if let Err(error) = sys::thread::spawn("replace-node", SMALL_STACK_BYTES, find) {
             tracing::warn!("no thread to look for another node: {error}");
+        }
+    }
+
+    /// Begins to start a host on a lost `node` that is back, if that is still the job's.
+    pub(super) fn regain(&mut self, node: u32) {
+        self.lost.remove(&node);
+        let (launcher, inbox) = (self.launcher.clone(), Arc::clone(&self.inbox));
+        let start = move || {
+            launcher
+                .reach(node)
+                .map(|host| inbox.request(Request::Replacement { host }))
+        };
+        if node == self.number
+            && let Err(error) = sys::thread::spawn("regain-node", SMALL_STACK_BYTES, start)
+        {
+            tracing::warn!("no thread to start a host: {error}");
         }
     }
 

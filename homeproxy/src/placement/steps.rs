@@ -25,7 +25,8 @@ const HOME: NodeId = NodeId(HOME_NODE as u64);
 fn bound_to(program: &Program) -> Option<u32> {
     let deputy = program.deputy()?;
     // At home a guest would get its seccomp filters from the kernel, and could never leave again.
-    (!lock(&deputy.filters).is_empty()).then_some(deputy.host.node)
+    let has_filters = !lock(&deputy.filters).is_empty();
+    (has_filters || deputy.clock.check().is_err()).then_some(deputy.host.node)
 }
 
 impl Placement {
@@ -92,6 +93,7 @@ impl Placement {
             None => {
                 self.note_program(pid, drives);
                 Some(match deputy {
+                    Some(deputy) if deputy.clock.check().is_err() => Ok(Arc::clone(&deputy.host)),
                     _ if drives && core.has_started() => Err(Reason::Drives),
                     Some(deputy) => Ok(Arc::clone(&deputy.host)),
                     None => self.node.host(),

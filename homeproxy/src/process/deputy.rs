@@ -20,6 +20,7 @@ use super::parts::Parts;
 use super::write_errors::WriteErrors;
 use crate::hosts::host::Host;
 use crate::lock_order::{MAILBOX, PLACES};
+use crate::process::guest_clock::GuestClock;
 
 /// Lowest result of a call that has returned: -MAX_ERRNO. Marks such as [`GONE`] are lower.
 const LOWEST_RESULT: i64 = -4095;
@@ -97,6 +98,7 @@ pub(crate) struct Deputy {
     pub(crate) write_errors: Arc<WriteErrors>,
     /// What features keep for it.
     pub(crate) parts: Parts,
+    pub(crate) clock: GuestClock,
 }
 
 /// One thread of a deputy.
@@ -168,6 +170,7 @@ impl Deputy {
             refusal: Mutex::default(),
             write_errors: Arc::clone(write_errors),
             parts: Parts::default(),
+            clock: GuestClock::new(),
         }
     }
 

@@ -107,8 +107,8 @@ impl Observed {
     }
 
     /// Takes what a second run has to find unchanged.
-    pub(super) fn take_inputs(&mut self) -> Inputs {
-        Inputs(std::mem::take(&mut self.relied_on))
+    pub(super) fn inputs(&self) -> Inputs {
+        Inputs(self.relied_on.clone())
     }
 }
 

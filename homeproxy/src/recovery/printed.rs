@@ -18,6 +18,11 @@ impl Printed {
         self.0.iter().all(VecDeque::is_empty)
     }
 
+    /// Whether it has digits, as times and random values have.
+    pub(super) fn has_numbers(&self) -> bool {
+        self.0.iter().flatten().any(u8::is_ascii_digit)
+    }
+
     /// Appends a write of the first run. Returns whether it fits.
     pub(super) fn add(&mut self, fd: i32, data: &[u8]) -> bool {
         let stream = self

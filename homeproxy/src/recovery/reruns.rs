@@ -78,7 +78,7 @@ impl Reruns {
                 self.examined.insert(pid, first?);
             }
         } else if !self.examined.contains_key(&pid)
-            && let Some((inputs, outputs)) = deputy.recovery().take_first_run()
+            && let Some((inputs, outputs)) = deputy.recovery().first_run()
         {
             let errand =
                 Errand::start(&self.inbox, move || FirstRun::examine(pid, inputs, outputs));

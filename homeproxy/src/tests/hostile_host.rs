@@ -85,6 +85,7 @@ fn job_with(files_max: Option<u64>, lanes_max: usize) -> Served {
         keeps_ids: false,
         processor: None,
         exceeds_home: false,
+        host_timeout_s: None,
         checkpoint: None,
         read_ahead: true,
         path_cache: true,

@@ -84,6 +84,7 @@ impl Tracer {
                     .parts
                     .hand_over(Handover::Fork, Parts::default()),
                 lacks_body: true.into(),
+                clock: parent.deputy.clock.inherited(),
                 delegable: parent.deputy.delegable,
                 ..Deputy::new(
                     parent.deputy.body.child(child),

@@ -23,6 +23,7 @@ use super::migration::to_host::stays;
 use super::resume::Resume;
 use super::{Event, Program, Question, Result, Start, Tracer, home_options, options_at_home};
 use crate::accounting::fact::Fact;
+use crate::process::guest_clock::GuestClock;
 use crate::process::parts::{Handover, Parts};
 use crate::user_message;
 
@@ -334,6 +335,7 @@ impl Tracer {
             first_body: caller.map_or(body.number, |caller| caller.deputy.first_body),
             image: Mutex::new(Some(Arc::clone(&start))),
             delegable,
+            clock: caller.map_or_else(GuestClock::new, |caller| caller.deputy.clock.inherited()),
             calls: calls.into(),
 
             ..Deputy::new(

@@ -160,6 +160,8 @@ impl Core {
         sharers: Sharers,
         to: &Destination,
     ) -> Result<(), Reason> {
+        self.deputy(pid)
+            .map_or(Ok(()), |deputy| deputy.clock.check())?;
         self.0.start_move_with(pid, sharers, to)
     }
 

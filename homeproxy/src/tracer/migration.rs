@@ -3,6 +3,7 @@
 pub(super) mod bound;
 mod groups;
 mod onward;
+mod pause;
 mod postcopy_in;
 mod precopy_in;
 mod precopy_out;

@@ -122,7 +122,10 @@ pub(crate) enum Event {
         signal: i32,
     },
     /// A process is about to receive a [request to end](crate::signals::REQUESTS_TO_END) from outside the job.
-    AskedToEnd,
+    AskedToEnd {
+        pid: i32,
+        signal: i32,
+    },
     /// A host is about to end, and takes no more guests.
     HostClosing {
         host: Arc<Host>,

@@ -13,6 +13,7 @@ use sys::ptrace;
 use sys::thread::lock;
 
 use super::{Result, Step, Tracer};
+use crate::hosts::timeout;
 use crate::process::deputy::DeputyThread;
 use crate::process::kin;
 use crate::tracer::tracee::Tracee;
@@ -22,6 +23,8 @@ use crate::user_message;
 const EVENT_MAX: Duration = Duration::from_millis(100);
 /// Time after which a host makes no body any more for the child of a process that was killed.
 const BODY_MAX: Duration = Duration::from_secs(2);
+/// The same if the process has exited. Its child is most likely alive then, and has a slow lane.
+const SLOW_BODY_MAX: Duration = Duration::from_secs(15);
 /// Flag of memory whose missing pages are still arriving.
 const ARRIVES: &[u8; 2] = b"um";
 /// Part of the name of the windows of deputies.
@@ -31,13 +34,6 @@ impl Tracer {
     /// Looks after the children of thread `tid`, which has ended, that have no bodies yet. `thread`:
     /// its half of a deputy. `status`: its wait status.
     pub(super) fn leaves_children(&mut self, tid: i32, thread: Option<&DeputyThread>, status: i32) {
-        // The child of a parent that has exited is most likely alive, and its lane is slow.
-        let has_exited = libc::WIFEXITED(status);
-        let timeout = if has_exited {
-            protocol::SILENCE_MAX
-        } else {
-            BODY_MAX
-        };
         let own = self.tracees.iter().filter(|(_, t)| t.parent == Some(tid));
         let own = own.filter(|(_, tracee)| lacks_body(tracee));
         let own: Vec<i32> = own.map(|(child, _)| *child).collect();
@@ -46,22 +42,30 @@ impl Tracer {
         for child in own {
             if is_unknown {
                 end_orphan(child);
-                continue;
+            } else {
+                self.await_body(child, libc::WIFEXITED(status), Instant::now());
             }
-            let end = Step::of(child, move |tracer| {
+        }
+    }
+
+    /// Ends a `child` that gets no body. Its parent has ended at `since`.
+    fn await_body(&mut self, child: i32, has_exited: bool, since: Instant) {
+        let left = timeout::left(since, if has_exited { SLOW_BODY_MAX } else { BODY_MAX });
+        if !left.is_zero() {
+            let check = Step::of(child, move |tracer| {
                 if tracer.is_orphan(child) {
-                    if has_exited {
-                        let text = format!(
-                            "process {child} has ended: its host has not started it after its fork"
-                        );
-                        user_message::write(child, &text);
-                    }
-                    end_orphan(child);
+                    tracer.await_body(child, has_exited, since);
                 }
                 Ok(())
             });
-            self.agenda.surely_at(Instant::now() + timeout, end);
+            return self.agenda.surely_at(Instant::now() + left, check);
         }
+        if has_exited {
+            let text =
+                format!("process {child} has ended: its host has not started it after its fork");
+            user_message::write(child, &text);
+        }
+        end_orphan(child);
     }
 
     /// Returns whether process `pid` is a child without a body whose parent has ended.

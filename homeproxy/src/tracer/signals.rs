@@ -80,7 +80,10 @@ impl Tracer {
             return self.resume_after_stop(tid);
         }
         if REQUESTS_TO_END.contains(&signal) && self.is_signalled_from_outside(tid)? {
-            self.tell(Event::AskedToEnd);
+            self.tell(Event::AskedToEnd {
+                pid: self.process_of(tid),
+                signal,
+            });
         }
         let tracee = self.tracees.get_mut(&tid);
         let asked = tracee.is_some_and(|tracee| std::mem::take(&mut tracee.asks_cpu_time));

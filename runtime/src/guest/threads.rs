@@ -28,6 +28,14 @@ impl Threads {
         lock(&self.0).values().cloned().collect()
     }
 
+    /// Returns their processes, by pid.
+    pub(crate) fn processes(&self) -> Vec<Arc<super::Process>> {
+        let mut all = Vec::from_iter(self.all().iter().map(|thread| Arc::clone(&thread.process)));
+        all.sort_unstable_by_key(|process| process.pid);
+        all.dedup_by_key(|process| process.pid);
+        all
+    }
+
     pub(crate) fn count(&self) -> usize {
         lock(&self.0).len()
     }

@@ -1,6 +1,6 @@
 //! Lanes that are opened before they are needed. To open one takes three round trips.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use sys::thread::{lock, spawn};
 
@@ -10,12 +10,9 @@ use crate::background::STACK_BYTES;
 const READY_MIN: usize = 4;
 /// The number doubles up to this whenever the last one is taken.
 const READY_MAX: usize = 16;
-/// Most handshakes at once. Home refuses more than 64 of one address.
-const OPENING_MAX: usize = 48;
 
 pub(super) struct Ahead<T> {
     state: Mutex<State<T>>,
-    opened: Condvar,
 }
 
 struct State<T> {
@@ -23,8 +20,6 @@ struct State<T> {
     /// How many are to be ready, and how many threads are opening one for that.
     wanted: usize,
     coming: usize,
-    /// Handshakes under way, also for callers that wait.
-    opening: usize,
 }
 
 impl<T: Send + 'static> Ahead<T> {
@@ -33,11 +28,9 @@ impl<T: Send + 'static> Ahead<T> {
             ready: Vec::new(),
             wanted: READY_MIN,
             coming: 0,
-            opening: 0,
         };
         Arc::new(Ahead {
             state: state.into(),
-            opened: Condvar::new(),
         })
     }
 
@@ -54,7 +47,7 @@ impl<T: Send + 'static> Ahead<T> {
         for _ in state.ready.len() + state.coming..state.wanted {
             let (own, open) = (Arc::clone(self), open.clone());
             let started = spawn("lane-ahead", STACK_BYTES, move || {
-                let lane = own.in_turn(open);
+                let lane = open();
                 let mut state = lock(&own.state);
                 state.ready.extend(lane);
                 state.coming -= 1;
@@ -62,17 +55,6 @@ impl<T: Send + 'static> Ahead<T> {
             state.coming += usize::from(started.is_ok());
         }
         taken
-    }
-
-    /// Calls `open` as soon as there are few enough handshakes.
-    pub(super) fn in_turn<R>(&self, open: impl FnOnce() -> R) -> R {
-        let is_full = |state: &mut State<T>| state.opening >= OPENING_MAX;
-        let state = self.opened.wait_while(lock(&self.state), is_full);
-        state.unwrap_or_else(PoisonError::into_inner).opening += 1;
-        let opened = open();
-        lock(&self.state).opening -= 1;
-        self.opened.notify_one();
-        opened
     }
 }
 
@@ -100,23 +82,5 @@ mod tests {
             assert_eq!(count.load(SeqCst), READY_MIN + taken);
             assert!(ahead.take(open.clone()).is_some());
         }
-    }
-
-    #[test]
-    fn handshakes_wait_for_their_turn() {
-        let (ahead, now, most) = (Ahead::<()>::new(), AtomicUsize::new(0), AtomicUsize::new(0));
-        let open = || {
-            most.fetch_max(now.fetch_add(1, SeqCst) + 1, SeqCst);
-            while most.load(SeqCst) < OPENING_MAX {
-                std::thread::yield_now();
-            }
-            now.fetch_sub(1, SeqCst);
-        };
-        std::thread::scope(|scope| {
-            for _ in 0..2 * OPENING_MAX {
-                scope.spawn(|| ahead.in_turn(open));
-            }
-        });
-        assert_eq!(most.load(SeqCst), OPENING_MAX);
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct Arrival {
     pub(crate) links: Vec<CallLane>,
     /// Time of home's clocks that the process may have seen before it stopped there.
     pub(crate) seen: Clocks,
+    /// The clock offsets of the guest that has executed this program.
+    pub(crate) inherited_clocks: Option<Clocks>,
 }
 
 impl Arrival {
@@ -64,6 +66,7 @@ impl Arrival {
             files,
             links,
             seen: Clocks::default(),
+            inherited_clocks: None,
         })
     }
 

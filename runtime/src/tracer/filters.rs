@@ -23,6 +23,8 @@ pub(crate) struct Kind {
     pub(crate) has_high: bool,
     /// It may have paged objects.
     pub(crate) is_apart: bool,
+    /// This node limits its memory.
+    pub(crate) has_memory_limit: bool,
 }
 
 /// System call filters of bodies. Each is assembled when it is first needed.
@@ -57,7 +59,8 @@ fn rules(kind: Kind) -> Rules {
         false => filter::rules(),
     };
     for rule in all {
-        if !kind.holds_locks && is_locked(&rule) {
+        let grows = crate::host_limits::GROWING_CALLS.contains(&rule.nr.into());
+        if !kind.holds_locks && is_locked(&rule) || kind.has_memory_limit && grows {
             continue;
         }
         let conditions = rule
@@ -151,13 +154,15 @@ mod tests {
         let bits = (0..64).map(|bit| 1 << bit);
         let others = [102, 103, 1023, 0x5450, 0x5451, u64::MAX];
         let values: Vec<u64> = (0..4).chain(bits).chain(others).collect();
-        for bits in 0..16 {
-            let [counts, holds_locks, has_high, is_apart] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+        for bits in 0..32 {
+            let [counts, holds_locks, has_high, is_apart, has_memory_limit] =
+                [1, 2, 4, 8, 16].map(|bit| bits & bit != 0);
             let kind = Kind {
                 counts,
                 holds_locks,
                 has_high,
                 is_apart,
+                has_memory_limit,
             };
             let rules = rules(kind);
             let program = assemble(&rules).unwrap();

@@ -10,8 +10,7 @@ use image::process_state::memory_policy::Policy;
 use paging::precopy::Incoming;
 use paging::template::Memory;
 use protocol::messages::control::{BodyId, ToHost};
-use reasons::HomeCall;
-use reasons::Reason;
+use reasons::{HomeCall, Reason};
 use sys::ptrace::SignalInfo;
 use sys::ready::Bell;
 use sys::thread::lock;
@@ -173,8 +172,7 @@ impl Order {
                 | ToHost::Prepare { .. }
                 | ToHost::Files { .. }
                 | ToHost::Template { .. }
-                | ToHost::Object { .. }
-                | ToHost::Heartbeat,
+                | ToHost::Object { .. },
             ) => None,
         }
     }
@@ -245,10 +243,15 @@ impl Inbox {
 
     /// Asks for the migration home of a process whose `call` works only there, and waits for the decision.
     pub(crate) fn migrate_home(&self, process: &Process, call: HomeCall) -> Decision {
+        self.migrate_home_for(process, Reason::Called(call))
+    }
+
+    /// The same for any `reason`.
+    pub(crate) fn migrate_home_for(&self, process: &Process, reason: Reason) -> Decision {
         let (decided, decision) = mpsc::channel();
         self.send(Order::GoHome {
             body: process.body,
-            reason: Reason::Called(call),
+            reason,
             decided,
         });
         // The sender is dropped if the process ends meanwhile.

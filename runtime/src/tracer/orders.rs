@@ -173,7 +173,6 @@ impl Tracer {
             | ToHost::Template { .. }
             | ToHost::Prepare { .. }
             | ToHost::Object { .. }
-            | ToHost::Heartbeat
             | ToHost::Shutdown => {}
         }
     }

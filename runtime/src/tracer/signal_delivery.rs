@@ -26,6 +26,7 @@ use crate::guest::{HostTid, Process, Thread};
 use crate::migration::phase::Phase;
 use crate::signals::{self, Disposition, Sent};
 use crate::supervisor::Supervisor;
+use crate::tracer::to_home::requests::Waiter;
 
 /// How a thread was notified of a signal that is pending at home.
 #[derive(Debug, Clone, Copy)]
@@ -126,6 +127,13 @@ impl Tracer {
         let outer = thread.outer;
         let process = &thread.process;
         if signal == libc::SIGILL && self.divert_instruction(thread)? {
+            return Ok(());
+        }
+        if signal == libc::SIGSEGV
+            && let Some(limit) = self.supervisor.settings.limits.met_by_fault(outer)
+            && self.obstacle(process).is_none()
+        {
+            self.request_return(process, limit, Waiter::Fault(outer));
             return Ok(());
         }
         undo_early_interruption(thread)?;

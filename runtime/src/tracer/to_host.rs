@@ -8,7 +8,7 @@ use std::time::Duration;
 use image::capacity;
 use image::postcopy::fault_handler::Filler;
 use image::precopy::Areas;
-use image::process_state::clocks::Clocks;
+use image::process_state::clocks::{self, Clocks};
 use image::process_state::guard_pages;
 use image::process_state::memory_locks::Held;
 use image::process_state::shared_memory;
@@ -54,7 +54,7 @@ pub(crate) struct Made {
 
 impl Tracer {
     /// A program has arrived: its body is made now, or once the old body has ended.
-    pub(crate) fn arrive(&mut self, arrival: Box<Arrival>) {
+    pub(crate) fn arrive(&mut self, mut arrival: Box<Arrival>) {
         protocol::fault_injection::crash_point("fetched");
         let pid = arrival.image.pid;
         match self.process(pid) {
@@ -63,6 +63,7 @@ impl Tracer {
                 // The signals of a body that has migrated have left with its image.
                 if !old.migration.is_captured() {
                     self.take_back_signals(&old);
+                    arrival.inherited_clocks = Clocks::ahead_in(old.outer.raw()).ok();
                 }
                 self.arrivals.replace(old.outer, arrival);
                 old.outer.kill_if_alive();
@@ -113,7 +114,7 @@ impl Tracer {
             return Err("its previous copy on that node has not exited yet".to_owned());
         }
         let body = self
-            .set_clocks(departure)
+            .set_clocks(departure, None)
             .and_then(|()| precopy_target::prepare(&mut self.init, pid, areas))
             .map_err(|error| error.to_string())?;
         let received = match Incoming::by(body.pid) {
@@ -191,7 +192,7 @@ impl Tracer {
             return Err(fault);
         }
         if prepared.is_none() {
-            self.set_clocks(image.departure)?;
+            self.set_clocks(image.departure, arrival.inherited_clocks)?;
         }
         let locks = self.held_locks(image);
         let ground = Ground {
@@ -202,6 +203,7 @@ impl Tracer {
                     holds_locks: locks.future,
                     has_high: arrival.header.has_high_descriptors,
                     is_apart: arrival.is_apart,
+                    has_memory_limit: self.supervisor.settings.limits.limit_memory(),
                 })
                 .map_err(ImageError::Refused)?,
             is_traced: self.supervisor.settings.traces_calls,
@@ -227,17 +229,22 @@ impl Tracer {
         body::rebuild(&mut self.init, shipment, ground, prepared)
     }
 
-    /// Sets the clocks for the next body, of a process with this departure, to home's. The body of a
-    /// program that was started by a process here has that process's clocks, which may differ a little.
-    fn set_clocks(&mut self, departure: u64) -> Result<(), ImageError> {
-        if departure == 0 && !self.bodies.is_empty() {
-            return Ok(());
-        }
-        let ahead = self.supervisor.clocks.ahead(self.init.clocks());
-        let ahead = ahead.ok_or(ImageError::Refused(
+    /// Sets the clocks for the next body, of a process with this departure, to home's. A new program keeps the clocks that it has
+    /// `inherited` from a guest, or else those of the other guests, unless these have counted a sleep of home.
+    fn set_clocks(&mut self, departure: u64, inherited: Option<Clocks>) -> Result<(), ImageError> {
+        let current = self.init.clocks();
+        let of_home = self.supervisor.clocks.ahead(current);
+        let of_home = of_home.ok_or(ImageError::Refused(
             "home has not sent its clock offsets".into(),
         ))?;
-        self.init.set_clocks(ahead)
+        self.init.set_clocks(match inherited {
+            _ if departure != 0 => of_home,
+            Some(inherited) => inherited,
+            None if !self.bodies.is_empty() && of_home.behind(current) < clocks::DRIFT_MAX => {
+                current
+            }
+            None => of_home,
+        })
     }
 
     /// Which locks of the process of `image` are held here.

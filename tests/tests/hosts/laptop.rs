@@ -1,4 +1,4 @@
-//! A home that is away for longer than a host may be: its guests wait.
+//! A home or a member that is away for a while: the other one waits.
 
 use std::net::Ipv4Addr;
 
@@ -6,7 +6,7 @@ use testbed::cluster::{Cluster, Said};
 
 use super::{GOES_ON, KILLED, await_nothing_left, await_on, ends_right, pause, start, stop};
 
-/// Longer than the silence after which a host is lost.
+/// Longer than the silence after which programs start again.
 const AWAY_S: f64 = 20.0;
 
 #[test]
@@ -78,5 +78,28 @@ fn guests_end_when_their_home_is_back_without_them() {
         assert_eq!(Said::at_end_of(job).status, KILLED);
     }
     cluster.power_on(1);
+    await_nothing_left(&cluster, &[1, 2]);
+}
+
+#[test]
+fn a_firewall_that_rejects_proves_nothing_and_a_reboot_does() {
+    let Some(mut cluster) = Cluster::of_hosts(2, "") else {
+        return;
+    };
+    let [outlasts, ends] = [GOES_ON, super::COMPUTES]
+        .map(|script| super::start_exposed(cluster.node(1), "n2", script, &["a"]));
+    (1..=2).for_each(|host| {
+        cluster
+            .hosts()
+            .firewall(host, "ip protocol icmp accept; reject")
+    });
+    pause(AWAY_S);
+    (1..=2).for_each(|host| cluster.hosts().firewall(host, "accept"));
+    stop(cluster.node(1));
+    ends_right(outlasts);
+    cluster.power_off(2);
+    pause(AWAY_S / 2.0);
+    cluster.power_on(2);
+    super::ends_as_lost(ends, "n2");
     await_nothing_left(&cluster, &[1, 2]);
 }

@@ -33,8 +33,8 @@ const GOES_ON: &str =
     "i=0; while [ ! -e stop ]; do i=$((i + 1)); echo $i >>numbers.$0; sleep 0.05; done; echo ends";
 /// Makes no call.
 const COMPUTES: &str = "while :; do :; done";
-/// Hosts end the guests of a home that does not answer as soon as they can.
-const IMPATIENT: &str = "[guests]\nkeep_minutes = 0";
+/// Hosts and homes give each other up soon.
+const IMPATIENT: &str = "host_timeout = '15s'\n[guests]\nkeep_minutes = 0";
 /// Has a child that says nothing on the standard error.
 const QUIETLY: &str = "while :; do :; done 2>/dev/null & wait";
 /// Waits at home for what never comes.
@@ -267,7 +267,7 @@ fn a_host_that_is_cut_off_is_lost_and_ends_its_guests() {
 /// One job is told to move after its host has died, the other is not: both learn of it at the same time.
 #[test]
 fn what_is_sent_to_a_lost_host_delays_no_news() {
-    let Some(cluster) = Cluster::of_hosts(2, "") else {
+    let Some(cluster) = Cluster::of_hosts(2, IMPATIENT) else {
         return;
     };
     let home = cluster.node(1);
@@ -289,7 +289,7 @@ fn what_is_sent_to_a_lost_host_delays_no_news() {
 
 #[test]
 fn a_host_that_is_switched_off_takes_only_its_guests_along() {
-    let Some(mut cluster) = Cluster::of_hosts(3, "") else {
+    let Some(mut cluster) = Cluster::of_hosts(3, IMPATIENT) else {
         return;
     };
     let home = cluster.node(1);

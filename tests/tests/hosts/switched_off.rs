@@ -62,7 +62,7 @@ fn a_process_on_its_way_to_a_host_that_is_switched_off_continues_at_home() {
 /// There is no other copy of its memory.
 #[test]
 fn a_process_on_its_way_home_from_a_host_that_is_switched_off_ends_with_a_message() {
-    let Some(mut cluster) = Cluster::of_hosts(2, "") else {
+    let Some(mut cluster) = Cluster::of_hosts(2, super::IMPATIENT) else {
         return;
     };
     let jobs = [start(&cluster, &["--on", "n2", "--lock"])];
@@ -82,7 +82,11 @@ fn a_process_on_its_way_home_from_a_host_that_is_switched_off_ends_with_a_messag
         says.iter().any(|text| said.stderr.contains(text)),
         "{said:?}"
     );
-    assert_eq!(said.stderr.lines().count(), 1, "{said:?}");
+    assert!(
+        said.stderr.starts_with("mosexec: node n2 is silent"),
+        "{said:?}"
+    );
+    assert_eq!(said.stderr.lines().count(), 2, "{said:?}");
     // It had arrived, or had not.
     let _ = Said::at_end_of(moved);
     await_nothing_left(&cluster, &[1]);

@@ -28,7 +28,7 @@ try:
 except OSError: sys.stdout.buffer.write(seen)";
 
 #[track_caller]
-fn prints(script: &str, expected: &str) {
+pub(super) fn prints(script: &str, expected: &str) {
     with_list(script).inspect(|said| assert_eq!(said, expected));
 }
 

@@ -1,8 +1,11 @@
 //! `mosexec --ssh`, against a real sshd.
 #![allow(clippy::unwrap_used, reason = "a test ends at the first failure")]
 
+mod bad_link;
 mod configurations;
+mod housekeeping;
 mod lists;
+mod outages;
 mod site;
 
 use std::io::{BufRead, BufReader, Write};

@@ -41,22 +41,23 @@ impl Site {
         );
         fs::write(site.path("config"), config).unwrap();
         site.sh(1, "ssh-keygen -q -t ed25519 -N '' -f key && echo \"* $(cat key.pub)\" > known && mount --bind config /etc/ssh/ssh_config");
-        for number in 2..=last {
-            // Only the last one forwards, as a jump host.
-            let forwards = if number == last && others > 1 {
-                "yes"
-            } else {
-                "no"
-            };
-            site.sh(number, &format!(
+        (2..=last).for_each(|number| site.start_sshd(number, number == last && others > 1));
+        Some(site)
+    }
+
+    /// Starts the sshd of a host that has just booted. Only one that `forwards` can be a jump host.
+    pub(crate) fn start_sshd(&self, number: usize, forwards: bool) {
+        let (shown, forwards) = (
+            self.directory.path().display(),
+            if forwards { "yes" } else { "no" },
+        );
+        self.sh(number, &format!(
                 "mkdir /run/sshd /run/user && chown 1234 /run/user && \
                  printf '%s\\n' 'sshd:x:99:99::/run/sshd:/bin/false' 'user:{PASSWORD}:1234:1234::/run/user:/bin/bash' > /run/passwd && \
                  mount --bind /run/passwd /etc/passwd && \
                  /usr/sbin/sshd -f /dev/null -h {shown}/key -oAuthorizedKeysFile={shown}/key.pub -oStrictModes=no -oPidFile=none -E /run/sshd.log \
                  -oAllowTcpForwarding={forwards} -oAllowStreamLocalForwarding=no && until ss -Htln | grep -q :22; do sleep 0.01; done"
             ));
-        }
-        Some(site)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -91,6 +92,15 @@ impl Site {
     /// Returns the output of a script that succeeds.
     pub(crate) fn sh(&self, host: usize, script: &str) -> String {
         self.run(host, script).ok()
+    }
+
+    /// Waits until a file has `text` so many `times`.
+    pub(crate) fn await_text(&self, name: &str, text: &str, times: usize) {
+        let read = || fs::read_to_string(self.path(name)).unwrap_or_default();
+        wait_for(
+            || read().matches(text).count() >= times,
+            || format!("no {text:?} in {name}: {}", read()),
+        );
     }
 
     /// Waits until a guest of this name runs on a host.

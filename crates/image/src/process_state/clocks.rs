@@ -9,6 +9,9 @@ use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 use zerocopy::{FromBytes, IntoBytes};
 
+/// Most that the clocks of a guest gain on home's in a day. A greater lead is a time in which home has slept.
+pub const DRIFT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// CLOCK_MONOTONIC and CLOCK_BOOTTIME in nanoseconds: their values, or the difference between two
 /// nodes or namespaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, FromBytes, IntoBytes)]

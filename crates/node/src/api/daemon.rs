@@ -85,6 +85,18 @@ pub enum Request {
     },
     /// The job needs the ssh hosts whose [logins are deferred](Logins::are_deferred).
     LogIn,
+    /// For how long has nothing come through the tunnel of an ssh host?
+    Unheard {
+        /// Its name.
+        node: String,
+    },
+    /// Ask a node whether a runtime still lives there.
+    FindRuntime {
+        /// Its name.
+        node: String,
+        /// Pid of the runtime.
+        pid: u32,
+    },
     /// Asks why this process of a job of this node stays where it is, or where it would go.
     Why {
         /// The process.
@@ -210,6 +222,10 @@ pub enum Reply {
     Revoked(Revoked),
     /// To [`Request::Start`], if the node is reached through ssh: the round-trip time of that.
     Tunnel(Duration),
+    /// To [`Request::Unheard`].
+    Unheard(Duration),
+    /// To [`Request::FindRuntime`].
+    Found(protocol::contact::Answer),
     /// To [`Request::Hold`]: a line for each node that cannot be used.
     Held(Vec<String>),
     /// The request was carried out.
@@ -330,6 +346,9 @@ pub struct Status {
     /// Whether jobs of this node run as with `--survive`, by its configuration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub survive: bool,
+    /// Seconds for which they wait for a silent host, by its configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_timeout_s: Option<u64>,
     /// Whether they run as with `--spare-home`: this node is outside of the allocation of their Slurm job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spares_home: bool,

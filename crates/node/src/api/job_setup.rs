@@ -93,6 +93,9 @@ pub struct Setup {
     /// Whether guests get snapshots, from which they continue when their host is lost.
     #[serde(default)]
     pub survive: bool,
+    /// Seconds for which a silent host is waited for, if the user has set that.
+    #[serde(default)]
+    pub host_timeout_s: Option<u64>,
     /// What becomes of processes that share memory in every move; `None`: what the move asks for.
     #[serde(default)]
     pub sharers: Option<super::job::Sharers>,

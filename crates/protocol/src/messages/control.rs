@@ -170,8 +170,6 @@ pub enum ToHost {
         /// The message about it.
         news: FromHome,
     },
-    /// Nothing: the host's kernel acknowledges it.
-    Heartbeat,
 }
 
 /// Why home recalls a process.
@@ -400,6 +398,11 @@ pub enum ToHome {
         /// The child.
         pid: i32,
     },
+    /// Which guests SIGINT would not end. Home decides by that while this host is silent.
+    OutliveInterrupts {
+        /// All such processes.
+        pids: Vec<i32>,
+    },
 }
 
 impl ToHome {
@@ -428,7 +431,8 @@ impl ToHome {
             | ToHome::Object { .. }
             | ToHome::Undelivered { .. }
             | ToHome::Unborn { .. }
-            | ToHome::Closing => None,
+            | ToHome::Closing
+            | ToHome::OutliveInterrupts { .. } => None,
         }
     }
 

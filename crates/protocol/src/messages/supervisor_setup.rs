@@ -58,6 +58,12 @@ pub struct RuntimeSetup {
     /// Whether home takes snapshots: then guests tell each other nothing without it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub survive: bool,
+    /// Seconds for which home waits for a silent host, if its user has set that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub timeout_s: Option<u64>,
+    /// The job's hard resource limits, by the numbers of getrlimit(2).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hard_limits: Vec<u64>,
     /// Whether a process may continue before all of its memory has arrived.
     pub post_copy: bool,
     /// The user who has started the job, as home's daemon has found.

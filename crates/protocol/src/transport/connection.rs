@@ -8,12 +8,16 @@
 //!   client                                        server
 //!   a new lane; Resume: id, bytes received  ─────▶  finds the lane with this id
 //!                                           ◀─────  Resume: bytes received
+//!   Resume: it takes this connection        ─────▶
 //!   the former lane's bytes from there on   ◀────▶  likewise
 //! ```
 //!
 //! So each frame arrives once and in its place, and those who send and receive frames notice nothing
 //! but the time that it took. Each frame says how many bytes its sender has; those need not be kept.
 //! The request number of a Resume counts the client's attempts: the last one holds.
+//! Without its confirmation the server would take the end of an attempt that has timed out for the end of the lane.
+
+mod linger;
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -26,11 +30,11 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::error::LaneError;
-use crate::transport::absence;
 use crate::transport::frame::Kind;
 use crate::transport::handshake::HANDSHAKE_TIMEOUT;
-use crate::transport::keepalive::{self, REVIVAL_MAX};
+use crate::transport::keepalive;
 use crate::transport::lane::Lane;
+use crate::transport::lasting::LastingLanes;
 use crate::transport::outgoing::{Outgoing, WAIT_BYTES};
 use crate::transport::receiver::Receiver;
 use crate::transport::sender::Sender;
@@ -41,21 +45,20 @@ pub(crate) type Id = [u8; 32];
 
 /// Time between two attempts to connect again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// A node that refuses connections for so long has ended what listened there.
-const REFUSED_MAX: Duration = Duration::from_secs(1);
+/// Size of a record from which its sender checks that the other end still wants it.
+const BULK_BYTES: usize = 32 << 10;
 /// Most bytes that are taken over from former TCP connections while nobody reads them: several times
 /// what the kernel holds for one (`tcp_rmem`), so only an end that connects again on purpose has more.
 const CARRIED_BYTES_MAX: usize = 64 << 20;
 
-/// Connects a client again: opens another lane to the same server.
+/// Connects a client again: opens another lane to the same server, however long that takes. An error ends the lane.
 pub type Again = Arc<dyn Fn() -> Result<Lane, LaneError> + Send + Sync>;
 
 /// Part of an end in a lasting connection, when the TCP connection is lost.
-pub(crate) enum End {
-    /// This end waits until the other one has connected again.
-    Server,
-    /// This end connects again, and tries at least so long.
-    Client(Again, Duration),
+pub(crate) struct End {
+    /// How a client connects again. A server waits until it has.
+    pub(crate) again: Option<Again>,
+    pub(crate) lanes: Arc<LastingLanes>,
 }
 
 /// The stream of bytes, for both directions of a lane.
@@ -77,6 +80,7 @@ pub(crate) struct Connection {
     pub(crate) traffic: OnceLock<Arc<Traffic>>,
 }
 
+#[derive(Clone)]
 struct State {
     stream: Arc<TcpStream>,
     /// Number of the TCP connection.
@@ -84,10 +88,22 @@ struct State {
     /// Number of the last attempt to go on over another one.
     attempt: u64,
     phase: Phase,
-    /// Longest time until there is another one.
-    patience: Duration,
-    /// The other end's node counts as gone after [`keepalive::SILENCE_MAX`].
+    /// Whether the TCP connection ends on this machine, as at a tunnel.
+    is_loopback: bool,
+    /// Whether it is always probed eagerly, and whether it is for now.
     is_watched: bool,
+    is_eager: bool,
+    ending: Ending,
+}
+
+/// How far the end of a lasting connection has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    InUse,
+    /// It [lingers](linger). With the number of the TCP connection that has been shut down for sending, if one has.
+    Dropped(Option<u64>),
+    /// The other end needs to hear nothing more.
+    Agreed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -117,8 +133,8 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream, id: Id) -> Arc<Connection> {
-        let stream = Arc::new(stream);
+    pub(crate) fn new(stream: impl Into<Arc<TcpStream>>, id: Id) -> Arc<Connection> {
+        let stream = stream.into();
         Arc::new(Connection {
             id,
             end: OnceLock::new(),
@@ -127,7 +143,9 @@ impl Connection {
                 number: 0,
                 attempt: 0,
                 phase: Phase::Begins,
-                patience: REVIVAL_MAX,
+                is_loopback: is_loopback(&stream),
+                is_eager: false,
+                ending: Ending::InUse,
                 is_watched: false,
             }),
             changed: Condvar::new(),
@@ -141,7 +159,8 @@ impl Connection {
 
     /// Lets the connection last from now on. Both ends must do so, after the handshake: then each has
     /// all that the other one has sent.
-    pub(crate) fn last(&self, end: End) -> io::Result<()> {
+    pub(crate) fn last(self: &Arc<Self>, end: End) -> io::Result<()> {
+        end.lanes.add(self);
         lock(&self.outgoing).keep();
         // Set once: it would be the same end.
         let _ = self.end.set(end);
@@ -152,9 +171,25 @@ impl Connection {
         self.end.get().is_some()
     }
 
-    /// Whether this is the lasting connection with this id.
-    pub(crate) fn is(&self, id: &Id) -> bool {
-        self.lasts() && self.id == *id
+    /// Lets a connection end without a word, whose TCP connection is meant for another one.
+    pub(crate) fn stop_lasting(&self) {
+        let mut state = lock(&self.state);
+        (state.phase, state.ending) = (Phase::Closed, Ending::Agreed);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        lock(&self.state).phase == Phase::Closed
+    }
+
+    pub(crate) fn is_loopback(&self) -> bool {
+        lock(&self.state).is_loopback
+    }
+
+    /// As [`stream`](Self::stream), unless that is known to be lost or ending.
+    pub(crate) fn open_stream(&self) -> Option<(Arc<TcpStream>, u64)> {
+        let state = lock(&self.state);
+        (state.phase == Phase::Open && state.ending == Ending::InUse)
+            .then(|| (Arc::clone(&state.stream), state.number))
     }
 
     /// The TCP connection, and its number.
@@ -174,21 +209,30 @@ impl Connection {
     }
 
     fn keep_alive(&self, state: &State) -> io::Result<()> {
-        match (state.is_watched, self.end.get()) {
-            (true, None) => keepalive::limit(&state.stream, keepalive::SILENCE_MAX),
-            (true, _) => keepalive::limit(&state.stream, keepalive::CONNECTION_SILENCE_MAX),
-            (false, end) => keepalive::keep(&state.stream, matches!(end, Some(End::Client(..)))),
-        }
+        let probes = match self.end.get() {
+            // A tunnel leaves data unread for as long as an outage lasts.
+            _ if state.is_loopback => keepalive::IDLE,
+            None if state.is_watched => keepalive::LIMITED,
+            Some(_) if state.is_watched || state.is_eager => keepalive::EAGER,
+            Some(End { again: Some(_), .. }) => keepalive::REPLACEABLE,
+            _ => keepalive::IDLE,
+        };
+        probes.apply(&state.stream)
     }
 
-    /// Makes the connection fail once the other end's node has been silent for
-    /// [`keepalive::SILENCE_MAX`].
-    pub(crate) fn limit_silence(&self) -> io::Result<()> {
+    /// See [`Receiver::watch`].
+    pub(crate) fn watch(&self) -> io::Result<()> {
         let mut state = lock(&self.state);
-        absence::has_woken();
         state.is_watched = true;
-        state.patience = keepalive::SILENCE_MAX - keepalive::CONNECTION_SILENCE_MAX;
         self.keep_alive(&state)
+    }
+
+    pub(crate) fn probe_eagerly(&self, is_eager: bool) {
+        let mut state = lock(&self.state);
+        if std::mem::replace(&mut state.is_eager, is_eager) != is_eager {
+            // After an error a loss is only noticed later.
+            let _ = self.keep_alive(&state);
+        }
     }
 
     /// Ends the connection, both ways: whoever waits for it returns.
@@ -223,6 +267,16 @@ impl Connection {
     /// Sends a record, and leaves in its place room for the next one. Without `may_wait` a rest may
     /// be left: then the answer is `false`.
     pub(crate) fn send(&self, record: &mut Vec<u8>, may_wait: bool) -> io::Result<bool> {
+        // An end that lingers would discard a whole transfer.
+        if record.len() >= BULK_BYTES
+            && self.lasts()
+            && self
+                .open_stream()
+                .is_some_and(|(stream, _)| linger::is_dropped_by_peer(&stream))
+        {
+            lock(&self.state).ending = Ending::Agreed;
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         let mut outgoing = lock(&self.outgoing);
         outgoing.push(record, self.acknowledged.load(Ordering::Relaxed));
         self.flush(outgoing, record, may_wait)
@@ -276,84 +330,49 @@ impl Connection {
 
     /// Waits for the TCP connection after the one with this number, which has ended: `is_orderly`,
     /// because the other end has closed it. `None`: there is none.
-    fn next(&self, number: u64, is_orderly: bool) -> Option<(Arc<TcpStream>, u64)> {
-        let since = Instant::now();
+    pub(crate) fn next(&self, number: u64, is_orderly: bool) -> Option<(Arc<TcpStream>, u64)> {
         let mut state = lock(&self.state);
-        loop {
-            if state.number != number {
-                return Some((Arc::clone(&state.stream), state.number));
-            }
-            match (state.phase, self.end.get()) {
-                (Phase::Begins | Phase::Closed, _) | (_, None) => return None,
-                (Phase::Open, _) if is_orderly => return None,
-                (Phase::Open, Some(End::Server)) => state.phase = Phase::Broken,
-                (Phase::Open, Some(End::Client(again, patience))) => {
+        while state.number == number {
+            match (state.phase, &self.end.get()?.again) {
+                (Phase::Begins | Phase::Closed, _) => return None,
+                (Phase::Open, _) if is_orderly => {
+                    state.ending = Ending::Agreed;
+                    return None;
+                }
+                (Phase::Open, None) => state.phase = Phase::Broken,
+                (Phase::Open, Some(again)) => {
                     state.phase = Phase::Broken;
                     drop(state);
-                    let is_revived = self.revive(again, *patience);
+                    let revived = self.revive(again);
                     state = lock(&self.state);
-                    if !is_revived && state.number == number {
-                        state.phase = Phase::Closed;
+                    if let Err(error) = revived {
+                        tracing::debug!("a lane does not go on: {error}");
+                        (state.phase, state.ending) = (Phase::Closed, Ending::Agreed);
                         self.changed.notify_all();
                     }
                 }
-                (Phase::Broken, Some(end)) => {
-                    let is_server = matches!(end, End::Server);
-                    let left = state.patience.saturating_sub(since.elapsed());
-                    if is_server
-                        && left.is_zero()
-                        && !absence::excuses(&state.stream, since.elapsed())
-                    {
-                        state.phase = Phase::Closed;
-                        self.changed.notify_all();
-                        return None;
-                    }
-                    // The client's other thread ends its attempts by itself.
-                    let waited = self.changed.wait_timeout(state, left.max(RETRY_AFTER));
-                    state = waited.unwrap_or_else(PoisonError::into_inner).0;
+                (Phase::Broken, _) => {
+                    state = self
+                        .changed
+                        .wait(state)
+                        .unwrap_or_else(PoisonError::into_inner)
                 }
             }
         }
+        Some((Arc::clone(&state.stream), state.number))
     }
 
-    /// Connects again, as often as it takes. Returns whether that succeeded.
-    fn revive(&self, again: &Again, patience: Duration) -> bool {
-        let since = Instant::now();
-        let (mut refused_since, mut answered_since) = (None, since);
-        loop {
-            let error = match again().map(|lane| self.go_on_by(lane)) {
-                Ok(Ok(())) => return true,
+    /// Connects again, as often as it takes, unless this end is closed meanwhile.
+    fn revive(&self, again: &Again) -> Result<(), LaneError> {
+        while !self.is_closed() {
+            match self.go_on_by(again()?) {
                 // The answer of the other end is final.
-                Ok(Err(LaneError::Refused(why))) => {
-                    tracing::debug!("a lane does not go on: {why}");
-                    return false;
-                }
-                Ok(Err(error)) | Err(error) => error,
-            };
-            tracing::debug!("carry on a lane: {error}");
-            let is_refused = match &error {
-                // Also if the connection was lost in the handshake.
-                LaneError::Refused(_) | LaneError::Stranger | LaneError::Version { .. } => true,
-                LaneError::Io { source, .. } => source.kind() == io::ErrorKind::ConnectionRefused,
-                _ => false,
-            };
-            refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
-            let is_gone = refused_since.is_some_and(|since| since.elapsed() >= REFUSED_MAX);
-            if error.is_silence() {
-                answered_since = Instant::now();
+                over @ (Ok(()) | Err(LaneError::Refused(_))) => return over,
+                Err(error) => tracing::debug!("carry on a lane: {error}"),
             }
-            let state = lock(&self.state);
-            // Something answers, but not the other end.
-            let is_gone = is_gone || answered_since.elapsed() >= state.patience;
-            if is_gone
-                || since.elapsed() >= state.patience.max(patience)
-                || state.phase == Phase::Closed
-            {
-                return false;
-            }
-            drop(state);
             std::thread::sleep(RETRY_AFTER);
         }
+        Ok(())
     }
 
     /// The client's part in going on over the TCP connection of another lane.
@@ -375,6 +394,8 @@ impl Connection {
             _ => None,
         };
         let theirs = theirs.ok_or(LaneError::Refused("the peer has abandoned the connection"))?;
+        sender.begin();
+        sender.send(Kind::Resume, attempt)?;
         self.install(receiver.into_parts(), attempt, u64::from_le_bytes(theirs))
     }
 
@@ -382,7 +403,7 @@ impl Connection {
     /// attempt with this number; it has received `theirs` bytes.
     pub(crate) fn resume(
         &self,
-        (mut sender, receiver): (Sender, Receiver),
+        (mut sender, mut receiver): (Sender, Receiver),
         attempt: u64,
         theirs: u64,
     ) -> Result<(), LaneError> {
@@ -406,9 +427,8 @@ impl Connection {
         }
         sender.begin().extend_from_slice(&bytes.to_le_bytes());
         sender.send(Kind::Resume, attempt)?;
-        // The client sends nothing before it has the answer.
-        let (stream, _) = receiver.into_parts();
-        self.install((stream, Vec::new()), attempt, theirs)
+        receiver.recv()?;
+        self.install(receiver.into_parts(), attempt, theirs)
     }
 
     /// Ends this TCP connection, the last one. Returns how many bytes have come over it and those
@@ -453,6 +473,7 @@ impl Connection {
         let set = stream.set_read_timeout(timeout);
         state.stream = Arc::clone(&stream);
         state.number += 1;
+        state.is_loopback = is_loopback(&stream);
         state.phase = Phase::Open;
         set.and_then(|()| self.keep_alive(&state))
             .map_err(|source| LaneError::Io {
@@ -468,6 +489,7 @@ impl Connection {
         self.changed.notify_all();
         tracing::debug!("a lane continues on another connection");
         self.send_again(&stream, number);
+        self.shut_down_if_dropped();
         Ok(())
     }
 
@@ -528,7 +550,7 @@ impl Reader {
         loop {
             let read = self.read_once(into);
             let is_orderly = match &read {
-                Ok(0) => !has_hung_up(&self.stream),
+                Ok(0) => !has_hung_up(&self.stream) || self.connection.has_shut_down(self.number),
                 Ok(_) => return read,
                 Err(error) => match error.kind() {
                     io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock => return read,
@@ -564,6 +586,12 @@ impl Reader {
         }
         Ok(bytes)
     }
+}
+
+fn is_loopback(stream: &TcpStream) -> bool {
+    stream
+        .peer_addr()
+        .is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
 }
 
 /// Whether a connection whose end was read is dead, and not only closed by the other side: of an

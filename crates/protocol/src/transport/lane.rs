@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use crate::error::LaneError;
 use crate::transport::connection::{Again, Connection, End};
 use crate::transport::frame::{Frame, Kind};
 use crate::transport::handshake::{self, Established, HANDSHAKE_TIMEOUT, Handshake};
+use crate::transport::lasting::LastingLanes;
 use crate::transport::receiver::Receiver;
 use crate::transport::secret::Secret;
 use crate::transport::sender::Sender;
@@ -107,20 +109,26 @@ impl Lane {
 
     /// Lets a client's lane last: when its TCP connection is lost it goes
     /// on over that of another lane, which `again` opens to the same
-    /// server. It tries for a minute, or for `patience` if that is longer. The server has to let it [`last`](Self::last), too.
+    /// server. The server has to let it [`last`](Self::last), too.
     ///
     /// # Errors
     /// [`Io`](LaneError::Io): the kernel refuses an option.
-    pub fn last_by(self, again: Again, patience: Duration) -> Result<Lane, LaneError> {
-        self.lasting(End::Client(again, patience))
+    pub fn last_by(self, again: Again, lanes: &Arc<LastingLanes>) -> Result<Lane, LaneError> {
+        self.lasting(End {
+            again: Some(again),
+            lanes: Arc::clone(lanes),
+        })
     }
 
-    /// Lets a server's lane last: see [`last_by`](Self::last_by) and [`Closer::resume`].
+    /// Lets a server's lane last: see [`last_by`](Self::last_by) and [`LastingLanes::resume`].
     ///
     /// # Errors
     /// [`Io`](LaneError::Io): the kernel refuses an option.
-    pub fn last(self) -> Result<Lane, LaneError> {
-        self.lasting(End::Server)
+    pub fn last(self, lanes: &Arc<LastingLanes>) -> Result<Lane, LaneError> {
+        self.lasting(End {
+            again: None,
+            lanes: Arc::clone(lanes),
+        })
     }
 
     fn lasting(self, end: End) -> Result<Lane, LaneError> {
@@ -141,8 +149,7 @@ impl Lane {
 
     /// Whether its connection ends on this machine.
     pub fn is_loopback(&self) -> bool {
-        let peer = self.connection.stream().0.peer_addr();
-        peer.is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
+        self.connection.is_loopback()
     }
 
     /// See [`Sender::mind_tunnel`].
@@ -201,7 +208,7 @@ impl fmt::Debug for Lane {
     }
 }
 
-/// Ends a lane from another thread, or lets it go on.
+/// Ends a lane from another thread, or examines it.
 #[derive(Clone)]
 pub struct Closer(Weak<Connection>);
 
@@ -220,29 +227,20 @@ impl Closer {
         Some(self.0.upgrade()?.stream().0)
     }
 
-    /// Whether a [`Kind::Resume`] with this payload means this lane.
-    pub fn is_meant(&self, payload: &[u8]) -> bool {
-        let connection = self.0.upgrade();
-        let id = payload.first_chunk();
-        id.is_some_and(|id| connection.is_some_and(|connection| connection.is(id)))
+    /// Whether the lane is open, and its connection ends on this machine, as at a tunnel.
+    pub fn is_loopback(&self) -> bool {
+        self.0
+            .upgrade()
+            .is_some_and(|connection| connection.is_loopback() && !connection.is_closed())
     }
 
-    /// Lets the lane go on over the connection of another one, `by`, whose first frame was a
-    /// [`Kind::Resume`] that [means](Self::is_meant) it.
-    ///
-    /// # Errors
-    /// [`Closed`](LaneError::Closed): the lane has ended; [`Refused`](LaneError::Refused): the other
-    /// side asks for what is not kept.
-    pub fn resume(
-        &self,
-        by: (Sender, Receiver),
-        request: u64,
-        payload: &[u8],
-    ) -> Result<(), LaneError> {
-        let connection = self.0.upgrade().ok_or(LaneError::Closed)?;
-        let bytes = payload.last_chunk().filter(|_| payload.len() == 40);
-        let bytes = bytes.ok_or(LaneError::Refused("a malformed request to resume"))?;
-        connection.resume(by, request, u64::from_le_bytes(*bytes))
+    /// Returns the time since the kernel of the other node was last heard on this lane; `None`: the lane does not show that.
+    pub fn unheard_for(&self) -> Option<Duration> {
+        let connection = self
+            .0
+            .upgrade()
+            .filter(|connection| !connection.is_loopback())?;
+        sys::tcp::unheard_for(connection.stream().0.as_fd()).ok()
     }
 }
 
@@ -267,19 +265,26 @@ mod tests {
             })
         };
         let (client, server) = pair();
-        let server = server.last().unwrap();
-        let closer = server.shutdown_handle().unwrap();
+        let lanes = Arc::<LastingLanes>::default();
+        let server = server.last(&lanes).unwrap();
         let mut payload = client.connection.id.to_vec();
         payload.extend(u64::from(client.connection.received()).to_le_bytes());
         let go_on = |attempt| {
-            let (other, by) = pair();
-            (other, closer.resume(by.split().unwrap(), attempt, &payload))
+            let (mut other, by) = pair();
+            other.send(Kind::Resume, attempt).unwrap();
+            (other, lanes.resume(by.split().unwrap(), attempt, &payload))
         };
         let (_second, went_on) = go_on(2);
         went_on.unwrap();
         let (_first, late) = go_on(1);
         assert!(matches!(late, Err(LaneError::Closed)), "{late:?}");
         assert_eq!(server.connection.stream().1, 1);
+        // Nor does one that the client gives up before it has the answer.
+        let (_, by) = pair();
+        assert!(lanes.resume(by.split().unwrap(), 3, &payload).is_err());
+        let (_fourth, went_on) = go_on(4);
+        went_on.unwrap();
+        assert_eq!(server.connection.stream().1, 2);
     }
 
     #[test]

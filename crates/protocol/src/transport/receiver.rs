@@ -59,18 +59,17 @@ impl Receiver {
         }
     }
 
-    /// Makes the lane fail, with [`Silent`](LaneError::Silent), once the other side's node has been
-    /// silent for [`SILENCE_MAX`](crate::SILENCE_MAX). Only for lanes whose sides always receive:
-    /// data that lies unread for that time ends the lane too.
+    /// Has the other node probed often. A lasting lane then shows [whether that is heard](crate::Closer::unheard_for). Any other one fails
+    /// with [`Silent`](LaneError::Silent) after 15 s of silence. Only for lanes whose sides always receive: unread data count as silence.
     ///
     /// # Errors
     /// [`Io`](LaneError::Io): the kernel refuses.
-    pub fn limit_silence(&self) -> Result<(), LaneError> {
+    pub fn watch(&self) -> Result<(), LaneError> {
         self.reader
             .connection
-            .limit_silence()
+            .watch()
             .map_err(|source| LaneError::Io {
-                doing: "limiting silence",
+                doing: "watching the other node",
                 source,
             })
     }
@@ -190,6 +189,10 @@ impl Receiver {
     pub(crate) fn into_parts(self) -> (Arc<TcpStream>, Vec<u8>) {
         let rest = self.buffer[self.filled].to_vec();
         (Arc::clone(self.reader.stream()), rest)
+    }
+
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.reader.connection
     }
 
     /// An earlier receive failed.

@@ -2,8 +2,12 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+/// Pause after each refusal in a row. sshd and fail2ban shut an address out after about five within minutes.
+const PAUSES_S: [u64; 4] = [0, 60, 300, 900];
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct LastLogin {
@@ -11,6 +15,33 @@ pub(super) struct LastLogin {
     pub(super) cores: Result<u32, String>,
     /// ssh has asked the user something, or would have had to.
     pub(super) needs_user: bool,
+    /// The last login that has succeeded.
+    #[serde(default)]
+    pub(super) usual: Option<UsualLogin>,
+    /// When the host has refused the user since, in seconds since 1970. Only the latest times are kept.
+    #[serde(default)]
+    pub(super) refusals: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct UsualLogin {
+    pub(super) cores: u32,
+    /// Time until the host's shell has answered.
+    pub(super) time: Duration,
+}
+
+impl LastLogin {
+    /// Whether a job that can do without the host leaves it alone, at this time in seconds since 1970.
+    pub(super) fn is_pausing(&self, now: u64) -> bool {
+        let last = self.refusals.iter().zip(PAUSES_S).next_back();
+        last.is_some_and(|(at, pause)| (*at..at.saturating_add(pause)).contains(&now))
+    }
+
+    pub(super) fn add_refusal(&mut self, now: u64) {
+        self.refusals.push(now);
+        self.refusals
+            .drain(..self.refusals.len().saturating_sub(PAUSES_S.len()));
+    }
 }
 
 /// The directory with a file for each host; `None`: nothing is kept.
@@ -30,11 +61,25 @@ impl LastLogins {
     }
 
     pub(super) fn set(&self, host: &str, login: &LastLogin) {
-        if self.get(host).as_ref() != Some(login)
-            && let (Some(path), Ok(text)) = (self.path(host), serde_json::to_vec(login))
-        {
-            // A job that finds no whole file only waits for the host.
-            let _ = fs::write(path, text);
+        if let (Some(path), Ok(text)) = (self.path(host), serde_json::to_vec(login)) {
+            // Other jobs read it meanwhile. Without a file they only wait for the host.
+            let new = path.with_extension(std::process::id().to_string());
+            let _ = fs::write(&new, text)
+                .and_then(|()| fs::rename(&new, path))
+                .or_else(|_| fs::remove_file(&new));
         }
     }
+}
+
+#[test]
+fn a_job_each_second_makes_seven_refused_logins_in_an_hour() {
+    let mut last: LastLogin =
+        serde_json::from_str(r#"{"cores":{"Ok":2},"needs_user":false}"#).unwrap();
+    let logins = (0..3600).filter(|now| {
+        !last.is_pausing(*now) && {
+            last.add_refusal(*now);
+            true
+        }
+    });
+    assert_eq!(Vec::from_iter(logins), [0, 1, 61, 361, 1261, 2161, 3061]);
 }

@@ -3,52 +3,34 @@
 use std::cell::{Cell, OnceCell};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use cluster::load::NodeId;
 use cluster::wire::{self, Datagram};
 use node::api::job::shown;
-use protocol::transport::absence::RETURN_WITHIN;
+use protocol::contact::SILENT_AFTER;
 use sys::thread::lock;
-use tokio::io::AsyncBufReadExt;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::last_login::LastLogin;
-use super::{END_TIMEOUT, Host, Hosts, LOOK_EVERY, Route, Status};
-use crate::membership::identity::PublicKey;
-use crate::membership::members::Member;
+use super::login::Login;
+use super::{END_TIMEOUT, FAREWELL_WITHIN, Host, Hosts, Route, Status};
 use crate::membership::members::proof::Terms;
-use crate::ssh::bundle::Bundle;
-use crate::ssh::command::{Attempt, has_askpass, overrides};
+use crate::membership::members::{Member, Membership};
 use crate::ssh::connect::Ssh;
-use crate::ssh::prompts::terminal;
-use crate::ssh::tunnel::{Heard, Pipes, Tunnel};
-use crate::ssh::{Message, SILENCE_MAX, listen_on_loopback};
+use crate::ssh::tunnel::{DOUBT_AFTER, Heard, Pipes, Tunnel};
+use crate::ssh::{Message, listen_on_loopback};
 use crate::{Daemon, block_on};
 
-/// Longest time for a host to answer at first, and the same once another one has. Time at a prompt does not count.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-const ALSO_WITHIN: Duration = Duration::from_secs(8);
-/// Hosts are connected in turn. One that is idle for so long loses its turn.
-const TURN: Duration = Duration::from_secs(2);
-/// Silence after which another connection is tried beside the present one.
-const DOUBT: Duration = Duration::from_secs(4);
-/// The pauses between such attempts grow. Firewalls shut out who connects six times in 30 s, as `ufw limit` does.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(7);
-/// No login is faster. Until then the programs are not read, which leaves the cores to a job that has nothing to do.
-const LOGIN_TIME_MIN: Duration = Duration::from_millis(50);
-/// Times that a first connection is tried again which an sshd has dropped.
-const DROPS_MAX: u32 = 4;
+/// Longest time from the start of a host's daemon to its hello.
+const HELLO_WITHIN: Duration = Duration::from_secs(8);
 
 struct Link<'a> {
     daemon: &'a Daemon,
     hosts: &'a Hosts,
     host: &'a Host,
-    /// Options for each ssh.
-    overrides: Vec<&'static str>,
+    login: Login<'a>,
     tunnel: Arc<Tunnel>,
     /// Stands for the port of the host's daemon.
     entrance: SocketAddr,
@@ -58,168 +40,95 @@ struct Link<'a> {
     is_ending: Cell<bool>,
     /// Why home refuses a host whose daemon runs.
     refusal: OnceCell<anyhow::Error>,
-    /// The last attempt to connect again has found this machine without a network.
-    is_offline: Cell<bool>,
-    /// See [`LastLogin::needs_user`].
-    needs_user: Cell<bool>,
 }
 
-/// Returns when the job is over, or with the reason why the host cannot be used.
-pub(super) fn serve(daemon: &Daemon, hosts: &Hosts, host: &Host) -> anyhow::Result<()> {
-    let entrance = listen_on_loopback()?;
+/// Returns when the job is over, or with the reason why the host cannot be used; and whether a later login may find it up.
+pub(super) fn serve(
+    daemon: &Daemon,
+    hosts: &Hosts,
+    host: &Host,
+    tunnel: Arc<Tunnel>,
+) -> (anyhow::Result<()>, bool) {
+    let (entrance, listener) =
+        match listen_on_loopback().and_then(|listener| Ok((listener.local_addr()?, listener))) {
+            Ok(listening) => listening,
+            Err(error) => return (Err(error), false),
+        };
     let link = Link {
         daemon,
         hosts,
         host,
-        overrides: overrides(&host.name),
-        tunnel: Tunnel::new(hosts.exit),
-        entrance: entrance.local_addr()?,
+        login: Login::new(daemon, hosts, host, entrance.port()),
+        tunnel,
+        entrance,
         node: Cell::default(),
         route: Cell::default(),
         is_ending: false.into(),
         refusal: OnceCell::new(),
-        is_offline: false.into(),
-        needs_user: false.into(),
     };
     let served = block_on(async {
-        link.tunnel.open(entrance, 0)?;
+        link.tunnel.open(listener, 0)?;
         let connection = tokio::select! {
             biased;
             () = host.end.notified() => return Ok(()),
-            connected = link.connect() => connected?,
-        };
-        let end = async {
-            host.end.notified().await;
-            link.is_ending.set(true);
-            link.tunnel.tell(Message::Bye);
-            sleep(END_TIMEOUT / 2).await;
+            connected = link.login.connect() => connected?,
         };
         tokio::select! {
             kept = link.keep(connection) => kept,
-            () = end => Ok(()),
+            () = link.await_end() => Ok(()),
             () = link.await_start() => bail!("its daemon has started, but does not say hello"),
         }
     });
-    lock(&daemon.view)
-        .alive
-        .retain(|node| Some(*node) != link.node.get());
+    link.set_alive(false);
     if let Some(why) = link
         .refusal
         .get()
         .or(served.as_ref().err())
         .filter(|_| !link.is_up())
     {
-        link.remember(Err(format!("{why:#}")));
+        link.login.remember(Err(format!("{why:#}")));
     }
-    link.refusal.into_inner().map_or(served, Err)
+    (
+        link.refusal.into_inner().map_or(served, Err),
+        link.login.was_down(),
+    )
 }
 
 impl Link<'_> {
-    fn bundle(&self) -> anyhow::Result<&Bundle> {
-        let read = || Bundle::read(&self.daemon.programs).map_err(|error| format!("{error:#}"));
-        self.hosts
-            .bundle
-            .get_or_init(read)
-            .as_ref()
-            .map_err(|why| anyhow!("{why}"))
-    }
-
-    fn remember(&self, cores: Result<u32, String>) {
-        self.hosts.last_logins.set(
-            &self.host.name,
-            &LastLogin {
-                cores,
-                needs_user: self.needs_user.get(),
-            },
-        );
-    }
-
-    /// Returns home's key, and the number that tells this host from home's others.
-    fn id(&self) -> (PublicKey, u16) {
-        (self.daemon.me, self.entrance.port())
-    }
-
     fn is_up(&self) -> bool {
         matches!(*lock(&self.host.status), Status::Up(_))
     }
 
-    /// Makes the first connection.
-    async fn connect(&self) -> anyhow::Result<(Ssh, Pipes)> {
-        let has_terminal = self.host.is_awaited && terminal().is_some();
-        let attempt = Attempt {
-            may_prompt: has_terminal || has_askpass(),
-            has_terminal,
-            may_share: true,
-        };
-        let mut pauses = (0..DROPS_MAX).map(|count| RETRY_AFTER / 2 * (1 << count));
-        loop {
-            let (mut ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
-            let logged_in = self.log_in(&ssh, &mut pipes).await;
-            self.needs_user.set(ssh.end_prompts() || ssh.needs_user());
-            match (logged_in, pauses.next()) {
-                (Err(_), Some(pause)) if ssh.is_dropped() && !self.needs_user.get() => {
-                    sleep(pause).await
-                }
-                (Err(_), _) if ssh.needs_user() && self.hosts.has_terminal && !has_terminal => {
-                    bail!(
-                        "ssh has to ask for a password or about its key, and will for the next job"
-                    )
-                }
-                (logged_in, _) => return logged_in.map(|()| (ssh, pipes)),
-            }
+    /// Offers the host to the job and the balancer, or withdraws it.
+    fn set_alive(&self, is_alive: bool) {
+        let alive = &mut lock(&self.daemon.view).alive;
+        match self.node.get() {
+            Some(node) if is_alive => alive.extend((!alive.contains(&node)).then_some(node)),
+            own => alive.retain(|node| Some(*node) != own),
         }
-    }
-
-    async fn log_in(&self, ssh: &Ssh, pipes: &mut Pipes) -> anyhow::Result<()> {
-        let give_up = async {
-            loop {
-                sleep(LOOK_EVERY).await;
-                let idle = ssh.idle_for();
-                *lock(&self.host.uploaded) = ssh.uploaded();
-                if idle >= TURN {
-                    ssh.show_messages();
-                    self.hosts.set(self.host, Status::Slow);
-                }
-                let has_another = self
-                    .hosts
-                    .statuses()
-                    .any(|status| matches!(status, Status::Up(_)));
-                if idle
-                    >= if has_another {
-                        ALSO_WITHIN
-                    } else {
-                        ANSWER_WITHIN
-                    }
-                {
-                    return idle.as_secs();
-                }
-            }
-        };
-        let start = async {
-            match timeout(LOGIN_TIME_MIN, pipes.input.fill_buf()).await {
-                Ok(Ok([])) => ssh.fail().await,
-                _ => {
-                    ssh.bootstrap(pipes, self.bundle()?, self.id(), "host")
-                        .await
-                }
-            }
-        };
-        tokio::select! {
-            started = start => ensure!(started?, "its daemon has ended"),
-            seconds = give_up => bail!("no answer within {seconds} s: check that `ssh {} true` works", self.host.name),
-        }
-        Ok(())
     }
 
     /// Returns if a host whose daemon has answered does not come up.
     async fn await_start(&self) {
-        sleep(ALSO_WITHIN).await;
+        sleep(HELLO_WITHIN).await;
         if self.is_up() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Carries the tunnel over one connection after another.
+    /// Tells the host when the job is over. Returns if it does not close the connection then.
+    async fn await_end(&self) {
+        self.host.end.notified().await;
+        self.is_ending.set(true);
+        self.tunnel.tell(Message::Bye);
+        sleep(END_TIMEOUT / 2).await;
+        // Its guests would compute on for hours. The last ssh has to end before this daemon does.
+        if self.tunnel.silent_for() > DOUBT_AFTER {
+            sleep(FAREWELL_WITHIN - END_TIMEOUT).await;
+        }
+    }
+
+    /// Carries the tunnel over one connection after another. The job decides how long it waits for a silent host.
     async fn keep(&self, mut connection: (Ssh, Pipes)) -> anyhow::Result<()> {
         loop {
             connection.0.prepare_farewell(&connection.1);
@@ -228,75 +137,22 @@ impl Link<'_> {
                 let hear = |heard| self.hear_or_refuse(heard);
                 self.tunnel.carry(&mut connection.1, hear).await?;
                 closed.notify_one();
-                if !self.is_ending.get() {
+                if !self.is_ending.get() || self.tunnel.silent_for() > DOUBT_AFTER {
                     std::future::pending::<()>().await;
                 }
                 Ok(())
             };
             // A silent connection stays until there is another one: it may recover, and may be the only one to be had.
             let replace = async {
-                tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(DOUBT) => {} }
-                self.reconnect().await
+                tokio::select! { () = closed.notified() => {}, () = self.tunnel.silence(SILENT_AFTER) => {} }
+                self.set_alive(false);
+                self.login.reconnect(&self.tunnel).await
             };
             connection = tokio::select! {
                 biased;
                 ended = carry => return ended,
-                () = self.await_loss() => bail!("it has been silent for {} s", SILENCE_MAX.as_secs()),
                 next = replace => next?,
             };
-        }
-    }
-
-    /// Returns when the host has been silent for too long. If this machine has slept or is offline, it gets time to join a network.
-    async fn await_loss(&self) {
-        let mut excused_until = Instant::now();
-        self.is_offline.set(false);
-        loop {
-            // Unlike `Instant`, this clock runs while the machine sleeps.
-            let before = SystemTime::now();
-            sleep(RETRY_AFTER).await;
-            if before.elapsed().is_ok_and(|took| took > DOUBT) {
-                excused_until = Instant::now() + RETURN_WITHIN;
-            }
-            let longest = if self.is_offline.get() {
-                RETURN_WITHIN
-            } else {
-                SILENCE_MAX
-            };
-            if self.tunnel.silent_for() >= longest && Instant::now() >= excused_until {
-                return;
-            }
-        }
-    }
-
-    /// Tries connections of its own, since a shared one may be the one that is silent. If it is refused, that one is left.
-    async fn reconnect(&self) -> anyhow::Result<(Ssh, Pipes)> {
-        let mut attempt = Attempt {
-            may_prompt: false,
-            has_terminal: false,
-            may_share: false,
-        };
-        let mut pause = RETRY_AFTER;
-        loop {
-            let began = Instant::now();
-            let (ssh, mut pipes) = Ssh::start(&self.host.name, &self.overrides, attempt)?;
-            let resumed = ssh.bootstrap(&mut pipes, self.bundle()?, self.id(), "resume");
-            match timeout(ALSO_WITHIN, resumed).await {
-                Ok(Ok(true)) => return Ok((ssh, pipes)),
-                Ok(Ok(false)) => bail!("its daemon has ended"),
-                _ if ssh.is_denied() && attempt.may_share => std::future::pending().await,
-                _ if ssh.is_denied() => attempt.may_share = true,
-                _ => {
-                    self.is_offline.set(ssh.is_offline());
-                    // Without a network the attempt has reached nobody.
-                    pause = if ssh.is_offline() {
-                        RETRY_AFTER
-                    } else {
-                        RETRY_AFTER_MAX.min(pause * 5 / 2)
-                    };
-                    sleep(pause.saturating_sub(began.elapsed())).await;
-                }
-            }
         }
     }
 
@@ -326,6 +182,11 @@ impl Link<'_> {
                     members.by_id(key.node_id()).is_none(),
                     "it has the key of another node"
                 );
+                if let Some(former) = members.by_name(&self.host.name).map(|former| former.key) {
+                    members.change(&daemon.key, &former, |former| {
+                        former.membership = Membership::Left
+                    });
+                }
                 members.admit(
                     &daemon.key,
                     member,
@@ -361,10 +222,10 @@ impl Link<'_> {
             // The hello and the first load come before any pong.
             (Heard::RoundTrip(round_trip), Some(node)) => {
                 lock(&daemon.links).add_round_trip(node, round_trip);
+                self.set_alive(true);
                 if !self.is_up() {
-                    lock(&daemon.view).alive.push(node);
                     let load = lock(&daemon.view).loads.get(&node).map(|(load, _)| *load);
-                    self.remember(Ok(load
+                    self.login.remember(Ok(load
                         .filter(|load| load.guests_max > 0)
                         .map_or(0, |load| load.cores.into())));
                     self.host

@@ -36,6 +36,29 @@ pub(super) fn is_awaited(
 }
 
 impl Host {
+    /// Returns how the host begins in a job that waits for the `awaited` ones.
+    pub(super) fn first_status(&self, awaited: Awaited) -> Status {
+        match (&self.last, self.last_failure()) {
+            _ if self.is_awaited => Status::Connecting,
+            (Some(last), Some(_)) if last.is_pausing(crate::unix_seconds()) => {
+                Status::Down("it has refused the last logins, and is left alone for some minutes: `mosctl doctor` tries it now".to_owned())
+            }
+            // One that was down is tried at once, so that the next job knows whether it is back.
+            (Some(last), Some(_)) if last.refusals.is_empty() => Status::Connecting,
+            _ if awaited == Awaited::Unknown => Status::Deferred,
+            _ => Status::Connecting,
+        }
+    }
+
+    /// The cores that it has offered when it was last up.
+    fn usual_cores(&self) -> Option<u32> {
+        let last = self.last.as_ref()?;
+        last.cores
+            .clone()
+            .ok()
+            .or(last.usual.map(|usual| usual.cores))
+    }
+
     pub(super) fn last_failure(&self) -> Option<&String> {
         self.last.as_ref()?.cores.as_ref().err()
     }
@@ -117,19 +140,15 @@ impl Hosts {
     pub(crate) fn logins(&self) -> Logins {
         // In the order of the states, so that a host which passes from one to the next is not missed.
         let is_expected = |host: &&Host| {
-            host.is_deferred() || host.is_logging_in() && host.last_failure().is_none()
+            host.is_deferred()
+                || host.is_logging_in()
+                    && (host.last_failure().is_none() || host.is_promising.load(Relaxed))
         };
         let expected = self.all.iter().filter(is_expected);
-        let cores = |host: &Host| {
-            host.last
-                .as_ref()
-                .and_then(|last| last.cores.clone().ok())
-                .unwrap_or(0)
-        };
         Logins {
             expected: expected
                 .clone()
-                .map(|host| (host.name.clone(), cores(host)))
+                .map(|host| (host.name.clone(), host.usual_cores().unwrap_or(0)))
                 .collect(),
             are_deferred: self.demanded.get().is_none() && self.all.iter().any(Host::is_deferred),
             progress: self.progress(expected),

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use image::process_state::clocks::Clocks;
+use image::process_state::clocks::DRIFT_MAX;
 use image::process_state::mapped_files::Mappable;
 use protocol::messages::calls::{FORKS_AT_HOME, GONE, MapRequest, VFORKS_AT_HOME};
 use protocol::messages::control;
@@ -27,14 +27,11 @@ use crate::lock_order::BIRTHS;
 use crate::migration::to_home::image_receiver::{Come, Coming};
 use crate::migration::to_host::image_sender;
 use crate::process::deputy::DeputyThread;
+use crate::process::guest_clock;
 use crate::process::parts::{AtHome, Fate, Part};
 use crate::recovery::snapshot::Stored;
 
 use super::{Server, bind, bound_thread, result_header};
-
-/// Longest time that a process stays stopped because the clocks of its host were faster than ours:
-/// a host gains that much in days.
-const BEHIND_MAX: Duration = Duration::from_secs(20);
 
 /// Whether a process was asked to make a vfork at home.
 #[derive(Default)]
@@ -140,7 +137,7 @@ impl Server<'_> {
         // The request is also the barrier behind deferred writes, which may have made a pipe ready.
         self.put_after_recalls()?;
         let out = self.sender.begin();
-        out.extend_from_slice(&Clocks::now().to_bytes());
+        out.extend_from_slice(&guest_clock::for_guests().to_bytes());
         Ok(self.sender.send(Kind::Clocks, frame.request)?)
     }
 
@@ -284,8 +281,9 @@ impl Server<'_> {
         };
         self.requests.finish();
         // The process's clocks must not go back. Mostly those at home are ahead already.
-        let behind = Clocks::now().behind(seen);
-        if behind <= BEHIND_MAX {
+        thread.deputy.clock.note_captured(seen);
+        let behind = thread.deputy.clock.pause();
+        if behind <= DRIFT_MAX {
             std::thread::sleep(behind);
         }
         let (answer, decision) = mpsc::channel();
@@ -303,13 +301,6 @@ impl Server<'_> {
         })));
         // The tracer ends with the job.
         let decision = decision.recv().unwrap_or(Err(Reason::Ended));
-        if decision.is_ok() && behind > BEHIND_MAX {
-            let text = format!(
-                "the monotonic clock of process {pid} has jumped back by {} s: its host has counted a time in which this machine slept",
-                behind.as_secs()
-            );
-            crate::user_message::write(pid, &text);
-        }
         if decision.is_err() {
             self.follow_body();
             self.put_after_recalls()?;

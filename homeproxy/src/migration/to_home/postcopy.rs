@@ -20,6 +20,7 @@ use sys::thread::{SMALL_STACK_BYTES, lock};
 
 use crate::hosts::host::Host;
 use crate::hosts::open_lanes::Open;
+use crate::hosts::timeout;
 use crate::user_message;
 
 /// Longest time until a host opens the lanes.
@@ -55,8 +56,10 @@ impl Drop for Offer {
 }
 
 fn opened(lane: &Receiver<Halves>) -> Result<Halves, LaneError> {
-    let lane = lane.recv_timeout(OPEN_TIMEOUT);
-    lane.map_err(|_| LaneError::Refused("the host has not started the page transfer"))
+    let lane = timeout::within(OPEN_TIMEOUT, |left| lane.recv_timeout(left).ok());
+    lane.ok_or(LaneError::Refused(
+        "the host has not started the page transfer",
+    ))
 }
 
 /// Offers whose lanes may still be opened, by number.
@@ -118,6 +121,13 @@ impl Arrivals {
     /// Whether pages may follow a process that comes home now.
     pub(crate) fn are_possible(&self) -> bool {
         self.userfaults.is_some() && node::resources::cpu_quota::allows_post_copy()
+    }
+
+    /// Whether `host` has the only copy of pages of a process that has left it, or is about to.
+    pub(crate) fn expect_pages_of(&self, host: &Arc<Host>) -> bool {
+        lock(&self.offers)
+            .values()
+            .any(|offer| Arc::ptr_eq(&offer.host, host))
     }
 
     /// Announces that `host` may offer pages.

@@ -35,7 +35,8 @@ impl Bound {
             Some((until, stay)) if now < until + stay * SOON => (stay * 2).min(STAY_MAX),
             _ => STAY_MIN,
         };
-        let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good());
+        let lasts = matches!(&reason, Reason::Called(call) if call.is_for_good())
+            || matches!(reason, Reason::HostLimit(_));
         Bound {
             reason,
             until: (!lasts).then(|| now + stay),

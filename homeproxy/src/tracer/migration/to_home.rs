@@ -31,7 +31,6 @@ use crate::accounting::fact::Fact;
 use crate::inbox::{Order, Returned};
 use crate::migration::to_home::postcopy::{self, Arrival, Offer};
 use crate::process::deputy::{DeputyThread, returning, take_mailboxes};
-use crate::shared_files::attachers::Attached;
 use crate::tracer::detach;
 use crate::tracer::migration::bound::Bound;
 use crate::tracer::phases::{PostcopyIn, Purpose, Recall};
@@ -117,6 +116,13 @@ impl Tracer {
         let to = all
             .iter()
             .find_map(|r| self.processes.recall(r.pid)?.purpose.to.clone());
+        if to.is_some()
+            && let Err(why) = all
+                .iter()
+                .try_for_each(|returned| returned.deputy.clock.check())
+        {
+            return self.refuse_all(all, &why);
+        }
         // Other shared memory than paged objects has to be mapped at home in between.
         if let (Some(to), [only]) = (to, &all[..])
             && only.image.before.is_empty()
@@ -347,6 +353,14 @@ impl Tracer {
                 process.bound = Some(bound);
             }
         }
+        if let why @ Reason::HostLimit(_) = &recall.purpose.reason
+            && from.is_new_limit(why)
+        {
+            self.job.narrator.warn(&format!(
+                "process {pid} has left node {} and continues at home: {why}",
+                from.name
+            ));
+        }
         let is_recovered = from.is_lost() || matches!(recall.purpose.reason, Reason::BodyLost(..));
         self.tell(Event::CameHome {
             pid,
@@ -396,18 +410,12 @@ impl Tracer {
                 ptrace::set_options(thread.tid, options),
             );
             self.watch_calls(thread.tid);
-            let (tid, rest) = (thread.tid, thread.unfinished);
-            if joined.is_empty() {
-                self.attempt(tid, "resume it", |tracer| tracer.resume_call(tid, rest));
-            } else {
-                let _settling = Arc::clone(&self.job.mapped.shared.settling);
-                let objects = Attached::Objects {
-                    numbers: joined.clone(),
-                    _settling,
-                };
-                self.ask(Question::Attached(HeldThread { tid, rest }, objects));
-            }
         }
+        let held = image.threads.iter().map(|thread| HeldThread {
+            tid: thread.tid,
+            rest: thread.unfinished,
+        });
+        self.resume_after_pause(pid, deputy.clock.pause(), held.collect(), joined);
     }
 
     /// Restores memory and state of a process, with the memory that it shares. Returns what serves

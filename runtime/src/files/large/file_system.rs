@@ -68,7 +68,7 @@ impl HomeFiles {
         let idle = lock(&self.idle_lanes).pop();
         // An idle lane can be lost though home is not.
         let answered = idle.ok_or(LaneError::Closed).and_then(ask);
-        answered.or_else(|_| ask(self.home.lane_patiently(|| false)?.split()?))
+        answered.or_else(|_| ask(self.home.lane()?.split()?))
     }
 }
 

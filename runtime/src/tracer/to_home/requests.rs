@@ -33,6 +33,8 @@ pub(crate) enum Waiter {
     Signal(HostTid, SignalInfo),
     /// A thread at an instruction that the processor does not know.
     Instruction(HostTid, Code),
+    /// A thread at a fault that it may not have at home.
+    Fault(HostTid),
 }
 
 impl Tracer {
@@ -71,7 +73,7 @@ impl Tracer {
                 let regs = outer.registers();
                 (outer, regs.and_then(|regs| self.repeat_call(outer, regs)))
             }
-            Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
+            Waiter::Fault(outer) | Waiter::Signal(outer, _) | Waiter::Instruction(outer, _) => {
                 (outer, self.resume(outer, Resume::Run))
             }
         };

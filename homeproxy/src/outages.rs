@@ -1,0 +1,138 @@
+//! Hosts that do not answer. A thread for each host samples the [`Contact`] with it, and acts on the news.
+//!
+//! That thread never waits for the tracer or the network: both may be held up by the very outage.
+
+mod interrupts;
+mod probes;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use node::host_timeout::{FOREVER, shown};
+use protocol::contact::{self, Answer, Contact, Loss, News, Sample, Stake};
+use sys::thread::SMALL_STACK_BYTES;
+
+use crate::hosts::{Host, timeout};
+use crate::inbox::Request;
+use crate::job::Job;
+use crate::recovery::stake;
+pub(crate) use interrupts::Interrupts;
+use probes::Inquiry;
+
+const SAMPLE_EVERY: Duration = Duration::from_millis(500);
+/// Silence in which a probe has been missed.
+const DOUBT_AFTER: Duration = Duration::from_secs(2);
+/// Interval at which the node of a lost host is asked whether it is back.
+const RETURN_EVERY: Duration = Duration::from_secs(2);
+
+/// Starts the thread of a `host` that is about to start.
+pub(crate) fn watch(job: &Arc<Job>, host: &Arc<Host>) -> std::io::Result<()> {
+    let (job, host) = (Arc::clone(job), Arc::clone(host));
+    let run = move || {
+        let is_reported = follow(&job, &host);
+        if await_return(&job, &host) {
+            if is_reported {
+                job.narrator.warn(&format!(
+                    "node {} is back, and takes guests again",
+                    host.name
+                ));
+            }
+            job.inbox.request(Request::NodeBack { node: host.node });
+        }
+    };
+    sys::thread::spawn("contact", SMALL_STACK_BYTES, run).map(drop)
+}
+
+/// Follows the contact until the host is lost. Returns whether the user has been told that it is silent.
+fn follow(job: &Job, host: &Arc<Host>) -> bool {
+    let mut contact = Contact::new(
+        job.setup
+            .host_timeout_s
+            .map_or(contact::TIMEOUT, Duration::from_secs),
+    );
+    let (mut sampled, mut inquiry, mut least, mut is_reported) =
+        (Instant::now(), Inquiry::default(), Stake::Nothing, false);
+    loop {
+        std::thread::sleep(SAMPLE_EVERY);
+        if host.is_lost() {
+            return is_reported;
+        }
+        let unheard = probes::unheard_for(host, DOUBT_AFTER);
+        let step = std::mem::replace(&mut sampled, Instant::now()).elapsed();
+        let mut sample = Sample {
+            step,
+            unheard,
+            answer: Answer::None,
+            stake: Stake::Nothing,
+        };
+        if unheard < DOUBT_AFTER {
+            (inquiry, least) = (Inquiry::default(), Stake::Nothing);
+        } else {
+            timeout::restart_all();
+            (sample.answer, sample.stake) = (
+                inquiry.latest(host),
+                least.max(stake::on(job, host, unheard)),
+            );
+        }
+        // The files of reruns are examined only when that decides.
+        if matches!(sample.stake, Stake::Reruns(_))
+            && { contact }.observe(sample) == Some(News::Lost(Loss::Timeout))
+            && !stake::can_all_rerun(job, host)
+        {
+            (least, sample.stake) = (Stake::Processes, Stake::Processes);
+        }
+        let news = contact.observe(sample);
+        host.is_silent.store(contact.is_silent(), SeqCst);
+        match news {
+            Some(News::Silent(wait)) => job.narrator.warn(&waits_line(host, wait, sample.stake)),
+            Some(News::Back(silence)) => job.narrator.warn(&format!(
+                "node {} is back after {}",
+                host.name,
+                shown(silence)
+            )),
+            Some(News::Lost(Loss::Timeout)) => host.give_up("it no longer answers"),
+            Some(News::Lost(Loss::Proof)) => {
+                host.give_up("it answers, but the job's processes there are gone")
+            }
+            None => {}
+        }
+        is_reported = contact.is_silent() && (is_reported || matches!(news, Some(News::Silent(_))));
+        if contact.is_silent() {
+            job.inbox.request(Request::HostSilent {
+                host: Arc::clone(host),
+                unheard,
+                stake: sample.stake,
+            });
+        }
+    }
+}
+
+fn waits_line(host: &Host, wait: Duration, stake: Stake) -> String {
+    let (name, time) = (&host.name, shown(wait));
+    match stake {
+        _ if wait.as_secs() == FOREVER => {
+            format!("node {name} is silent: the job waits until it is back (Ctrl-C ends the job)")
+        }
+        Stake::Processes => format!(
+            "node {name} is silent: the job waits for it up to {time} (--host-timeout sets that; Ctrl-C ends the job)"
+        ),
+        _ => format!(
+            "node {name} is silent: the job waits for it up to {time}, and then repeats its work elsewhere"
+        ),
+    }
+}
+
+/// Waits until the node of a lost host has been away, and answers again. Returns `false` if the job has started another host there.
+fn await_return(job: &Job, host: &Host) -> bool {
+    let mut was_away = host.is_silent.load(SeqCst);
+    while job.hosts.is_latest(host) {
+        // No process has pid 0, so each answer of the node is this one.
+        match probes::ask(&host.name, 0) {
+            Answer::Gone if was_away => return true,
+            answer => was_away |= answer != Answer::Gone,
+        }
+        std::thread::sleep(RETURN_EVERY);
+    }
+    false
+}

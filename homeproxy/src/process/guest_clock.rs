@@ -1,0 +1,70 @@
+//! The lead of a guest's CLOCK_MONOTONIC. It counts the time in which home sleeps, and home's does not.
+//!
+//! No process of an ordinary user can have other clocks than home's there. So such a guest stays on its host, with its children and
+//! their programs. If it has to come home, it is stopped there until home's clock has caught up.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use image::process_state::clocks::{Clocks, DRIFT_MAX};
+use reasons::Reason;
+use sys::thread::lock;
+
+pub(crate) struct GuestClock {
+    /// For how long home had slept when the guest got its clocks, in nanoseconds.
+    slept_ns: i64,
+    /// Its clocks when it was last captured.
+    seen: Mutex<Clocks>,
+}
+
+fn slept_ns(now: Clocks) -> i64 {
+    now.boottime_ns - now.monotonic_ns
+}
+
+/// Returns the clocks that a new guest gets.
+pub(crate) fn for_guests() -> Clocks {
+    let mut now = Clocks::now();
+    if protocol::fault_injection::point("awake").is_err() {
+        now.monotonic_ns += 4_000_000_000;
+    }
+    now
+}
+
+impl GuestClock {
+    pub(crate) fn new() -> GuestClock {
+        GuestClock {
+            slept_ns: slept_ns(for_guests()),
+            seen: Mutex::default(),
+        }
+    }
+
+    /// Returns that of a child, or of the next program.
+    pub(crate) fn inherited(&self) -> GuestClock {
+        GuestClock {
+            slept_ns: self.slept_ns,
+            seen: Mutex::default(),
+        }
+    }
+
+    /// Checks that the guest can leave its host without a long pause.
+    pub(crate) fn check(&self) -> Result<(), Reason> {
+        let lead = Duration::from_nanos(
+            (slept_ns(Clocks::now()) - self.slept_ns)
+                .try_into()
+                .unwrap_or(0),
+        );
+        match lead.max(self.pause()) {
+            lead if lead > DRIFT_MAX => Err(Reason::ClockAhead(lead.as_secs_f64().round() as u64)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn note_captured(&self, seen: Clocks) {
+        *lock(&self.seen) = seen;
+    }
+
+    /// Returns the time until home's clocks show what the guest had seen when it was captured.
+    pub(crate) fn pause(&self) -> Duration {
+        Clocks::now().behind(*lock(&self.seen))
+    }
+}

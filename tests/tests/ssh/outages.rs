@@ -1,0 +1,178 @@
+//! A host that is silent: the job waits, says so, and can be ended.
+
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::process::Child;
+use std::time::Duration;
+
+use testbed::cluster::Said;
+
+use super::site::Site;
+
+/// Has an effect, and then copies its input.
+const COPIES: &str = "perl -e 'mkdir $$; warn qq(begun\\n); print <STDIN>'";
+
+/// Starts mosexec with these `words`, and waits until its command has said that it has begun. The files `NAME` and `NAME.pid` have its
+/// standard error and its pid.
+fn start(site: &Site, name: &str, words: &str) -> Child {
+    let job = site.spawn(
+        1,
+        &format!(
+            "echo $$ > {name}.pid; exec env --default-signal mosexec --ssh h2 {words} 2> {name}"
+        ),
+    );
+    site.await_text(name, "begun", 1);
+    job
+}
+
+fn ends_right(mut job: Child) {
+    job.stdin.take().unwrap().write_all(b"line\n").unwrap();
+    assert_eq!(Said::at_end_of(job).ok(), "line\n");
+}
+
+fn status_of(mut job: Child) -> i32 {
+    let _input = job.stdin.take();
+    Said::at_end_of(job).status
+}
+
+fn outlasts_an_outage_and_a_new_address(is_tunnelled: bool) {
+    let Some(site) = Site::of(1) else { return };
+    if is_tunnelled {
+        site.network.firewall(1, "");
+    }
+    let job = start(&site, "said", &format!("--lock {COPIES}"));
+    for round in 1..=2 {
+        site.network.cut(1);
+        site.await_text(
+            "said",
+            "node h2 is silent: the job waits for it up to 15 min",
+            round,
+        );
+        assert!(site.sh(1, "mosps").contains("silent-host"));
+        if round == 2 {
+            site.network.renumber(1, Ipv4Addr::new(10, 77, 0, 99));
+            site.sh(2, "rm -r /run/user/.cache");
+        }
+        site.network.mend(1);
+        site.await_text("said", "node h2 is back after", round);
+    }
+    ends_right(job);
+}
+
+#[test]
+fn direct_lanes_outlast_an_outage_a_new_address_and_an_emptied_cache() {
+    outlasts_an_outage_and_a_new_address(false);
+}
+
+#[test]
+fn so_does_a_tunnel() {
+    outlasts_an_outage_and_a_new_address(true);
+}
+
+#[test]
+fn a_waiting_job_can_be_ended_and_leaves_nothing_on_its_host() {
+    let Some(site) = Site::of(1) else { return };
+    let handles = COPIES.replace(
+        "mkdir",
+        "$SIG{$_} = sub { warn qq(handled\\n) } for qw(INT TERM); sleep 1; mkdir",
+    );
+    let [patient, twice, terminated] = ["patient", "twice", "terminated"]
+        .map(|name| start(&site, name, &format!("--lock {handles}")));
+    let [plain, moving] =
+        ["plain", "moving"].map(|name| start(&site, name, &format!("--lock {COPIES}")));
+    site.network.cut(1);
+    let migrate = site.spawn(1, "migrate $(cat moving.pid) home");
+    site.await_text("moving", "is silent", 1);
+    site.sh(
+        1,
+        "kill -INT $(cat {plain,moving,patient,twice}.pid); kill -TERM $(cat terminated.pid)",
+    );
+    site.await_text("twice", "press it again", 1);
+    site.sh(1, "kill -INT $(cat twice.pid)");
+    assert_eq!(
+        [plain, moving, twice, terminated, migrate].map(status_of),
+        [130, 130, 130, 143, 1]
+    );
+    site.network.mend(1);
+    site.await_text("patient", "handled", 1);
+    ends_right(patient);
+    site.await_nothing_left(&[1, 2]);
+}
+
+/// The shell moves home, and leaves its child on the host. When that has ended, it waits until its programs start there again.
+const USES_IT_AGAIN: &str = r#"--lock sh -c 'sh -c "mkdir made; exec sleep 999" & until [ -e made ] && migrate $$ home; do sleep 0.1; done
+    echo begun >&2; wait $!; echo $?; until sh -c "mosps -o host,pid | grep -q \"^h2 *\$\$\$\""; do sleep 0.3; done'"#;
+
+#[test]
+fn a_host_that_has_rebooted_ends_the_wait_and_is_used_again() {
+    let Some(mut site) = Site::of(1) else { return };
+    let job = start(
+        &site,
+        "said",
+        &format!("--host-timeout forever {USES_IT_AGAIN}"),
+    );
+    site.network.power_off(2);
+    site.await_text("said", "the job waits until it is back", 1);
+    site.network.power_on(2);
+    site.start_sshd(2, false);
+    assert_eq!(Said::at_end_of(job).ok(), "137\n");
+    site.await_nothing_left(&[1, 2]);
+}
+
+#[test]
+fn a_host_that_was_given_up_drops_its_guests_and_is_used_again() {
+    let Some(site) = Site::of(1) else { return };
+    let job = start(&site, "said", &format!("--host-timeout 9s {USES_IT_AGAIN}"));
+    site.network.cut(2);
+    site.await_text("said", "node h2 is lost (it no longer answers)", 1);
+    site.network.mend(2);
+    assert_eq!(Said::at_end_of(job).ok(), "137\n");
+    site.await_nothing_left(&[1, 2]);
+}
+
+#[test]
+fn only_a_program_that_would_repeat_itself_is_given_up_soon() {
+    let Some(site) = Site::of(1) else { return };
+    let waits =
+        |text| format!("--lock perl -e 'warn {text}, qq(begun\\n); sleep 1 until -e q(over)'");
+    let jobs = [
+        start(&site, "plain", &waits("q()")),
+        start(&site, "random", &waits("rand")),
+    ];
+    site.network.cut(2);
+    site.await_text("plain", "up to 15 s, and then repeats its work", 1);
+    site.await_text("random", "up to 15 min", 1);
+    site.sh(1, ": > over");
+    site.network.mend(2);
+    assert_eq!(jobs.map(status_of), [0, 0]);
+}
+
+/// Each job moves to and fro all the time, in its own way, so the outages meet them in different phases.
+#[test]
+fn campaign_of_outages_within_moves_and_starts() {
+    let program = r#"perl -e 'open R, q(/dev/urandom); read R, $m, 1 << 20; $sum = unpack q(%32N*), $m; mkdir $$; warn qq(begun\n);
+        until (-e q(over)) { `echo x` eq qq(x\n) && $sum == unpack q(%32N*), $m or die; select undef, undef, undef, 0.2 }'"#;
+    for is_tunnelled in [false, true] {
+        let Some(site) = Site::of(1) else { return };
+        if is_tunnelled {
+            site.network.firewall(1, "");
+        }
+        let ways = ["", "", "--pre-copy", "--no-post-copy", "--survive"];
+        let jobs = Vec::from_iter(ways.iter().enumerate().map(|(name, way)| {
+            start(&site, &name.to_string(), &format!("{way} --lock {program}"))
+        }));
+        let mover = site.spawn(1, "for pid in $(cat *.pid); do until [ -e over ]; do for to in home h2; do
+            migrate $pid $to 2> /dev/null && echo moved || sleep 0.3; done; done & done >> moves; wait");
+        for (round, seconds) in [25, 6, 12, 3, 25].into_iter().enumerate() {
+            site.network.slow(2, "40mbit");
+            site.await_text("moves", "moved", 20 * (round + 1));
+            site.network.cut(2);
+            std::thread::sleep(Duration::from_secs(seconds));
+            site.network.mend(2);
+        }
+        site.sh(1, ": > over");
+        let statuses = Vec::from_iter(jobs.into_iter().chain([mover]).map(status_of));
+        assert_eq!(statuses, [0; 6], "{}", site.sh(1, "tail [0-9]"));
+        site.await_nothing_left(&[1, 2]);
+    }
+}
