@@ -54,7 +54,7 @@ fn follow(job: &Job, host: &Arc<Host>) -> bool {
     let (mut sampled, mut inquiry, mut least, mut is_reported) =
         (Instant::now(), Inquiry::default(), Stake::Nothing, false);
     loop {
-        std::thread::sleep(SAMPLE_EVERY);
+        await_next_sample(host, is_reported);
         if host.is_lost() {
             return is_reported;
         }
@@ -104,6 +104,17 @@ fn follow(job: &Job, host: &Arc<Host>) -> bool {
                 unheard,
                 stake: sample.stake,
             });
+        }
+    }
+}
+
+/// Waits for the next sample. If the silence of `host` `is_reported`, its end is one too: the job may be over a moment later.
+fn await_next_sample(host: &Host, is_reported: bool) {
+    let looks = if is_reported { 25 } else { 1 };
+    for _ in 0..looks {
+        std::thread::sleep(SAMPLE_EVERY / looks);
+        if is_reported && probes::unheard_for(host, DOUBT_AFTER) < DOUBT_AFTER {
+            return;
         }
     }
 }

@@ -100,7 +100,7 @@ fn a_waiting_job_can_be_ended_and_leaves_nothing_on_its_host() {
 }
 
 /// The shell moves home, and leaves its child on the host. When that has ended, it waits until its programs start there again.
-const USES_IT_AGAIN: &str = r#"--lock sh -c 'sh -c "mkdir made; exec sleep 999" & until [ -e made ] && migrate $$ home; do sleep 0.1; done
+const USES_IT_AGAIN: &str = r#"--lock sh -c 'perl -e "mkdir q(made); sleep" & until [ -e made ] && migrate $$ home; do sleep 0.1; done
     echo begun >&2; wait $!; echo $?; until sh -c "mosps -o host,pid | grep -q \"^h2 *\$\$\$\""; do sleep 0.3; done'"#;
 
 #[test]

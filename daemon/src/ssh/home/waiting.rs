@@ -50,13 +50,17 @@ impl Host {
         }
     }
 
-    /// The cores that it has offered when it was last up.
-    fn usual_cores(&self) -> Option<u32> {
-        let last = self.last.as_ref()?;
-        last.cores
-            .clone()
-            .ok()
-            .or(last.usual.map(|usual| usual.cores))
+    /// The cores that it has offered when it was last up. One that has never been up counts as one core, so that jobs try it.
+    fn usual_cores(&self) -> u32 {
+        let offered = |last: &LastLogin| {
+            last.cores
+                .clone()
+                .ok()
+                .or(last.usual.map(|usual| usual.cores))
+        };
+        self.last
+            .as_ref()
+            .map_or(0, |last| offered(last).unwrap_or(1))
     }
 
     pub(super) fn last_failure(&self) -> Option<&String> {
@@ -148,7 +152,7 @@ impl Hosts {
         Logins {
             expected: expected
                 .clone()
-                .map(|host| (host.name.clone(), host.usual_cores().unwrap_or(0)))
+                .map(|host| (host.name.clone(), host.usual_cores()))
                 .collect(),
             are_deferred: self.demanded.get().is_none() && self.all.iter().any(Host::is_deferred),
             progress: self.progress(expected),
