@@ -55,6 +55,13 @@ fn campaign_jobs_outlive_a_power_cut_and_a_shutdown() {
 }
 
 #[test]
+fn campaign_a_guest_outlasts_a_real_sleep_of_home() {
+    let expected =
+        "since home has slept\nsteps back: 0 memory is whole: True\nstatus 0, pauses: 1\n";
+    run_scenario(&["lid"], &[], &[]).inspect(|said| assert_eq!(said, expected));
+}
+
+#[test]
 fn campaign_the_oldest_kernel_is_home_and_host() {
     let machines = [
         ("KERNELS", "5.10 5.10 6.12"),

@@ -41,6 +41,14 @@ pub fn unheard_for(socket: BorrowedFd<'_>) -> io::Result<Duration> {
     ))
 }
 
+/// Has a lost segment sent again after 60 ms instead of 200, from Linux 6.15 on. No later segment reveals the loss of a call or a reply.
+/// Acknowledgements are delayed by 40 ms, so a shorter time would take them for losses.
+pub fn retransmit_early(socket: BorrowedFd<'_>) {
+    const TCP_RTO_MIN_US: i32 = 45;
+    // An older kernel keeps its default.
+    let _ = crate::socket::set_integer_option(socket, libc::IPPROTO_TCP, TCP_RTO_MIN_US, 60_000);
+}
+
 /// Whether the other side has closed the connection in an orderly way, and this side has not.
 ///
 /// # Errors

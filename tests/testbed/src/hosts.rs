@@ -115,7 +115,7 @@ impl Network {
         // The kernel takes its time to remove the link of a host that was switched off.
         self.switch.run(&format!(
             "ip link del v{number} 2>/dev/null; nft flush chain bridge links n{number} && \
-             ip link add name v{number} type veth peer name eth0 netns {} && \
+             ip link add name v{number} type veth peer name eth0 address 02:77:00:00:00:{number:02x} netns {} && \
              ip link set v{number} master lan up",
             host.first
         ));

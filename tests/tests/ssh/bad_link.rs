@@ -19,11 +19,16 @@ with multiprocessing.Pool(3) as pool, open('progress', 'w', 1) as progress:
         for result in pool.imap(work, range(6)): results.add(result); print('task', file=progress)
 print(sorted(results))";
 
-/// Returns a script that builds a crate of this workspace with serde and syn behind `prefix`, and prints the digests of the libraries.
+/// Chooses the congestion control of most machines. BBR would hide what loss costs.
+const CUBIC: &str = "ip route change 10.77.0.0/24 dev eth0 congctl cubic";
+
+/// Returns a script that builds a crate of this workspace with serde and syn behind `prefix`, again and again until there is a file `over`.
+/// It prints the digests that the libraries have had.
 fn build(prefix: &str) -> String {
     format!(
-        "export CARGO_HOME='{}' PATH=$PATH:$(dirname '{}') CARGO_INCREMENTAL=0; rm -rf target
-         {prefix} cargo build --frozen --manifest-path '{}/Cargo.toml' --target-dir target -p homenode-reasons 2> cargo && cksum target/debug/deps/*.rlib",
+        r#"export CARGO_HOME='{}' PATH=$PATH:$(dirname '{}') CARGO_INCREMENTAL=0
+        {prefix} bash -c 'until rm -rf target; cargo build --frozen --manifest-path "$0" --target-dir target -p homenode-reasons || echo failed
+            cksum target/debug/deps/*.rlib; [ -e over ]; do :; done' '{}/Cargo.toml' 2> cargo | sort -u"#,
         std::env::var("CARGO_HOME").unwrap_or_else(|_| std::env::var("HOME").unwrap() + "/.cargo"),
         env!("CARGO"),
         env!("CARGO_MANIFEST_DIR"),
@@ -34,13 +39,21 @@ fn build(prefix: &str) -> String {
 fn campaign_of_cargo_and_a_pool_over_a_bad_link() {
     let Some(site) = Site::of(1) else { return };
     std::fs::write(site.path("pool.py"), POOL).unwrap();
+    site.sh(1, ": > over");
     let native = [
         site.sh(1, &build("")),
-        site.sh(1, ": > over; python3 pool.py; rm over progress"),
+        site.sh(1, "python3 pool.py; rm over progress"),
     ];
-    // The programs are on the host, and no more than a packet is lost at a time.
-    site.sh(1, "mosexec --ssh h2 true");
-    (1..=2).for_each(|host| _ = site.sh(host, "ip link set eth0 gso_max_segs 1"));
+    // The compiler is on the host, and no more than a packet is lost at a time.
+    site.sh(
+        1,
+        &format!(
+            "mosexec --ssh h2 --lock \"$(dirname '{}')/rustc\" --version",
+            env!("CARGO")
+        ),
+    );
+    (1..=2)
+        .for_each(|host| _ = site.sh(host, &format!("ip link set eth0 gso_max_segs 1; {CUBIC}")));
     let shape = |ms: u64| Shape {
         loss: 0.01,
         ..Shape::new(ms as f64, 100.0)
@@ -71,15 +84,13 @@ fn run_with_outages(site: &Site) -> [String; 2] {
     };
     site.await_text("progress", "task", 6);
     for (round, seconds) in [5, 13, 120, 30, 13, 60].into_iter().enumerate() {
-        let builds = cargo.try_wait().unwrap().is_none();
-        if round == 0 {
-            site.await_guest(2, "rustc");
-        }
+        site.await_guest(2, "rustc");
         site.network.cut(1);
         sleep(Duration::from_secs(seconds));
         if round == 3 {
             // From here on the lanes are tunnelled.
             site.network.renumber(1, Ipv4Addr::new(10, 77, 0, 99));
+            site.sh(1, CUBIC);
         }
         let (tasks, reported) = (count("progress", "task"), count("cargo", "is silent"));
         site.network.mend(1);
@@ -90,8 +101,8 @@ fn run_with_outages(site: &Site) -> [String; 2] {
             sleep(Duration::from_millis(20));
         }
         println!(
-            "after {seconds} s: the pool goes on in {of_pool:.1?}, the build by {:.1?}",
-            builds.then(|| since.elapsed())
+            "after {seconds} s: the pool goes on in {of_pool:.1?}, the build has its host by {:.1?}",
+            since.elapsed()
         );
         site.await_text("progress", "task", tasks + 18);
     }

@@ -15,6 +15,7 @@ mod former;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -197,6 +198,7 @@ struct Link {
 
 impl Link {
     fn new(stream: TcpStream, deadline: Instant) -> Result<Link, LaneError> {
+        sys::tcp::retransmit_early(stream.as_fd());
         let set = stream
             .set_nonblocking(false)
             .and_then(|()| stream.set_nodelay(true))
